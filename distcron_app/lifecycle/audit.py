@@ -26,12 +26,12 @@ from distcron_app.models.wakeups import wake_host_on_commit
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser
 
-# Required wherever an entry, or a part of one, is shown.
+# The permission that is required wherever an audit entry, or a part of one, is shown.
 VIEW_PERMISSION = "distcron.view_auditentry"
 
 Via = Literal["admin", "dashboard", "cli", "api", "scheduler", "code"]
 
-# These would only repeat the entry's own actor and time.
+# Fields that are left out of an entry's changes, because they would repeat its actor and time.
 _BOOKKEEPING = frozenset({"state_by", "state_at"})
 _MAX_VALUE_LENGTH = 200
 _PLAIN = frozenset({str, int, bool, dict, type(None)})
@@ -68,7 +68,8 @@ def record_all(drafts: Sequence[Draft]) -> None:
     if instances.is_batch(entries) and any(entry.user_id is not None for entry in entries):
         refuse_tenant_user()  # as AuditEntry.save() does
     instances.append(entries)
-    wake_host_on_commit()  # Any action may concern a sleeping node.
+    # Wake this host's sleeping nodes, because any audited action may concern them.
+    wake_host_on_commit()
     log_entries = [each.log_entry for each in drafts if each.log_entry]
     if log_entries and (alias := other_alias("admin.LogEntry")):
 
@@ -76,7 +77,8 @@ def record_all(drafts: Sequence[Draft]) -> None:
             with atomic(alias):
                 instances.append(log_entries)
 
-        # A rollback could not undo these, and a failure cannot undo the change.
+        # The admin log is in another database, so write it after the commit. A rollback of the
+        # change could not undo these rows, and a failure to write them cannot undo the change.
         on_commit(write_admin_log, robust=True)
     else:
         instances.append(log_entries)
@@ -183,7 +185,8 @@ def differences(
     except LookupError:
         columns = []  # locks have no model
     fields = {field.name: field for field in columns}
-    # An entry may be older than the rule that makes one of its values secret.
+    # Mask the values again, because an entry may be older than the rule that makes one of them
+    # secret.
     before, after = masked(before), masked(after)
     rows = (
         Difference(

@@ -108,7 +108,8 @@ def cancel_backfill(
         backfill.save(update_fields=["state", "state_at", "state_by", "state_reason"])
         cause = f"by {by}: {reason}"
         runs = Run.objects.filter(backfill=backfill_id)
-        # One UPDATE, as there may be thousands. A claim that has locked a row wins.
+        # Use one UPDATE, because there may be thousands of queued runs. If a claim has locked a
+        # row, the claim wins, and the run is handled below.
         cancelled = runs.filter(state=Run.State.QUEUED).update(
             state=Run.State.CANCELLED,
             reason=Run.Reason.CANCELLED,
@@ -154,7 +155,7 @@ def prune_backfills() -> int:
     ids = list(empty.order_by("pk").values_list("pk", flat=True))
     if not ids:
         return 0
-    # Like the pruning of runs, this sends no signals.
+    # Delete with raw SQL and send no signals, as the pruning of runs does.
     with connection.cursor() as cursor:
         cursor.execute(f"DELETE FROM distcron_backfill WHERE {among('id', ids)}")  # noqa: S608
         return int(cursor.rowcount)

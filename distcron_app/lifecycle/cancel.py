@@ -35,7 +35,7 @@ class StopRequests:
 
     gone: frozenset[int]
     asked: dict[int, str]
-    # Those of ``asked`` that have a forced stop.
+    # The runs in ``asked`` for which a user has requested a forced stop.
     forced: frozenset[int] = frozenset()
     # The runs whose execution the node should report, with what it has reported so far.
     watched: dict[int, Any] = dataclasses.field(default_factory=dict, compare=False)

@@ -30,7 +30,8 @@ from distcron_app.models import Run, Schedule
 
 # Messages resent per call.
 _BATCH = 500
-# In the model's order, which ``from_db`` requires. The extra fields determine the run's lock.
+# The columns are in the model's order, which ``from_db`` requires. The fields that are added here
+# determine the run's lock.
 _RUN_COLUMNS = [
     field.attname
     for field in Run._meta.concrete_fields
@@ -42,7 +43,7 @@ _SCHEDULE_COLUMNS = [
     if field.attname in {*SCHEDULE_FIELDS, *SYNC_FIELDS, "lock_level", "overlap", "max_active"}
 ]
 _COLUMNS = [*_RUN_COLUMNS, *(f"schedule__{name}" for name in _SCHEDULE_COLUMNS)]
-# CASE and the subquery leave the planner only the primary keys. Given a join condition, it may read
+# CASE and the subquery make the planner use the primary keys. With a join condition, it may read
 # all schedules while the tables are empty, and a prepared statement would keep that plan.
 _START_ONE_SQL = f"""
 UPDATE distcron_run r SET {START_ASSIGNMENTS}
@@ -104,9 +105,9 @@ def start_if_ready(
 ) -> tuple[ClaimedRun, Run] | None:
     """Do ``start_dispatched`` and ``read_started`` in one statement, if that is possible.
 
-    It is for a first attempt on PostgreSQL, of one of ``jobs``, at one of ``lock_levels``, whose
-    schedule lists at most one environment and was not just synced. If it returns None, call
-    ``read_dispatched``.
+    This requires PostgreSQL and a first attempt of one of ``jobs``, at one of ``lock_levels``. The
+    schedule must list at most one environment, and must not have been synced just now. If the
+    result is None, call ``read_dispatched``.
     """
     if connection.vendor != "postgresql":
         return None
@@ -120,7 +121,7 @@ def start_if_ready(
                 "token": owner_token,
                 "node": node_id,
                 "new_token": new_token,
-                # One string is much cheaper than a list. The names have no spaces.
+                # One string is much cheaper to send than a list. Job names contain no spaces.
                 "jobs": " ".join(jobs),
                 "synced_by": utc_now() - timedelta(seconds=get_config().deploy_allowance_seconds),
                 "levels": list(lock_levels),
@@ -133,8 +134,13 @@ def start_if_ready(
 
 
 def require_primary() -> None:
-    """Raise DatabaseError on a former primary, where a new run would only seem to be missing."""
-    if connection.vendor == "mysql":  # on PostgreSQL, start_if_ready() has already failed
+    """Raise DatabaseError if the connection is to a former primary database.
+
+    A new run may not have reached that server, and would wrongly appear to be missing.
+    """
+    # Attempt a write that matches no row. PostgreSQL needs none, because start_if_ready() would
+    # already have failed.
+    if connection.vendor == "mysql":
         Run.objects.filter(pk=0).update(late=False)
 
 
@@ -148,7 +154,7 @@ def _to_run(row: Sequence[Any]) -> tuple[ClaimedRun, Run]:
 
 
 def is_waiting_elsewhere(run_id: int, owner_token: str) -> bool:
-    """Return whether the run waits for this message, but is another environment's to execute."""
+    """Return whether the run waits for this message, but another environment must execute it."""
     run = Run.objects.filter(pk=run_id, owner_token=owner_token, state=Run.State.CLAIMED)
     return run.exclude(pk__in=run.here().values("pk")).exists()
 
@@ -156,7 +162,7 @@ def is_waiting_elsewhere(run_id: int, owner_token: str) -> bool:
 def start_dispatched(run: ClaimedRun, node_id: UUID, owner_token: str) -> bool:
     """Start a dispatched run and replace its owner token; return False if the start is refused.
 
-    Every copy of a message carries the claim's token. With a new one, only the delivery that
+    Every copy of a message carries the claim's token. With a new token, only the delivery that
     started the run can write its outcome or release its lock.
     """
     return bool(start([run], node_id, new_token=owner_token))

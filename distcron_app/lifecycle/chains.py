@@ -38,10 +38,11 @@ from distcron_app.models import ChainLink, ChainStart, Run, Schedule
 from distcron_app.models.runs import IS_JITTER_PENDING
 from distcron_app.models.schedule_fields import PAUSE_FIELDS
 
-# Validation rejects cycles, but rows written without it may contain one.
+# This limit ends endless chains. Validation rejects cycles, but links that were written without
+# validation may contain one.
 MAX_CHAIN_DEPTH = 50
 _CHUNK = 200
-# The fields that are read here. Any other would cost a query for each run.
+# The fields that this module loads. Reading any other field would cost a query per run.
 _PARENT_FIELDS = (
     *("state", "reason", "attempt", "result", "requested_in", "environment"),
     *Run.SCHEDULED_TIME_FIELDS,
@@ -63,7 +64,8 @@ _EVENTS = {
 
 def chain_event(run: Run) -> str | None:
     """Return the ``ChainLink.Event`` that a finished run fires, if any."""
-    # A job that always overruns under "replace", but finishes, must still feed its chain.
+    # A run that was asked to stop triggers no follower, unless "replace" asked and the run still
+    # succeeded. Otherwise, a job that always overruns would never trigger its followers.
     is_exempt = run.state == Run.State.SUCCEEDED and run.cancel_cause == REPLACE_CAUSE
     if run.cancel_requested_at is not None and not is_exempt:
         return None
@@ -121,8 +123,8 @@ def parent_runs(runs: Collection[Run]) -> dict[int, ParentRun]:
 def inherit_parent(run: Run, earlier: Run) -> None:
     """Give a new manual run the parent, and so the idempotency key, of the run that it repeats.
 
-    Call this in the transaction that inserts ``run``. The snapshot is copied, because ``earlier``
-    is pruned first.
+    Call this in the transaction that inserts ``run``. The ChainStart row is copied, because
+    ``earlier`` will be pruned before ``run``.
     """
     start = ChainStart.objects.filter(pk=earlier.pk).first()
     if start is None:
@@ -199,7 +201,8 @@ class _Trigger:
         """Return the environment in which the parent ran, or None if that is not known."""
         if (name := self.parent.belongs_to) is not None:
             return current_environment()._replace(name=name)
-        # If this node only recovered it, the follower stays queued for a node that may run it.
+        # If the parent belongs elsewhere and this node only recovered it, return None. The follower
+        # then stays queued for a node that may run it.
         return current_environment() if self.parent.starts_here else None
 
     def start(self, run: Run) -> ChainStart:

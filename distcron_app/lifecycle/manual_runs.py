@@ -29,7 +29,8 @@ from distcron_app.lifecycle.policies.scope_locks import lock_scopes
 from distcron_app.models import Attempt, Run, Schedule, ended_attempt
 from distcron_app.models.schedules import request_environment
 
-# Up to this many queued runs, the one that is named as blocking is the oldest.
+# The minimum number of queued runs that are read to find the one that blocks a new run. In a longer
+# queue, the run that is reported may not be the oldest.
 _BLOCKERS_READ = 64
 _LOCKED_FIELDS = ("overlap", "max_active", "environments")
 
@@ -63,7 +64,8 @@ def queue_manual(
         state=Run.State.QUEUED,
     )
     if behind and schedule.active_limit is None:
-        # No other run matters. A lock would keep nodes from claiming until the caller commits.
+        # Without a concurrency limit, no other run matters, so take no lock. A lock would keep
+        # nodes from claiming until the caller commits.
         rows = _environments_and_time().rows(pk=schedule.pk)
         if not rows:
             raise Schedule.DoesNotExist("Schedule matching query does not exist.")
@@ -95,12 +97,16 @@ def _insert(run: Run, environments: str, now: datetime) -> Run:
 
 
 def _blocking(scope: Scope, *, enough: int) -> tuple[int, int | None]:
-    """Count the runs that block a new one, or at least ``enough``. Also return the lowest id."""
-    # First, or a run that is queued for a retry in between would be in neither result.
+    """Return the number of runs that block a new one, and their lowest id.
+
+    The count may stop once it has reached ``enough``.
+    """
+    # Read the executing runs before the queued ones. In the other order, a run that is queued for a
+    # retry between the two queries would be in neither result.
     executing = active_runs(of_new=(), of_retries=[scope])[scope]
     queued = Run.objects.blocking().filter(state=Run.State.QUEUED)
     queued = queued.filter(IndexCondition(F("state"), Run.OPEN_STATES))
-    # In the order of the index of open runs. Ordered by id, the whole backlog would be sorted.
+    # Read in the order of the index of open runs. Ordering by id would sort the whole backlog.
     own = queued.filter(SortedExact(F("schedule_id"), scope.schedule_id))
     parts = [own.order_by("schedule_id")]
     if scope.key:
@@ -140,12 +146,13 @@ def queue_retry(
 def queue_retries(
     run_ids: Sequence[int], *, behind: bool, ended_by: datetime | None
 ) -> dict[int, Run | ScheduleBusy]:
-    """Apply ``queue_retry`` to one batch of distinct runs, leaving out those that moved on."""
+    """Apply ``queue_retry`` to a batch of distinct runs, omitting those that no longer qualify."""
     retryable = Run.objects.filter(state__in=Run.RETRYABLE_STATES).order_by("pk")
     keys = dict(retryable.filter(pk__in=run_ids).values_list("pk", "concurrency_key"))
     with atomic():
         lock_scopes(keys.values(), wait=True)
-        # Runs before schedules, like the late outcome of a lost run. Claims skip locked rows.
+        # Lock runs before schedules, in the same order as the late outcome of a lost run. Claims
+        # use the other order, but they skip locked rows.
         stored = {run.pk: run for run in retryable.select_for_update().filter(pk__in=keys)}
         schedules = Schedule.objects.select_for_update().order_by("pk")
         schedules = schedules.filter(pk__in={run.schedule_id for run in stored.values()})
@@ -163,7 +170,8 @@ def queue_retries(
         following, environment = None, current_environment()
         is_restricted = bool(environment.name) and Schedule.objects.are_restricted()
         for run in reversed(queued):
-            # Runs start by due time and then by id, which must yield the given order.
+            # Runs start by due time and then by id. Move a due time back slightly where the ids
+            # alone would not give the requested order.
             if following and following.pk < run.pk:
                 due_at -= timedelta(microseconds=1)
             binding = environment.binding(runs[run].environments, is_restricted=is_restricted)
@@ -175,7 +183,10 @@ def queue_retries(
 
 
 def _busy_errors(runs: Mapping[Run, Schedule]) -> dict[int, ScheduleBusy]:
-    """Return an error for each run that the limit blocks, counting the retries before it."""
+    """Return an error for each run that the concurrency limit blocks.
+
+    Runs that are retried earlier in the same batch count towards the limit.
+    """
     scopes = {run: Scope(schedule.pk, run.concurrency_key) for run, schedule in runs.items()}
     counts = open_runs(scopes.values())
     index = ScopeIndex(counts)
@@ -183,7 +194,7 @@ def _busy_errors(runs: Mapping[Run, Schedule]) -> dict[int, ScheduleBusy]:
     for run, scope in scopes.items():
         if overlap_action(runs[run], counts[scope], was_queued=True) != "start":
             blocked[run] = counts[scope].blocked_by or 0
-        elif run.attempt:  # It is active while it waits.
+        elif run.attempt:  # A run that has begun counts as active while it waits for its retry.
             for other in index.affected_by(scope):
                 old = counts[other]
                 first = min(old.blocked_by or run.pk, run.pk) if old.active else run.pk

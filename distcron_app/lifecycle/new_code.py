@@ -1,7 +1,8 @@
 """Decide whether a run has to wait for the code of a deploy.
 
-``migrate`` changes the schedules before the nodes and Celery workers are restarted. For the deploy
-allowance after that, they do not fail a run that their own version of the job cannot take.
+``migrate`` changes the schedules before the nodes and Celery workers are restarted. During the
+deploy allowance that follows, a node or worker does not fail a run just because its own version of
+the job is missing or rejects the arguments.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ def refuses_arguments(job: str, arguments: Any) -> bool:
 
 
 def awaits_new_code(schedule: Schedule, now: datetime, config: Config) -> bool:
-    """Return whether a sync has just given the schedule a job or arguments that are new here."""
+    """Return whether a recent sync set a job or arguments that this process cannot run."""
     if not (schedule.defined_in and is_newly_synced(schedule.updated_at, now, config)):
         return False
     is_unknown = schedule.job not in registry.names()

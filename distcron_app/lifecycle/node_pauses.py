@@ -1,7 +1,8 @@
 """Store the pauses of nodes.
 
-The database refuses a paused node's claims from the commit on. At its next sweep, the node stops
-polling and returns the runs that it has not started. Its stored state does not change.
+The database refuses a paused node's claims as soon as the pause is committed. At its next sweep,
+the node stops polling and returns the runs that it has not started. Its stored state does not
+change.
 """
 
 from __future__ import annotations

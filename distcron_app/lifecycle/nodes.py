@@ -2,8 +2,8 @@
 
 Each node has a row with a lease, measured by the database clock and renewed by its heartbeat. A
 node declared dead is fenced permanently: its heartbeats, claims and starts are rejected, and the
-process has to register under a new id. Only a sleeper that was presumed dead, and so had no runs,
-continues its row.
+process has to register under a new id. The exception is a sleeping node that was presumed dead. It
+had no runs, so it may continue with its row.
 """
 
 from __future__ import annotations
@@ -42,16 +42,19 @@ STATE_LABELS = {
     "left": Node.State.LEFT.label,
     "dead": Node.State.DEAD.label,
 }
-# One heartbeat is overdue, but the lease has not expired yet.
+# A node is suspect after this many heartbeat intervals: one heartbeat is overdue, but the lease has
+# not expired yet.
 _SUSPECT_INTERVALS = 1.5
 _ALERT_LENGTH = 300
 _MAX_INTEGER = 2**31 - 1
 _PROCESS_FIELDS = [
     field.name for field in Node._meta.concrete_fields if field.name not in ("id", "started_at")
 ]
-# Bounds the rows that processes which start together compete for.
+# The maximum number of stopped rows that a process tries to take over. Processes that start
+# together compete for the same rows.
 _MAX_CANDIDATES = 50
-# Each node has its own daily totals for at least this long.
+# A stopped row with daily totals from this period is reused only under the same name. Each node has
+# its own daily totals for at least this long.
 _COUNTED = timedelta(days=2)
 
 _expired = compiled(Node.objects.expired)
@@ -83,9 +86,10 @@ def register(config: Config, *, is_celery: bool = False, parent_id: UUID | None 
 def continue_stopped(config: Config) -> UUID | None:
     """Take over the row of an equivalent node that stopped cleanly, and return its id or None.
 
-    The processes of ``runscheduler --once`` then share a few rows. A row keeps its name if it has
-    counted runs, and its start time: a missed trigger or a new release begins another row. A
-    stopped process claims nothing more, and the rows of dead nodes are never used again.
+    This lets the processes of ``runscheduler --once`` share a few rows. A row that has counted runs
+    is reused only under the same name. A reused row keeps its start time, so a missed trigger or a
+    new release begins another row. Reuse is safe because a stopped process claims nothing more. The
+    rows of dead nodes are never reused.
     """
     node = _this_process(config)
     stopped = Node.objects.scheduling().filter(state=Node.State.LEFT, wakes_at=None)
@@ -107,9 +111,9 @@ def continue_stopped(config: Config) -> UUID | None:
 
 
 def fall_asleep(config: Config, node_id: UUID, *, until: datetime) -> bool:
-    """Promise that a node without runs is back by ``until``. Return False unless it was active.
+    """Mark a node without runs as asleep until ``until``. Return False unless it was active.
 
-    If it is not back within the misfire grace period, its lease expires like any other.
+    If the node does not wake within the misfire grace period, its lease expires like any other.
     """
     grace = timedelta(seconds=max(config.misfire_grace_seconds, config.node_lease_seconds))
     changed = Node.objects.filter(pk=node_id, state=Node.State.ACTIVE).update(
@@ -123,7 +127,7 @@ def fall_asleep(config: Config, node_id: UUID, *, until: datetime) -> bool:
 
 
 def wake_up(config: Config, node_id: UUID, *, parent_id: UUID | None = None) -> bool:
-    """Continue a sleeping node in this process. Return False if this needs a new id."""
+    """Reuse a sleeping node's row in this process. Return False if a new id is needed."""
     node = _this_process(config, parent_id=parent_id)
     values = {name: getattr(node, name) for name in _PROCESS_FIELDS}
     if _asleep(node_id).filter(version=node.version, release=node.release).update(**values):
@@ -145,9 +149,10 @@ def was_drained(node_id: UUID) -> bool:
 
 
 def replace_sleepers(config: Config) -> None:
-    """Give up on the sleepers with this node's queues that were killed on this host."""
+    """Mark as dead the sleeping nodes that were killed on this host and have this node's queues."""
     is_killed = Q(pk__in=wakeup_pipes.read_pipes().abandoned)
-    # A node of 0.6.0 or earlier has no environment, and its pipe does not have its id.
+    # Match a node of 0.6.0 or earlier by name and host. Such a node has no environment, and its
+    # pipe does not have its id.
     is_killed |= Q(environment=None, name=config.label, host=socket.gethostname())
     same = Node.objects.filter(is_killed, wakes_at__isnull=False)
     for pk, queues in same.values_list("pk", "queues"):
@@ -157,12 +162,18 @@ def replace_sleepers(config: Config) -> None:
 
 
 def presume_dead(node_id: UUID) -> None:
-    """Stop counting a sleeper whose container seems to have been replaced. It may still wake."""
+    """Mark a sleeping node as dead, because its container seems to have been replaced.
+
+    The node may still wake.
+    """
     _asleep(node_id).update(state=Node.State.DEAD)
 
 
 def _expire_killed_sleepers() -> None:
-    """Store what this host's pipes show, for the other hosts, and only then remove those pipes."""
+    """Expire the leases of sleeping nodes whose pipes show that they were killed on this host.
+
+    The pipes are removed only afterwards, once other hosts can see the result in the database.
+    """
     if killed := wakeup_pipes.read_pipes().abandoned:
         sleepers = Node.objects.leased().filter(pk__in=killed, wakes_at__isnull=False)
         sleepers.update(expires_at=DatabaseNow())
@@ -241,7 +252,7 @@ def report_unsynced(node_id: UUID, entries: object) -> None:
 
 
 def _clamped(milliseconds: int) -> int:
-    """Limit a value to its 32-bit column, which holds about 24.8 days."""
+    """Limit milliseconds to the range of a 32-bit column, which is about 24.8 days."""
     return max(-_MAX_INTEGER, min(milliseconds, _MAX_INTEGER))
 
 
@@ -263,7 +274,8 @@ def rewind_leases(tolerance: timedelta) -> None:
     )
 
 
-# Much longer than a poll, because two nodes may share a shard while it rotates.
+# Shards rotate much less often than nodes poll, because two nodes may briefly share a shard during
+# a rotation.
 ROTATION_SECONDS = 5
 
 
@@ -303,7 +315,7 @@ def request_drain(node_id: UUID) -> bool:
     Its claims are rejected immediately. It notices on its next sweep and drains as on SIGTERM.
     A sleeping node has nothing to finish, so it is stopped at once.
     """
-    # One statement, because the node may be waking or falling asleep.
+    # Handle both cases in one statement, because the node may be waking or falling asleep.
     is_asleep = Q(wakes_at__isnull=False)
     accepting = Node.objects.leased().filter(pk=node_id).exclude(state=Node.State.DRAINING)
     changed = accepting.update(
@@ -313,7 +325,8 @@ def request_drain(node_id: UUID) -> bool:
             When(is_asleep, then=Value(Node.State.LEFT.value)),
             default=Value(Node.State.DRAINING.value),
         ),
-        wakes_at=None,  # Last, because MySQL would test the new value.
+        # This must come last, because in MySQL the conditions above would see the new value.
+        wakes_at=None,
     )
     return changed == 1
 
@@ -335,7 +348,7 @@ def drain(node_id: UUID, within_seconds: float) -> None:
 
 
 def retire(node_id: UUID) -> None:
-    """Mark a node as replaced. Older releases take it for a node that drains."""
+    """Mark a node as replaced. Older releases see it as a draining node."""
     node = Node.objects.filter(pk=node_id, state__in=Node.MEMBER_STATES, retired_at=None)
     node.update(state=Node.State.DRAINING, retired_at=DatabaseNow())
 

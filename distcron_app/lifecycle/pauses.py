@@ -58,7 +58,7 @@ def _skipped_run(schedule: Schedule, span: timetable.Span, reason: str, at: date
 
 
 def last_consecutive_failure(schedule: Schedule, count: int) -> Run | None:
-    """Return the last to end of the latest ``count`` runs, if all failed or were lost.
+    """Return the run that ended last, if the latest ``count`` runs all failed or were lost.
 
     Manual runs do not count, nor do runs that ended before the schedule's last state change.
     """

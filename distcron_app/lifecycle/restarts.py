@@ -23,7 +23,8 @@ _ERROR_LENGTH = 2000
 
 def request_restart(parent_id: UUID, drain_seconds: float | None) -> NodeRestart:
     old = NodeRestart.objects.filter(requested_at__lt=DatabaseNow(-_KEPT))
-    # By key, because MySQL would lock the gap into which another request is inserted.
+    # Delete by primary key. A range condition would make MySQL lock the gap into which another
+    # request is inserted.
     NodeRestart.objects.filter(pk__in=list(old.values_list("pk", flat=True)[:100])).delete()
     return NodeRestart.objects.create(
         parent_id=parent_id, drain_seconds=drain_seconds, requested_at=DatabaseNow()
@@ -31,12 +32,18 @@ def request_restart(parent_id: UUID, drain_seconds: float | None) -> NodeRestart
 
 
 def request_for_all(drain_seconds: float | None) -> None:
-    """Leave a request for this environment's parents that have no registered node now."""
+    """Request a restart of all parent processes in this environment.
+
+    The request is meant for parents that have no registered node at the moment.
+    """
     request_restart(_all_parents(), drain_seconds)
 
 
 def take_missed_request(parent_id: UUID, *, age_seconds: float) -> None:
-    """Copy a request for all that is later than the parent's start and its own last request."""
+    """Create a request for this parent if it has missed a request for all parents.
+
+    Only a request that is newer than the parent's start and its own last request counts.
+    """
     since = DatabaseNow(timedelta(seconds=-age_seconds))
     requests = NodeRestart.objects.filter(parent_id__in=[parent_id, _all_parents()])
     last = requests.filter(requested_at__gt=since).last()
@@ -60,7 +67,10 @@ def _pending(parent_id: UUID) -> QuerySet[NodeRestart]:
 
 
 def end_restarts(parent_id: UUID, last_id: int, *, error: str = "") -> None:
-    """Store the result of a load that began after request ``last_id``, and so after all before."""
+    """Store the result of a restart in the pending requests up to ``last_id``.
+
+    The new code began to load after that request, so the result also answers all earlier ones.
+    """
     answered = _pending(parent_id).queryset.filter(pk__lte=last_id)
     if rejection(lambda: answered.update(ended_at=DatabaseNow(), error=error[:_ERROR_LENGTH])):
         answered.update(ended_at=DatabaseNow(), error=escaped(error)[:_ERROR_LENGTH])

@@ -49,7 +49,8 @@ def finish_sent(report: Finished) -> FinishResult | None:
             return None
         rows = Run.objects.filter(pk=pk)
         if report.state != Run.State.LOST:
-            rows.update(result=None)  # a retry would keep the receipt
+            # Clear the task's receipt, which the run would otherwise keep if it is retried.
+            rows.update(result=None)
             output = RunOutput.objects.filter(run=pk).values_list("output", flat=True).first()
             return finish([report._replace(output=(output or "") + report.output)])
         rows.update(

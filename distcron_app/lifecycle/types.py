@@ -168,7 +168,8 @@ class ClaimedRun(NamedTuple):
     # The run that triggered this one.
     parent: ParentRun | None = None
     first_started_at: datetime | None = None
-    # It waited for other runs (overlap policy or backfill), so its delay is not the node's.
+    # True if the run waited for other runs (overlap policy or backfill), so that its start delay is
+    # not the node's fault.
     had_to_wait: bool = False
 
     @property
@@ -202,7 +203,7 @@ class ClaimedRun(NamedTuple):
 
 
 compat.flatten_field(ClaimedRun, "schedule", ScheduleSnapshot)
-# For code that is executed once per run.
+# Faster constructors for code that is executed once per run.
 new_claimed_run = compat.constructor(ClaimedRun)
 new_decision = compat.constructor(Decision)
 

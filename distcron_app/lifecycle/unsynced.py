@@ -1,6 +1,6 @@
-"""Note the schedules that a node's code defines, but that do not run as it defines them.
+"""Find the schedules that are defined in a node's code, but are not stored as defined.
 
-Only a node knows the code that it runs, so it stores them in ``Node.unsynced``.
+Only a node knows the code that it runs, so it stores these schedules in ``Node.unsynced``.
 ``queries.monitoring.unsynced`` decides which of them are stalls.
 """
 
@@ -19,10 +19,11 @@ from distcron_app.models.normalization import normalized
 
 # The state of a schedule that has no row.
 MISSING = ""
-# Every page reads the rows of the nodes.
+# Limit the size of ``Node.unsynced``, because every page reads the rows of the nodes.
 _MAX_ENTRIES = 100
 _ALERT_FIELDS = ("name", "queue", "notify", "notify_on", "owner", "runbook_url")
-# Without dates, which a definition may compute when it is imported.
+# The timing fields to compare. Dates are left out, because a definition may compute a different one
+# each time it is imported.
 _FIELDS_BY_KIND = {
     "cron": ("cron",),
     "interval": ("interval_seconds",),
@@ -35,7 +36,7 @@ class Entry(TypedDict):
     """One value of ``Node.unsynced``. ``fields`` has what an alert needs if there is no row."""
 
     fields: dict[str, str]
-    # The value of ``stored_states()``, which shows whether a sync has happened since.
+    # The schedule's value in ``stored_states()``. If that changes, a sync has happened since.
     state: str
     # When a node first found the schedule in this state, in ISO 8601.
     since: str
@@ -53,7 +54,8 @@ def find_unsynced() -> dict[str, Entry]:
     keys = sorted(key for key, state in states.items() if state != _timing(defined[key]))
     if not keys:
         return {}
-    # A restart, a wake or the next --once process must not start the deploy allowance again.
+    # Take over ``since`` from earlier nodes, so that a restart, a wake or the next --once process
+    # does not start the deploy allowance again.
     latest = Node.objects.scheduling().here().order_by("-heartbeat_at")
     earlier = [node.unsynced for node in (*latest[:1], *latest.leased()) if node.unsynced]
     now, entries = database_now().isoformat(), {}
@@ -68,9 +70,11 @@ def find_unsynced() -> dict[str, Entry]:
 
 
 def stored_states(keys: Collection[str]) -> dict[str, str]:
-    """Describe the schedules: ``MISSING``, when a sync removed one, or else its timing.
+    """Return a text that describes the stored state of each schedule, by key.
 
-    Those that a user has created, paused, or resumed after their removal are left out.
+    The text is ``MISSING`` if there is no row, the time of removal if a sync removed the schedule,
+    and otherwise its timing. Schedules that a user has created, paused, or resumed after their
+    removal are left out.
     """
     names = ("key", "state", "state_at", "left_code_at", "defined_in", *_TIMING_FIELDS)
     rows = Schedule.objects.only(*names).order_by().in_bulk(list(keys), field_name="key")

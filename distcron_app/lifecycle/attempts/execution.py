@@ -1,6 +1,6 @@
 """The limits that a running attempt started with, and the process that executes it.
 
-A node stores them in the run's details only once they matter: when the job is asked to stop, or the
+A node stores both in the run's details only once they matter: when the job is asked to stop, or the
 schedule's limits are edited. Ordinary runs therefore cost no write. A new attempt has no details.
 """
 
@@ -17,7 +17,8 @@ from distcron_app.models import Run, Schedule
 # Keys in the details of a run.
 EXECUTION = "execution"
 FORCED_STOP = "forced_stop"
-# A loop worker may have thousands of other runs.
+# The maximum number of run ids stored in ``waits_for``. An event loop worker may have thousands of
+# other runs.
 _MAX_AWAITED = 10
 
 
@@ -36,7 +37,7 @@ class Limits(NamedTuple):
 
 
 def describe_execution(limits: Limits, placement: Placement) -> dict[str, Any]:
-    """Return the value to store for an attempt."""
+    """Return an attempt's limits and placement as the value to store in the run's details."""
     awaited = list(placement.waits_for[:_MAX_AWAITED])
     return limits._asdict() | placement._replace(waits_for=awaited)._asdict()
 
@@ -47,7 +48,10 @@ def record_executions(executions: Mapping[int, dict[str, Any]], tokens: Tokens) 
 
 
 def limits_of(run: Run) -> Limits:
-    """Return the limits of a running attempt. Older nodes do not report when they differ."""
+    """Return the limits that a running attempt started with.
+
+    Without stored limits, return the schedule's. Older nodes never store them, even after an edit.
+    """
     if stored := _stored(run):
         return Limits._make(stored[name] for name in Limits._fields)
     return Limits.of(run.schedule or Schedule())
@@ -76,7 +80,8 @@ def is_forced(run: Run) -> bool:
 
 
 def _stored(run: Run) -> dict[str, Any] | None:
-    # A run that waits for a task has left its node, and follows the schedule's current timeout.
+    # Ignore the stored limits of a run that waits for a task. It has left its node, and follows the
+    # schedule's current timeout.
     if run.node_id is None or not isinstance(run.details, dict):
         return None
     return run.details.get(EXECUTION)

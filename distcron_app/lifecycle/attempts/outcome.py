@@ -59,8 +59,9 @@ _MARIADB_DEPTH = 31
 _MYSQL_DEPTH = 100
 _NOW = DatabaseNow()
 _FINISHED_AT = Run._meta.get_field("finished_at")
-# This runs once per run, and the ORM takes longer to build it than the database to execute it.
-# CASE keeps the planner on the primary key instead of an index of open runs.
+# Raw SQL, because this statement is executed once per run, and the ORM takes longer to build it
+# than the database to execute it. CASE keeps the planner on the primary key instead of an index of
+# open runs.
 _COMMIT_SQL = """
 UPDATE distcron_run
 SET finished_at = {greatest}({now}, started_at), state = %s, reason = %s, result = %s, error = %s,
@@ -69,7 +70,7 @@ SET finished_at = {greatest}({now}, started_at), state = %s, reason = %s, result
 WHERE id = %s AND fencing_token = %s AND owner_token = %s
   AND CASE WHEN state = 'running' THEN true END
 """
-# Not EXISTS, which PostgreSQL may turn into a join that reads all links while there are few.
+# Avoid EXISTS, which PostgreSQL may turn into a join that reads all links while there are few.
 _IS_FOLLOWED = """(
 (SELECT 1 FROM distcron_chainlink l
  WHERE l.schedule_id = distcron_run.schedule_id LIMIT 1) IS NOT NULL
@@ -187,7 +188,10 @@ def finish(reports: Sequence[Finished]) -> FinishResult:
 
 
 def _finish_alone(report: Finished) -> bool:
-    """Write a success that changes no other row, without a transaction. Return whether it did."""
+    """Write a success that changes no other row, without a transaction.
+
+    Return False if nothing was written, so that the caller takes the general path.
+    """
     if report.state != Run.State.SUCCEEDED or report.committed:
         return False
     if report.output or report.traceback or report.logged_error_count:
@@ -294,7 +298,7 @@ def _finish_portable(reports: Sequence[Finished]) -> dict[int, Accepted]:
             100 if has_succeeded and percent is not None else percent,
         )
         if has_succeeded and has_checkpoint:
-            # No later attempt will need it.
+            # Clear the checkpoint, because a successful run has no later attempt.
             checkpoints[pk] = (None,)
         accepted[pk] = Accepted(is_late, schedule_id in followed)
     update_rows(Run, _FINISH_FIELDS, rows)
@@ -303,7 +307,10 @@ def _finish_portable(reports: Sequence[Finished]) -> dict[int, Accepted]:
 
 
 def _storable(result: Any) -> Any:
-    """Replace a result that the database would refuse, and with it the batch, by its short repr."""
+    """Return the result, or its short repr if the database would refuse it.
+
+    A refused result would fail the write of the whole batch.
+    """
     match connection.display_name:
         case "MariaDB":
             fits = _fits(result, _MARIADB_DEPTH, math.inf)

@@ -18,7 +18,7 @@ from distcron_app.models import Attempt, Run, RunOutput
 def store_output(
     rows: Iterable[RunOutput], fields: Sequence[str] = ("output", "traceback")
 ) -> None:
-    """Replace these texts of runs."""
+    """Insert or replace the given text fields of each run's output row."""
     for batch in batches(rows, _text_length):
         unique = None if connection.vendor == "mysql" else ["run"]
         RunOutput.objects.bulk_create(
@@ -30,7 +30,10 @@ def store_output(
 
 
 def store_logged_errors(reports: Iterable[Finished]) -> None:
-    """Store the logged errors of runs that the caller has locked. Other runs cost no query."""
+    """Store the logged errors of runs that the caller has locked.
+
+    There is no query if none of the runs logged an error.
+    """
     logged = {report.run_id: report for report in reports if report.logged_error_count}
     if not logged:
         return
@@ -45,7 +48,10 @@ def store_logged_errors(reports: Iterable[Finished]) -> None:
 
 
 def store_attempts(attempts: Sequence[Attempt]) -> None:
-    """Insert attempts. One without text gets its run's, which the next start will clear."""
+    """Insert attempts, copying the run's output to each attempt that has none.
+
+    The next start of the run clears its output.
+    """
     run_ids = inline_ids([attempt.run_id for attempt in attempts])
     texts = RunOutput.objects.filter(run__in=run_ids).in_bulk()
     for attempt in attempts:
@@ -53,7 +59,7 @@ def store_attempts(attempts: Sequence[Attempt]) -> None:
             attempt.output = attempt.output or text.output
             attempt.traceback = attempt.traceback or text.traceback
             attempt.first_logged_error = attempt.first_logged_error or text.first_logged_error
-    # Not bulk_create(), which needs a statement for every 80 rows on SQLite.
+    # Avoid bulk_create(), which needs a statement for every 80 rows on SQLite.
     for batch in batches(attempts, _text_length):
         insert_instances(batch)
 

@@ -34,7 +34,10 @@ def report_progress(progress: Mapping[int, tuple[float, str]], tokens: Tokens) -
 def store_checkpoints(
     checkpoints: Mapping[int, Any], tokens: Tokens, *, as_text: bool = False
 ) -> None:
-    """Store each run's checkpoint for later attempts. ``as_text`` suits any encoding."""
+    """Store each run's checkpoint for later attempts.
+
+    With ``as_text``, checkpoints are stored in a form that any database encoding accepts.
+    """
     is_mysql = connection.display_name == "MySQL"
     with atomic():
         rows = [
@@ -67,9 +70,10 @@ def add_details(details: Mapping[int, dict[str, Any]], tokens: Tokens) -> None:
 
 
 def record_late_starts(starts: Mapping[int, datetime], tokens: Tokens) -> None:
-    """Move each attempt's start to the time at which its job began. Repeating it is harmless.
+    """Move each attempt's start to the time at which its job began. This is idempotent.
 
-    This includes a transactional run, which has committed its own success.
+    Successful runs are updated too, because a transactional run has already committed its own
+    success.
     """
     with atomic():
         owned = lock_owned(tokens, [Run.State.RUNNING, Run.State.SUCCEEDED])

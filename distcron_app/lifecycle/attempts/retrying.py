@@ -59,7 +59,8 @@ def queue_retries(reports: Sequence[Finished]) -> dict[int, datetime]:
 def _superseded(runs: Iterable[Run]) -> set[int]:
     """Return the runs with ``retry_stops_at_next`` during which a scheduled time has passed.
 
-    ``next_run_at`` does not show this, because skipping that time has moved it on.
+    The schedule's newest run shows this. ``next_run_at`` does not, because it advanced when that
+    time was skipped.
     """
     ids = [
         run.pk
@@ -98,7 +99,7 @@ def _retry_deadline(run: Run, schedule: Schedule) -> datetime | None:
     return first + timedelta(seconds=schedule.total_timeout_seconds)
 
 
-# The fields that ``queue_retries`` reads. Any other would cost a query for each run.
+# The fields that ``queue_retries`` loads. Reading any other field would cost a query per run.
 _RETRY_INPUTS = (
     *Run.SCHEDULED_TIME_FIELDS,
     *("attempt", "recoveries", "node", "fencing_token", "progress_percent", "progress_message"),

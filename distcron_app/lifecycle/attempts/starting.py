@@ -68,7 +68,7 @@ def start(runs: Sequence[ClaimedRun], node_id: UUID, *, new_token: str | None = 
         return start_batch(runs, node_id, new_token)
     with atomic():
         started = start_batch(runs, node_id, new_token)
-        # The earlier attempt's text is kept in its Attempt row.
+        # Clear the earlier attempt's output, which is kept in its Attempt row.
         RunOutput.objects.filter(run__in=inline_ids(started & retry_ids)).delete()
     return started
 

@@ -30,7 +30,8 @@ _FROM_SCHEDULE = {
     for name, column in zip(ScheduleSnapshot._fields, SNAPSHOT_COLUMNS, strict=True)
     if name not in _FROM_RUN
 }
-# The fields that ``to_claimed_runs`` reads. Any other would cost a query if it were deferred.
+# The fields that ``to_claimed_runs`` reads. Reading any other field would cost a query if it were
+# deferred.
 RUN_FIELDS = (
     *("id", *_FROM_RUN),
     *Run.SCHEDULED_TIME_FIELDS,

@@ -120,7 +120,7 @@ def claim(decisions: Sequence[Decision], node_id: UUID, *, may_start: bool) -> C
 
 
 def _lock_unchanged(decisions: Collection[Decision]) -> dict[int, _Claim]:
-    """Lock the available schedules, and return by id those that are as the node read them."""
+    """Lock the available schedules, and return those unchanged since the node read them."""
     by_id = {decision.schedule_id: decision for decision in decisions}
     columns = (*_GUARD_COLUMNS, *_COUNTER_COLUMNS, *SNAPSHOT_COLUMNS, *OVERLAP_FIELDS)
     selected = (
@@ -173,7 +173,8 @@ def _admit(claim: _Claim, row: PlannedRow, now: datetime) -> Admission:
         action: OverlapAction = "queue" if row.reason == Run.Reason.CATCH_UP else "skip"
         return Admission(action, row.reason, row.details)
     admission = admit(claim.policy, claim.existing, due_at=row.due_at, now=now)
-    # A run that start jitter delays would be skipped later, behind the rest of its catch-up.
+    # Queue a catch-up run that would be skipped as overlapping. Do the same if start jitter delays
+    # it, because it would be skipped later, behind the rest of its catch-up.
     if claim.decision.is_catch_up and (admission.action == "skip" or row.due_at > now):
         return Admission("queue", Run.Reason.CATCH_UP)
     return admission
@@ -300,12 +301,13 @@ def insert_occurrences(runs: Iterable[NewRun]) -> dict[int, NewRun]:
     occurrence was claimed before an edit moved ``next_run_at`` back.
     """
     wanted = {(run.schedule_id, run.scheduled_at.astimezone(UTC)): run for run in runs}
-    # In key order: two batches that insert in different orders deadlock on InnoDB.
+    # Insert in key order, because two batches that insert in different orders deadlock on InnoDB.
     new = sorted(wanted.keys() - _run_ids(wanted).keys())
     rows = [wanted[key] for key in new]
     if returned := insert_rows(Run, NewRun._fields, rows):
         return dict(zip(returned, rows, strict=True))
-    # MySQL has no RETURNING, and the ids of one statement need not be consecutive.
+    # Read the ids back. MySQL has no RETURNING, and the ids of one statement need not be
+    # consecutive.
     ids = _run_ids(new)
     return {ids[key]: wanted[key] for key in new}
 

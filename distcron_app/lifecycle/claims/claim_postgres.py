@@ -1,6 +1,6 @@
 """Claim ordinary runs on PostgreSQL, with one statement per batch.
 
-It takes only runs that no policy can affect: they start now, and their schedule has no open run,
+An ordinary run is one that no policy can affect: it starts now, and its schedule has no open run,
 concurrency key or run limit.
 """
 
@@ -70,12 +70,15 @@ def _ordinary_run(decision: Decision, run_id: int, *, may_start: bool) -> Claime
 NEXT_RUN_GUARD = "AND s.next_run_at IS NOT DISTINCT FROM p.seen"
 FENCING_GUARD = "AND s.fencing_token = p.fencing_token"
 UNIQUE_RUN_GUARD = "ON CONFLICT (schedule_id, scheduled_at) DO NOTHING"
-# With "=", stale statistics make the planner scan the index of active schedules once for each id.
+# Avoid "=", with which stale statistics make the planner scan the index of active schedules once
+# for each id.
 _ACTIVE_GUARD = "AND s.state IS NOT DISTINCT FROM 'active'"
 _DEFINITION_GUARD = f"""AND s.version = p.version
     AND (p.digest IS NULL OR p.digest = {definition_digest_sql("postgresql", "s")})"""
 
-# It cannot miss a run claimed after its snapshot, because that claim changed the fencing token.
+# The check for open runs cannot miss a run that was claimed after the statement's snapshot, because
+# that claim changed the schedule's fencing token.
+#
 # The lateral subquery forces a lookup by key. The planner underestimates the rows that match so
 # many conditions, and would otherwise compare every due schedule with every requested one.
 _CLAIM_ORDINARY_SQL = f"""

@@ -1,6 +1,7 @@
-"""The columns of a schedule on which a node's decision rests, and their digest.
+"""The columns of a schedule that a node's decision depends on, and their digest.
 
-The id and version do not identify them: ``flush``, ``loaddata`` and a restore reuse both.
+A claim compares the digest, because the same id and version can have other values: ``flush``,
+``loaddata`` and a restore reuse both.
 """
 
 from __future__ import annotations
@@ -15,7 +16,8 @@ from distcron_app.timetable.planning import POLICY_COLUMNS
 
 RULE_COLUMNS = (*POLICY_COLUMNS, *TIMETABLE_FIELDS)
 _COLUMNS = ("version", "concurrency_key", *RULE_COLUMNS, *SNAPSHOT_COLUMNS)
-# As Django writes the cast, which the two forms of the digest must share.
+# These casts must match what Django writes for Cast(), so that the raw SQL and the ORM expression
+# give the same digest.
 _ARGUMENTS_SQL = {
     "postgresql": "{}::text",
     "mysql": "CAST({} AS char)",

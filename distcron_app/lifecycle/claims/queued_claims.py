@@ -52,15 +52,15 @@ _CANDIDATE_FIELDS = ("id", "schedule_id", "concurrency_key", "backfill_id", "tri
 def claim_queued(
     owner_tokens: Mapping[int, str], node_id: UUID, *, only_if_active: Collection[int] = ()
 ) -> Claimed:
-    """Claim queued runs. ``owner_tokens`` maps their ids to new owner tokens, first runs first.
+    """Claim queued runs. ``owner_tokens`` maps their ids to new owner tokens, in claim order.
 
-    A run stays queued while its scope is at the concurrency limit, or its backfill is. A run
-    delayed by start jitter gets its overlap decision only now, and is skipped if the schedule was
-    paused meanwhile. Other scheduled runs wait for the resume. Scopes and schedules are locked
-    first, as in ``claim``, so each function sees the other's runs.
+    A run stays queued while its scope or its backfill is at the concurrency limit. A run delayed by
+    start jitter gets its overlap decision only now, and is skipped if the schedule was paused
+    meanwhile. Other scheduled runs wait for the resume. Scopes and schedules are locked first, as
+    in ``claim``, so each function sees the other's runs.
 
-    The node has no lock or slot for the run ids in ``only_if_active``. They are never claimed, but
-    get their overlap decision if another run is in their way.
+    The node has no lock or slot for the run ids in ``only_if_active``. Those runs are never
+    claimed, but get their overlap decision if another run blocks them.
     """
     if not owner_tokens:
         return Claimed()
@@ -111,7 +111,7 @@ def _count_others(
 
 
 class _Batch:
-    """The decisions for locked runs, each of which counts against the next."""
+    """Decides on locked runs in order. Each decision takes the earlier ones into account."""
 
     def __init__(
         self,
@@ -157,7 +157,8 @@ class _Batch:
         """Store the decisions, and queue the followers of the runs that they ended."""
         schedules, now = self.schedules, self.now
         runs = _write_queued_claims(self.claimed, schedules, owner_tokens, node_id, now)
-        # Before the replacing runs are stored as waiting, or they would replace themselves.
+        # Replace the older runs first. If the new runs were already stored as waiting, they would
+        # replace themselves.
         replaced = replace_runs(self.replacing, now)
         update_instances(self.decided, ["state", "reason", "details", "finished_at"])
         skipped = [run for run in self.decided if run.state == Run.State.SKIPPED]

@@ -36,11 +36,14 @@ from distcron_app.models.relations import has_relations, protected_ids
 
 SCHEDULES_PER_STEP = 500
 _NEVER_ALERTING = (Run.State.SUCCEEDED, Run.State.CANCELLED)
-# A search by count reads the runs that stay, so schedules with a high limit share fewer queries.
+# The maximum number of kept runs that one search by count reads. Schedules with a high limit are
+# therefore searched in smaller groups.
 _RETAINED_PER_SEARCH = 10_000
-# Allows for runs that are over the count limit, but stay because they could be claimed again.
+# Extra rows in a sample, for runs that are over the count limit but are kept, because their
+# scheduled time could otherwise be claimed again.
 _CLAIMABLE_MARGIN = 2 * SCHEDULES_PER_STEP
-# An expired partition may have to wait for a backup, and is rolled up before it is dropped.
+# Extra time for dropping an expired partition, which may have to wait for a backup and is added to
+# the daily totals first.
 _PARTITION_DROP_MARGIN = timedelta(days=1)
 
 
@@ -51,7 +54,8 @@ class Search(abc.ABC):
     schedule_ids: Sequence[int]
     states: tuple[str, ...]
     retention: Retention
-    # Runs that have ended since then stay if they may still raise an alert.
+    # The alert scan has not read the runs that ended after this time. They are kept if they may
+    # still raise an alert.
     unscanned_since: datetime | None = None
     # The expired runs that ``find`` has passed over, because the project's rows protect them.
     protected: set[int] = dataclasses.field(default_factory=set, init=False, compare=False)
@@ -64,7 +68,7 @@ class Search(abc.ABC):
     def find(self, limit: int) -> dict[int, str]:
         """Return up to ``limit`` runs, as the ids and versions that ``delete_runs`` takes."""
         while True:
-            # Protected runs stay, so they must not use up the limit.
+            # Read more rows than the limit, because protected runs are kept and must not use it up.
             size = limit + 2 * len(self.protected)
             source, params = self.source(size)
             with indexed_cursor() as cursor:
@@ -113,8 +117,9 @@ class _ByAge(Search):
 class _ByCount(Search):
     """Ranks a sample of the runs, because ranking a long backlog for each batch is too slow.
 
-    Any sample is safe: a run with ``count`` newer runs in it is over the limit. It is large enough
-    to contain ``limit`` such runs, even if it also contains every run that stays.
+    Any sample is safe: a run that has ``count`` newer runs in the sample is over the limit. The
+    sample is large enough to contain ``limit`` expired runs, even if it also contains every run
+    that is kept.
     """
 
     count: int
@@ -202,13 +207,17 @@ def count_expired(ids: Sequence[int], limits: PruneOptions) -> tuple[int, int]:
 def _by_age(
     ids: Sequence[int], retention: Retention, *, now: datetime, delay: timedelta = timedelta()
 ) -> Iterator[_ByAge]:
-    """The age limit is extended by ``delay`` for runs that will be dropped with their partition."""
+    """Yield the searches by age.
+
+    The age limit is extended by ``delay`` for runs that will be dropped with their partition.
+    """
     for states, days, _count in retention.by_states:
         if not days:
             continue
         before = now - timedelta(days=days)
         if delay and timedelta(days=days) == default_retention():
-            # A separate query, which skips the time partitions.
+            # Runs without a scheduled time are not in the time partitions, so they get no delay. A
+            # separate query for them can skip those partitions.
             yield _ByAge(
                 schedule_ids=ids,
                 states=states,

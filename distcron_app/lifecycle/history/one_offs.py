@@ -24,7 +24,8 @@ from distcron_app.models import (
 )
 from distcron_app.models.relations import has_relations, protected_ids
 
-# Each is one condition, and SQLite limits the depth of an expression. Others wait for a later pass.
+# The maximum number of distinct retention periods per pass. Each adds a condition, and SQLite
+# limits the depth of an expression. The rest wait for a later pass.
 _MAX_RETENTIONS = 200
 _DB_SET_NULL = getattr(models, "DB_SET_NULL", None)  # new in Django 6.1
 
@@ -53,7 +54,7 @@ def expired_one_offs(schedule_id: int | None = None) -> ScheduleQuerySet:
     for days, retention in retentions[:_MAX_RETENTIONS]:
         is_expired |= Q(keep_days=days) & _is_older(retention)
     if since := NotificationLook.objects.unscanned_since():
-        # These runs may still raise an alert.
+        # Keep one-offs with runs that the alert scan has not read, which may still raise an alert.
         unscanned = Run.objects.filter(schedule=OuterRef("pk"), finished_at__gte=since)
         finished = finished.filter(~Exists(unscanned))
     return _unprotected(finished.filter(is_expired, *(~Exists(rows) for rows in _dependents())))
@@ -64,7 +65,7 @@ def delete_one_offs(ids: Collection[int], expired: ScheduleQuerySet) -> list[str
     with atomic():
         rows = lock_available(Schedule.objects.filter(pk__in=ids).order_by("pk"))
         locked = list(rows.values_list("pk", flat=True))
-        # Checked again under the lock, which an edit, a retry and a manual run also take.
+        # Check the expiry again under the lock, which an edit, a retry and a manual run also take.
         keys = dict(_unprotected(expired.filter(pk__in=locked)).values_list("pk", "key"))
         ChainStart.objects.filter(run__schedule__in=keys).delete()
         Run.objects.filter(schedule__in=keys).only("pk").delete()
@@ -96,7 +97,7 @@ def _is_older(retention: Retention) -> Q:
 
 
 def _dependents() -> Iterator[models.QuerySet[models.Model]]:
-    """Yield the rows that keep a one-off: chain links, and a project's rows that need it."""
+    """Yield the rows that prevent a one-off's deletion: chain links and the project's rows."""
     for relation in Schedule._meta.get_fields(include_hidden=True):
         if not isinstance(relation, models.ManyToOneRel):
             continue

@@ -1,8 +1,8 @@
 """Prune whole partitions of the runs table: detach, roll up into daily totals, drop.
 
 Runs that must be retained are reinserted in the transaction that detaches the partition. Nothing
-writes to it after that, so it is rolled up in several transactions, each of which saves its
-position in the table comment. Charts are incomplete until the last one.
+writes to the partition after that, so it is rolled up in several transactions, each of which saves
+its position in the table comment. Charts are incomplete until the last transaction.
 """
 
 from __future__ import annotations
@@ -31,9 +31,11 @@ from distcron_app.models.relations import referenced_ids
 
 # A partition with more runs to retain is pruned row by row instead.
 _MAX_RETAINED_RUNS = 10_000
-# 4 GiB. A step holds back vacuum for seconds, and writes one row per schedule and day.
+# The number of blocks (4 GiB) that one roll-up transaction reads. A step of this size holds back
+# vacuum for seconds, and writes one row per schedule and day.
 _BLOCKS_PER_STEP = 524_288
-# Identifies a detached partition. Followed by its start, its end and the next block to read.
+# The start of the table comment that identifies a detached partition. The rest of the comment has
+# the partition's start, its end and the next block to read.
 _COMMENT_PREFIX = "distcron pruned"
 
 
@@ -73,7 +75,7 @@ def expired_partitions() -> list[Partition]:
     if retention is None:
         return []
     limit = database_now() - retention
-    # Later runs may still raise an alert.
+    # Keep the runs that the alert scan has not read yet, because they may still raise an alert.
     limit = min(limit, NotificationLook.objects.unscanned_since() or limit)
     return [each for each in partitions() or () if each.end <= limit]
 
@@ -101,7 +103,7 @@ def drop_partitions(
     return dropped
 
 
-# One index probe per schedule: an anti-join might read the whole history.
+# Probe the index once per schedule, because an anti-join might read the whole history.
 _NEWEST_RUNS_SQL = """
 SELECT newest.id FROM distcron_schedule s
 CROSS JOIN LATERAL (SELECT id FROM {name} WHERE schedule_id = s.id
@@ -136,11 +138,13 @@ def _try_detach(partition: Partition) -> None:
         "most": _MAX_RETAINED_RUNS,
     }
     with connection.cursor() as cursor:
-        # The slowest query runs before locking; a partition's newest runs do not change.
+        # Run the slowest query before locking. This is safe, because a partition's newest runs do
+        # not change.
         cursor.execute(_NEWEST_RUNS_SQL.format(name=partition.name), params)
         params["newest"] = [pk for (pk,) in cursor.fetchall()]
         if len(_retained_run_ids(cursor, partition, params)) <= _MAX_RETAINED_RUNS:
-            # Jobs need these at once, and the roll-up comes only after the runs have disappeared.
+            # Record each schedule's last success before detaching. Jobs read it at any time, and
+            # the roll-up happens only after the runs have left the table.
             cursor.execute(record_successes_sql(partition.name))
             with_table_lock(lambda cursor: _detach(cursor, partition, params))
 
@@ -148,7 +152,8 @@ def _try_detach(partition: Partition) -> None:
 def _retained_run_ids(cursor: Any, partition: Partition, params: dict[str, Any]) -> list[int]:
     cursor.execute(_RETAINED_RUNS_SQL.format(name=partition.name), params)
     retained = {pk for (pk,) in cursor.fetchall()}
-    # Pruning row by row applies the on_delete of the project's relations.
+    # Retain the runs that the project refers to. They are pruned row by row, which applies the
+    # on_delete of the project's relations.
     for referenced in referenced_ids(Run):
         sql, values = referenced.query.sql_with_params()
         cursor.execute(

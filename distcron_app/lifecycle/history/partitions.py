@@ -38,7 +38,7 @@ Result = TypeVar("Result")
 PARTITIONS_AHEAD = 3
 # The first partition starts at least this far ahead, leaving time to validate the table.
 _VALIDATION_TIME = timedelta(days=1)
-# Longer than the one second after which PostgreSQL cancels a blocking autovacuum.
+# The timeout must exceed one second, after which PostgreSQL cancels a blocking autovacuum.
 _LOCK_TIMEOUT = "2s"
 _RETRY_DELAY_SECONDS = 1.0
 _LOCK_FAILURES = ("55P03", "40P01")  # lock_not_available, deadlock_detected
@@ -150,7 +150,8 @@ def partition_runs(
             lambda cursor: _convert_table(cursor, start, planned), tries=_INTERACTIVE_TRIES
         )
     except BaseException:
-        # If the table is busy, a node drops the constraint long before it rejects a row.
+        # If the table is too busy to drop the constraint now, a node drops it later, long before it
+        # could reject a row.
         with contextlib.suppress(PartitionsRefused):
             drop_leftover_constraint()
         raise
@@ -243,7 +244,8 @@ WHERE indrelid = 'distcron_run'::regclass
   AND (NOT indisunique OR EXISTS (SELECT FROM pg_attribute WHERE attrelid = indrelid
                                   AND attname = 'scheduled_at' AND attnum = ANY (indkey)))
 """
-# PostgreSQL chooses the names of a partition's indexes if they are created through the parent.
+# Pairs each index of the original table with the parent's index. The names cannot be derived,
+# because PostgreSQL chooses them for indexes that are created through the parent.
 _REST_INDEXES = """
 SELECT own.relname, root.relname
 FROM pg_index JOIN pg_class own ON own.oid = indexrelid
@@ -264,7 +266,8 @@ def _convert_table(cursor: Any, start: datetime, planned: Sequence[Partition]) -
         "AND conrelid = 'distcron_run'::regclass"
     )
     if cursor.fetchone() is None:
-        # A node dropped the constraint between tries. Attaching would now scan under the lock.
+        # A node dropped the constraint between tries. Without it, attaching would scan the whole
+        # table under the lock, so give up.
         raise PartitionsRefused(_("another session is changing the partitions. Try again later."))
     cursor.execute(_INDEXES)
     indexes = cursor.fetchall()
@@ -334,7 +337,7 @@ def _quoted(name: str) -> str:
 
 
 def _literal(at: datetime) -> str:
-    """Return a timestamp for DDL, which takes no parameters with server-side binding."""
+    """Return a timestamp as an SQL literal, because DDL takes no server-side parameters."""
     return f"'{at.isoformat()}'"
 
 

@@ -97,7 +97,8 @@ def delete_runs(candidates: Mapping[int, str]) -> int:
             delete_with_sql: [pk for pk in ids if pk not in related],
             _delete_referenced: [pk for pk, rows in related.items() if not rows.protecting],
         }
-        # Check again: an edit may have moved next_run_at back since the runs were found.
+        # Repeat the is_unclaimable() check, because an edit may have moved next_run_at back since
+        # the runs were found.
         return sum(
             delete(cursor, f"{among('r.id', group)} AND {is_unclaimable()}")
             for delete, group in groups.items()
@@ -110,7 +111,8 @@ def _lock(cursor: CursorWrapper, ids: Collection[int]) -> list[tuple[int, str]]:
     features = connection.features
     lock = "FOR UPDATE" if features.has_select_for_update else ""
     skip = "SKIP LOCKED" if features.has_select_for_update_skip_locked else ""
-    # NOT, so that an index on the state is never preferred to the primary key.
+    # Write the state condition with NOT, so that the planner never prefers an index on the state to
+    # the primary key.
     cursor.execute(
         f"SELECT r.id, {RUN_VERSION} FROM {runs_by('PRIMARY')} "
         f"WHERE {among('r.id', ids)} AND NOT ({has_state(Run.OPEN_STATES)}) {lock} {skip}"
@@ -158,7 +160,8 @@ def _delete_portable(cursor: CursorWrapper, condition: str) -> int:
     for table in _RELATED_TABLES:
         cursor.execute(f"DELETE FROM {table} WHERE {among('run_id', ids)}")
     if connection.vendor == "mysql":
-        # A join, because for IN, MySQL may scan the whole key and wait for unrelated locked runs.
+        # Delete with a join. With IN, MySQL may scan the whole primary key and wait for unrelated
+        # locked runs.
         keys = " UNION ALL ".join(f"SELECT {pk:d} AS id" for pk in ids)
         cursor.execute(f"DELETE r FROM ({keys}) pruned STRAIGHT_JOIN {runs} ON r.id = pruned.id")
     else:

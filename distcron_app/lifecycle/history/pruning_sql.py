@@ -18,13 +18,14 @@ from distcron_app.db import connection
 from distcron_app.lifecycle.arrays import array_literal
 from distcron_app.models import Run
 
-# Changes if the run is retried. Text is faster to fetch than a datetime.
+# A run's version is its finish time, which changes if the run is retried. It is cast to text, which
+# is faster to fetch than a datetime.
 RUN_VERSION = "CAST(r.finished_at AS CHAR(40))"
 _STATES = (*Run.ENDED_STATES, *Run.BROKEN_STATES)
 _SUMS = (*_STATES, "timed", "total_seconds")
 _COLUMNS = ", ".join(("schedule_id", "day", *_SUMS, "longest_seconds", "last_success_at"))
-# The time that a run contributes to ``queries.history.last_success``. A chained run inherits it.
-# The chain start of a manual run has no schedule.
+# The time that a run contributes to ``queries.history.last_success``. A chained run inherits the
+# time from its ChainStart. A manual repeat does not count, because its ChainStart has no schedule.
 _SUCCESS_AT = """CASE state WHEN 'succeeded' THEN coalesce(scheduled_at, (
     SELECT c.scheduled_at FROM distcron_chainstart c
     WHERE c.run_id = id AND c.schedule_id IS NOT NULL AND c.scheduled_at <= finished_at
@@ -83,8 +84,8 @@ def is_unclaimable() -> str:
     A stale claim fails the ``next_run_at`` check regardless of pruning. The latest occurrence is
     needed to replan a schedule that was changed without ``save()``.
     """
-    # Scalar subqueries, because EXISTS may be planned as a join with the whole history. The outer
-    # one is NULL if the schedule was deleted.
+    # Use scalar subqueries, because EXISTS may be planned as a join with the whole history. The
+    # outer subquery is NULL if the schedule was deleted.
     return f"""(r.scheduled_at IS NULL OR coalesce((
         SELECT (s.next_run_at IS NULL OR r.scheduled_at < s.next_run_at) AND (
           SELECT newer.scheduled_at FROM {runs_by("distcron_run_occurrence", "newer")}
@@ -111,7 +112,8 @@ def roll_up_sql(table: str, condition: str = "TRUE") -> str:
         FROM {table} WHERE {condition} GROUP BY schedule_id, day
     """
     if vendor == "mysql":
-        # Conflict on the primary key. A conflict on another key locks gaps, which can deadlock.
+        # Supply the existing row's id, so that the upsert conflicts on the primary key. A conflict
+        # on another key locks gaps, which can deadlock.
         columns += ", id"
         rows = f"""
             SELECT added.*, existing.id FROM ({rows}) added
@@ -142,7 +144,7 @@ def _on_conflict(vendor: str) -> str:
         greatest = "GREATEST" if vendor == "postgresql" else "MAX"
     old = "distcron_runday.{}".format
     sums = [f"{name} = {old(name)} + {new.format(name)}" for name in _SUMS]
-    # Except on PostgreSQL, the greater of a value and NULL is NULL.
+    # coalesce() is needed because, except on PostgreSQL, the greater of a value and NULL is NULL.
     pairs = {n: f"{old(n)}, {new.format(n)}" for n in ("longest_seconds", "last_success_at")}
     maxima = [f"{name} = coalesce({greatest}({both}), {both})" for name, both in pairs.items()]
     return f"{head} {', '.join([*sums, *maxima])}"

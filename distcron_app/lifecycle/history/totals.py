@@ -36,9 +36,10 @@ Period = RunTotal.Period
 # The length of each period.
 _MINUTES = {Period.MINUTE: 1, Period.HOUR: 60, Period.DAY: 24 * 60}
 _RETENTION = {Period.MINUTE: timedelta(hours=48), Period.HOUR: timedelta(days=14)}
-# Older events, delayed by a database outage, are counted in the oldest open minute.
+# The number of recent minutes that can still be counted in. Older events, delayed by a database
+# outage, are counted in the oldest of these minutes.
 _OPEN_MINUTES = 60
-# After this time, no node writes to a day's rows any more.
+# A day's rows are merged only after this time, when no node writes to them any more.
 _MERGE_AFTER = timedelta(days=2)
 _MERGE_BATCH_DAYS = 7
 
@@ -275,7 +276,7 @@ _MILLISECOND = timedelta(milliseconds=1)
 def _upsert(rows: Iterable[RunTotal]) -> None:
     key: Any = ["period", "start", "node"]
     if not connection.features.supports_update_conflicts_with_target:
-        key = None  # MySQL and MariaDB take any unique key
+        key = None  # MySQL and MariaDB take no conflict target, and use any unique key
     RunTotal.objects.bulk_create(
         rows, update_conflicts=True, update_fields=_COLUMNS, unique_fields=key
     )

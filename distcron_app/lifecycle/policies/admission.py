@@ -1,8 +1,8 @@
 """Apply start jitter, the overlap policy and the run limit to a new run.
 
-The claim of a scheduled time calls ``admit()``. If start jitter delays the run, its claim from the
-queue calls it again. A scheduled run counts towards the limit unless it is skipped, so whatever
-skips a queued one must call ``uncount()``.
+The claim of a scheduled time calls ``admit()``. If start jitter delays the run, ``admit()`` is
+called again when the run is claimed from the queue. A scheduled run counts towards ``max_runs``
+unless it is skipped, so any code that skips a queued run must call ``uncount()``.
 """
 
 from __future__ import annotations
@@ -39,7 +39,10 @@ _DELAYED = Admission("queue")
 
 
 def admit(policy: Schedule, existing: OpenRuns, *, due_at: datetime, now: datetime) -> Admission:
-    """Decide for a run whose start jitter, if any, ends at ``due_at``. Runs no query."""
+    """Decide whether a run starts, waits or is skipped, without a query.
+
+    ``due_at`` is the end of the run's start jitter, if it has any.
+    """
     if due_at > now:
         return _DELAYED
     action = overlap_action(policy, existing)
@@ -62,7 +65,7 @@ def count(
     """Return the ``COUNT_FIELDS`` of an active schedule after these new scheduled runs."""
     runs_planned += sum([each.action != "skip" for each in admissions])
     if next_run_at is None or runs_left(max_runs, runs_planned) == 0:
-        # The lazy text is translated once, when the batch is written.
+        # The reason stays lazy here, so that it is translated only once, when the batch is written.
         return runs_planned, None, Schedule.State.EXHAUSTED, Schedule.EXHAUSTED_REASON
     return runs_planned, next_run_at, Schedule.State.ACTIVE, state_reason
 
@@ -80,7 +83,8 @@ def uncount(skipped: Iterable[Run], now: datetime) -> None:
     rows = Schedule.objects.filter(pk_in(counts)).order_by("pk")
     schedules = list(lock_available(rows))
     if len(schedules) < len(counts):
-        # Waiting can deadlock with a claim, which is worth a retry only if there is a limit.
+        # Some schedules are locked by another transaction. Waiting for them can deadlock with a
+        # claim and force a retry, so wait only for those with max_runs, where the count matters.
         others = rows.exclude(pk_in([each.pk for each in schedules])).exclude(max_runs=None)
         limited = Schedule.objects.filter(pk_in(list(others.values_list("pk", flat=True))))
         schedules += limited.select_for_update().order_by("pk")

@@ -1,7 +1,8 @@
 """Mark the runs that overlapped only because several periods were executed back to back.
 
-A node lets the runs of an ordinary job wait for each other after an outage. It cannot do that for
-chained runs and tasks, so their overlap policy skips them, and the mark makes them alert.
+After an outage, a node makes the runs of an ordinary job wait for each other. It cannot do that for
+chained runs and for Celery or Django tasks, so their overlap policy skips them. The mark makes
+those skips raise an alert.
 """
 
 from __future__ import annotations
@@ -77,7 +78,10 @@ def _first_of_chain(run: Run, runs: Mapping[int, Run]) -> Run:
 
 
 def _are_back_to_back(one: Run, other: Run) -> bool:
-    """Return whether a user chose the time of either, or both were due before the first began."""
+    """Return whether two runs overlapped because of a backfill or catch-up.
+
+    This is true if a user chose the time of either run, or if both were due before the first began.
+    """
     if one.pk == other.pk:
         return False
     if one.nominal_at or other.nominal_at:

@@ -1,7 +1,7 @@
-"""Mark the misfires that lose work although the user chose nothing that drops it.
+"""Mark the misfires that lose work although none of the user's policies asked for that.
 
-The mark makes them alert. It is set with the skip, so later edits do not change it, and the
-misfires of earlier releases have none.
+A marked misfire raises an alert. The mark is set when the run is skipped, so later edits do not
+change it, and misfires from earlier releases have none.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from distcron_app.timetable.limits import DEFAULT_CATCHUP_MAX
 
 
 def mark_missed(decisions: Sequence[Decision], skipped: Iterable[SkippedRun]) -> None:
-    """Set ``Run.MISSED`` in the details of those of a claim's skips to which it applies."""
+    """Set ``Run.MISSED`` in the details of a claim's misfires that lose work."""
     misfires = [run.run_id for run in skipped if run.reason == Run.Reason.MISFIRE]
     if not misfires:
         return
@@ -32,7 +32,10 @@ def mark_missed(decisions: Sequence[Decision], skipped: Iterable[SkippedRun]) ->
 
 
 def _marks(run: Run, kept_count: int) -> tuple[str, ...]:
-    """Return the marks of a misfire under the default window, beside which some times run."""
+    """Return the keys to set in the details of a misfire under the default catch-up window.
+
+    ``kept_count`` is the number of scheduled times that the same claim runs or queues.
+    """
     schedule, last = run.schedule, last_occurrence(run)
     assert schedule is not None  # noqa: S101 - the claim has locked it
     if schedule.misfire == Schedule.Misfire.SKIP:
@@ -42,7 +45,8 @@ def _marks(run: Run, kept_count: int) -> tuple[str, ...]:
     ):
         return ()
     if schedule.misfire == Schedule.Misfire.RUN_ALL and schedule.kind != Schedule.Kind.ONCE:
-        # The user's own limit would have dropped these times in any window.
+        # If the user's own catchup_max was reached, these times would have been dropped in any
+        # window.
         is_limited = kept_count == schedule.catchup_max != DEFAULT_CATCHUP_MAX
         return () if is_limited else (Run.MISSED, Run.NEEDS_BACKFILL)
     was_paused = schedule.state_at is not None and last <= schedule.state_at

@@ -17,8 +17,8 @@ from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.models import Run, RunQuerySet, Schedule
 from distcron_app.models.runs import unindexed
 
-# In the details of a chained run: the overlap policy that asked for its skip. The schedule's policy
-# may have changed since.
+# A key in the details of a skipped chained run, with the overlap policy that caused the skip. The
+# policy is stored because the schedule's may change later.
 BY_POLICY = "by_policy"
 # Stored in Run.cancel_cause and matched for translation, so the text must not change.
 REPLACE_CAUSE = "a newer occurrence replaces it"
@@ -55,7 +55,7 @@ class ScopeIndex:
     """Finds the scopes that a run counts for, without comparing it with every scope of a batch."""
 
     def __init__(self, scopes: Iterable[Scope]) -> None:
-        # By schedule id and by concurrency key.
+        # Each scope is listed under its schedule id and under its concurrency key.
         self._scopes: dict[int | str, list[Scope]] = {}
         for scope in scopes:
             self._scopes.setdefault(scope.schedule_id, []).append(scope)
@@ -86,7 +86,7 @@ class OpenRuns:
     waiting: int = 0
 
     def blocking(self, *, has_begun: bool) -> int:
-        """Return how many of them count towards the limit of a run; see ``overlap_action``."""
+        """Return how many runs count towards the concurrency limit; see ``overlap_action``."""
         return self.executing if has_begun else self.active
 
     @property
@@ -114,7 +114,7 @@ def overlap_action(
     queue_limits: dict[str, int] = {
         Schedule.Overlap.QUEUE_ONE: 1,
         Schedule.Overlap.QUEUE_ALL: schedule.max_queued,
-        # Always has room, because it replaces the waiting runs.
+        # This queue always has room, because the new run replaces the waiting ones.
         Schedule.Overlap.REPLACE: runs.waiting + 1,
     }
     queue_limit = queue_limits.get(policy, 0)
@@ -138,10 +138,11 @@ def open_runs(scopes: Collection[Scope]) -> dict[Scope, OpenRuns]:
 def active_runs(
     *, of_new: Collection[Scope], of_retries: Collection[Scope]
 ) -> dict[Scope, OpenRuns]:
-    """Like ``open_runs``, but count only the runs that can block one which is already queued.
+    """Like ``open_runs``, but count only the runs that can block an already queued run.
 
-    ``of_new`` has the scopes of first attempts, and ``of_retries`` those of later ones. No waiting
-    run blocks either, and no retry blocks another. A backlog may have any number of both.
+    ``of_new`` has the scopes of first attempts, and ``of_retries`` those of later attempts. Waiting
+    runs block neither kind, and a retry does not block another retry. Leaving these out matters,
+    because a backlog may have any number of them.
     """
     counts = _count_scopes(set(of_retries) - set(of_new), ("claimed", "running"))
     return counts | _count_scopes(of_new, ("claimed", "running", "retrying"))
@@ -202,7 +203,7 @@ def _count_open_runs(
 def _counts(
     column: str, values: frozenset[Any], groups: tuple[_Group, ...]
 ) -> models.QuerySet[Any, Any]:
-    """Select each group by its own range of an index, which passes over the other queued runs."""
+    """Select each group from its own range of an index, to avoid reading other queued runs."""
     parts = [
         _runs_of(group, column, values)
         .order_by()
@@ -226,14 +227,14 @@ def _runs_of(group: _Group, column: str, values: frozenset[Any]) -> RunQuerySet:
     elif group == "waiting":
         return runs.filter(_IN_QUEUE, concurrency_key__in=values).not_held()
     else:
-        # The index of keys has the whole backlog of a key.
+        # Avoid the index of concurrency keys, which contains a key's whole backlog.
         runs = runs.filter(unindexed(models.Q(concurrency_key__in=values)))
     if group == "retrying":
         return runs.in_lines().filter(attempt__gt=0)
     if group == "waiting":
         automatic = runs.in_lines().filter(attempt=0, trigger__in=Run.AUTOMATIC_TRIGGERS)
         return automatic.filter(unindexed(_IN_QUEUE)).not_held()
-    # One state at a time, because PostgreSQL may not search the index by a list of them.
+    # Filter by a single state, because PostgreSQL may not search the index by a list of states.
     return runs.filter(state=group)
 
 
@@ -268,7 +269,8 @@ def replace_runs(
             if state == Run.State.QUEUED:
                 blockers[pk] = runs.blocked_by if runs.active else None
             if action == "queue":
-                stopping.append(pk)  # also if it is queued, since it may be claimed meanwhile
+                # Include queued runs, because they may be claimed in the meantime.
+                stopping.append(pk)
     waiting = Run.objects.select_for_update().filter(pk_in(blockers), _IS_REPLACEABLE)
     skipped = list(waiting.only("schedule", "trigger").order_by("pk")) if blockers else []
     for run in skipped:

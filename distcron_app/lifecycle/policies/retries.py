@@ -13,7 +13,7 @@ from distcron_app.models import Schedule
 
 logger = logging.getLogger("distcron.lifecycle")
 
-# Exponential backoff reaches any limit by then; larger powers overflow.
+# Limit the exponent, because larger powers overflow. By then, the delay has reached any maximum.
 _MAX_DOUBLINGS = 40
 _GIVE_UP = f"{GiveUp.__module__}.{GiveUp.__qualname__}"
 # The fields that ``retry_policy`` reads.

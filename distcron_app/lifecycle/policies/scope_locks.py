@@ -27,7 +27,8 @@ def lock_scopes(keys: Collection[str], *, wait: bool = False) -> set[str]:
         existing = set(ScopeLock.objects.filter(pk__in=required).values_list("pk", flat=True))
         missing = sorted(required - existing)
         ScopeLock.objects.bulk_create(map(ScopeLock, missing), ignore_conflicts=True)
-        # If two transactions insert the same row, only the one that locks it proceeds.
+        # Lock the new rows too. If two transactions insert the same row, only the one that locks it
+        # proceeds.
         locked |= _lock(missing, wait=wait)
     return {key for key, bucket in buckets.items() if bucket in locked}
 

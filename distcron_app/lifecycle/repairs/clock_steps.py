@@ -17,7 +17,7 @@ from distcron_app.db import atomic
 from distcron_app.models import Attempt, Run, RunDay, Schedule, ScheduleQuerySet
 from distcron_app.models.relations import unprotected
 
-# Smaller corrections only delay a run by as much.
+# Clock corrections below this are ignored, because they delay a run by no more than that.
 CLOCK_TOLERANCE = timedelta(seconds=5)
 _MAX_EARLY_RUNS = 10_000
 _TOO_LATE = Q(state=Run.State.SKIPPED, reason__in=Run.MISSED_REASONS)
@@ -33,7 +33,8 @@ def last_occurrence(run: Run) -> datetime:
 def schedules_ahead(now: datetime) -> ScheduleQuerySet:
     """Return the schedules that were planned or decided at a time that is still to come."""
     limit = now + CLOCK_TOLERANCE
-    # The second condition finds a skipped span that began earlier.
+    # decided_at also finds a skipped range of times that began in the past but was recorded in the
+    # future.
     runs = Run.objects.filter(schedule=OuterRef("pk"))
     return Schedule.objects.alias(
         last_at=runs.last_scheduled("scheduled_at"), decided_at=runs.last_scheduled("finished_at")
@@ -41,10 +42,10 @@ def schedules_ahead(now: datetime) -> ScheduleQuerySet:
 
 
 def rewind(schedule: Schedule, *, force: bool = False) -> bool:
-    """Move a locked schedule back to its first future occurrence that has not run.
+    """Move a locked schedule back to its first future scheduled time that has not run.
 
-    Return True if it moved. It stays if runs after the present may have been pruned, since
-    those would run again, unless ``force`` is set.
+    Return True if it moved. Unless ``force`` is set, the schedule is not moved if runs for future
+    times may have been pruned, because those times would run again.
     """
     now, before = database_now(), schedule.next_run_at
     row = Schedule.objects.filter(pk=schedule.pk)
@@ -74,7 +75,8 @@ def rewind_open_runs() -> None:
     now = database_now()
     limit = now + CLOCK_TOLERANCE
     queued = Run.objects.filter(state=Run.State.QUEUED, due_at__gt=limit, backfill=None)
-    # Spread, catch-up and backfill runs are due in the future on purpose.
+    # Move only runs that should be due immediately. Runs with start jitter, and catch-up and
+    # backfill runs, are due in the future on purpose.
     due_at_once = Q(reason__in=[Run.Reason.OVERLAP, Run.Reason.RECOVERY, Run.Reason.AGAIN]) | Q(
         Q(scheduled_at=None) | Q(scheduled_at=F("due_at")), reason=Run.Reason.NONE
     )
@@ -89,7 +91,8 @@ def rewind_open_runs() -> None:
         for pk, run_id, ended_at, due_at in failed_ahead.values_list(
             "pk", "run", "ended_at", "run__due_at"
         ):
-            # The retry keeps its backoff. Moving the attempt too makes this happen only once.
+            # Keep the retry's backoff. The attempt's times are moved too, so that the next call
+            # does not move the retry again.
             if queued.filter(pk=run_id, due_at=due_at).update(due_at=now + (due_at - ended_at)):
                 Attempt.objects.filter(pk=pk).update(started_at=now, ended_at=now)
 
@@ -107,12 +110,16 @@ def _first_not_run(schedule: Schedule, now: datetime) -> datetime | None:
 
 
 def _may_have_pruned_runs(schedule: Schedule, now: datetime) -> bool:
-    # A run ends after its scheduled time, and pruning counts it under the day on which it ended.
+    # Look for daily totals of future days. A run ends after its scheduled time, and pruning counts
+    # it under the day on which it ended.
     return RunDay.objects.filter(schedule=schedule, day__gte=_jumped_to(schedule, now)).exists()
 
 
 def _jumped_to(schedule: Schedule, now: datetime) -> date:
-    """Return the day until which a skipped span shows that nothing ran; today without one."""
+    """Return the last day of the skipped range that covers the next scheduled time.
+
+    Nothing ran before that day. Return today if there is no such range.
+    """
     upcoming = schedule.first_after(now)
     covering = schedule.runs.filter(scheduled_at__lte=upcoming).order_by("-scheduled_at").first()
     return (now if covering is None else max(now, last_occurrence(covering))).date()

@@ -10,7 +10,10 @@ from distcron_app.models import Run
 
 
 def remove_label(name: str, since: datetime) -> None:
-    """Leave the label's open runs, and those that have ended ``since``, to any environment."""
+    """Clear the label on its open runs and on those that ended at or after ``since``.
+
+    Any environment can then handle these runs.
+    """
     runs = Run.objects.filter(Q(finished_at=None) | Q(finished_at__gte=since), environment=name)
-    # By id, because no index has the label, and MySQL would lock each row that it reads.
+    # Update by id. No index has the label, so MySQL would lock each row that it reads.
     Run.objects.filter(pk__in=list(runs.values_list("pk", flat=True))).update(environment=None)

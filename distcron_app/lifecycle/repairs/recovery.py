@@ -175,7 +175,7 @@ def release_scope(concurrency_key: str) -> list[tuple[Schedule, Released]]:
     """Apply ``release`` to the active runs with this concurrency key, grouped by schedule."""
     with atomic():
         runs = Run.objects.filter(concurrency_key=concurrency_key, state__in=Run.ACTIVE_STATES)
-        # The collation may also match other keys.
+        # Compare again in Python, because the database's collation may also match other keys.
         keyed = [run for run in runs if run.concurrency_key == concurrency_key]
         schedules = Schedule.objects.select_for_update().filter(
             pk__in={run.schedule_id for run in keyed}
@@ -204,8 +204,8 @@ def _release(schedule: Schedule, runs: QuerySet[Run]) -> Released:
 def can_recover(run: Run, max_recoveries: int) -> bool:
     """Return whether an interrupted run may be requeued.
 
-    ``max_recoveries`` is the schedule's current limit, or 0 if it was deleted. The limit stops a
-    job that kills its nodes, so graceful shutdowns do not count.
+    ``max_recoveries`` is the schedule's current limit, or 0 if it was deleted. The limit exists to
+    stop a job that kills its nodes, so graceful shutdowns do not count.
     """
     if run.state == Run.State.CLAIMED:
         return True
@@ -287,14 +287,14 @@ def _is_too_late(run: Run, now: datetime) -> bool:
 
 
 def _deadline_start(run: Run, schedule: Schedule) -> datetime:
-    """Return when the start deadline begins.
+    """Return the time from which the start deadline counts.
 
-    That is the scheduled time of a scheduled run plus its start jitter, unless a manual retry
-    delays it. Any other run may stand for a time long ago.
+    For a scheduled run, this is the scheduled time plus the start jitter, unless the run was
+    retried manually. Other runs use their due time, because their scheduled time may be long past.
     """
     is_delayed = run.is_jitter_pending or run.reason == Run.Reason.AGAIN
     if run.trigger == Run.Trigger.TIMETABLE and not is_delayed:
-        # Jitter that raw SQL has made invalid must not stop the sweep.
+        # Raw SQL may have stored invalid jitter settings, which must not stop the sweep.
         with contextlib.suppress(TimetableError):
             return schedule.spread(run.scheduled_time)
     due_at: datetime = run.due_at
@@ -372,7 +372,8 @@ def _recover_runs(
             if fencing_token is not None:
                 attempts.append(ended_attempt(run, reason, now))
                 run.owner_token, run.fencing_token = "", fencing_token
-            # Otherwise the tokens are kept, so that a late outcome is accepted.
+            # Without a new fencing token, the run keeps its tokens, so that a late outcome is
+            # accepted.
             run.state, run.reason, run.finished_at = final_state, reason, now
             run.error = detail
             run.fingerprint = reason if final_state in Run.BROKEN_STATES else None

@@ -67,8 +67,8 @@ def change_each(
 ) -> list[T]:
     """Call ``change`` in a transaction with those of ``ids`` that are in ``runs`` and unlocked.
 
-    If the database rejects that, it is called for parts of them, and a run that is rejected alone
-    is failed. Return the results of the calls.
+    If the database rejects the change, the runs are split into smaller groups and tried again. A
+    run that is rejected on its own is marked as failed. Return the results of the calls.
     """
     results: list[T] = []
 

@@ -1,4 +1,7 @@
-"""End queued runs whose job was renamed or removed. No node would claim them, yet they block."""
+"""End queued runs whose job was renamed or removed.
+
+No node would claim these runs, but they would block the other runs of their schedule.
+"""
 
 from __future__ import annotations
 
@@ -30,10 +33,10 @@ _IS_REPLACED = ~Q(job=F("schedule__job")) | _IS_REMOVED
 
 
 class UnknownJobRuns:
-    """A sweep step that takes one query every CHECK_SECONDS while any runs are queued.
+    """A sweep step that ends queued runs whose job no node has.
 
-    A run that has not begun is kept while its schedule names its job, which may be one that is
-    about to be deployed.
+    It takes one query every CHECK_SECONDS while any runs are queued. A run that has not begun is
+    kept while its schedule still names its job, because that job may be about to be deployed.
     """
 
     def __init__(self, config: Config, clock: Clock) -> None:
@@ -53,9 +56,11 @@ class UnknownJobRuns:
         groups = list(unknown.values_list("job", "queue").distinct())
         if not groups:
             return 0
-        # If the schedule still names the job, the nodes that have it may only be restarting.
+        # Also count nodes that stopped recently. If the schedule still names the job, the nodes
+        # that have it may only be restarting.
         patience = timedelta(seconds=self._config.deploy_allowance_seconds)
-        # Also those with an expired lease, which they renew after a database outage.
+        # Registered nodes count even if their lease has expired, because they renew it after a
+        # database outage.
         recent = Node.objects.scheduling().filter(
             IS_REGISTERED | Q(expires_at__gt=DatabaseNow(-patience))
         )

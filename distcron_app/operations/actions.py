@@ -69,7 +69,8 @@ class Action(Generic[P, R]):
     permission: str
     # Permissions that depend on the target objects or the options.
     extra_permissions: Callable[[Iterable[Any], Options], list[str]] | None = None
-    # Also required for a selection, because its confirmation reveals what a list would.
+    # A selection also requires this permission, because its confirmation page reveals the same data
+    # as a list.
     view_permission: str = permissions.VIEW_SCHEDULES
     requires_reason: bool = False
     # False for an object that the action would not change.
@@ -130,7 +131,7 @@ class Action(Generic[P, R]):
         call = inspect.signature(self.operation).bind(*args, **kwargs)
         name, target = next(iter(call.arguments.items()))
         if isinstance(target, Iterator):
-            # The permission check would exhaust it.
+            # Convert the iterator to a list, because the permission check would exhaust it.
             target = call.arguments[name] = list(target)
         self.check(kwargs["user"], target, **call.arguments)
         return self.operation(*call.args, **call.kwargs)
@@ -141,9 +142,10 @@ class BulkAction(Action[P, R]):
     """An action that changes the objects of a selection together."""
 
     step: steps.Step
-    # What ``step`` needs of each object. Operations read a schedule again under its lock.
+    # The queryset that loads the objects for ``step``. A few fields are enough, because operations
+    # read a schedule again under its lock.
     rows: Callable[[], QuerySet[Any]] = lambda: Schedule.objects.only("job")
-    # The states in which it changes an object that a filter selected.
+    # If a filter selected the objects, the action changes only those in these states.
     states: Collection[str] = ()
     is_newest_first: bool = False
     # Plural messages, which take a count.
@@ -163,7 +165,7 @@ class BulkAction(Action[P, R]):
 
 
 class _Deletion(BulkAction[P, R]):
-    """Reads the project's relations once for all schedules."""
+    """The delete action, which checks the project's related rows once for all schedules."""
 
     def refusals(self, user: Any, rows: Sequence[Any], /, **options: Any) -> list[str]:
         if user is None or not self.allows(user):

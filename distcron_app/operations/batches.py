@@ -23,7 +23,8 @@ from distcron_app.timetable.text.phrases import group_digits
 
 M = TypeVar("M", bound=Model)
 
-# With one overlong step, a request still ends well within gunicorn's default timeout of 30 s.
+# Keep requests short, so that even with one overlong step a request ends well within gunicorn's
+# default timeout of 30 s.
 _REQUEST_SECONDS = 5.0
 _STEP_SECONDS = 3.0
 _FIRST_STEP = 5
@@ -44,8 +45,8 @@ class Batch:
 
     ids: list[int]
     total: int = 0
-    # The end of the last run, or the start of the last pause, that was counted. Later ones are left
-    # alone, as are pauses with another reason than ``pause_reason``.
+    # The latest end of a run, or start of a pause, among the objects that were counted. The action
+    # ignores objects with a later time, and pauses whose reason differs from ``pause_reason``.
     latest: datetime | None = None
     pause_reason: str = ""
     step_size: int = _FIRST_STEP
@@ -53,7 +54,7 @@ class Batch:
     unchanged: int = 0
     # Counts by reason.
     skipped: dict[str, int] = dataclasses.field(default_factory=dict)
-    # JSON values that the user interface keeps for the end.
+    # JSON values that the user interface carries between requests, for use at the end.
     notes: dict[str, Any] = dataclasses.field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -99,7 +100,10 @@ class Batch:
 
     @property
     def is_by_filter(self) -> bool:
-        """Whether a filter selected the objects. It is a note, so that older releases accept it."""
+        """Whether a filter selected the objects.
+
+        This is stored in ``notes`` instead of a field, so that older releases accept the form.
+        """
         return bool(self.notes.get("by_filter"))
 
     @is_by_filter.setter
@@ -174,7 +178,8 @@ class Batch:
         if scale < 1:
             self.step_size = max(1, int(self.step_size * scale))
         else:
-            # Unchanged rows are cheap, so they say nothing about the cost of the next ones.
+            # Grow the step by the number of changed rows only. Unchanged rows are cheap, so they
+            # say nothing about the cost of the next ones.
             self.step_size = min(max(self.step_size, int(max(changed, 1) * scale)), _BATCH_SIZE)
 
 
@@ -185,5 +190,6 @@ def with_count(message: Any, count: int) -> str:
 
 def parse_ids(text: str) -> list[int]:
     """Parse comma-separated ids, ignoring invalid and repeated ones."""
-    # A longer id could exceed the column's range, which is an error on some databases.
+    # Ignore ids of more than 18 digits. They could exceed the column's range, which is an error on
+    # some databases.
     return list(map(int, dict.fromkeys(re.findall("(?<![^,])[0-9]{1,18}(?![^,])", text))))

@@ -70,7 +70,7 @@ def duplicate(
             copied,
             None,
             author,
-            trusted=True,  # Its action checks the permissions.
+            trusted=True,  # The action checks the permissions.
             # An invalid schedule can be copied, in order to repair the copy.
             exclude=DEFINED_FIELDS,
             details={"copy_of": schedule.key},
@@ -115,7 +115,10 @@ def move_to_zone(
 
 
 def set_field(rows: Locked, name: str, value: Any, author: Actor) -> list[Schedule]:
-    """Save a value in the locked schedules that lack it and are not in code, and return those."""
+    """Set a field on the locked schedules, and return those that changed.
+
+    Schedules that are defined in code are left unchanged.
+    """
     writes = []
     for row, key in rows.items():
         if getattr(row, name) != value and not row.is_in_code:
@@ -126,7 +129,7 @@ def set_field(rows: Locked, name: str, value: Any, author: Actor) -> list[Schedu
                 before,
                 author,
                 stored=stored,
-                trusted=True,  # Its action checks the permissions.
+                trusted=True,  # The action checks the permissions.
                 fields=[name],
                 idempotency_key=key,
             )
@@ -175,7 +178,7 @@ def delete_schedules(
     result = change_in_batches(schedules, "delete", delete, idempotency_key)
     deleted = {row.key for row in result.changed}
     left = sorted({key for parent in deleted for key in followers.get(parent, ())} - deleted)
-    if left and via != "cli":  # which prints them
+    if left and via != "cli":  # the CLI prints the followers itself
         logger.warning("parent_deleted followers=%s", ",".join(left))
     return StateChange(
         changed=result.changed,
@@ -191,7 +194,8 @@ def links_text(schedule: Schedule) -> list[str]:
 
 
 def _delete(schedules: Sequence[Schedule]) -> None:
-    # A queryset would pass itself to the receivers as ``origin``, instead of the schedule.
+    # If the project has signal receivers, delete one at a time. A queryset would pass itself to
+    # them as ``origin``, instead of the schedule.
     is_watched = pre_delete.has_listeners(Schedule) or post_delete.has_listeners(Schedule)
     if is_watched or len(schedules) < 2:
         for schedule in schedules:
@@ -203,7 +207,10 @@ def _delete(schedules: Sequence[Schedule]) -> None:
 
 
 def _try_deleting(schedule: Schedule, draft: audit.Draft) -> bool:
-    """Delete a schedule if receivers remove the references to it. Only trying shows that."""
+    """Try to delete a referenced schedule, and return whether that worked.
+
+    The project's signal receivers may remove the references, which only an attempt can show.
+    """
     pk = schedule.pk
     with ignoring_receivers():
         related = related_rows(Schedule, [pk]).values()
@@ -226,7 +233,9 @@ def _free_names(schedule: Schedule) -> dict[str, str]:
     taken = set(
         Schedule.objects.filter(key__startswith=f"{stem}-copy").values_list("key", flat=True)
     )
-    taken.update(key_permissions())  # A copy must not become the parent of a restricted job.
+    # Avoid the keys that restricted jobs name as their parent, so that the copy does not become
+    # one.
+    taken.update(key_permissions())
     key, number = f"{stem}-copy", 1
     while key in taken:
         number += 1

@@ -30,11 +30,11 @@ def force_stop(
     skips_grace: bool = False,
     idempotency_key: str | None = None,
 ) -> Cancellation:
-    """Have the worker of a cancelled run killed, once its other runs have ended.
+    """Have the worker of a cancelled run killed, once the worker's other runs have ended.
 
     Raise ValueError without a reason. Raise RunMovedOn unless the job has outlasted the grace
-    period of its cancellation, in a process that its node can kill. Repeating it changes nothing.
-    With ``skips_grace``, the grace period need not have ended.
+    period of its cancellation, in a process that its node can kill. With ``skips_grace``, the grace
+    period need not have ended. Repeating the call changes nothing.
     """
     require_reason(reason)
     author = Actor(actor, user, via, reason)
@@ -43,7 +43,8 @@ def force_stop(
 
     def force() -> Cancellation:
         rows = Run.objects.filter(pk=run.pk)
-        # Locked apart, because a locking join would lock the schedule and the node too.
+        # Lock the run in a separate query, because a locking join would also lock the schedule and
+        # the node.
         if not rows.select_for_update().values_list("pk"):
             raise RunMovedOn(run.pk, _("pruned"))
         current = rows.select_related("schedule", "node").get()

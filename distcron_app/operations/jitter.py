@@ -38,7 +38,7 @@ def spread(
     author = Actor(actor, user, via, reason)
 
     def add(rows: Locked) -> list[Schedule]:
-        # One of them may have been edited before it was locked.
+        # Check again, because a schedule may have been edited before it was locked.
         rows = {row: key for row, key in rows.items() if not (row.spread_seconds or row.defined_in)}
         return set_field(rows, "spread_seconds", seconds, author)
 

@@ -17,12 +17,13 @@ from distcron_app.jobs.definitions import After
 from distcron_app.models import ChainLink, Run, Schedule
 from distcron_app.operations.permissions import RUN_SCHEDULE, job_permissions
 
-# Each search for a cycle reads the whole graph. After this many, all new links are refused.
+# The maximum number of cycles to search for, because each search reads the whole graph. After that,
+# all new links are refused.
 _MAX_CYCLES = 50
-_MAX_CYCLE_KEYS = 50  # in a message
+_MAX_CYCLE_KEYS = 50  # the most keys that a message lists
 _EVENTS = ChainLink.Event.values
-# An export adds this to the key of a lost parent. The lost link's event is unknown, so an import
-# must find no such parent, even if the key is in use again.
+# An export adds this suffix to the key of a lost parent. The lost link's event is unknown, so an
+# import must not recreate the link, even if the key is in use again.
 LOST_SUFFIX = " (lost)"
 
 
@@ -65,15 +66,15 @@ class LinkRequest:
 
     # The links that must exist afterwards.
     wanted: Collection[Link] = ()
-    # Those of them that are left out, instead of being refused, if their parent does not exist.
+    # The wanted links that are left out, instead of being refused, if their parent does not exist.
     optional: Collection[Link] = ()
-    # Selects the stored links to remove. A wanted link stays, and so does that of an ``after()``.
+    # Selects the stored links to remove. Wanted links and links from an ``after()`` are kept.
     removes: Callable[[Link], bool] | None = None
-    # Selects the removals that the user may not have meant. Their followers have lost a parent.
+    # Selects the removals that the user may not have meant. Their followers get ``lost_parent``.
     is_implicit: Callable[[Link], bool] | None = None
     # The keys of schedules that the user has declared to need no parent.
     settled: Collection[str] = ()
-    # The stored link that a wanted one is an edit of, so that its row keeps its id.
+    # Maps a wanted link to the stored link that it replaces, so that the row keeps its id.
     edits: Mapping[Link, Link] = dataclasses.field(default_factory=dict)
     # For a sync: the ``after()`` of each schedule, or None if it has none.
     in_code: Mapping[str, After | None] | None = None
@@ -86,15 +87,15 @@ class LinkRequest:
 class LinkPlan:
     """The graph before and after a request. If any link is ``refused``, nothing is written."""
 
-    # With their primary keys.
+    # Maps each stored link to its primary key.
     stored: dict[Link, int] = dataclasses.field(default_factory=dict)
     final: set[Link] = dataclasses.field(default_factory=set)
     from_code: set[Link] = dataclasses.field(default_factory=set)
-    # The old links of an ``after()`` that names another parent, because theirs has left the code.
-    # A sync keeps each while that parent has a run to finish.
+    # Links to a parent that has left the code, where the follower's ``after()`` now names another
+    # parent. A sync keeps each link while the old parent has a run to finish.
     superseded: set[Link] = dataclasses.field(default_factory=set)
     refused: dict[Link, Refusal] = dataclasses.field(default_factory=dict)
-    # The links that cannot be made, and do not hold up the others: optional ones and those in code.
+    # Links that cannot be created but do not block the request: optional links and those in code.
     left_out: dict[Link, Refusal] = dataclasses.field(default_factory=dict)
     # The stored schedules at the ends of the changed links and of those ``from_code``, by key.
     schedules: dict[str, Schedule] = dataclasses.field(default_factory=dict)
@@ -131,7 +132,8 @@ def plan_links(request: LinkRequest, user: Any = None) -> LinkPlan:
     plan.schedules = Schedule.objects.in_bulk(keys.union(request.settled), field_name="key")
     if user is not None:
         plan.refused = dict(_forbidden(plan, user))
-    # The search for cycles starts only after this loop has removed the invalid links.
+    # _cyclic() is a generator, so its search starts only after this loop has removed the invalid
+    # links.
     for link, refusal in itertools.chain(_invalid(plan, request.new_keys), _cyclic(plan)):
         plan.final.discard(link)
         is_optional = refusal.reason == "missing" and link in request.optional
@@ -147,14 +149,18 @@ def _waiting_for(keys: Collection[str]) -> dict[str, After]:
     waiting = [key for key, after in defined.items() if after.parent in keys]
     if not waiting:
         return {}
-    # A schedule with other timing, or with another link, was synced from other code.
+    # Leave out schedules with other timing or another link, which were synced from other code.
     synced = Schedule.objects.from_code().filter(left_code_at=None, kind=Schedule.Kind.MANUAL)
     unlinked = synced.filter(key__in=waiting).exclude(followed__made_by_code=True)
     return {key: defined[key] for key in unlinked.values_list("key", flat=True)}
 
 
 def _apply(request: LinkRequest, in_code: Mapping[str, After | None]) -> LinkPlan:
-    """Code removes only the links that it made. If a user has made the same one, it is theirs."""
+    """Return the plan with the requested changes applied, before any checks.
+
+    A sync removes only the links that code created. A link that a user created stays the user's,
+    even if the code defines it too.
+    """
     from_code = {Link(*after, key) for key, after in in_code.items() if after}
     plan = LinkPlan(final={*request.wanted, *from_code}, from_code=from_code)
     defined, keys = defined_parents(), defined_keys()
@@ -200,7 +206,7 @@ def _invalid(plan: LinkPlan, new_keys: Iterable[str]) -> Iterator[tuple[Link, Re
 
 
 def _cyclic(plan: LinkPlan) -> Iterator[tuple[Link, Refusal]]:
-    """Yield the new links that close a cycle. A user's link gives way to one in code."""
+    """Yield the new links that close a cycle. A user's link is refused before one from code."""
     graph, new = set(plan.final), set(plan.added)
     for count in itertools.count(1):
         if not (cycle := new and _find_cycle(graph)):
@@ -211,7 +217,8 @@ def _cyclic(plan: LinkPlan) -> Iterator[tuple[Link, Refusal]]:
         for link in sorted(culprits):
             start = cycle.index(link.parent)
             yield link, Refusal("cycle", [*cycle[start:-1], *cycle[: start + 1]])
-        # Without a culprit, the cycle was stored without validation.
+        # A cycle without a new link was stored without validation. Drop its links from the search,
+        # so that other cycles can be found.
         graph, new = graph - (culprits or links), new - culprits
         if count == _MAX_CYCLES:
             yield from ((link, Refusal("cycle", cycle)) for link in sorted(new))
@@ -230,7 +237,10 @@ def _find_cycle(links: Iterable[Link]) -> list[str]:
 
 
 def _lost_parents(plan: LinkPlan, request: LinkRequest) -> Iterator[tuple[str, str]]:
-    """A deliberate change of a schedule's parents settles an earlier loss."""
+    """Yield the key and new ``lost_parent`` of each schedule for which that value changes.
+
+    A deliberate change of a schedule's parents clears an earlier loss.
+    """
     implicit = filter(request.is_implicit, plan.removed) if request.is_implicit else ()
     lost = {link.follower: "" for link in (*plan.changed, *plan.from_code)}
     for link in (*implicit, *plan.left_out):

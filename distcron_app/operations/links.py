@@ -83,7 +83,7 @@ def outgoing_text(schedule_id: int, chains: Chains) -> list[str]:
 
 def _write(plan: LinkPlan, edits: Mapping[Link, Link]) -> None:
     rows = plan.schedules
-    # The schedules before their links, which is the order in which a claim locks them.
+    # Write the schedules before their links, which is the order in which a claim locks them.
     lost = {rows[key].pk: [parent] for key, parent in plan.lost_parents.items()}
     update_rows(Schedule, ["lost_parent"], lost)
     removed, added = {link: plan.stored[link] for link in plan.removed}, []
@@ -102,7 +102,7 @@ def _write(plan: LinkPlan, edits: Mapping[Link, Link]) -> None:
 
 
 def _drafts(plan: LinkPlan, author: Actor) -> Iterator[audit.Draft]:
-    """Audit a parent with all of its links, and a follower with those that change."""
+    """Yield audit entries: all links of each changed parent, and the changes of each follower."""
     old, new = _outgoing(plan.stored), _outgoing(plan.final)
     for key in sorted({link.parent for link in plan.changed}):
         before, after = {"links": old[key]}, {"links": new[key]}

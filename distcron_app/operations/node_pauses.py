@@ -30,7 +30,7 @@ def pause_node(
     until: datetime | None = None,
     idempotency_key: str | None = None,
 ) -> bool:
-    """Stop the nodes with this one's name and environment from claiming. Their jobs finish.
+    """Stop the nodes with this node's name and environment from claiming. Their jobs finish.
 
     An existing pause gets the new reason and end. Return False for a repeated idempotency key.
     Raise ValueError without a reason or if ``until`` has passed, and PauseRefused for an old node.

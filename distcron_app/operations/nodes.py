@@ -44,9 +44,9 @@ def drain_node(
 ) -> NodeDrain:
     """Ask a node to exit by the end of its drain period, as on SIGTERM. This cannot be undone.
 
-    Its claims are refused from the commit on. The node notices on the wake-up message or its next
-    sweep, within 3 seconds. If it is declared dead before that, it continues under a new id and
-    must be drained again. Restarting it is up to the process manager.
+    The node's claims are refused as soon as the request is committed. The node notices on the
+    wake-up message or its next sweep, within 3 seconds. If it is declared dead before that, it
+    continues under a new id and must be drained again. Restarting it is up to the process manager.
 
     Raise ValueError without a reason, and NodeGone if the node has stopped or is dead.
     """

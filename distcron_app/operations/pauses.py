@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 _STATE_FIELDS = ("state", "state_reason", "state_by", "state_at", "paused_until")
-# Each catch-up is a backfill, which takes several statements.
+# Use smaller batches for catch-ups, because each is a backfill that takes several statements.
 _CATCH_UPS_PER_TRANSACTION = 100
 Guard = Callable[[Schedule], bool]
 # Locked schedules in primary key order, each with the idempotency key of its audit entry.
@@ -40,7 +40,7 @@ class StateChange:
 
     changed: tuple[Schedule, ...] = ()
     unchanged: tuple[Schedule, ...] = ()
-    # For a deletion: those that the project's rows protect, each with a message.
+    # For a deletion: the schedules that the project's rows protect, each with a message.
     protected: tuple[tuple[Schedule, str], ...] = ()
     # For a deletion: the keys of the schedules that have lost a parent.
     followers: tuple[str, ...] = ()
@@ -74,7 +74,7 @@ def pause_as(
     only_if: Guard | None,
     idempotency_key: str | None = None,
 ) -> StateChange:
-    """Do as ``pause()``, but accept an ``until`` that has passed."""
+    """Pause schedules like ``pause()``, but accept an ``until`` that has passed."""
 
     def stop(rows: Locked) -> list[Schedule]:
         now = database_now()
@@ -121,7 +121,8 @@ def resume(
         now = database_now()
         for row in plans:
             if row.pause_ended_at(now):
-                # The backfill has the times up to now, so the misfire policy must not get them.
+                # The backfill covers the times up to now. Clear the end of the pause, so that the
+                # misfire policy does not also run the times after it.
                 row.paused_until = None
                 row.save(update_fields=["paused_until"])
         writes = [prepare_resume(row, author, now, on_resume, key=rows[row]) for row in chosen]
@@ -156,7 +157,7 @@ def prepare_resume(
 ) -> Write:
     """Return the write that resumes a locked schedule."""
     values = {"state": Schedule.State.ACTIVE, "state_reason": ""}
-    # Only for planning the next run; this field is not saved.
+    # on_resume is overridden only for planning the next run. The field is not saved.
     override = {"on_resume": on_resume or schedule.on_resume}
     at = schedule.pause_ended_at(now) or now
     return _prepare("resume", schedule, values | override, author, at, key)
@@ -183,7 +184,8 @@ def plan_catch_up(schedule: Schedule, missed: str) -> BackfillPlan | None:
         first, times = period.last, schedule.timetable()
         while first > period.first and schedule.excluded(first):
             first = times.previous_before(first) or period.first
-    # Otherwise the plan would leave these times to the misfire policy.
+    # Plan with a copy that skips its missed times. With the stored settings, the backfill would
+    # leave those times to the misfire policy.
     resumed = copy.copy(schedule)
     resumed.on_resume, resumed.paused_until = Schedule.OnResume.FROM_NOW, None
     plan = plan_backfill(resumed, BackfillRequest(first_at=first, last_at=period.last))
@@ -198,10 +200,11 @@ def change_in_batches(
     *,
     size: int = ROWS_PER_TRANSACTION,
 ) -> StateChange:
-    """Call ``change`` with each batch of locked schedules. It returns those that it changed.
+    """Call ``change`` with each batch of locked schedules, and collect the results.
 
-    Nodes wait for locked rows, so each batch is a short transaction. After an interruption, the
-    earlier ones stay committed. Deleted schedules are left out.
+    ``change`` returns the schedules that it changed. Nodes wait for locked rows, so each batch is a
+    short transaction. After an interruption, the earlier batches stay committed. Deleted schedules
+    are left out.
     """
     changed: list[Schedule] = []
     unchanged: list[Schedule] = []
@@ -209,7 +212,7 @@ def change_in_batches(
     for start in range(0, len(ids), size):
         with atomic():
             rows = lock_schedules(ids[start : start + size])
-            # By identity, because a deleted schedule has no primary key.
+            # Compare by identity, because a deleted schedule no longer has a primary key.
             done = set(map(id, change(_not_repeated(rows, verb, idempotency_key))))
         for row in rows:
             (changed if id(row) in done else unchanged).append(row)
@@ -219,7 +222,10 @@ def change_in_batches(
 
 
 def _not_repeated(rows: Iterable[Schedule], verb: str, idempotency_key: str | None) -> Locked:
-    """A repeated request must have no effect, even if the change was since undone."""
+    """Return the schedules that this request has not changed before, with their audit keys.
+
+    A repeated request must have no effect, even if the change has since been undone.
+    """
     keys = {row: audit_key(verb, row.pk, idempotency_key) for row in rows}
     if not idempotency_key:
         return keys
@@ -229,7 +235,7 @@ def _not_repeated(rows: Iterable[Schedule], verb: str, idempotency_key: str | No
 
 
 def _end_pauses(locked: Iterable[Schedule], now: datetime) -> None:
-    """Resume those whose pause is over, as the next sweep would."""
+    """Resume the schedules whose pause is over, as the next sweep would."""
     author = Actor(Schedule.SCHEDULER_ACTOR, None, "scheduler", _("The pause is over."))
     save_with_audit(prepare_resume(row, author, now) for row in locked if row.pause_ended_at(now))
 

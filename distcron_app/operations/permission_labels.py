@@ -17,7 +17,8 @@ from django.utils import translation
 
 _ALL = ("add", "change", "delete", "view")
 _ADD_DELETE = ("add", "delete")
-# Only distcron writes these models, or the permissions of another model govern them.
+# Permissions that have no effect, by model. Either only distcron writes the model, or the
+# permissions of another model govern it.
 _UNNEEDED = {
     "attempt": _ADD_DELETE,
     "auditentry": _ADD_DELETE,
@@ -36,7 +37,7 @@ _CLEARER = {
     "change_maintenance": "Can start and end maintenance mode",
     "delete_run": "Can prune the run history",
     "run_schedule": "Can run and retry a schedule, with any arguments",
-    # Nobody can change these objects, but Django's admin shows what a user may change.
+    # Nobody can change these objects. The change permission only lets a user see them in the admin.
     "change_attempt": "Can view attempts in the admin (change_attempt)",
     "change_auditentry": "Can view audit entries in the admin (change_auditentry)",
     "change_node": "Can view nodes in the admin (change_node)",
@@ -74,7 +75,8 @@ def _defaults(app: AppConfig, codename: str) -> set[str]:
     options = app.get_model(model_name)._meta
     names = {_NOT_NEEDED % codename, f"Can {verb} {options.verbose_name_raw}"}
     if declared := dict(options.permissions).get(codename):
-        # Unlike ``migrate``, ``flush`` creates it in the project's language.
+        # Include the translated name. Unlike ``migrate``, ``flush`` creates the permission in the
+        # project's language.
         for language in (None, settings.LANGUAGE_CODE):
             with translation.override(language):
                 names.add(str(declared))

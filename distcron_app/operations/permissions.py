@@ -52,7 +52,10 @@ class MissingPermission(PermissionDenied):
 
 
 def require(user: Any, required: Iterable[str]) -> None:
-    """Raise MissingPermission for the first one that the user lacks. None may do anything."""
+    """Raise MissingPermission for the first permission that the user lacks.
+
+    A ``user`` of None may do anything.
+    """
     for permission in () if user is None else required:
         if not user.has_perm(permission):
             raise MissingPermission(user.get_username(), permission)
@@ -72,9 +75,9 @@ def job_permissions(jobs: Iterable[str]) -> list[str]:
 
 
 def key_permissions() -> dict[str, list[str]]:
-    """Return the permissions needed to give a schedule a key that an ``after()`` names, by key.
+    """Map each key that an ``after()`` names to the permissions needed to use that key.
 
-    That schedule would decide when the follower's job runs.
+    A schedule with the key becomes the parent, and so decides when the follower's job runs.
     """
     required: dict[str, list[str]] = {}
     for _key, job, definition in all_definitions():

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser
 
 
-# "overridden" is recomputed from the other fields.
+# "overridden" may be in the entry too. It is not restored, but recomputed from the other fields.
 _REVERTIBLE_FIELDS = {*DEFINED_FIELDS, "overridden"}
 
 
@@ -87,7 +87,7 @@ def revert_change(
             raise StaleVersion(schedule.key, seen_version)
         before = audit.snapshot(schedule)
         plan_revert(schedule, entry)
-        # Trusted, because its action checks the permissions.
+        # The write is trusted, because the action checks the permissions.
         write = prepare_write(schedule, before, author, trusted=True, idempotency_key=key)
         save_with_audit([write])
         link_new_parents({schedule.key} - {before["key"]}, author)

@@ -66,13 +66,13 @@ def create_default_groups(
         apps.get_app_config("auth")
     except LookupError:
         return
-    # The auth app may be loaded after this module.
+    # Import here, because the auth app may be loaded after this module.
     from django.contrib.auth.models import Group, Permission
 
     if router.db_for_write(Group) != using:
         return
     ours = Permission.objects.using(using).filter(content_type__app_label=sender.label)
-    # ``flush`` sends no plan.
+    # ``flush`` sends no plan. It has emptied the tables, so treat them as new.
     has_new_tables = plan is None or any(
         migration.app_label == sender.label and migration.name in _FIRST and not backwards
         for migration, backwards in plan

@@ -34,7 +34,8 @@ T = TypeVar("T")
 # Each run's audit key, by id.
 _Keys = Mapping[int, str | None]
 
-# The next run would fail in the same way.
+# Errors that are not specific to one run. They end a bulk action, because the next run would fail
+# in the same way.
 _GENERAL_ERRORS = (InterfaceError, OperationalError, InvalidInput, PermissionDenied)
 
 
@@ -82,8 +83,9 @@ def run_now(
     The job sees ``nominal_at`` (aware) as its scheduled time; a scheduled run for that time is not
     affected. The same idempotency key returns the same run.
 
-    A run for the time of an unsuccessful chained run makes up for it, and gets its parent. Several
-    runs can have one time, so pass the run that the user has chosen, if any, as ``like``.
+    If an unsuccessful chained run has the same time, the new run repeats it and gets its parent.
+    Several runs can have the same time, so pass the run that the user has chosen, if any, as
+    ``like``.
 
     Raise ScheduleBusy if a run is queued or active, unless ``behind`` is set. Raise UnknownJob or
     InvalidArguments if the run could not start.
@@ -171,7 +173,7 @@ def retry_runs(
             results[pk] = result
         elif not isinstance(result, RunMovedOn):
             raise result
-    # Without a key, a run that is given twice has moved on the second time.
+    # Without an idempotency key, a run that is given twice counts as queued only the first time.
     take = results.get if idempotency_key else results.pop
     pairs = [(run, take(run.pk, None)) for run in given]
     return RetryResult(
@@ -189,7 +191,11 @@ def _retry(
     ended_by: datetime | None = None,
     stops: bool = False,
 ) -> Iterator[tuple[int, Run | Exception]]:
-    """Yield each run's result. A caller that ``stops`` at a run that cannot start must say so."""
+    """Retry runs, and yield each run's id and result.
+
+    Pass ``stops`` if the caller stops at the first run that cannot start, so that the later runs
+    are not queued.
+    """
 
     def queue(batch: Sequence[Run], keys: _Keys) -> dict[int, Run | Exception]:
         ids: list[int] = []
@@ -221,7 +227,8 @@ def _start_errors(runs: Sequence[Run], stops: bool) -> list[Exception | None]:
     errors: list[Exception | None] = []
     while len(errors) < len(runs) and not (stops and errors):
         try:
-            # A validator may raise anything, and its failed query must not end the transaction.
+            # Use a savepoint. A job's validator may raise anything, and a query that fails in it
+            # must not break the outer transaction.
             with atomic():
                 for run in runs[len(errors) :]:
                     try:
@@ -308,7 +315,8 @@ def _once_each(
         results: Mapping[int, T | Exception] = {}
         while pending := [run for run in batch if run.pk not in done]:
             try:
-                # The "replace" policy locks a scope's runs by state, so it can deadlock with this.
+                # Retry after a deadlock, which can occur because the "replace" policy locks a
+                # scope's runs by state instead of by id.
                 results = in_transaction(functools.partial(change, pending, keys))
                 break
             except IntegrityError:

@@ -81,7 +81,7 @@ def prepare_write(
         permissions.require(author.user, save_permissions(jobs, is_new=before is None))
     validate_schedule(schedule, fields=fields, exclude=exclude, stored=stored)
     if schedule.is_in_code and "overridden" in fields:
-        # A normalized value may equal the one in code.
+        # Compare with the code again, because a value may equal the code's after normalization.
         schedule.compare_with_code(schedule.code_values)
     changed = tuple(fields)
     if before is not None:
@@ -123,7 +123,7 @@ def save_with_audit(writes: Iterable[Write]) -> None:
     ]
     with atomic(savepoint=False):
         schedule_batches.store_rows(saves)
-        # A schedule that has been given times no longer needs the parent that it lost.
+        # Clear lost_parent if the schedule now has times of its own, since it needs no parent.
         rows = [each.schedule for each in needed]
         timed = {row.pk: [""] for row in rows if row.lost_parent and row.has_timetable}
         update_rows(Schedule, ["lost_parent"], timed)
@@ -154,7 +154,8 @@ def validate_schedule(
     row.known_row = stored
     skipped = {field.name for field in row._meta.fields}.difference(checked)
     if Schedule.calendar.is_cached(row) and row.calendar and not row.calendar._state.adding:
-        skipped.add("calendar")  # Django would look it up again.
+        # The calendar is already loaded, and validating the field would query it again.
+        skipped.add("calendar")
     row.clean_fields(skipped | known_valid_fields(row))
     try:
         row.clean()
@@ -174,11 +175,12 @@ def keep_arguments(stored: Schedule, job: str) -> Any:
 
 
 def _draft(write: Write) -> audit.Draft:
-    # Read again, because saving may have reactivated or finished the schedule.
+    # Take a new snapshot, because saving may have reactivated or finished the schedule.
     if write.before is None:
         old, new = None, audit.snapshot(write.schedule)
     else:
-        # Not the other defined fields: a resume can override on_resume without storing it.
+        # Leave out the defined fields that were not written, because a resume can override
+        # on_resume without storing it.
         saved = audit.snapshot(write.schedule, _OTHER_EDITABLE.union(write.fields))
         old, new = audit.changes(write.before, {**write.before, **saved})
     return write.author.draft(

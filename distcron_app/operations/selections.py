@@ -18,7 +18,7 @@ from distcron_app.models import Run, Schedule
 from distcron_app.operations.actions import BulkAction
 from distcron_app.operations.batches import Batch
 
-# The ids travel in a form, which nginx limits to 1 MB by default.
+# The selected ids are sent in a form, and nginx limits a request body to 1 MB by default.
 MAX_RUNS = 50_000
 
 
@@ -32,14 +32,17 @@ def select_runs(action: BulkAction[..., Any], runs: QuerySet[Run]) -> Batch:
 def select_schedules(
     schedules: QuerySet[Schedule], pause_reason: str = "", *, is_by_filter: bool = True
 ) -> Batch:
-    """Select schedules in their given order. ``pause_reason`` is the one that they all match."""
+    """Select schedules in their given order.
+
+    If the schedules were filtered by the reason of their pause, pass it as ``pause_reason``.
+    """
     batch = batch_of(list(schedules.values_list("pk", "state_at")), pause_reason)
     batch.is_by_filter = is_by_filter
     return batch
 
 
 def batch_of(rows: Sequence[tuple[int, datetime | None]], pause_reason: str = "") -> Batch:
-    """Return the batch for each object's id and the time of its last change of state."""
+    """Return a batch from pairs of an object's id and the time of its last state change."""
     latest = max((at for _pk, at in rows if at), default=EPOCH)
     return Batch(ids=[pk for pk, _at in rows], latest=latest, pause_reason=pause_reason)
 
@@ -75,7 +78,7 @@ def change(
             batch.changed += len(done)
 
     action.check(options["user"])
-    # Each catch-up is a separate backfill, which can be refused.
+    # Catch up one schedule at a time, because each is a separate backfill that can be refused.
     is_set_based = options.get("missed") not in Schedule.CatchUp.values
     batch.process(action.rows(), step, is_set_based=is_set_based, seconds=seconds)
     return changed

@@ -143,9 +143,10 @@ def end_job_silence(
 
 
 def _obsolete() -> Q:
-    """Return the condition for expired silences, except those that a scan has yet to apply.
+    """Return the condition for expired silences that the alert scan no longer needs.
 
-    A new silence of the same error extends such a row, which keeps its start.
+    If the same error is silenced again while an expired row is still kept, that row is extended and
+    keeps its start.
     """
     expired, since = Q(until__lte=DatabaseNow()), NotificationLook.objects.unscanned_since()
     return expired if since is None else expired & Q(until__lt=since)

@@ -20,7 +20,8 @@ logger = logging.getLogger("distcron.operations")
 
 Options = Mapping[str, Any]
 Step = Callable[[Batch, Sequence[Any], Options], Sequence[Any]]
-# A filter leaves finished schedules alone, so that a new time makes them run again.
+# The states in which a pause by filter applies. Finished schedules are not paused, so that they run
+# again if they get a new time.
 PAUSED_BY_FILTER = (Schedule.State.ACTIVE, Schedule.State.INVALID)
 
 
@@ -63,7 +64,7 @@ def pause(batch: Batch, rows: Sequence[Schedule], options: Options) -> Sequence[
 
 
 def resume(batch: Batch, rows: Sequence[Schedule], options: Options) -> Sequence[Schedule]:
-    """Leave a pause alone unless it is still the one that was counted."""
+    """Resume schedules, except those whose pause has changed since they were selected."""
 
     def is_other_pause(schedule: Schedule) -> bool:
         is_newer = batch.latest and schedule.state_at and schedule.state_at > batch.latest

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 _PREFIX = "dct_"  # lets secret scanners recognize a token
 _HINT_LENGTH = 8
-# Avoids a write on every request.
+# last_used_at is updated at most this often, to avoid a write on every request.
 _LAST_USED_RESOLUTION = timedelta(minutes=1)
 
 
@@ -92,7 +92,7 @@ def revoke_token(
 
 def authenticate_token(text: str) -> ApiToken | None:
     """Return the token, or None if it is unknown or expired, or its user inactive or deleted."""
-    # The token's user ID would resolve to a tenant's user.
+    # Refuse all tokens in a tenant's schema, where the user ID would resolve to a tenant's user.
     if has_tenant_permissions():
         return None
     now = utc_now()

@@ -36,7 +36,8 @@ def span_of(runs: Sequence[Run]) -> Span:
 def among_catch_ups(run_ids: Collection[int]) -> set[int]:
     """Return the runs that were already due when times of their schedule were dropped.
 
-    Their success is no recovery: it would close the alert as soon as it is sent.
+    Their success does not count as a recovery, because that would close the alert about the dropped
+    times as soon as it is sent.
     """
     dropped = Run.objects.needing_backfill().filter(
         schedule=OuterRef("schedule"), finished_at__gte=OuterRef("scheduled_at")
@@ -46,7 +47,10 @@ def among_catch_ups(run_ids: Collection[int]) -> set[int]:
 
 
 def describe_dropped(schedule: Schedule, span: Span) -> dict[str, Any]:
-    """Return the facts of the alert. The range is in the error, which every format shows."""
+    """Return the details of an alert about dropped times.
+
+    The range is included in the error text, because every message format shows that.
+    """
     zone = zone_or_default(schedule.timezone)
 
     def local(at: datetime, separator: str) -> str:
@@ -63,12 +67,13 @@ def describe_dropped(schedule: Schedule, span: Span) -> dict[str, Any]:
     }
     sentences = [text, _("To catch up more in future, set catchup_window_seconds.")]
     facts = {"first_at": span.first.isoformat(), "last_at": span.last.isoformat()}
-    if not schedule._state.adding:  # not the stand-in of a deleted one
+    # A deleted schedule, which has an unsaved stand-in here, cannot be backfilled.
+    if not schedule._state.adding:
         last = _end_of_one_backfill(schedule, span)
         if last < span.last:
             limit = _("The command covers the first %s times. Repeat it for the later ones.")
             sentences.append(limit % group_digits(limits.MAX_BACKFILL))
-        # Rounded outwards to seconds.
+        # Round the period outwards to whole seconds, so that it includes both ends.
         period = f"--from {local(span.first, 'T')} --to {local(last + _SECOND - TICK, 'T')} --yes"
         key = shlex.quote(schedule.key)
         words = f"{period} -- {key}" if schedule.key.startswith("-") else f"{key} {period}"

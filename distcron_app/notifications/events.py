@@ -1,7 +1,8 @@
 """Detect failures, recoveries, late runs and automatic pauses that need a notification.
 
 A failed run opens an alert, which stays open until a run succeeds. Further failures send a reminder
-at most every NOTIFY_REMIND_HOURS. That is decided for each recipient, from what it has been told.
+at most every NOTIFY_REMIND_HOURS. Reminders are decided for each recipient, from the notifications
+that the recipient has already had.
 """
 
 from __future__ import annotations
@@ -39,10 +40,12 @@ Event = Notification.Event
 FLAPPING_COUNT = 3
 STABLE_AFTER = timedelta(hours=1)
 DROPPED_CHILD = "dropped_child"
-# The causes of late events that no setting asked for. One burst can have both.
+# The causes of skips that none of the user's settings asked for. One burst of runs can have both
+# causes, so an alert for either covers the other.
 _UNASKED_SKIPS = (Run.CATCHING_UP, DROPPED_CHILD)
-# Rows written before the clock was set back would otherwise hide everything that follows.
-# Do not pair it with a datetime in a range lookup, which would then bypass InstantField.
+# The upper bound for the times of events. Rows written before the clock was set back are in the
+# future, and would hide all later events. Do not pair this bound with a datetime in a range lookup,
+# which would then bypass InstantField.
 _PRESENT = DatabaseNow(CLOCK_TOLERANCE)
 
 
@@ -96,7 +99,8 @@ def has_recipients(config: Config) -> bool:
     """Return whether any recipient is configured, using at most one query."""
     if config.notify or config.notify_channels or _own_recipients().rows(1):
         return True
-    # A definition that is not synced has no row yet, and alerts for that reason.
+    # Also check the definitions in code. One that is not synced has no row yet, and raises an alert
+    # for that very reason.
     return any(
         each.columns.get("notify", "") not in ("", NOBODY) for _key, _job, each in all_definitions()
     )
@@ -119,7 +123,8 @@ def find_events(config: Config, since: datetime, now: datetime) -> list[Detected
     events = [*stored.run_events(), *stored.pauses()]
     deleted = DeletedSchedule.objects.here()
     if deleted.exists():
-        # Read apart: with outdated statistics, PostgreSQL would loop over all three tables at once.
+        # Read the restored schedules in a separate query. With outdated statistics, PostgreSQL
+        # would loop over all three tables at once.
         restored = Schedule.objects.filter(pk__in=deleted.values("pk")).order_by()
         deleted = deleted.exclude(pk__in=list(restored.values_list("pk", flat=True)))
         events += _Search(deleted, config, since, now).run_events()
@@ -130,8 +135,8 @@ def find_events(config: Config, since: datetime, now: datetime) -> list[Detected
 def _leads(config: Config, environment: Environment) -> QuerySet[Any]:
     """Return a row for each recent change that may be an event.
 
-    Building the queries of ``_Search`` takes tens of milliseconds, so it runs only if there is such
-    a row. A new kind of event needs its part here.
+    Building the queries of ``_Search`` takes tens of milliseconds, so the search runs only if this
+    query finds a row. A new kind of event must be added here too.
     """
     since: Any = Placeholder("since", InstantField())
     stored = Schedule.objects.here(environment).order_by()
@@ -155,7 +160,7 @@ def _leads(config: Config, environment: Environment) -> QuerySet[Any]:
 
 def _having(schedules: QuerySet[Any], runs: RunQuerySet) -> QuerySet[Any]:
     """Return the schedules that have one of these runs, which must be in one final state."""
-    # One lookup for each schedule. For a join, PostgreSQL may read all runs.
+    # Use one lookup per schedule. With a join, PostgreSQL may read all runs.
     last = runs.filter(schedule=OuterRef("pk")).last_finished("finished_at")
     having: QuerySet[Any] = schedules.alias(last=last).filter(last__isnull=False)
     return having
@@ -240,7 +245,10 @@ class _Search:
     def _dropped(
         self, run_ids: Collection[int], recovered_at: Mapping[int, datetime]
     ) -> Iterator[DetectedEvent]:
-        """Yield the times that run_all has lost. No open alert covers them: it has other times."""
+        """Yield an event for the times that were dropped despite the run_all policy.
+
+        An open alert does not cover the event, because that alert is about other times.
+        """
         rows = Run.objects.filter(pk__in=inline_ids(run_ids)).order_by("finished_at", "pk")
         by_schedule = defaultdict[int, list[Run]](list)
         for run in rows.only("schedule", "scheduled_at", "finished_at", "details"):
@@ -305,13 +313,15 @@ class _Search:
                 )
 
     def _failed_run_ids(self) -> list[int]:
-        """Return failed and lost runs, and runs that were skipped although nobody asked."""
+        """Return the failed and lost runs, and the skipped runs that count as failures."""
         failed = self._ended_runs().filter(state__in=Run.BROKEN_STATES)
-        # Its queue was full, or the node was of a release in which one-offs do not wait.
+        # A one-off that should have waited was skipped only if its queue was full, or if the node
+        # ran an old release in which one-offs do not wait.
         waiting = self._schedules.filter(
             pk=OuterRef("schedule"), overlap=Schedule.Overlap.SKIP, max_queued__gt=0
         )
-        # A resume that catches up skips the one-off, and runs it in a backfill instead.
+        # A resume that catches up skips the one-off and runs it in a backfill instead. The result
+        # of that backfill run then counts, not the skip.
         siblings = Run.objects.filter(schedule=OuterRef("schedule"))
         stand_in = siblings.filter(
             trigger=Run.Trigger.BACKFILL, nominal_at=OuterRef("scheduled_at")
@@ -336,7 +346,8 @@ class _Search:
     def _left_unreported(self) -> RunQuerySet:
         """Return the last failures of the schedules with ``alert_after`` that have just finished.
 
-        Such a failure can be old, if the runs that it waited for were skipped or cancelled.
+        These failures were held back until more runs would fail. They can be old, if the schedule's
+        remaining runs were skipped or cancelled.
         """
         if self._schedules.model is DeletedSchedule:
             return Run.objects.order_by().none()
@@ -375,7 +386,7 @@ class _Search:
         ]
 
     def _covers(self, past: _PastNotification, event: str, at: datetime) -> bool:
-        """Return whether its recipient needs no notification of a failure."""
+        """Return whether a past notification makes another one for this failure unnecessary."""
         is_recent = past.ended_at is None and past.at > self._remind_after
         return past.event == event and (past.at >= at or is_recent)
 
@@ -416,7 +427,8 @@ class _Search:
         for pk, run_id, at, failed_recently in recovered:
             if failed_recently and self._is_flapping(history[pk]):
                 continue
-            # An open PagerDuty alert is resolved whatever the schedule says.
+            # Always resolve an open PagerDuty alert, even if the schedule does not notify on
+            # recovery.
             alerted = {each.recipient for each in history[pk] if each.ended_at is None}
             names = [*audience[pk].of(Event.RECOVERED), *alerted & self._config.resolving_channels]
             yield DetectedEvent(
@@ -471,7 +483,8 @@ class _Search:
     ) -> Iterator[DetectedEvent]:
         """Yield a late event for each schedule's latest run, once in a reminder period.
 
-        An event with a ``cause`` is covered only by one of ``_UNASKED_SKIPS``.
+        If ``cause`` is set, only an earlier notification with a cause in ``_UNASKED_SKIPS``
+        suppresses the event.
         """
         rows = runs.order_by("finished_at", "pk").values_list("schedule", "finished_at", "pk")
         newest = {pk: (at, run_id) for pk, at, run_id in rows}
@@ -510,11 +523,12 @@ class _Search:
 
         columns = ("pk", "notify", "notify_on", "alert_after")
         rows = self._schedules.filter(pk__in=inline_ids(ids)).values_list(*columns) if ids else ()
-        # A schedule that was deleted a moment ago is left to the search of the deleted ones.
+        # A schedule that was deleted a moment ago gets an empty audience. The search of the deleted
+        # schedules reports it.
         return defaultdict(_Audience, {pk: resolve(*values) for pk, *values in rows})
 
     def _history(self, ids: Collection[int]) -> Mapping[int, list[_PastNotification]]:
-        """Return each schedule's open alerts, and its notifications that can cover an event."""
+        """Return each schedule's open alerts and recent notifications, to avoid repeating them."""
         history = defaultdict[int, list[_PastNotification]](list)
         if not ids:
             return history

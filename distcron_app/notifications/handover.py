@@ -1,7 +1,7 @@
-"""Take over the alerts of a label that is no longer in use.
+"""Take over the alerts of an ENVIRONMENT label that is no longer in use.
 
-In a project that restricts no schedule, ENVIRONMENT may change with a deploy, as from "blue" to
-"green". What the old nodes left unreported or open would otherwise be lost.
+In a project that restricts no schedule, ENVIRONMENT may change with a deploy, such as from "blue"
+to "green". Without a handover, the old nodes' unreported events and open alerts would be lost.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _UNUSED_SECONDS = 3600
 
 
 def release_unused_labels(config: Config) -> None:
-    """Remove such labels from the rows that have them, which leaves those to any environment."""
+    """Clear unused labels from runs and alerts, so that any environment can handle them."""
     limit = DatabaseNow(-timedelta(seconds=config.allowed_delay_seconds(_UNUSED_SECONDS)))
     cursors = NotificationLook.objects.scanning()
     others = cursors.exclude(environment__in=["", current_environment().stamp])

@@ -16,12 +16,13 @@ from django.utils.http import parse_http_date_safe
 
 from distcron_app.clock import utc_now
 
-# For each network operation, not for the whole exchange.
+# The timeout applies to each network operation, not to the whole exchange.
 TIMEOUT_SECONDS = 10.0
 _MAX_BODY_BYTES = 4096
 _MAX_SUMMARY_LENGTH = 210
 _MAX_RETRY_AFTER_SECONDS = 86_400.0
-# Shorter parts of a URL are words such as "webhooks", not tokens.
+# Parts of a URL of at least this length are masked as tokens. Shorter parts are words such as
+# "webhooks".
 _MIN_TOKEN_LENGTH = 16
 
 
@@ -43,7 +44,7 @@ class Response:
 
 
 class _NoRedirects(urllib.request.HTTPRedirectHandler):
-    """Following a redirect would turn the POST into a GET and lose the message."""
+    """Refuses redirects, which would turn the POST into a GET and lose the message."""
 
     def redirect_request(self, *args: Any, **options: Any) -> None:
         return None
@@ -58,7 +59,7 @@ def post(
     """Send a POST request. Network errors are returned, not raised."""
     hidden = [*url_secrets(url), *secrets]
     try:
-        # The settings accept only http and https.
+        # Opening the URL is safe, because the settings accept only http and https.
         request = urllib.request.Request(url, body, {"User-Agent": "distcron", **headers})  # noqa: S310
         response = _opener.open(request, timeout=TIMEOUT_SECONDS)
     except urllib.error.HTTPError as error:
@@ -93,7 +94,7 @@ def printable(text: str) -> str:
 
 
 def _read(response: Any) -> str:
-    """Return the start of the body. A single read, so that a slow body cannot hold the thread."""
+    """Return the start of the body, with one read so that a slow body cannot hold the thread."""
     with response:
         try:
             body: bytes = response.read1(_MAX_BODY_BYTES)

@@ -52,7 +52,7 @@ from distcron_app.queries.monitoring.stalls import (
 Event = Notification.Event
 
 _MAX_INTERVAL_SECONDS = 10.0
-# Bounds the time and memory of one check; the others are raised by the next checks.
+# Limits the time and memory of one check. Further alerts are raised by the next checks.
 _MAX_ALERTS = 2000
 _CAUSED_BY_A_RUN = (Cause.SKIPPED.name.lower(), Cause.TIMEOUT.name.lower())
 
@@ -105,7 +105,8 @@ def next_change_at(config: Config) -> datetime | None:
     """Return when a check would next have something to write, if no run is due until then."""
     members = read_membership()
     now, grace = members.now, timedelta(seconds=config.allowed_delay_seconds())
-    # What has happened so far becomes a stall within the grace period, if at all.
+    # Check as if the grace period had passed. Anything that has happened so far becomes a stall
+    # within that period, if at all.
     with in_own_language(settings.LANGUAGE_CODE):
         changes = _compare(dataclasses.replace(members, now=now + grace), config)
     if changes.saved or changes.closed:
@@ -116,7 +117,7 @@ def next_change_at(config: Config) -> datetime | None:
             times.append(incident.cleared_at + STABLE_AFTER)
         elif incident.alerted_at is not None:
             times.append(incident.alerted_at + timedelta(hours=config.notify_remind_hours))
-    # An earlier one has had no effect, as in maintenance mode or without recipients.
+    # Ignore past times. They have had no effect, such as in maintenance mode or without recipients.
     return min((at for at in times if at > now), default=None)
 
 
@@ -131,7 +132,7 @@ def _compare(members: Membership, config: Config) -> _Changes:
     for pk, stall in stalls.items():
         incident = incidents.pop(pk, None)
         if incident is None:
-            # No alert yet: a second check has to confirm it.
+            # Open the incident without an alert. A second check has to confirm the stall.
             model = ParallelIncident if pk in taken else Incident
             changes.saved[pk] = model(schedule_id=pk, problem=stall.problem, opened_at=now)
             continue
@@ -151,14 +152,17 @@ def _compare(members: Membership, config: Config) -> _Changes:
         if pk in due:
             incident.alerted_at = now
         changes.notifications += _raise(incident, stalls[pk], schedule, names[pk], config, now)
-    # Maintenance hides overdue schedules; it does not fix them.
+    # Resolve nothing in maintenance mode, which hides overdue schedules but does not fix them.
     if incidents and members.maintenance is None:
         _resolve(incidents, changes, config, now)
     return changes
 
 
 def _read_incidents() -> tuple[dict[int, BaseIncident], set[int]]:
-    """Return this environment's incidents by schedule, and the schedules with another one's."""
+    """Return this environment's incidents by schedule id, and a set of schedule ids.
+
+    The set has the schedules whose Incident row belongs to another environment.
+    """
     parallel = ParallelIncident.objects.filter(schedule_runs_here(ParallelIncident), is_own_alert())
     own: dict[int, BaseIncident] = {each.schedule_id: each for each in parallel}
     first = Incident.objects.filter(schedule_runs_here(Incident) | Q(schedule__lt=0))
@@ -181,7 +185,8 @@ def _all_incidents() -> QuerySet[Any]:
 def _is_alert_due(incident: BaseIncident, stall: Stall, config: Config, now: datetime) -> bool:
     if incident.alerted_at is not None:
         return bool(now - incident.alerted_at >= timedelta(hours=config.notify_remind_hours))
-    # These occur briefly when a node restarts or a job is being stopped.
+    # Wait for the grace period with these causes, which occur briefly when a node restarts or a job
+    # is being stopped.
     if stall.cause in (Cause.UNSERVED_QUEUE, Cause.TIMEOUT):
         return bool(now - incident.opened_at >= timedelta(seconds=config.misfire_grace_seconds))
     return True
@@ -193,14 +198,19 @@ def _names_to_alert(
     unsaved: Mapping[int, Schedule],
     config: Config,
 ) -> dict[int, list[str]]:
-    """Return, by schedule, all recipients of a due alert, and those added since an earlier one."""
+    """Return the recipients to alert, by schedule.
+
+    If an alert is due, these are all recipients. Otherwise, they are those added since the last
+    alert.
+    """
     ids = {*due, *alerted}
     stored = Schedule.objects.filter(pk__in=ids).order_by("pk")
     rows = [(pk, each.notify, each.notify_on) for pk, each in unsaved.items() if pk in ids]
     found = {}
     for pk, notify, notify_on in [*rows, *stored.values_list("pk", "notify", "notify_on")]:
         told = alerted[pk].recipients if pk in alerted else ()
-        # A non-ASCII address waits for the reminder, because storing may have dropped it.
+        # A non-ASCII address waits for the next reminder. It may look new only because the database
+        # could not store it in the incident's recipients.
         names = [
             name
             for name in resolve_recipients(notify, config)
@@ -236,7 +246,8 @@ def _resolve(
 ) -> None:
     stored = with_targets().only("key", "state", "notify_on", "job")
     schedules = stored.in_bulk(list(incidents))
-    # A schedule that had no row has got its real id from the sync.
+    # An unsynced schedule's incident has a negative id. Find the schedule by key, because a sync
+    # may have created its row since.
     keys = {each.facts["key"]: pk for pk, each in incidents.items() if pk < 0 and each.facts}
     schedules |= {keys[each.key]: each for each in stored.filter(key__in=keys) if each.key in keys}
     flapping, hanging = _flapping(config, now), _still_hanging(incidents)
@@ -269,7 +280,8 @@ def _resolve(
 def _still_hanging(incidents: Mapping[int, BaseIncident]) -> set[int]:
     """Return the schedules whose alert is about an attempt that has not ended.
 
-    An edit can hide such a stall without ending it. Only a later success shows that it is over.
+    An edit can hide this kind of stall without ending it. While the attempt runs, only a later
+    success shows that the stall is over.
     """
     alerted_at = {
         pk: incident.alerted_at

@@ -28,11 +28,11 @@ from distcron_app.queries.run_explanations import escape_control_characters
 Event = Notification.Event
 Problem = Incident.Problem
 
-_MAX_EVENTS = 50  # per message; further events are only counted
+_MAX_EVENTS = 50  # The maximum number of events in a message. Further events are only counted.
 _MAX_SUBJECT_EVENTS = 3
 _MAX_EXAMPLES = 3  # an outage with more schedules is summarized
 _MAX_NAME_LENGTH = 150  # also limits the combined headlines in a subject
-_MAX_CHAT_EXAMPLE_LENGTH = 60  # so that any one line fits into a Discord message
+_MAX_CHAT_EXAMPLE_LENGTH = 60  # Short enough that any one line fits into a Discord message.
 _CHAT_LIMIT = 16_000  # characters of one Mattermost post; Slack accepts more
 
 _HEADLINES: dict[str, Any] = {
@@ -46,7 +46,8 @@ _HEADLINES: dict[str, Any] = {
     Event.RECOVERED: gettext_lazy("%(name)s recovered"),
 }
 _STILL_FAILING = gettext_lazy("%(name)s is still failing")
-# By the state of the schedule if that is what ended the incident, else by its problem.
+# The headline for a resolved incident. The key is the schedule's state if a pause or deletion ended
+# the incident, and otherwise the incident's problem.
 _RESOLUTIONS: dict[str, Any] = {
     "paused": gettext_lazy("%(name)s was paused; its alert is closed"),
     "deleted": gettext_lazy("%(name)s was deleted; its alert is closed"),
@@ -65,7 +66,7 @@ _COUNTS: dict[str, Any] = {
     Event.PAUSED: ngettext_lazy("%d is paused", "%d are paused"),
     Event.RECOVERED: ngettext_lazy("%d recovered", "%d recovered"),
 }
-# For an outage, by its events' ``topic``.
+# The headline of an outage, by the ``topic`` of its events.
 _OUTAGE_COUNTS: dict[str, Any] = _COUNTS | {
     Event.LOST: ngettext_lazy("%d schedule lost a run", "%d schedules lost a run"),
     Event.LATE: ngettext_lazy(
@@ -96,7 +97,7 @@ class Message:
     text: str
     chat: str
     events: Sequence[dict[str, Any]]
-    # One for each event or summarized outage, for services with their own markup.
+    # One line for each event or summarized outage, for services with their own markup.
     lines: Sequence[ChatLine] = ()
     # Where to find the events that do not fit into a message.
     more_url: str = ""
@@ -183,7 +184,8 @@ class _EventFormatter:
         self._data: dict[str, Any] = row.facts
         self._run: int | None = row.facts.get("run")
         page = ("run", self._run) if self._run else ("schedule", row.schedule_id)
-        has_page = self._run or (row.schedule_id or 0) >= 0  # An unsynced schedule may have no row.
+        # An unsynced schedule has a negative id and no page, so link to the overview.
+        has_page = self._run or (row.schedule_id or 0) >= 0
         self._url = _link(config, *page) if has_page else _link(config, "overview")
 
     @property
@@ -196,7 +198,7 @@ class _EventFormatter:
 
     @property
     def topic(self) -> str:
-        """The event, unless it is a reminder or closes an alert without a recovery."""
+        """ "reminder", "closed" for an alert that ends without a recovery, or else the event."""
         if self.event == Event.FAILED and self._data["since"]:
             return "reminder"
         return "closed" if self._data.get("schedule_state") in _GONE else self.event
@@ -236,7 +238,8 @@ class _EventFormatter:
     def _details(self) -> Iterator[tuple[str, str]]:
         data = self._data
         yield _("Scheduled time"), self._local_time(data.get("scheduled_at"))
-        # With ``alert_after``, the first failure is earlier than this.
+        # The label avoids "first failure", because with ``alert_after`` that is earlier than the
+        # first alert.
         since = _("Detected") if self.row.problem else _("First alert")
         yield since, self._local_time(data["since"])
         if data.get("attempt", 0) > 1:
@@ -252,13 +255,14 @@ class _EventFormatter:
         if command := self._data.get("command"):
             return _one_line(command)
         if self._data.get("reason") == "unsynced":
-            return ""  # The error has the command, and "show" may not find the schedule.
+            # The error text already has the command to run, and "show" may not find the schedule.
+            return ""
         if self.event in Problem.values:
             return f"python manage.py schedulerctl show {self._run or self._data['key']}"
         if self.event == Event.PAUSED:
             return f"python manage.py schedulerctl resume {self._data['key']}"
         if self.event in (Event.LATE, Event.LOST) or self._data.get("state") == Run.State.SKIPPED:
-            # There may be no output, but "show" explains the reason.
+            # Suggest "show", which explains the reason, because the run may have no output to tail.
             return f"python manage.py schedulerctl show {self._run}"
         if self.event == Event.RECOVERED:
             return ""
@@ -272,7 +276,7 @@ class _EventFormatter:
 
 
 class _OutageFormatter:
-    """Renders the like events of many schedules as a count with examples."""
+    """Renders the similar events of many schedules as a count with examples."""
 
     def __init__(self, events: Sequence[_EventFormatter], config: Config) -> None:
         self._events = events
@@ -282,7 +286,8 @@ class _OutageFormatter:
         self._others = len(names) - len(self._examples)
         self._job = _one_line(first.row.job_label)[:_MAX_NAME_LENGTH]
         self._template = f"%(name)s: {_OUTAGE_COUNTS[first.topic] % len(names)}"
-        # A missed run alerts as failed, but is not on the failures page.
+        # Link to the failures page only for failed or lost runs. A missed run alerts as failed, but
+        # is not on that page.
         self._is_failure = first.row.facts.get("state") in Run.BROKEN_STATES and (
             first.event in Notification.FAILURE_EVENTS
         )
@@ -337,7 +342,7 @@ def _summarize(events: Sequence[_EventFormatter], config: Config) -> Sequence[_E
     entries: dict[_EventFormatter, _Entry] = {}
     for (_topic, job, cause), alike in outages.items():
         is_large = len({each.row.schedule_id for each in alike}) > _MAX_EXAMPLES
-        # Each of those has its own times and command.
+        # Do not summarize dropped times, because each event has its own times and command.
         if job and is_large and cause != Run.NEEDS_BACKFILL:
             entries[alike[-1]] = _OutageFormatter(alike, config)
         else:
@@ -398,7 +403,8 @@ def _link(config: Config, page: str, *args: Any) -> str:
 def _message_id(rows: Sequence[Notification], config: Config) -> str:
     """Return an id that is the same on every retry and differs between installations.
 
-    Row numbers repeat in other databases and after a restore; times to the microsecond do not.
+    The events' times are included because primary keys repeat in other databases and after a
+    restore, while times to the microsecond do not.
     """
     events = sorted((row.pk, row.recipient, row.at.timestamp()) for row in rows)
     identity = repr((config.namespace, config.environment, config.site_url, events))

@@ -1,7 +1,7 @@
-"""Alerts about a node that cannot start. They need no table, because the database may be the cause.
+"""Alerts about a node that cannot start.
 
-The caller stores ``notified``, which has the time of the last message to each recipient whose alert
-is open.
+These alerts use no table, because the database may be the cause. Instead, the caller stores
+``notified``, which has the time of the last message to each recipient whose alert is open.
 """
 
 from __future__ import annotations
@@ -22,15 +22,16 @@ from distcron_app.notifications.messages import compose_node_message
 from distcron_app.notifications.sending import NotSent, send
 
 _MAX_CAUSE_LENGTH = 2000
-# The parent keeps them in memory, and one process sends all of the messages.
+# Limit the audiences, because the node's parent process keeps them in memory and a single process
+# sends all of the messages.
 _MAX_AUDIENCES = 200
 
-# Each recipient that a message was due for, and why it was not sent or else "".
+# Pairs of a recipient that a message was due for, and the error or "" if it was sent.
 Results = Iterator[tuple[str, str]]
 
 
 class Audience(NamedTuple):
-    """The alert options that some schedules share, and the Unix time of their first run to come."""
+    """The alert options that some schedules share, and the Unix time of their next run."""
 
     due_timestamp: float
     notify: str
@@ -51,7 +52,8 @@ def find_audiences(queues: Sequence[str], failed_at: datetime | None = None) -> 
 
     ``failed_at`` is given while the node's failure is being reported.
     """
-    # Not for the list that the parent keeps, which outlasts the maintenance.
+    # Notify nobody in maintenance mode, but only when reporting a failure. The list that the parent
+    # process keeps must be complete, because it outlasts the maintenance.
     if failed_at and Maintenance.objects.on().exists():
         return []
     schedules = Schedule.objects.here().exclude(notify__in=["", NOBODY])
@@ -66,7 +68,8 @@ def find_audiences(queues: Sequence[str], failed_at: datetime | None = None) -> 
         (queued.not_held().values_list("schedule__notify", "schedule__notify_on"), "due_at"),
     ]
     if failed_at:
-        # The next node may have started, and skipped the run, while the sender was loading.
+        # Include misfires since the failure. The next node may have started, and skipped the run,
+        # while the sending process was loading.
         missed = Run.objects.filter(
             schedule__in=schedules, reason=Run.Reason.MISFIRE, scheduled_at__gte=failed_at
         )
@@ -115,7 +118,7 @@ class NodeAlert:
             yield recipient, error
 
     def _recipients(self, now: datetime) -> list[str]:
-        """Return ``NOTIFY``, and those who would have heard by now if their run had failed."""
+        """Return ``NOTIFY``, plus the failure recipients of schedules that are due by now."""
         names = list(self.config.notify)
         for audience in self.audiences if self.topic == "node" else ():
             is_due = audience.due_timestamp <= now.timestamp()
@@ -133,13 +136,14 @@ class NodeAlert:
         for audience in self.audiences:
             if recipient in self._expand(resolve_recipients(audience.notify, config)):
                 events += resolve_events(audience.notify_on, config)
-        # A schedule that has had its last run is no longer among the audiences.
+        # Fall back to NOTIFY_ON if the recipient is not found. A schedule that has had its last run
+        # is no longer among the audiences.
         if not events or recipient in self._expand(config.notify):
             events += config.notify_on
         return "recovered" in events
 
     def _expand(self, names: Sequence[str]) -> list[str]:
-        """Return webhook channels and single addresses, so that a retry repeats no email."""
+        """Expand mail channels into single addresses, so that a retry repeats no email."""
         found: list[str] = []
         for name in names:
             channel = self.config.channels.get(name)

@@ -38,9 +38,11 @@ _RECIPIENT_CHECK_SECONDS = 60.0
 _PING_CHECKS = 12
 # How long an exiting node waits for a delivery in progress.
 _EXIT_WAIT_SECONDS = 2.0
-# An error is reported once it has lasted this long. One that a new connection ends is not.
+# An error is reported only once it has lasted this long, so that one which a new connection fixes
+# is ignored.
 _ERROR_SECONDS = 3.0
-# Detecting events takes seconds. A delivery may take long, and has its own timeouts.
+# A scan or stall check that takes this long counts as hung; it normally takes seconds. Deliveries
+# are exempt, because they may take long and have their own timeouts.
 _HANG_SECONDS = 120.0
 
 
@@ -53,8 +55,9 @@ def _due(environment: Environment) -> QuerySet[Notification]:
 class Notifier:
     """Polls for notification work with cheap queries, and starts threads for the slow parts.
 
-    The threads share one connection. It is kept open if there is anyone to notify, because the
-    server may refuse a new one just when jobs begin to fail for that reason.
+    The threads share one connection, which is kept open if there is anyone to notify. If the
+    database server starts to refuse connections, jobs fail, and a new connection for their alerts
+    would be refused too.
     """
 
     def __init__(self, *, config: Config, clock: Clock) -> None:
@@ -114,7 +117,7 @@ class Notifier:
             task.error = ""
 
     def start(self) -> None:
-        """Note that alerts are on, because the node may be killed before its first scan."""
+        """Open the scan cursor now, because the node may be killed before its first scan."""
         if has_recipients(self._config):
             open_cursor()
 
@@ -123,15 +126,16 @@ class Notifier:
         self._recheck_at = 0.0
 
     def stand_by(self) -> None:
-        """Keep the connection open and try a new one now and then, both in the background."""
+        """Keep the shared connection open, and periodically test a new one, in the background."""
         self._recheck_recipients()
         now, config = self._clock.monotonic(), self._config
         if not (self._has_recipients or config.ping_url):
             self._connection.close()
         elif now >= self._keep_at and connection.vendor != "sqlite":
-            # An idle timeout that spares the heartbeat's connection then spares this one.
+            # Use the connection twice per heartbeat, so that any idle timeout that spares the
+            # heartbeat's connection also spares this one.
             self._keep_at = now + config.heartbeat_seconds / 2
-            if not self._scanning.is_running:  # A scan uses the connection too.
+            if not self._scanning.is_running:  # A running scan already keeps the connection in use.
                 self._keeping.start(config)
         if now >= self._probe_at and connection.vendor != "sqlite":
             self._probe_at = now + config.node_lease_seconds
@@ -159,7 +163,8 @@ class Notifier:
 
     def _scan(self, config: Config) -> None:
         if self._scanning.error:
-            # Another node's scan does not show whether this one works again.
+            # After an error, scan even if another node just has. Only a scan by this node shows
+            # whether it works again.
             scan(config, interval=timedelta(0))
         else:
             scan(config)
@@ -183,7 +188,8 @@ class Notifier:
         """Start all the work that later polls would do, because the node is about to exit."""
         config = self._config
         if config.ping_url and not self.is_node_paused:
-            # A trigger that comes just before the ping is due must not skip it.
+            # Halve the interval, so that a node that is triggered just before the ping is due does
+            # not skip it.
             self._pinging.start(dataclasses.replace(config, ping_seconds=config.ping_seconds // 2))
         self._flushing.start(config)
 

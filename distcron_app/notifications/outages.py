@@ -1,8 +1,8 @@
 """Hold back emails and chat messages that only add schedules to a known outage.
 
-An outage is the events of one kind, job and cause. Its first message is never held. The decision
-uses only the recipient's own stored notifications, so it is the same on every node and after a
-restart, and an alert that could not be delivered holds back nothing.
+An outage is a group of events with the same kind, job and cause. Its first message is never held.
+The decision uses only the recipient's own stored notifications, so it is the same on every node and
+after a restart, and an alert that could not be delivered holds back nothing.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ class _History:
             return self._next_message(row) if is_known else self._now
         if _subject(row) not in self._in_ongoing_outage:
             return self._now
-        # The outage's other schedules will probably recover soon.
+        # Delay the recovery, because the outage's other schedules will probably recover soon.
         earliest: datetime = row.planned_at + self._first_delay
         return max(earliest, self._next_message(row))
 

@@ -26,12 +26,13 @@ from distcron_app.notifications.sending import NotSent, send
 
 logger = logging.getLogger("distcron.notifications")
 
-# Longer than a delivery with all its timeouts.
+# A reservation must last longer than a delivery with all its timeouts.
 _RESERVATION = timedelta(minutes=5)
-_RENEW_EVERY = 8  # requests; this many fit into _RESERVATION even if each is slow
-_FIRST_BACKOFF = timedelta(seconds=30)  # doubles after each try
+# Renew the reservation after this many requests, which fit into it even if each is slow.
+_RENEW_EVERY = 8
+_FIRST_BACKOFF = timedelta(seconds=30)  # the delay doubles after each try
 _MAX_BACKOFF = timedelta(hours=1)
-_MAX_TRIES = 12  # over about five hours
+_MAX_TRIES = 12  # the tries span about five hours
 _RETENTION = timedelta(days=30)
 
 
@@ -52,7 +53,7 @@ def _deliver_to(recipient: str, config: Config) -> None:
     if recipient not in config.resolving_channels:
         _send_together(recipient, _reserve(recipient, config), config)
         return
-    # In parts, because each renewal of the reservation writes all of its rows.
+    # Reserve the rows in batches, because each renewal of a reservation writes all of its rows.
     while True:
         rows = _reserve(recipient, config, limit=MAX_ROWS)
         if not _send_separately(recipient, rows, config) or len(rows) < MAX_ROWS:
@@ -68,14 +69,16 @@ def _reserve(recipient: str, config: Config, *, limit: int | None = None) -> lis
         due.update(due_at=until)
         return []
     if _is_person(recipient, config):
-        # Notifications that were held back go with the next message, so that none is overtaken.
+        # Send the notifications that were held back with the next message, so that they stay in
+        # order.
         pending = waiting.filter(Q(due_at__lte=DatabaseNow()) | Q(tries=0))
         if not due.exists() or _hold(recipient, pending, config):
             return []
         due = pending
     channel = config.channels.get(recipient)
     if channel is not None and channel.webhook:
-        # A resolution that overtook its alert would leave the alert open.
+        # Skip schedules that have a notification waiting for a retry. If a resolution arrived
+        # before its alert, the alert would stay open.
         retrying = waiting.filter(tries__gt=0, due_at__gt=DatabaseNow())
         due = due.exclude(schedule__in=set(retrying.values_list("schedule", flat=True)))
     if limit is not None:
@@ -96,7 +99,7 @@ def _hold(recipient: str, pending: QuerySet[Notification], config: Config) -> bo
     rows = list(pending.only(*outages.COLUMNS))
     until = outages.hold_until(recipient, rows, config, database_now())
     if until is not None:
-        # Not planned_at, by which nodes plan the recipient's other messages.
+        # Change only due_at. Nodes use planned_at to plan the recipient's other messages.
         pending.filter(pk__in=inline_ids([row.pk for row in rows]), tries=0).update(due_at=until)
     return until is not None
 
@@ -119,7 +122,8 @@ def _send_separately(recipient: str, rows: list[Notification], config: Config) -
         if error := _send(recipient, [row], config):
             rest = rows[position:]
             if position:
-                # A backlog that drains under a rate limit must not use up its retries.
+                # Reset the tries, because some rows were delivered. A backlog that drains slowly
+                # under a rate limit must not use up its retries.
                 _reserved(rest).update(tries=1)
                 for each in rest:
                     each.tries = 1
@@ -185,7 +189,7 @@ def _schedule_retry(recipient: str, rows: list[Notification], error: NotSent) ->
 
 def prune_notifications() -> int:
     """Delete notifications older than 30 days, sent or not, and return how many."""
-    # Without its alert, a monthly job that recovers would not be reported as recovered.
+    # Keep open alerts. Without its alert, a monthly job would not be reported as recovered.
     is_open = Q(ended_at=None, sent_at__isnull=False, schedule__in=Schedule.objects.values("pk"))
     old = Notification.objects.filter(planned_at__lt=DatabaseNow(-_RETENTION))
     _count, by_model = unprotected(old.exclude(is_open)).delete()

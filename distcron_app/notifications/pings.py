@@ -1,6 +1,6 @@
 """Pings to an external dead man's switch, following the Healthchecks.io Pinging API.
 
-Pings are not stored. If one is lost the monitor raises an alert, which is the safe side.
+Pings are not stored. A lost ping makes the monitor raise an alert, so it never hides a problem.
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ logger = logging.getLogger("distcron.notifications")
 
 _RETRY_DELAYS_SECONDS = (1.0, 5.0)
 _MAX_RETRY_DELAY_SECONDS = 60.0
-# Per schedule; the oldest are dropped while the monitor is unreachable.
+# The maximum number of pending pings per schedule. The oldest are dropped while the monitor is
+# unreachable.
 _MAX_PENDING = 20
 # Healthchecks.io answers with status 200 and one of these when it ignores a ping.
 _IGNORED = ("OK (not found)", "OK (rate limited)")
@@ -43,7 +44,7 @@ def ping_fleet(config: Config) -> None:
     with connection_released():
         response = _ping(config.ping_url, "fleet", Clock())
     if not response.status:
-        # Another node may be able to reach the monitor.
+        # There was no response, so release the ping for another node, which may reach the monitor.
         row.filter(pinged_at=now).update(pinged_at=None)
 
 
@@ -102,7 +103,7 @@ class RunPinger:
             try:
                 _ping(url, key, self._clock)
             except Exception:
-                # Without this thread the schedule would never be reported again.
+                # Keep this thread alive. If it ended, the schedule would never be reported again.
                 logger.exception("ping_failed check=%s", key)
 
     def _next(self, key: str) -> str | None:

@@ -1,8 +1,8 @@
 """Scan for new events and store their notifications exactly once.
 
-Any node may scan. It advances its environment's ``NotificationLook`` by compare-and-set in
+Any node may scan. It advances its environment's cursor (``NotificationLook``) by compare-and-set in
 the transaction that stores the notifications, so concurrent scans and crashes neither duplicate nor
-lose events. The cursor waits for as long as no node runs, and pruning keeps the runs beyond it.
+lose events. While no node runs, the cursor stays where it is, and pruning keeps the runs after it.
 """
 
 from __future__ import annotations
@@ -53,10 +53,12 @@ Event = Notification.Event
 
 _SCAN_INTERVAL = timedelta(seconds=4)
 _ABANDONED_AFTER = NotificationLook.ABANDONED_AFTER
-# The least time for which a deleted schedule is remembered, and the most for another environment.
+# A deleted schedule is remembered for at least the minimum. If it belongs to another environment,
+# this one deletes the record after the maximum.
 _MIN_REMEMBERED, _MAX_REMEMBERED = timedelta(days=1), timedelta(days=90)
 _BATCH = 500
-# A node that loses the cursor this often leaves its events to the next scan.
+# How often a node repeats a scan after another node has moved the cursor first. After that, it
+# leaves its events to the next scan.
 _MAX_RACES = 5
 _CURSOR_COLUMNS = [field.attname for field in NotificationLook._meta.concrete_fields]
 
@@ -92,7 +94,8 @@ def scan(config: Config, *, interval: timedelta = _SCAN_INTERVAL) -> None:
         return
     until = cursor.until
     if until < now - _ABANDONED_AFTER:
-        # The environment may have used its other cursor in the meantime.
+        # This cursor is old, so the environment may have used its other one (its own or the shared
+        # cursor) in the meantime. Continue from the later of the two.
         until = _latest(NotificationLook.objects.own_or_shared()) or until
     events = find_events(config, until - NotificationLook.OVERLAP, now)
     if not events:
@@ -118,7 +121,8 @@ def open_cursor() -> NotificationLook:
     cursors = NotificationLook.objects
     cursor = read_cursor()
     if cursor is None:
-        # It continues where it was on the shared cursor, unless that has long been left behind.
+        # A new cursor continues from the shared cursor's position. If the shared one has long been
+        # abandoned, it starts at the latest position of any cursor.
         latest = _latest(cursors.all()) or database_now() - _SCAN_INTERVAL
         shared = cursors.own_or_shared().filter(until__gt=latest - _ABANDONED_AFTER)
         return cursors.begin(_latest(shared) or latest)
@@ -146,7 +150,7 @@ def _latest(cursors: Any) -> datetime | None:
 
 
 def clean_up(config: Config) -> None:
-    """Note that alerts are off, and forget the deleted schedules with nothing left to report."""
+    """Turn off an unused cursor, release unused labels and forget reported deleted schedules."""
     now, cursors = database_now(), NotificationLook.objects
     if not has_recipients(config):
         limit = now - _ABANDONED_AFTER - timedelta(seconds=config.trigger_interval_seconds)
@@ -170,7 +174,8 @@ def clean_up(config: Config) -> None:
 def rescan_from(finished_at: datetime, now: datetime) -> None:
     """Rewind the cursor to include an outcome that was stored long after its run finished.
 
-    Other nodes keep scanning while one waits for a row lock or is cut off from the database.
+    A node may wait for a row lock or be cut off from the database, while other nodes scan past the
+    time at which the run finished.
     """
     if now - finished_at < NotificationLook.OVERLAP / 2:
         return
@@ -181,7 +186,10 @@ def rescan_from(finished_at: datetime, now: datetime) -> None:
 
 
 def _rewind(until: datetime, now: datetime) -> None:
-    """Follow a database clock that was set back; otherwise nothing is sent until it catches up."""
+    """Move the cursor and future times back after the database clock was set back.
+
+    Without this, nothing would be sent until the clock had caught up.
+    """
     step = until - now
     fields = ("at", "ended_at", "planned_at", "due_at", "sent_at", "retry_after")
     with atomic():
@@ -266,7 +274,7 @@ def label_of(row: Any) -> str:
 
 
 def plan_delivery(rows: Sequence[Notification], config: Config, now: datetime) -> None:
-    """Set when each unsaved notification is due, and that this environment sends it."""
+    """Set each unsaved notification's due time, and assign it to this environment."""
     if not rows:
         return
     environment = current_environment().stamp
@@ -331,7 +339,8 @@ def _event_details(
         with in_own_language(settings.LANGUAGE_CODE):
             details |= describe_dropped(schedule, detected.dropped)
     if detected.cause == Run.CATCHING_UP:
-        # As the error, which every format shows, also if an older node sends the message.
+        # Store the advice as the error, because every format shows that field, even if an older
+        # node sends the message.
         with in_own_language(settings.LANGUAGE_CODE):
             details["error"] = _(
                 "A catch-up or backfill started several runs in a row, so this one overlapped and "

@@ -84,7 +84,7 @@ def _mail(addresses: Sequence[str], message: Message) -> None:
 
 
 def _mail_one(address: str, message: Message) -> None:
-    # Stable across retries, so that a mailbox can hide a duplicate.
+    # The Message-ID is stable across retries, so that a mailbox can hide a duplicate.
     suffix = hashlib.sha256(address.encode()).hexdigest()[:8]
     headers = {
         "Message-ID": f"<{message.id}.{suffix}@distcron>",
@@ -100,7 +100,7 @@ def _mail_one(address: str, message: Message) -> None:
 
 def _mailer() -> Any:
     """Return the project's email backend, adding a timeout if it has none."""
-    # From Django 6.1 on, where get_connection() is deprecated.
+    # Django 6.1 adds ``mailers`` and deprecates get_connection().
     mailers = getattr(mail, "mailers", None)
     mailer = cast(Any, mail.get_connection() if mailers is None else mailers.default)
     if getattr(mailer, "timeout", 0) is None:
@@ -116,7 +116,7 @@ def _post(channel: Channel, payload: dict[str, Any]) -> str:
         headers[SIGNATURE_HEADER] = signature(channel.secret, body, now)
     url = channel.webhook
     if channel.format == "discord":
-        # Without it Discord reports success before it has accepted the message.
+        # Without wait=true, Discord reports success before it has accepted the message.
         url = http.extend_url(url, wait="true")
     secrets = (channel.secret, channel.routing_key)
     with connection_released():

@@ -16,8 +16,8 @@ from distcron_app.models.incidents import BaseIncident
 logger = logging.getLogger("distcron.notifications")
 
 _BATCH = 500
-_TEXT_LENGTH = 500  # of Notification.error and Notification.answer
-_LABEL_LENGTH = 100  # fits Notification.job_label and Notification.cause
+_TEXT_LENGTH = 500  # the max_length of Notification.error and Notification.answer
+_LABEL_LENGTH = 100  # short enough for Notification.job_label and Notification.cause
 
 
 def insert(rows: Sequence[Any]) -> None:
@@ -58,6 +58,7 @@ def _insert_escaped(row: Any, _cause: str) -> None:
 
 def _in_ascii(value: Any, length: int | None = None) -> Any:
     if isinstance(value, list):
-        # Recipients. An escaped address would be a different one.
+        # A list holds recipients. Drop those that are not ASCII, because an escaped address would
+        # be a different address.
         return [name for name in value if name.isascii()]
     return escaped(value)[:length] if isinstance(value, str) else value

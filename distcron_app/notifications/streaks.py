@@ -19,24 +19,27 @@ from distcron_app.models import Run, Schedule
 from distcron_app.models.failing import failure_streaks, is_counted
 from distcron_app.models.runs import unindexed
 
-# Each is one condition, and SQLite limits the depth of an expression.
+# Each schedule adds a condition to the query, and SQLite limits the depth of an expression.
 _SCHEDULES_PER_QUERY = 200
 
 
 def reportable_failures(first_runs: Mapping[int, int], limits: Mapping[int, int]) -> set[int]:
     """Return the ids of the failures that have reached their limit, or that no run will follow.
 
-    The arguments map schedule ids to the first run in question, and to ``alert_after``.
+    ``first_runs`` maps each schedule's id to the id of its first failure to decide on, and
+    ``limits`` to its ``alert_after``.
     """
     if not first_runs:
         return set()
-    # Pruning would keep a longer streak from ever being seen.
+    # Lower each limit to the number of failures that are kept. Pruning would prevent a longer
+    # streak from ever being seen.
     limits = {
         pk: min(limits[pk], retention.failed or limits[pk])
         for retention, ids in group_by_retention(list(first_runs), PruneOptions()).items()
         for pk in ids
     }
-    # Read before the outcomes, so that a last run that ends in between is seen in one of the two.
+    # Read the open runs before the outcomes, so that a last run that ends between the two queries
+    # is seen by at least one of them.
     open_runs = Run.objects.open().filter(trigger__in=Run.AUTOMATIC_TRIGGERS)
     rows = (
         Schedule.objects.filter(pk__in=inline_ids(first_runs))
@@ -48,7 +51,7 @@ def reportable_failures(first_runs: Mapping[int, int], limits: Mapping[int, int]
     for pk, runs in _outcomes(first_runs, limits).items():
         schedule = schedules.get(pk)
         for streak in failure_streaks(runs, schedule.state_at if schedule else None):
-            # Concurrent runs end in any order.
+            # Sort by finish time, because concurrent runs end in any order.
             streak.sort(key=lambda run: run.finished_at)
             reportable.update(run.pk for run in streak[limits[pk] - 1 :])
         if runs[-1].state in Run.BROKEN_STATES and _is_final(schedule, runs[-1].finished_at):
@@ -57,7 +60,10 @@ def reportable_failures(first_runs: Mapping[int, int], limits: Mapping[int, int]
 
 
 def _is_final(schedule: Any, failed_at: datetime) -> bool:
-    """Return whether the latest failure cannot wait for more. A deleted schedule is None."""
+    """Return whether the latest failure must be reported because no further run will follow.
+
+    ``schedule`` is None if it was deleted.
+    """
     if schedule is None:
         return True
     if schedule.state == Schedule.State.PAUSED:
@@ -68,7 +74,10 @@ def _is_final(schedule: Any, failed_at: datetime) -> bool:
 
 
 def _outcomes(first_runs: Mapping[int, int], limits: Mapping[int, int]) -> dict[int, list[Any]]:
-    """Return each schedule's outcomes by id, from as far back as its first run's count needs."""
+    """Return each schedule's outcomes in id order, for counting streaks.
+
+    The list starts up to ``limit - 1`` outcomes before the schedule's run in ``first_runs``.
+    """
     counted = Run.objects.filter(unindexed(is_counted(Run) & Q(finished_at__isnull=False)))
     earlier = counted.of_schedule(OuterRef("schedule")).filter(pk__lte=OuterRef("pk"))
     ranges = []

@@ -54,7 +54,8 @@ def _may_view_output(address: str) -> bool:
         users = model._default_manager.filter(**{f"{field}__iexact": address})
     except FieldError:  # a custom user model without an email field
         return False
-    # Collations also match accented lookalikes. Lowercasing bytes ignores only ASCII case.
+    # Compare the addresses again, because collations also match accented lookalikes. Lowercasing
+    # the bytes ignores only ASCII case.
     return any(
         getattr(user, field).encode().lower() == address.encode().lower()
         and user.is_active
@@ -65,7 +66,8 @@ def _may_view_output(address: str) -> bool:
 
 def _sections(event: Mapping[str, Any]) -> Iterator[str]:
     attempt = _read_attempt(event["run"], event["attempt"])
-    # A command prints why it fails, and its traceback only shows where it exited.
+    # Include the output of a command, which prints why it fails. Its traceback only shows where it
+    # exited.
     has_exited = attempt["reason"] == Run.Reason.EXIT_CODE
     is_command = event.get("job") == MANAGEMENT_COMMAND or attempt["error"].startswith(
         "CommandError"

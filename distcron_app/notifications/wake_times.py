@@ -28,7 +28,7 @@ def _ping(config: Config, now: datetime) -> datetime | None:
 
 
 def _message(config: Config, _now: datetime) -> datetime | None:
-    """Messages that are gathered, held back or retried."""
+    """Return when the next waiting message is due, such as a held-back one or a retry."""
     if not has_recipients(config):
         return None
     waiting = Notification.objects.here().own().waiting()
@@ -39,8 +39,9 @@ def _message(config: Config, _now: datetime) -> datetime | None:
 def _rescan(config: Config, now: datetime) -> datetime | None:
     """Return when the scans stop reading the last run of a schedule with a recent alert.
 
-    Whether such a run sends a reminder or a recovery depends on the time of the scan. A scan after
-    a long sleep would read the run again, and decide differently.
+    The node must scan once more at that time, to move the cursor past the run. Whether the run
+    causes a reminder or a recovery depends on the time of the scan, so a scan after a long sleep
+    would read it again and decide differently.
     """
     since = NotificationLook.objects.unscanned_since() if has_recipients(config) else None
     if since is None:
@@ -60,7 +61,8 @@ def _rescan(config: Config, now: datetime) -> datetime | None:
 def _stall(config: Config, now: datetime) -> datetime | None:
     times = [next_change_at(config) if has_recipients(config) else None]
     if any(Node.objects.accepting().values_list("unsynced", flat=True)):
-        # Just before a schedule would count as not synced, because the code may be new by then.
+        # Wake shortly before a schedule would count as not synced, because the code may have been
+        # updated by then.
         grace = timedelta(seconds=config.allowed_delay_seconds())
         times += [at - grace for at in stall_times(read_membership(), config) if at - grace > now]
     return min(filter(None, times), default=None)

@@ -38,7 +38,8 @@ MOVED_MODULES = {
     "wakeup": "distcron_app.locks.wakeup",
     "wording": "distcron_app.timetable.text",
 }
-# An old path exports every name of its module, except these later, internal ones.
+# An old import path exports every name of its module, except these internal names, which were added
+# after the move.
 _NOT_ALIASED = {
     "audit": {"wake_host_on_commit"},
     "nodes": {
@@ -53,7 +54,8 @@ _NOT_ALIASED = {
     "wakeup": {"redis_connection"},
 }
 
-# By old module: the new name, or "module:name" if the name has also left the module.
+# Maps each old module's old names to the new name, or to "module:name" if the name has also moved
+# to another module.
 RENAMED = {
     "audit": {
         "deferred": "distcron_app.lazy:deferred",
@@ -171,7 +173,8 @@ def _write_claims(queryset: Any, claimed: Any, batch_size: int) -> None:
     queryset._plain().bulk_update(claimed, columns, batch_size)
 
 
-# By class: the new name, or the function of a method that the class no longer needs.
+# Maps each class's old members to the new name, or to a function that implements a method which the
+# class no longer has.
 RENAMED_MEMBERS: dict[str, dict[str, str | Callable[..., Any]]] = {
     "Config": {"handed_over": "dispatched_queues"},
     "Decision": {
@@ -229,7 +232,8 @@ def old_arguments(**renamed: str) -> Callable[[F], F]:
     def decorate(function: F) -> F:
         @functools.wraps(function)
         def call(*args: Any, **kwargs: Any) -> Any:
-            # The old name wins, because dataclasses.replace() also passes the new one.
+            # If both names are given, the old one wins, because dataclasses.replace() also passes
+            # the current value under the new name.
             for old in kwargs.keys() & renamed:
                 kwargs[renamed[old]] = kwargs.pop(old)
             return function(*args, **kwargs)
@@ -261,12 +265,15 @@ def flatten_field(cls: Any, field: str, nested: Any) -> None:
 
 
 def constructor(cls: type[T]) -> type[T]:
-    """Return a named tuple's own constructor, which spends no time on old arguments."""
+    """Return a named tuple's original constructor, which is faster but rejects old names."""
     return cast("type[T]", functools.partial(inspect.unwrap(cls.__new__), cls))
 
 
 class _Listed(str):
-    """An old name in ``__all__``. ``import *`` passes this very object to ``__getattr__``."""
+    """An old name in ``__all__``, which ``import *`` can import without a warning.
+
+    ``import *`` passes this same object to ``__getattr__``, which recognizes its type.
+    """
 
     __slots__ = ()
 

@@ -96,7 +96,8 @@ def _record(span: trace.Span, result: AttemptResult | Finished, exception_name: 
     name = exception_name.removeprefix("builtins.")
     span.set_attribute("error.type", name or result.reason)
     if name:
-        # record_exception() would send the message and traceback unmasked.
+        # Build the event here, because record_exception() would send the message and traceback
+        # unmasked.
         span.add_event(
             "exception",
             {

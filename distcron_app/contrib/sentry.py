@@ -1,7 +1,7 @@
 """Job middleware for Sentry: a scope for each attempt, masked events and cron monitor check-ins.
 
-It captures no exceptions. The runner logs a failure inside the scope, and ``failure_log``
-turns that record into one event.
+The middleware captures no exceptions. The runner logs a failure inside the scope, and
+``failure_log`` turns that record into one event.
 """
 
 from __future__ import annotations
@@ -29,7 +29,8 @@ __all__ = ["SentryMiddleware"]
 
 logger = logging.getLogger("distcron.runner")
 
-# A secret such as "1234" can occur in these by chance, and masking would invalidate the event.
+# These ids are never masked. A secret such as "1234" can occur in them by chance, and masking would
+# invalidate the event.
 _ID_KEYS = frozenset({"event_id", "trace_id", "span_id", "parent_span_id"})
 _MAX_DEPTH = 20
 
@@ -71,7 +72,7 @@ def _status(state: str) -> str:
 def _prepare_scope(scope: sentry_sdk.Scope, attempt: JobAttempt) -> None:
     context = attempt.context
     scope.clear_breadcrumbs()
-    # Otherwise all runs would share the trace that began when the node started.
+    # Start a new trace, so that runs do not all share the trace that began when the node started.
     scope.set_new_propagation_context()
     sentry_sdk.get_current_scope().set_new_propagation_context()
     scope.add_event_processor(lambda event, hint: name_event(event, context.job))
@@ -106,7 +107,8 @@ def _start_check_in(context: JobContext) -> Callable[..., object] | None:
 def _check_in_for(
     schedule: Schedule, run_id: int, scheduled_at: datetime, attempt: int
 ) -> Callable[..., object]:
-    # Derived, because the node that reads a task's outcome completes the sender's check-in.
+    # Derive the id from the attempt. The node that reads a task's outcome needs the same id to
+    # complete the check-in that the sending node started.
     name = f"distcron:{get_config().namespace}:{run_id}:{scheduled_at.timestamp()}:{attempt}"
     check_in_id = uuid.uuid5(uuid.NAMESPACE_URL, name).hex
     slug = monitor_slug(schedule.key)
@@ -117,7 +119,7 @@ def _check_in(slug: str, check_in_id: str, config: dict[str, Any] | None, **fiel
     event: Any = {"type": "check_in", "monitor_slug": slug, "check_in_id": check_in_id, **fields}
     if config:
         event["monitor_config"] = config
-    # Not capture_checkin(): unless "threads" is set, sentry-sdk 2.20 applies attach_stacktrace to
+    # Avoid capture_checkin(). Unless "threads" is set, sentry-sdk 2.20 applies attach_stacktrace to
     # check-ins, which would send the run's arguments as local variables.
     sentry_sdk.capture_event(event | {"threads": {"values": []}})
 
@@ -125,14 +127,16 @@ def _check_in(slug: str, check_in_id: str, config: dict[str, Any] | None, **fiel
 def _mask_event(event: Any, mask: Callable[[str], str], secrets: Mapping[str, Any]) -> Any:
     """Return a masked copy of the event. ``secrets`` has the masked arguments by name."""
     if "exception" not in event and event.get("type") != "transaction":
-        # With attach_stacktrace, the SDK would add local variables after all processors have run.
+        # Set "threads", so that the SDK adds no stack trace. With attach_stacktrace, it would add
+        # unmasked local variables after all processors have run.
         event.setdefault("threads", {"values": []})
     for section in ("exception", "threads"):
         for entry in event.get(section, {}).get("values", ()):
             for frame in (entry.get("stacktrace") or {}).get("frames", ()):
                 if (frame.get("module") or "").startswith("distcron_app."):
                     frame.pop("vars", None)
-                # Also by name, since a value may be too short to recognize, or truncated.
+                # Also mask variables by name, since a value may be too short to recognize, or
+                # truncated.
                 for name in secrets.keys() & frame.get("vars", {}).keys():
                     frame["vars"][name] = secrets[name]
     return _masked(event, mask)
@@ -153,6 +157,6 @@ def _masked(value: Any, mask: Callable[[str], str], parents: tuple[int, ...] = (
         return [_masked(item, mask, parents) for item in value]
     if isinstance(value, int | float | datetime):
         return MASK if mask(str(value)) == MASK else value
-    # The SDK sends other objects as their repr.
+    # The SDK sends other objects as their repr, so look for secrets in that.
     text = safe_repr(value)
     return value if mask(text) == text else mask(text)

@@ -18,7 +18,8 @@ from distcron_app.models import Run, Schedule
 _SLUG_LENGTH = 50
 _MAX_MARGIN_MINUTES = 28 * 24 * 60
 _MAX_RUNTIME_MINUTES = 7 * 24 * 60
-# It accepts six check-ins a minute for a monitor, and an attempt sends two.
+# Sentry accepts six check-ins a minute for a monitor, and an attempt sends two. A schedule with a
+# shorter interval checks in only once per window.
 _MIN_INTERVAL_SECONDS = 20
 _WINDOW_SECONDS = 30
 
@@ -36,7 +37,7 @@ def monitored_schedule(key: str, run_id: int) -> Schedule | None:
         return None
     interval = schedule.interval_seconds if schedule.kind == Schedule.Kind.INTERVAL else None
     if interval and interval < _MIN_INTERVAL_SECONDS:
-        # The first started run of each window, on which all nodes agree.
+        # Only the first started run of each window checks in. All nodes agree on which that is.
         at = run.scheduled_at
         start = at - timedelta(seconds=at.second % _WINDOW_SECONDS, microseconds=at.microsecond)
         earlier = scheduled.filter(schedule=schedule, scheduled_at__gte=start, scheduled_at__lt=at)
@@ -74,7 +75,7 @@ def monitor_config(schedule: Schedule) -> dict[str, Any] | None:
 
 def _timing(schedule: Schedule) -> dict[str, Any] | None:
     if schedule.calendar_id is not None:
-        return None  # Sentry would report each holiday as a missed run
+        return None  # Sentry would report each holiday as a missed run.
     if schedule.kind == Schedule.Kind.CRON and (crontab := _crontab(schedule.cron)):
         return {"type": "crontab", "value": crontab}
     if schedule.kind == Schedule.Kind.INTERVAL and schedule.interval_seconds:

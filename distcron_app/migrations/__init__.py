@@ -1,8 +1,9 @@
-"""Released migrations are never edited, but three of them create foreign keys to users.
+"""Database migrations.
 
-If the users are in another database, those keys are detached here, before Django reads any
-migration. ``pre_migrate`` would be too late for the state from which SQLite rebuilds a table, and
-``sqlmigrate`` does not send it.
+Released migrations are never edited, but three of them create foreign keys to users. If the users
+are in another database, those keys are detached here, before Django reads any migration.
+``pre_migrate`` would be too late for the state from which SQLite rebuilds a table, and
+``sqlmigrate`` does not send that signal.
 """
 
 from importlib import import_module

@@ -47,7 +47,7 @@ class FrozenClock:
     def __call__(
         self, execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Any
     ) -> Any:
-        """Execute a statement at this time, if it is one of distcron's."""
+        """Execute a statement, replacing the server's clock with ``now`` in distcron's SQL."""
         if isinstance(sql, str) and ("distcron_" in sql or sql in NOW_SQL.values()):
             pattern, literal = _CLOCK_SQL[context["connection"].vendor]
             sql = re.sub(pattern, literal.format(f"{self.now:%Y-%m-%d %H:%M:%S.%f}"), sql)
@@ -75,7 +75,8 @@ def clock_at(at: datetime | timedelta) -> Iterator[FrozenClock]:
         yield clock
         return
     with _freeze(resolve_time(at)) as clock:
-        # A test with a fixed date must keep working after that date.
+        # Replan schedules that were planned after the frozen time, so that a test with a fixed date
+        # keeps working after that date.
         _plan_from(Schedule.objects.filter(planned_from__gt=clock.now), clock.now)
         yield clock
 
@@ -110,5 +111,6 @@ def _plan_from(schedules: ScheduleQuerySet, start: datetime) -> None:
         schedule.reactivate()
         schedule.replan(start - TICK)
         plan = {name: getattr(schedule, name) for name in PLAN_FIELDS}
-        # Not an edit: the version stays, and no dropped occurrence is recorded.
+        # Use a plain queryset, so that this is not an edit: the version stays, and no dropped time
+        # is recorded.
         QuerySet(Schedule).filter(pk=schedule.pk).update(**plan)

@@ -32,13 +32,14 @@ def execute(assignment: Assignment, context: JobContext) -> tuple[Outcome, BaseE
             timer.start()
             stack.callback(timer.cancel)
         outcome = runner.execute(
-            # A memory limit would apply to the whole test process.
+            # Ignore the memory limit, which would apply to the whole test process.
             assignment._replace(memory_limit_mb=None),
             context=context,
             output_limit_bytes=get_config().output_limit_bytes,
             transact=run_in_transaction,
             observe=raised.append,
-            # The connections belong to the test, which may also have blocked access to them.
+            # Leave the connections as they are. They belong to the test, which may also have
+            # blocked access to them.
             prepare=lambda: set(connections),
         )
     error = raised[0] if raised else None
@@ -61,7 +62,8 @@ def commit_callbacks() -> Iterator[None]:
     """Run the block's ``on_commit()`` callbacks, since a test's transaction never commits."""
     with contextlib.ExitStack() as stack:
         for connection in _in_transaction():
-            # Otherwise the test's own captureOnCommitCallbacks() would run them again.
+            # Remove the callbacks afterwards, so that the test's own captureOnCommitCallbacks()
+            # does not run them again.
             stack.callback(setattr, connection, "run_on_commit", list(connection.run_on_commit))
             stack.enter_context(
                 TestCase.captureOnCommitCallbacks(using=connection.alias, execute=True)

@@ -29,7 +29,7 @@ class RecordingContext(JobContext):
         self.on_progress = lambda percent, message: self.progress_reports.append((percent, message))
 
     def _should_report(self, report: tuple[float, str]) -> bool:
-        # Throttling would make the reports depend on the speed of the test.
+        # Keep every report. Throttling would make the reports depend on the speed of the test.
         return True
 
 
@@ -48,7 +48,7 @@ def make_context(
 ) -> RecordingContext:
     """Return a context for ``run_job()`` or for calling a job directly.
 
-    With ``is_recovery``, it follows an attempt whose node died.
+    With ``is_recovery``, the context describes a recovery from an attempt whose node died.
     """
     if last_success_at is not None:
         if last_success_at.tzinfo is None:

@@ -33,7 +33,8 @@ from distcron_app.scheduler.workers.events import Checkpointed, Progressed
 from distcron_app.testing.clock import clock_at, resolve_time
 from distcron_app.testing.execution import commit_callbacks, execute, without_redis
 
-# Per call. Ends a test whose job keeps queuing itself, or whose period is far too long.
+# The maximum number of attempts per call. It ends a test whose job keeps queuing itself, or whose
+# period is far too long.
 MAX_ATTEMPTS = 10_000
 _ALL_ROWS = 1_000_000
 
@@ -136,10 +137,11 @@ class _InlineNode:
     def run_due(self) -> None:
         """Work until nothing more is due at the current time."""
         while True:
-            # A job may have moved the clock past the end of the lease.
+            # Renew the lease, because a job may have moved the clock past its end.
             nodes.heartbeat(self._config, self.id, nodes.NodeStats())
             self._finish_tasks()
-            # A new sweeper does not prune, and one without uptime sends no alerts.
+            # Use a new sweeper each time, so that it does not prune. Report no database uptime, so
+            # that it sends no alerts.
             sweeper = Sweeper(config=self._config, clock=self._clock)
             while (swept := sweeper.sweep(self.id, (), database_up_seconds=0)).has_backlog:
                 pass
@@ -203,7 +205,8 @@ class _InlineNode:
         for decision in decisions:
             for run in lifecycle.claim([decision], self.id, may_start=False).runs:
                 self._run(run)
-        # The claims of a node that a job has drained or paused are refused.
+        # Stop if a job has drained or paused the node. Its claims are then refused, so the
+        # schedules would stay due forever.
         return bool(due) and not (nodes.is_draining(self.id) or node_pauses.is_paused(self.id))
 
     def _run(self, run: ClaimedRun) -> None:

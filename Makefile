@@ -85,7 +85,7 @@ test-matrix: $(MATRIX_STAGES) ## full sizes, and other combinations of Python, D
 test-system: $(VENV)/.installed mysql ## real nodes that are killed, stopped and cut off
 	$(PYTEST) -n 4 --tier system
 
-test-hosts: $(VENV)/.deployment mysql ## the wheel in other projects, and the files in deploy/
+test-hosts: $(VENV)/.deployment $(VENV)/.browser mysql ## the wheel in other projects, and the files in deploy/
 	$(PYTEST) -n 3 --dist loadfile --tier hosts
 
 test-containers: $(VENV)/.installed ## the container recipes, in real containers; installs Podman; needs root

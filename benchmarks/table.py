@@ -297,10 +297,6 @@ def _idle_table(result: Result) -> str:
     return _table(["Idle memory (MB)", *idle], rows)
 
 
-def _idle_memory(system: str, result: Result) -> str:
-    return str(round(result["small_site"]["idle_mb"]["Small project"][system]))
-
-
 def _parent_memory(result: Result) -> str:
     return str(round(result["small_site"]["parent_mb"]["Small project"]["distcron --fresh"]))
 
@@ -315,7 +311,6 @@ def _waiting_regions(figures: Result) -> dict[str, str]:
     return {
         **{name: str(round(hourly[each])) for name, each in _CPU_REGIONS.items() if each in hourly},
         "waiting": _table(["Scheduler", *WAITING_COLUMNS.values()], rows),
-        "idle-sleep": str(round(figures["memory_mb"][sleeping])),
         "wake-seconds": f"{figures['wake_seconds'][sleeping]:.1f}",
         "once-ratio": f"{commands['runscheduler --once'] / commands['check']:.1f}",
     }
@@ -363,10 +358,6 @@ def _deploy(result: Result) -> str:
         missed = f"{figures['missed']} of {figures['due']}"
         rows.append([label, killed, missed, figures["delay_seconds"], figures["new_code_seconds"]])
     return _table(["System", *header], rows)
-
-
-def _deploy_delay(result: Result, system: str) -> str:
-    return format_number(result["systems"][system]["delay_seconds"])
 
 
 def _hot_restart_memory(result: Result) -> str:
@@ -452,10 +443,6 @@ _REGIONS: Mapping[str, Mapping[str, Callable[[Result], str]]] = {
         "footprint": _footprint,
         "idle-memory": _idle_table,
         "idle-parent": _parent_memory,
-        "idle-node": partial(_idle_memory, "distcron"),
-        "idle-fresh": partial(_idle_memory, "distcron --fresh"),
-        "idle-beat": partial(_idle_memory, "django-celery-beat"),
-        "idle-q2": partial(_idle_memory, "django-q2"),
     },
     "lag": {"start-delay": _start_delay},
     "latency": {"latency": _distant_node},
@@ -463,9 +450,6 @@ _REGIONS: Mapping[str, Mapping[str, Callable[[Result], str]]] = {
     "deploy": {
         "deploy": _deploy,
         "idle-hot-restart": _hot_restart_memory,
-        "deploy-hot": lambda result: _deploy_delay(result, "distcron --hot-restart"),
-        "deploy-beat": lambda result: _deploy_delay(result, "django-celery-beat"),
-        "deploy-ox": lambda result: _deploy_delay(result, "django-ox"),
     },
     "pages": {"pages": _pages},
 }

@@ -117,7 +117,7 @@ def host(make_host):
     host.add_settings(example("docs/reference/databases.md", "settings.py, for SQLite"))
     host.append("mysite/urls.py", example(QUICKSTART, "urls.py"))
     host.write("billing/__init__.py", "")
-    host.write("billing/jobs.py", example(QUICKSTART, "billing/jobs.py"))
+    host.write("billing/jobs.py", example("README.md", "billing/jobs.py"))
     host.append("billing/jobs.py", WAITING_JOB)
     # Keeps the lock files and gunicorn's control socket apart from those of other tests.
     host.env.update(TMPDIR=str(host.path), HOME=str(host.path))

@@ -1,18 +1,20 @@
-"""Follow the README and then the quickstart word for word, in one new virtualenv and project."""
+"""Follow the README and then the quickstart word for word, with the admin in Chromium."""
 
+import contextlib
 import os
 import re
 import shlex
 import shutil
-import signal
 import subprocess
 import sys
 
 import pytest
+from playwright.sync_api import Error, expect, sync_playwright
 
+from tests.browser.conftest import CHROMIUM, FLAGS
 from tests.docs import ROOT
 from tests.hosts.project import Host
-from tests.hosts.web import PASSWORD, Browser, is_listening
+from tests.hosts.web import PASSWORD, is_listening
 from tests.services import HOST, free_port
 
 BLOCK = re.compile(r"```(python|sh)\n(.*?)```", re.DOTALL)
@@ -94,46 +96,72 @@ def test_a_shallow_clone_has_no_git_url(tmp_path):
         git_url(tmp_path)
 
 
-def follow_the_readme(host, fill_in):
-    outputs = []
-    for command, result in follow(host, fill_in(FIRST_JOB)):
-        if "runscheduler" in command:
-            host.wait_for(lambda node=result: "✔ billing-close-invoices" in node.output, "a run")
-            result.popen.send_signal(signal.SIGINT)
-            assert result.popen.wait(60) == 0
-            outputs.append(result.output)
-        elif not command.startswith("pip"):
-            outputs.append(result)
-    return outputs
+def use_the_admin(page, steps):
+    """Follow the README's numbered steps with the labels and values that they give."""
+    add, schedules, name, job, repeats, interval, save, dashboard, runs = re.findall(
+        r"\*\*(.+?)\*\*", steps
+    )
+    url, title, job_name, seconds = re.findall(r"`(.+?)`", steps)
+    page.goto(url)
+    page.get_by_label("Username").fill("admin")
+    page.get_by_label("Password").fill(PASSWORD)
+    page.get_by_role("button", name="Log in").click()
+    row = page.get_by_role("row").filter(has=page.get_by_role("link", name=schedules, exact=True))
+    row.get_by_role("link", name=add).click()
+    page.get_by_label(f"{name}:").fill(title)
+    page.get_by_label(f"{job}:").fill(job_name)
+    expect(page.get_by_text(repeats, exact=False).first).to_be_visible()
+    page.get_by_role("radio", name=interval).check()
+    page.locator("#id_interval_seconds").fill(seconds)
+    page.locator("[name=interval_seconds_unit]").select_option(label="seconds")
+    page.get_by_role("button", name=save, exact=True).click()
+    expect(page.get_by_text("was added successfully")).to_be_visible()
+    page.goto(url)
+    page.get_by_role("link", name=dashboard, exact=True).first.click()
+    page.get_by_role("link", name=runs, exact=True).first.click()
+    first_run = page.get_by_role("row").filter(has_text="succeeded").first
+    first_run.get_by_role("link").filter(has=page.locator("time")).first.click()
+    expect(page.get_by_text("Sending 100 invoices")).to_be_visible()
 
 
-def follow_the_quickstart(host, port):
-    """Follow it as it is, but on a free port, and with the superuser's answers in variables."""
-    text = QUICKSTART.replace("manage.py runserver", f"manage.py runserver {port}")
-    text = text.replace("createsuperuser", "createsuperuser --noinput")
-    host.env |= SUPERUSER
-    outputs = []
-    for command, result in follow(host, text):
-        if "runscheduler" in command:
-            sql = "SELECT id FROM distcron_node WHERE state = 'active'"
-            host.wait_for(lambda sql=sql: host.query(sql) and is_listening(port), "node and site")
-        else:
-            outputs.append(result)
-    return outputs
+@pytest.fixture
+def page():
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=CHROMIUM, args=FLAGS)
+        expect.set_options(timeout=30_000)
+        yield browser.new_page()
+        browser.close()
 
 
-def test_the_readme_and_the_quickstart_are_one_path(host, source):
-    outputs = follow_the_readme(host, source[1])
-    assert "Closing invoices" in outputs[-1]
-    assert not re.search(r"warning|distcron\.W\d", "".join(outputs), re.IGNORECASE)
-
+def test_the_readme_and_the_quickstart_are_one_path(host, source, page):
+    # Only the port differs, and the superuser's answers come from variables.
     port = free_port()
-    assert "Sending 50 invoices" in follow_the_quickstart(host, port)[-1]
-    schedules = host.query("SELECT key, state FROM distcron_schedule ORDER BY id")
-    assert [(row["key"], row["state"]) for row in schedules] == [
-        ("billing-close-invoices", "paused"),
+    host.env |= SUPERUSER
+    text = source[1](FIRST_JOB).replace("createsuperuser\n", "createsuperuser --noinput\n")
+    text = text.replace("manage.py runserver", f"manage.py runserver {port}")
+    before, steps, after = re.split(r"(?s)(\n1\. .*?\n\n)", text.replace(":8000", f":{port}"))
+
+    *outputs, (_command, node) = follow(host, before)
+    printed = "".join(output for command, output in outputs if not command.startswith("pip"))
+    assert not re.search(r"warning|distcron\.W\d", printed, re.IGNORECASE)
+    host.wait_for(lambda: is_listening(port), "the site")
+    use_the_admin(page, steps)
+
+    assert list(follow(host, after)) == []
+    sql = "SELECT key, state FROM distcron_schedule ORDER BY id"
+    host.wait_for(lambda: len(host.query(sql)) == 2, "the schedule in code")
+
+    assert "Sending 50 invoices" in list(follow(host, QUICKSTART))[-1][1]
+    assert [(row["key"], row["state"]) for row in host.query(sql)] == [
+        ("example", "paused"),
+        ("billing-close-invoices", "active"),
         ("invoices", "active"),
     ]
-    browser = Browser(f"http://{HOST}:{port}")
-    browser.log_in()
-    assert "invoices" in browser.get("cron/runs/")
+
+    def has_own_address():
+        with contextlib.suppress(Error):  # The site restarts after the edit of urls.py.
+            return page.goto(f"http://{HOST}:{port}/cron/runs/").ok
+
+    host.wait_for(has_own_address, "the dashboard's own address")
+    assert "invoices" in page.content()
+    assert node.is_running

@@ -38,10 +38,10 @@ def states(host):
     return [row["state"] for row in host.query("SELECT state FROM distcron_node")]
 
 
-def test_the_readmes_line_sleeps_between_a_schedule_a_manual_run_a_retry_and_an_alert(
+def test_the_guides_line_sleeps_between_a_schedule_a_manual_run_a_retry_and_an_alert(
     make_site, port
 ):
-    (line,) = [block for block in code_blocks("README.md", "sh") if "--sleep" in block]
+    line = code_blocks("docs/how-to/with-server.md", "sh")[0]
     *words, server = shlex.split(line)
     host = make_site()
     host.append("shop/jobs.py", FAILING_JOB)

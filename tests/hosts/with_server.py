@@ -72,8 +72,8 @@ URLS = """
 def documented(server, port):
     """Return the manual's command, with a node that stays awake so that tests can signal it."""
     name, _space, options = server.partition(" ")
-    page = "docs/quickstart.md" if name == "runserver" else GUIDE
-    (line,) = [block for block in code_blocks(page, "sh") if name in block]
+    page = "README.md" if name == "runserver" else GUIDE
+    (line,) = [block.splitlines()[-1] for block in code_blocks(page, "sh") if name in block]
     *words, command = shlex.split(line.replace("--sleep", "--fresh"))
     return [*words, f"{command} {ADDRESSES[name] % port} {options}"]
 

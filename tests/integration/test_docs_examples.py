@@ -77,7 +77,7 @@ def test_settings_example_is_valid(source: str, monkeypatch: pytest.MonkeyPatch)
 
 @pytest.mark.parametrize("name", ["manual-runs", "retention", "troubleshooting"])
 def test_commands_for_an_existing_schedule_succeed(name: str) -> None:
-    execute(example("docs/quickstart.md", "billing/jobs.py"))
+    execute(example("README.md", "billing/jobs.py"))
     assert ctl(*schedulerctl_calls("docs/quickstart.md")[0]).code == 0
     run_commands(f"docs/how-to/{name}.md")
 
@@ -86,7 +86,7 @@ def test_schedules_are_created_with_the_cli_and_orm() -> None:
     page = "docs/how-to/schedules.md"
     execute(example(page, "billing/jobs.py"))
     assert "billing-archive-invoices" in defined_keys()
-    execute(example("docs/quickstart.md", "billing/jobs.py"))
+    execute(example("README.md", "billing/jobs.py"))
     run_commands(page)
     execute(example("docs/reference/databases.md", "python manage.py shell"))
     assert Schedule.objects.get(key="monthly").cron == "0 3 1 * *"
@@ -101,7 +101,7 @@ def test_job_converts_its_scheduled_time_to_the_local_date() -> None:
 
 def test_alert_options_are_set_with_the_cli(settings: Any) -> None:
     settings.DISTCRON = settings.DISTCRON | {"NOTIFY_CHANNELS": {"ops": {"mail": ["a@b.org"]}}}
-    execute(example("docs/quickstart.md", "billing/jobs.py"))
+    execute(example("README.md", "billing/jobs.py"))
     assert ctl(*schedulerctl_calls("docs/quickstart.md")[0]).code == 0
     run_commands("docs/how-to/alerts.md")
     assert Schedule.objects.get(key="invoices").alert_after == 3

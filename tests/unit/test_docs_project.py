@@ -52,12 +52,10 @@ def test_quickstart_runs_its_job(project: Path) -> None:
     append(project / "billing/jobs.py", "README.md", "billing/jobs.py")
     append(project / "shop/settings.py", "docs/reference/databases.md", "settings.py, for SQLite")
     append(project / "shop/urls.py", QUICKSTART, "urls.py")
-    append(project / "billing/jobs.py", QUICKSTART, "billing/jobs.py")
-    add, _next, pause, run, tail = schedulerctl_calls(QUICKSTART)
+    add, _next, _pause, run, tail = schedulerctl_calls(QUICKSTART)
     assert "distcron.W" not in python(project, "manage.py", "migrate")
     # A scheduled run at 18:00 would block the manual one.
     python(project, "manage.py", "schedulerctl", *add, "--set", "starts_at=2099-01-01T00:00Z")
-    python(project, "manage.py", "schedulerctl", *pause)
     with subprocess.Popen(
         [sys.executable, "manage.py", "runscheduler"],
         cwd=project,
@@ -72,8 +70,8 @@ def test_quickstart_runs_its_job(project: Path) -> None:
     assert "Sending 50 invoices" in python(project, "manage.py", "schedulerctl", *tail)
 
 
-def test_quickstart_creates_a_user_before_it_opens_the_dashboard() -> None:
-    text = (ROOT / QUICKSTART).read_text()
+def test_readme_creates_a_user_before_it_opens_the_admin() -> None:
+    text = (ROOT / "README.md").read_text()
     assert text.index("manage.py createsuperuser") < text.index("manage.py runserver")
 
 
@@ -99,8 +97,8 @@ def test_catch_all_route_does_not_hide_the_dashboard() -> None:
 def test_example_unit_tests_pass(project: Path) -> None:
     append(project / "shop/settings.py", "README.md", "settings.py")
     append(project / "shop/settings.py", "docs/how-to/logging.md", "settings.py")
-    # The tests must leave out this schedule, which is due every ten seconds.
-    append(project / "billing/jobs.py", "README.md", "billing/jobs.py")
+    # The tests must leave out this schedule in code.
+    append(project / "billing/jobs.py", "README.md", "billing/jobs.py, with a schedule in code")
     append(project / "billing/jobs.py", "docs/how-to/jobs.md", "billing/jobs.py, with progress")
     append(project / "billing/tests.py", "docs/how-to/testing.md", "billing/tests.py")
     # The Python API can be imported while the apps are still loading.
@@ -108,7 +106,6 @@ def test_example_unit_tests_pass(project: Path) -> None:
     assert "Ran 4 tests" in python(project, "manage.py", "test")
 
 
-def test_readme_has_a_part_of_the_guides_supervisor_program() -> None:
+def test_readme_has_the_guides_supervisor_program() -> None:
     (program,) = code_blocks("README.md", "ini")
-    guide = (ROOT / "docs/how-to/deployment.md").read_text()
-    assert [line for line in program.splitlines() if f"\n{line}" not in guide] == []
+    assert program in code_blocks("docs/how-to/deployment.md", "ini")

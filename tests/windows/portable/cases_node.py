@@ -23,11 +23,13 @@ def test_the_readmes_first_job(tmp_path):
         site.append("mysite/settings.py", settings)
         site.append("billing/jobs.py", jobs)
         site.manage("migrate")
+        site.manage("schedulerctl", "add", "example", "billing.send_invoices", "@yearly")
+        site.manage("schedulerctl", "run", "example")
         node = site.start_node()
 
-        assert site.finished("billing-close-invoices")["state"] == "succeeded"
+        assert site.finished("example")["state"] == "succeeded"
         assert node.stop() == 0
-        assert "Closing invoices" in site.manage("schedulerctl", "tail")
+        assert "Sending 100 invoices" in site.manage("schedulerctl", "tail")
         assert "locks: file" in node.output
         assert not re.search("unavailable|Traceback|ERROR", node.output)
 

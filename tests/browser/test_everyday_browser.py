@@ -103,3 +103,24 @@ def test_a_schedule_has_two_lines_and_a_warning_on_a_phone(
     expect(running.locator("time:visible")).to_have_count(1)
     expect(failing.get_by_text("MailError")).to_be_visible()
     expect(paused.get_by_text("Vendor outage")).to_be_visible()
+
+
+@pytest.mark.parametrize("locale", ["en", "id"])
+def test_a_schedule_has_two_lines_in_the_admin_on_a_phone(
+    sign_in: SignIn, rows: dict[str, Any], locale: str
+) -> None:
+    rows["schedule"].runs.filter(state="succeeded", due_at__gt=rows["failed"].due_at).delete()
+    page = sign_in(locale=locale, **PHONE).new_page()
+    page.goto("/admin/distcron/schedule/")
+    running, failing, paused, abroad = (
+        page.locator("#result_list tbody tr", has_text=name)
+        for name in ("Mail digest", "Close invoices", "Legacy sync", "Greet the team")
+    )
+    for row in (running, failing):
+        assert row.bounding_box()["height"] < 70
+        expect(row.locator(".distcron-state:visible")).to_have_count(1)
+        expect(row.locator("time:visible")).to_have_count(1)
+    expect(failing.locator(".distcron-bad")).to_be_visible()
+    expect(paused.get_by_text("Vendor outage")).to_be_visible()
+    # The next run is written without its time zone.
+    expect(abroad.get_by_text("Europe/Riga")).to_be_visible()

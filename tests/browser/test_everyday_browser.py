@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import Locator, Page, expect
 
-from distcron_app.models import RunOutput, Schedule
+from distcron_app.models import Node, RunOutput, Schedule
 from tests.browser.conftest import SignIn, inspect
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -124,3 +124,11 @@ def test_a_schedule_has_two_lines_in_the_admin_on_a_phone(
     expect(paused.get_by_text("Vendor outage")).to_be_visible()
     # The next run is written without its time zone.
     expect(abroad.get_by_text("Europe/Riga")).to_be_visible()
+
+
+def test_a_nodes_buttons_share_a_line(sign_in: SignIn, rows: dict[str, Any]) -> None:
+    Node.objects.exclude(name="web-1").delete()
+    page = sign_in(locale="id", viewport={"width": 1280, "height": 800}).new_page()
+    page.goto("/cron/nodes/")
+    pause, drain = page.locator("tbody tr", has_text="web-1").locator(".dc-button").all()
+    assert pause.bounding_box()["y"] == drain.bounding_box()["y"]

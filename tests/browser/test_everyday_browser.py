@@ -132,3 +132,16 @@ def test_a_nodes_buttons_share_a_line(sign_in: SignIn, rows: dict[str, Any]) -> 
     page.goto("/cron/nodes/")
     pause, drain = page.locator("tbody tr", has_text="web-1").locator(".dc-button").all()
     assert pause.bounding_box()["y"] == drain.bounding_box()["y"]
+
+
+@pytest.mark.parametrize("has_scripts", [True, False])
+def test_the_form_names_the_preview_button_only_if_it_has_one(
+    sign_in: SignIn, has_scripts: bool
+) -> None:
+    page = sign_in(java_script_enabled=has_scripts).new_page()
+    # An empty response leaves the form as it is while the first preview loads.
+    page.route("**/preview/", lambda route: route.fulfill(status=204))
+    page.goto("/admin/distcron/schedule/add/")
+    button = page.get_by_role("button", name="Preview", exact=True)
+    expect(button).to_have_count(int(not has_scripts))
+    expect(page.get_by_text("Click “Preview” below")).to_have_count(int(not has_scripts))

@@ -113,8 +113,8 @@ function editTimes(event) {
 }
 
 if (form) {
-  // These buttons are only needed without JavaScript.
-  document.querySelectorAll("[data-dc-plain]").forEach((button) => button.remove());
+  // These buttons, and the hint that names one, are only needed without JavaScript.
+  document.querySelectorAll("[data-dc-plain]").forEach((element) => element.remove());
   form.addEventListener("input", scheduleRefresh);
   form.addEventListener("change", scheduleRefresh);
   // Admin popups and Select2 trigger the event through jQuery, which calls only this property.

@@ -65,10 +65,11 @@ class DatabaseClock:
 
 
 class ClockRepair:
-    """Brings schedules, runs and node leases back from the future.
+    """Repairs schedules, runs and node leases that a clock step has left in the future.
 
-    The search reads every schedule, so it runs only at startup, after a step, and for as long
-    as future rows remain: editing or resuming such a schedule plans it after them again.
+    The search reads every schedule, so it runs only at startup, after a step, and for as long as
+    future rows remain. It is repeated in that case because editing or resuming such a schedule
+    would plan it after those rows again.
     """
 
     def __init__(self, clock: Clock) -> None:
@@ -77,7 +78,7 @@ class ClockRepair:
         self._pending: list[int] = []
 
     def clock_stepped(self) -> None:
-        """Search again with the next call."""
+        """Make the next ``repair()`` search again."""
         self._search_at, self._pending = -math.inf, []
 
     def repair(self) -> tuple[str, ...]:
@@ -92,7 +93,7 @@ class ClockRepair:
             return tuple(schedule.key for schedule in rows if lifecycle.rewind(schedule))
 
     def _search(self) -> None:
-        # Set first: a search that fails must not be repeated in every sweep.
+        # Set the next search time first, so that a failing search is not repeated in every sweep.
         self._search_at = self._clock.monotonic() + _REPAIR_SECONDS
         ahead = lifecycle.schedules_ahead(database_now())
         self._pending = list(ahead.order_by().values_list("pk", flat=True))

@@ -24,10 +24,11 @@ logger = logging.getLogger("distcron.scheduler")
 
 T = TypeVar("T")
 
-# Checking whether a row is still locked does not wait; retrying a write waits for the timeout.
+# The delays before a locked row is checked again and before a failed write is retried. The check is
+# frequent because it never waits, whereas a write waits for the lock timeout.
 CHECK_SECONDS = 0.5
 RETRY_SECONDS = 10.0
-_MAX_TIMEOUTS = 3  # for one batch, before the loop gets on with other work
+_MAX_TIMEOUTS = 3  # The lock timeouts allowed per batch, before the loop moves on to other work.
 _FORGET_SECONDS = 60.0
 _RUN_ID = operator.attrgetter("run_id")
 
@@ -38,10 +39,10 @@ def locked_runs(run_ids: Collection[int]) -> set[int]:
 
 
 class BlockedRows:
-    """Remembers, by key, which writes wait for a lock. For one thread.
+    """Remembers, by key, which writes wait for a lock. Not thread-safe.
 
-    ``find_locked`` names locked keys without waiting. If it finds none, the lock is on a
-    related row, and the batch is bisected.
+    ``find_locked`` returns the locked keys without waiting. If it finds none after a lock timeout,
+    the lock is on a related row, and the batch is bisected.
     """
 
     def __init__(
@@ -59,7 +60,7 @@ class BlockedRows:
         return {key for key, at in self._retry_at.items() if at > now}
 
     def defer(self, keys: Iterable[Any], seconds: float) -> None:
-        """Leave these keys alone for ``seconds``."""
+        """Do not try these keys for ``seconds``."""
         self._retry_at = self._recent() | dict.fromkeys(keys, self._clock.monotonic() + seconds)
 
     def write(

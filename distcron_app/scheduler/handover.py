@@ -1,7 +1,8 @@
-"""Keep a ``--sleep`` node attentive while a deploy may be replacing another container.
+"""Keep a ``--sleep`` node awake while a deploy may be replacing another container.
 
-A stranger is a node that shares a queue with this one, but has no pipe here. Changes on its host
-wake only the stranger, and nothing tells this node when it stops and leaves that work behind.
+A stranger is a node that shares a queue with this one, but has no wake-up pipe on this host.
+Changes on the stranger's host wake only the stranger, and nothing notifies this node when the
+stranger stops and leaves that work behind.
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ from distcron_app.scheduler.logging.console import EventLog
 REASON = "unreachable_node"
 # The two containers of most deploys overlap for less than this.
 OVERLAP = timedelta(minutes=10)
-# A stranger's web server finishes its requests after the node has stopped.
+# How long to stay awake after a stranger was last seen, because its web server still finishes
+# requests after its node has stopped.
 LAST_REQUESTS = timedelta(minutes=1)
 
 
@@ -28,14 +30,15 @@ class Handover:
         self._seen_at: datetime | None = None
 
     def watch(self, node_id: UUID, now: datetime) -> datetime | None:
-        """Replace the node's predecessors, and return when to look again, or None for no limit.
+        """Take over from the node's predecessors; return when to check again, or None if never.
 
-        After ``OVERLAP``, the sleeps grow, so that a stranger that stays costs nothing in the end.
+        After ``OVERLAP``, the sleeps grow longer, so that a permanent stranger eventually costs
+        nothing.
         """
         others = {node.pk: node for node in Node.objects.leased().scheduling().defer("jobs")}
         own = others.pop(node_id, None)
         if own is None:
-            return now  # It has to renew its lease or register again.
+            return now  # This node must stay awake to renew its lease or register again.
         times = []
         for stranger in _strangers(own, list(others.values())):
             known_for = now - max(own.started_at, stranger.started_at)

@@ -32,7 +32,7 @@ from distcron_app.queries.cluster.retired_nodes import finishing_runs, name_runs
 from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.shutdown import Shutdown
 
-# "python -i" adds a traceback for a plain exit, and its prompts.
+# Matches what "python -i" appends to stderr: a traceback for a plain exit, and its prompts.
 _PROBE_END = re.compile(
     r"^(Traceback .*\n( .*\n)++SystemExit(: \d+)?\n)?>{3} (?s:.*)", re.MULTILINE
 )
@@ -40,7 +40,11 @@ _PROBE_END = re.compile(
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class ParentLink:
-    """``restart_id`` is the request for which this node was started. A thread fills ``inbox``."""
+    """A node's connection to its parent process.
+
+    ``restart_id`` is the request for which this node was started. A thread puts the parent's
+    messages into ``inbox``.
+    """
 
     parent_id: UUID
     started_at: float | None = None
@@ -51,7 +55,10 @@ class ParentLink:
 
 
 class RestartRelay:
-    """Its methods may raise DatabaseError, and the next call then repeats the step."""
+    """Relays restart requests and their results between the database and the parent.
+
+    Its methods may raise DatabaseError, and the next call then repeats the step.
+    """
 
     def __init__(self, link: ParentLink, session: NodeSession, shutdown: Shutdown) -> None:
         self._link = link
@@ -72,7 +79,7 @@ class RestartRelay:
     def problem(self) -> str:
         if not self._error or self._shutdown.is_draining:
             return ""
-        # In ASCII, because a heartbeat must never be rejected for its text.
+        # Use ASCII only, so that the database never rejects a heartbeat because of this text.
         error = escaped(self._error.replace(MASK, "****"))
         return _("the last restart failed: %s") % " ".join(error.split())
 
@@ -86,7 +93,7 @@ class RestartRelay:
                     self._fail(restart_id, _describe_failure(inbox[0]))
                 case {"hangup": _hangup}:
                     if not (node := Node.objects.filter(pk=self._session.node_id).first()):
-                        return  # It has to register again first.
+                        return  # Keep the message until the node has registered again.
                     restart_node(node, reason="SIGHUP", actor="distcron", via="scheduler")
             inbox.popleft()
 
@@ -103,14 +110,16 @@ class RestartRelay:
         if self.is_waiting or self._shutdown.is_draining:
             return
         if link.started_at is not None and self._checked_id != self._session.node_id:
-            # A node that is loading, or was declared dead, is not asked.
+            # A restart request leaves out nodes that are still loading or were declared dead, so
+            # check for a request that this node has missed.
             seconds = self._session.clock.monotonic() - link.started_at
             restarts.take_missed_request(link.parent_id, age_seconds=seconds)
             self._checked_id = self._session.node_id
         if not (pending := restarts.pending_restarts(link.parent_id)):
             return
         limits = [each.drain_seconds for each in pending if each.drain_seconds is not None]
-        # A time limit also ends the jobs of the nodes that have retired before.
+        # A request with a drain limit is never refused, because the limit also ends the jobs of the
+        # nodes that retired earlier.
         if not limits and (refusal := self._refusal()):
             self._fail(pending[-1].pk, refusal)
             return
@@ -138,7 +147,8 @@ class RestartRelay:
 
     def _show_last_error(self) -> None:
         self._error = restarts.last_error(self._link.parent_id)
-        if self.problem:  # The node may be asleep before its next heartbeat.
+        # Report the problem now, because the node may fall asleep before its next heartbeat.
+        if self.problem:
             nodes.report_problem(self._session.node_id, self.problem)
 
 

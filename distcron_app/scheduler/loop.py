@@ -2,7 +2,8 @@
 
 The loop's thread owns the claims, the worker pool and the writes about their runs. Background
 threads with their own connections renew the heartbeat and the leases, so a slow iteration does not
-make the node look dead. Jobs run in worker processes, so neither does a job that holds the GIL.
+make the node look dead. Jobs run in worker processes, so a job that holds the GIL cannot block
+those threads either.
 """
 
 from __future__ import annotations
@@ -160,11 +161,12 @@ class Scheduler:
         self._session.start()
 
     def _is_ready(self) -> bool:
-        """Return whether the node may begin to claim. It has swept at least once."""
+        """Return whether the node may begin to claim. Called only after the first sweep."""
         return not (self._restarts and self._restarts.is_candidate)
 
     def _should_drain(self) -> bool:
-        # Once a stalled node has left, others recover its runs, and it is restarted.
+        # A stalled node drains and exits, so that it is restarted and other nodes recover its runs.
+        # A retired node first lets its jobs finish.
         return self._health.is_stalled and not (self._shutdown.is_retired and self._pool.in_flight)
 
     def _create_claimer(self, lane: Lane, find_level: FindLevel) -> Claimer:
@@ -201,7 +203,8 @@ class Scheduler:
             if self._has_left:
                 return 0
             if not self._shutdown.is_stopping and self._should_drain():
-                # Workers keep loading, or a time limit below their load time would start no run.
+                # Unless the node has stalled, let workers finish loading. Otherwise, a time limit
+                # shorter than their load time would never start a run.
                 self._shutdown.begin_drain(keeps_loading=not self._health.is_stalled)
             if (exit_code := self._shutdown.finish_drain()) is not None:
                 return EXIT_BROKEN if self._health.is_stalled else exit_code
@@ -240,7 +243,7 @@ class Scheduler:
         pause = min(FLUSH_SECONDS, self._session.config.poll_seconds)
         if self._shutdown.is_draining or not self._is_ready():
             return pause
-        # After the first sweep, which finds out about maintenance mode.
+        # Start publishing only after the first sweep, which detects maintenance mode.
         self._publisher.start()
         if self._is_on_hold or not self._heartbeat.may_claim:
             return pause
@@ -248,7 +251,11 @@ class Scheduler:
         return min(timeout, SLICE_SECONDS) if self._has_backlog else timeout
 
     def _finish_jobs(self) -> float:
-        """Take a retired node's step. Workers may return unstarted runs at any time."""
+        """Run one iteration of a retired node, and return the next poll timeout.
+
+        Waiting runs are requeued each time, because workers may return unstarted runs at any
+        moment.
+        """
         self._supervisor.requeue_waiting()
         self._pool.release_idle_workers()
         self._sweep_if_due()
@@ -266,7 +273,7 @@ class Scheduler:
         """Update the process manager and the heartbeat. Must work without the database."""
         running = self._pool.in_flight - len(self._supervisor.loading)
         claimed = len(self._supervisor.waiting)
-        # A retired node must not hide that its successor has stopped.
+        # A retired node does not report liveness, which would hide that its successor has stopped.
         if not (self._health.is_stalled or self._shutdown.is_retired):
             self._liveness.alive(f"{running} running, {claimed} claimed")
         self._health.update_sharing(self._gate.refused.sharing, self._publisher.lock_sharing)
@@ -278,11 +285,12 @@ class Scheduler:
         faults = [describe_fault(each.fault, each.schedules) for each in self._pool.faults]
         if self._heartbeat.has_failed or self._shutdown.is_retired:
             self._sweeper.notifier.forget_errors()
-        # The notifier's comes first, because the stored line may be cut off.
+        # The notifier's problem comes first, because the stored line may be truncated.
         problems = [self._sweeper.notifier.problem(), *faults, alert]
         if self._restarts:
             problems.append(self._restarts.problem)
-        if growing := self._pool.growing:  # last, because doctor splits the line at the mark
+        # The growth warning comes last, because doctor splits the line at GROWTH_MARK.
+        if growing := self._pool.growing:
             problems.append(GROWTH_MARK + describe_growth(*growing))
         alert = "; ".join(filter(None, dict.fromkeys(problems)))
         self._heartbeat.update_stats(running=self._pool.taken_slots, alert=alert)
@@ -304,7 +312,10 @@ class Scheduler:
         self._session.flush(force=self._shutdown.is_draining)
 
     def _is_claim_near(self) -> bool:
-        """Return whether a schedule is due now, or before housekeeping that can wait would end."""
+        """Return whether a schedule is due now, or would become due during a sweep.
+
+        A schedule that is not due yet does not delay an overdue sweep.
+        """
         if any(each.dispatcher.is_due for each in self._claimers):
             return True
         return (
@@ -320,16 +331,18 @@ class Scheduler:
         if not self._sweeper.is_due():
             return
         started_at, self._has_swept = self._session.clock.monotonic(), False
-        # Both before, in case it fails, and after, so that slow sweeps leave time for the runs.
+        # Postpone the next sweep now, in case this one fails. It is postponed again at the end, so
+        # that slow sweeps leave time for the runs.
         self._sweeper.postpone()
         self._blocked_steps.call("totals", self._session.totals.write, None)
         with self._sweep_queries.active():
             self._has_backlog = self._sweep()
         self._has_swept = True
         seconds = self._session.clock.monotonic() - started_at
-        # A backlog gets half of the loop's time.
+        # With a backlog, pause for as long as the sweep took, which gives it half of the loop's
+        # time.
         self._sweeper.postpone(seconds if self._has_backlog else SWEEP_SECONDS)
-        # It falls slowly, because only some passes write the totals.
+        # The estimate rises at once but falls slowly, because only some sweeps write the totals.
         self._housekeeping_seconds = max(seconds, (seconds + 3 * self._housekeeping_seconds) / 4)
 
     def _reconcile(self) -> None:
@@ -357,7 +370,8 @@ class Scheduler:
         )
         known_runs = session.runs.ids | self._publisher.in_flight
         if self._shutdown.is_retired:
-            # Its settings and jobs are outdated, so it leaves housekeeping and alerts to others.
+            # A retired node's settings and jobs are outdated, so it leaves housekeeping and alerts
+            # to other nodes.
             result = SweepResult(
                 recovered=self._sweeper.recover_strays(session.node_id, known_runs)
             )
@@ -400,7 +414,7 @@ class Scheduler:
 
     def _claim(self) -> float:
         """Claim and start runs in each lane. Return the next poll timeout in seconds."""
-        # The lanes may compete for a concurrency key, so neither always goes first.
+        # Shuffle the lanes: they may compete for a concurrency key, so neither may always go first.
         random.shuffle(self._claimers)
         self._claimers.sort(key=lambda claimer: not claimer.dispatcher.is_due)
         if self._is_still_idle():
@@ -424,7 +438,8 @@ class Scheduler:
         timeout = claimer.wait_seconds(tick)
         if overflow := claimer.queue_overflow():
             self._record_tick(Claimed(), overflow)
-            self._supervisor.start_ready()  # that poll may have read a worker's "ready"
+            # queue_overflow() may have read a worker's "ready" message, so start that worker's run.
+            self._supervisor.start_ready()
             timeout = min(timeout, overflow.wait_seconds)
         return 0.0 if self._woken.is_set() else timeout
 
@@ -443,7 +458,7 @@ class Scheduler:
         self._heartbeat.update_stats(tick_lag_ms=lag_ms)
 
     def _on_status_signal(self, signum: int, frame: FrameType | None) -> None:
-        # Only a flag: the handler may interrupt a log call that holds the console's lock.
+        # Only set a flag. Logging here could interrupt a log call that holds the console's lock.
         self._status_requested = True
 
     def _on_wakeup(self) -> None:

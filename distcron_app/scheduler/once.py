@@ -41,15 +41,20 @@ _PATIENCE_SECONDS = 2.0
 _PATIENCE_POLLS = 3
 _POLL_SECONDS = 0.2
 _MAX_NAMED = 5
-# The limits on the time after the drain. The minimum applies even beyond the time limit.
+# The limits on the time for alerts and pruning after the drain. The minimum applies even if the
+# time limit has passed.
 _MIN_FINISH_SECONDS = 10.0
 _MAX_FINISH_SECONDS = 120.0
-# After a stop signal, the platform kills the process soon. Unsent alerts wait for the next trigger.
+# The time for alerts after a stop signal. It is short because the platform will soon kill the
+# process. Unsent alerts wait for the next trigger.
 _SIGNAL_FINISH_SECONDS = 3.0
 
 
 class OneShotScheduler(Scheduler):
-    """``time_limit_seconds`` counts from the first claim, so that it cannot prevent recovery."""
+    """A node that exits when nothing is due or its time limit is reached.
+
+    ``time_limit_seconds`` counts from the first claim, so that it cannot prevent recovery.
+    """
 
     def __init__(self, *, time_limit_seconds: float | None = None, **options: Any) -> None:
         super().__init__(**options)
@@ -60,7 +65,7 @@ class OneShotScheduler(Scheduler):
         # None until the node begins to claim.
         self._deadline: float | None = None
         self._is_finished = False
-        # The database's time when the drain began, unless nothing was due any more.
+        # The database's time when the drain began, or None if no due work was left.
         self._stopped_at: datetime | None = None
         self._is_all_done = False
         self._has_given_up = False
@@ -97,7 +102,10 @@ class OneShotScheduler(Scheduler):
         return True
 
     def _awaits_recovery(self) -> bool:
-        """Locked rows count only briefly, since another node may be recovering them."""
+        """Return whether dead nodes or their runs still have to be recovered.
+
+        Locked rows count only briefly, since another node may be recovering them.
+        """
         pending = [
             rows for rows in (Node.objects.expired(), Run.objects.orphaned()) if rows.exists()
         ]
@@ -116,7 +124,8 @@ class OneShotScheduler(Scheduler):
             self._record_progress()
             return min(timeout, max(0.0, self._deadline - self._clock.monotonic()))
         if (ended := self._session.outcomes.counts_by_state.total()) > self._ended_at_last_sweep:
-            # It pauses the schedules that have now failed too often, and ends backfills.
+            # Sweep after runs have ended, to pause the schedules that have now failed too often and
+            # to end finished backfills.
             self._ended_at_last_sweep = ended
             self._sweeper.request_sweep()
             return 0.0
@@ -127,7 +136,8 @@ class OneShotScheduler(Scheduler):
         return min(timeout, _POLL_SECONDS)
 
     def _has_work(self) -> bool:
-        # First: a retry that becomes due between the two queries must be found by one of them.
+        # Check upcoming retries before due work, so that a retry that becomes due between the two
+        # queries is found by one of them.
         if self._has_executed and has_upcoming_retry(self._config, RETRY_WAIT_SECONDS):
             self._record_progress()
             return True
@@ -161,7 +171,7 @@ class OneShotScheduler(Scheduler):
             self._stopped_at = self._heartbeat.database_time()
 
     def _report_work_left(self, watchdog: Watchdog) -> None:
-        """Log a warning, because the exit code does not tell that runs have to wait."""
+        """Log a warning about the due runs that are left, which the exit code does not show."""
         if self._stopped_at is None:
             return
         try:
@@ -212,7 +222,7 @@ class OneShotScheduler(Scheduler):
         try:
             if problem := notifier.problem():
                 nodes.report_problem(self._session.node_id, problem)
-            # The last node to leave does this for all.
+            # Only the last node to leave prunes, and it covers every shard.
             if not Node.objects.alive().scheduling().filter(wakes_at=None).exists():
                 pruner.start_single_pass()
                 self._sweeper.clean_up()

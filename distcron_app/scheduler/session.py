@@ -187,14 +187,16 @@ class NodeSession:
         """Stop jobs whose run was cancelled or taken over; return the runs no longer owned."""
         runs = self.runs
         stops = lifecycle.stop_requests(runs.claims())
-        # This includes jobs that have lost their lease: only a cancel kills a separate process.
+        # Jobs that are already stopping for a lost lease are cancelled too, because only a
+        # cancellation kills a separate process.
         cancelled = {pk: cause for pk, cause in stops.asked.items() if not runs[pk].is_cancelled}
         self._request_stop(cancelled, Run.Reason.CANCELLED, event="stop_asked")
         gone = {pk for pk in stops.gone if not runs[pk].stop_reason}
         gone -= _committed_by_worker(runs.claims(gone))
         causes = dict.fromkeys(gone, "this node no longer owns the run")
         self._request_stop(causes, Run.Reason.LEASE_LOST, event="lease_lost")
-        # Otherwise the next renewal would reacquire a lock that a user has just released.
+        # Drop the leases of runs that this node no longer owns. Otherwise the next renewal would
+        # reacquire a lock that a user has just released.
         self.leases.release_runs(stops.gone)
         for run_id in stops.forced:
             self._executor.force_stop(run_id, stops.asked[run_id])
@@ -235,12 +237,12 @@ class NodeSession:
             self.log(event, **run_fields(run), cause=causes[run.run_id])
 
     def _stop_unprotected(self, causes: Mapping[int, str], *, kill: bool) -> None:
-        """Called from the partition guard's thread, possibly while the loop is blocked."""
+        """Cancel or kill jobs from the partition guard's thread, even if the loop is blocked."""
         if kill:
             self._executor.kill_runs(causes, reason=Run.Reason.LEASE_LOST)
             return
         self._executor.cancel(causes, reason=Run.Reason.LEASE_LOST)
-        # The loop logs it: a blocked log stream must not delay the kill.
+        # Leave the logging to the loop, so that a blocked log stream cannot delay the kill.
         self.heartbeat.add_lost(causes)
 
 

@@ -108,9 +108,10 @@ class Shutdown:
             self._supervisor.drop_waiting(session.runs.ids)
 
     def retire(self, *, within_seconds: float | None) -> None:
-        """Drain, because another node has taken over. A later call or a stop can shorten the time.
+        """Drain, because another node has taken over.
 
-        Raise DatabaseError, and change nothing, if it cannot be recorded.
+        A later call or a stop signal can shorten the drain period. Raise DatabaseError, and change
+        nothing, if the retirement cannot be recorded.
         """
         session, now = self._session, self._clock.monotonic()
         nodes.retire(session.node_id)
@@ -208,7 +209,8 @@ class Shutdown:
 
     def _deregister(self) -> None:
         session = self._session
-        # In this order, because the next process may continue the node's row and its totals.
+        # Write the totals before deregistering, because the next process may take over the node's
+        # row and its totals as soon as it has left.
         for write in (
             functools.partial(session.totals.write, force=True),
             functools.partial(nodes.deregister, session.node_id),

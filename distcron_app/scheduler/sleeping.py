@@ -4,7 +4,7 @@ It claims and executes like any node. Once its next work is far enough away, it:
 
 1. Sweeps, sends alerts and pings, and prunes, as ``--once`` does before it exits.
 2. Looks for its next work again. If a run or a wake-up has come since step 1, it starts over.
-3. Turns its lease into a promise to be back, and hands its wake-up pipe to its parent.
+3. Records its wake time in its lease, and hands its wake-up pipe to its parent.
 
 Every wake-up is therefore either handled before step 2 or still in the pipe.
 """
@@ -48,7 +48,7 @@ class _Stage(enum.Enum):
 
 
 class SleepingScheduler(Scheduler):
-    """``sleeper_id`` is the node that this process wakes, or None for a new one."""
+    """A node that sleeps when idle. ``sleeper_id`` is the node to wake, or None for a new one."""
 
     def __init__(
         self, *, sleeper_id: UUID | None, on_sleep: Callable[[Sleep], None], **options: Any
@@ -96,7 +96,7 @@ class SleepingScheduler(Scheduler):
         """Name the pipe after the new id of a node that was declared dead."""
         self._pipe.close()
         self._open_pipe()
-        self._on_wakeup()  # One may have been lost in between.
+        self._on_wakeup()  # A wake-up may have been lost while the pipe was closed.
 
     def _on_wakeup(self) -> None:
         self._wakeups += 1
@@ -109,7 +109,8 @@ class SleepingScheduler(Scheduler):
                 self._renew_pipe()
             if self._pipe.descriptor is None or self._shutdown.is_draining:
                 return timeout
-            if not self._has_watched:  # Even if it is busy from the start.
+            # Check for other containers once, even if the node is busy from the start.
+            if not self._has_watched:
                 self._handover.watch(self._session.node_id, database_now())
                 self._has_watched = True
             is_busy = self._is_busy()
@@ -126,7 +127,9 @@ class SleepingScheduler(Scheduler):
         if self._restarts and self._restarts.is_waiting:
             return True
         if self._is_paused:
-            return True  # As in maintenance mode: whoever resumes it may be unable to wake it.
+            # A paused node stays awake, as in maintenance mode, because the process that resumes it
+            # may be unable to wake it.
+            return True
         return bool(self._session.runs or self._session.outcomes.pending_count or self._has_backlog)
 
     def _note_activity(self) -> bool:
@@ -149,7 +152,8 @@ class SleepingScheduler(Scheduler):
         elif not (wake := self._next_wake()).allows_sleep or notifier.problem():
             self._stage = _Stage.WORKING
         elif self._stage is _Stage.NOTIFYING:
-            # After the alerts, because after a long break the cleanup would delete unsent ones.
+            # Clean up only after the alerts are sent, because after a long break the cleanup would
+            # delete unsent ones.
             self._last_pruner.start_single_pass()
             self._sweeper.clean_up()
             self._stage = _Stage.CLEANING
@@ -163,13 +167,15 @@ class SleepingScheduler(Scheduler):
             return
         self._look_at = now + SWEEP_SECONDS
         wake = self._next_wake()
-        # A continuous node would leave alerts until it has been up for a whole lease.
+        # Also go through the stages for a due alert, which the ordinary loop would not send until
+        # the node had been up for a whole lease.
         if wake.allows_sleep or wake.is_alert_due:
             self._sweeper.request_sweep()
             self._stage = _Stage.SWEEPING
 
     def _next_wake(self) -> Wake:
-        # In this order, so that the work of a node that has just stopped is found.
+        # Check the other nodes before the work, so that next_wake() finds the work that a node
+        # which has just stopped has left.
         look_at = self._handover.watch(self._session.node_id, database_now())
         wake = next_wake(self._config)
         if look_at is not None and look_at < wake.at and wake.allows_sleep:
@@ -186,7 +192,7 @@ class SleepingScheduler(Scheduler):
         )
 
     def _fall_asleep(self, wake: Wake) -> None:
-        # In this order, because the next process continues the node's totals.
+        # Write the totals before sleeping, because the next process continues from them.
         self._session.totals.write(force=True)
         if nodes.fall_asleep(self._config, self._session.node_id, until=wake.at):
             self._wake, self._has_left = wake, True
@@ -199,7 +205,8 @@ class SleepingScheduler(Scheduler):
             return
         if self._wakeups != self._noted_wakeups:
             with contextlib.suppress(BlockingIOError):
-                os.write(pipe, b"1")  # It was read, but came too late for this process.
+                # A wake-up was read too late for this process, so put it back for the parent.
+                os.write(pipe, b"1")
         self._log("sleeping", until=wake.at, reason=wake.reason)
         seconds = (wake.at - self._heartbeat.database_time()).total_seconds()
         self._on_sleep(Sleep(self._session.node_id, seconds, pipe, self._pipe.path))

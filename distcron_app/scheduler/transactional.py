@@ -51,8 +51,8 @@ _CONNECT_POLL_SECONDS = 0.5
 _READ_BACK_SECONDS = 60.0
 _READ_BACK_POLL_SECONDS = 0.5
 
-# A stronger synchronous_commit setting is kept. With the keepalives, the server notices a dead host
-# within 20 s and rolls back its writes.
+# Turn synchronous_commit on unless it already has a stronger setting. With the keepalives, the
+# server notices a dead host within 20 s and rolls back its writes.
 _PREPARE_POSTGRES = f"""
 SELECT {SERVER_SQL["postgresql"]},
        set_config('synchronous_commit', CASE current_setting('synchronous_commit')
@@ -80,7 +80,8 @@ class _ConnectionWatch:
     def watching(self) -> Iterator[None]:
         """Watch the block, which must be inside the transaction."""
         self._driver = self._connection.connection
-        # Not execute_wrapper(), which removes whichever wrapper was added last.
+        # Insert the wrapper directly. On exit, execute_wrapper() removes whichever wrapper was
+        # added last, which could be one of the job's.
         self._connection.execute_wrappers.insert(0, self._execute)
         try:
             yield
@@ -88,15 +89,16 @@ class _ConnectionWatch:
             with contextlib.suppress(ValueError):
                 self._connection.execute_wrappers.remove(self._execute)
             if self._connection.closed_in_transaction and not self._saw_outage:
-                self._driver = None  # the job closed a working connection
+                self._driver = None  # The job closed a working connection, which is not an outage.
 
     def is_lost(self, error: BaseException) -> bool:
-        """Decide after ``error`` has ended the transaction."""
+        """Return whether the connection was lost, after ``error`` has ended the transaction."""
         if self._connection.vendor == "sqlite":
             return False
         if isinstance(error, Error) and (is_outage(error) or is_read_only(error)):
             return True
-        # Django replaces a connection on which the rollback fails.
+        # Django replaces a connection whose rollback fails, so a different one means that it was
+        # lost.
         return self._saw_read_only or self._driver not in (None, self._connection.connection)
 
     def _execute(self, execute: Callable[..., Any], *arguments: Any) -> Any:
@@ -126,8 +128,9 @@ def run_in_transaction(
         with (
             contextlib.ExitStack() as until_committed,
             _releasing(_transaction_lock(assignment)) as lock,
-            # The outcome is written in this transaction, but the job may compute for long before
-            # its first query. That query takes SQLite's write lock.
+            # writes=False delays SQLite's write lock until the job's first query. The transaction
+            # does write the outcome, but the job may compute for a long time before it needs the
+            # database.
             atomic(durable=True, writes=False),
             reserving_writes(),
             watch.watching(),
@@ -166,7 +169,10 @@ def _interrupted(failure: OutcomeFields) -> OutcomeFields:
 
 
 def _connect(context: JobContext) -> None:
-    """Wait for a connection. A recovery would start at once, and be refused too."""
+    """Wait until the database accepts a connection.
+
+    Failing instead would not help: the recovered run would start at once, and be refused too.
+    """
     deadline = context.clock.monotonic() + CONNECT_WAIT_SECONDS
     while True:
         try:

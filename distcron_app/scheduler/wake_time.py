@@ -19,9 +19,10 @@ from distcron_app.models import Maintenance, Node, Run, Schedule
 from distcron_app.notifications import wake_times
 from distcron_app.scheduler.housekeeping.replanning import REJECTED
 
-# A shorter sleep would cost more than it saves.
+# The node stays awake if its next work is closer than this: the sleep would cost more than it
+# saves.
 MIN_SLEEP = timedelta(seconds=45)
-# The longest delay of a change whose wake-up has not reached the node.
+# The longest sleep, which limits the delay of a change whose wake-up was lost.
 MAX_SLEEP = timedelta(hours=1)
 
 
@@ -45,7 +46,8 @@ def next_wake(config: Config) -> Wake:
     """Return the earliest work, or the first found that is too near for a sleep."""
     now = database_now()
     if Maintenance.objects.on().exists():
-        # A deploy script may end it, and change schedules, without being able to wake the node.
+        # Stay awake during maintenance. A deploy script may end it, and change schedules, without
+        # being able to wake the node.
         return Wake(now, "maintenance", now)
     wake = Wake(now + MAX_SLEEP, "hourly", now)
     for reason, find in WORK.items():
@@ -58,7 +60,10 @@ def next_wake(config: Config) -> Wake:
 
 
 def _schedules(_config: Config, now: datetime) -> datetime | None:
-    """Include the queues and jobs of other nodes, because this one reports it if they are late."""
+    """Return the next run time of any schedule, or now if one is unplanned.
+
+    The queues and jobs of other nodes are included, because this node reports it if they are late.
+    """
     schedules = Schedule.objects.here()
     if schedules.unplanned().exists():
         return now
@@ -66,15 +71,18 @@ def _schedules(_config: Config, now: datetime) -> datetime | None:
 
 
 def _active_runs(_config: Config, now: datetime) -> datetime | None:
-    """A run on another node, in Celery or in a task backend can end or be lost at any time."""
+    """Return now while any run is active.
+
+    A run on another node, in Celery or in a task backend can end or be lost at any time.
+    """
     active = Run.objects.filter(state__in=Run.ACTIVE_STATES)
     return now if active.here().own().exists() else None
 
 
 def _queued_runs(_config: Config, _now: datetime) -> datetime | None:
-    """Retries, backfills, and manual, chained and delayed runs."""
+    """Return the first due time of retries, backfills, and manual, chained and delayed runs."""
     queued = Run.objects.here().filter(state=Run.State.QUEUED)
-    # A pause does not keep a run from missing its start deadline.
+    # Runs that a pause holds back count if they have a start deadline, which still applies.
     with_deadline = queued.filter(schedule__start_deadline_seconds__isnull=False)
     times = [_earliest(runs, "due_at") for runs in (queued.not_held(), with_deadline)]
     return min(filter(None, times), default=None)
@@ -85,13 +93,19 @@ def _pauses(_config: Config, _now: datetime) -> datetime | None:
 
 
 def _rejected_schedules(_config: Config, now: datetime) -> datetime | None:
-    """A node tries these again only after it has seen them for a minute."""
+    """Return now while the database has rejected a write for any schedule.
+
+    A node retries such a schedule only after it has seen it for a minute, so it must stay awake.
+    """
     invalid = Schedule.objects.here().filter(state=Schedule.State.INVALID)
     return now if invalid.filter(state_reason__startswith=REJECTED % "").exists() else None
 
 
 def _dead_nodes(_config: Config, now: datetime) -> datetime | None:
-    """Only an expired lease counts. ``handover`` covers the work that a live node may leave."""
+    """Return now if a node's lease has expired.
+
+    ``handover`` covers the work that a live node may leave.
+    """
     return now if Node.objects.expired().exists() else None
 
 
@@ -100,7 +114,7 @@ def _earliest(rows: QuerySet[Any], field: str) -> datetime | None:
     return at
 
 
-# The cheapest and most likely first.
+# The cheapest and most likely checks come first, because next_wake() can stop early.
 WORK: dict[str, Callable[[Config, datetime], datetime | None]] = {
     "schedule": _schedules,
     "active_run": _active_runs,

@@ -20,7 +20,8 @@ from distcron_app.scheduler.celery.confirms import ConfirmingProducer
 TASK_NAME = "distcron.execute"
 
 _TIMEOUT_SECONDS = 3
-# Enough to replace a connection that the broker has closed. The caller retries with a backoff.
+# One retry is enough to replace a connection that the broker has closed. After that, the caller
+# retries with a backoff.
 _RETRY_POLICY = {"max_retries": 1, "interval_start": 0, "interval_step": 0, "interval_max": 0}
 
 
@@ -32,10 +33,11 @@ class Broker:
     """A connection to the broker, for one thread."""
 
     def __init__(self) -> None:
-        importlib.import_module("celery")  # optional, and the project may not have imported it
+        # Celery is an optional dependency, and the project may not have imported it yet.
+        importlib.import_module("celery")
         self._app = selected_app()
         self._connection: Any = None
-        # Only on RabbitMQ. With other brokers, a publish returns once it is acknowledged.
+        # Set only on RabbitMQ. Other brokers acknowledge a message before publish() returns.
         self._confirming: ConfirmingProducer | None = None
 
     def __str__(self) -> str:
@@ -73,7 +75,7 @@ class Broker:
         accepted = self._confirming.take_accepted() if self._confirming else published.keys()
         is_complete = not failure and all(task_id in accepted for task_id in published)
         if not is_complete:
-            # The next connection also declares the queues again.
+            # Reconnecting also declares the queues again, in case one of them is missing.
             self.close()
         yield from (run_id for task_id, run_id in published.items() if task_id in accepted)
         if failure:
@@ -84,19 +86,22 @@ class Broker:
     def _connect(self) -> Any:
         """Connect if necessary, check that the broker answers, and return a producer."""
         if self._connection is None:
-            # Waiting for each confirmation would be slow.
+            # kombu's own confirms wait after each message, which is slow. ConfirmingProducer waits
+            # once for the whole batch instead.
             self._connection = broker_connection(self._app, _TIMEOUT_SECONDS, confirm=False)
         connection = self._connection
         # One try for each failover URL.
         connection.ensure_connection(**_RETRY_POLICY | {"max_retries": len(connection.alt)})
         if connection.transport.driver_type == "kafka":
-            # kombu asks the same before the first message to a queue, but without a timeout.
+            # kombu lists the topics before the first message to a queue, without a timeout. Listing
+            # them here first detects an unreachable broker without hanging.
             connection.default_channel.client.list_topics(timeout=_TIMEOUT_SECONDS)
         producer = self._app.amqp.Producer(connection, auto_declare=False)
         if connection.transport.driver_type != "amqp":
             return producer
         channel = connection.default_channel
-        # A silent broker is found before it is given messages that it might deliver later.
+        # This round trip detects an unresponsive broker before any message is sent. The broker
+        # could deliver such a message later, although sending it had failed.
         channel.basic_qos(0, 0, False)
         if self._confirming is None or self._confirming.channel is not channel:
             self._confirming = ConfirmingProducer(producer)
@@ -107,6 +112,6 @@ class Broker:
         connection = self._connection
         self._connection = self._confirming = None
         if connection is not None:
-            # This fails again if the transport is not installed.
+            # collect() raises if the transport is not installed, as connecting already did.
             with contextlib.suppress(Exception):
                 connection.collect()

@@ -15,7 +15,7 @@ class ConfirmingProducer:
         self._producer = producer
         channel = producer.channel
         self._count = 0
-        # The task id by delivery tag, which counts all messages, including Celery's events.
+        # Maps delivery tags to task ids. Tags count every message, including Celery's events.
         self._unconfirmed: dict[int, str] = {}
         self._returned: set[str] = set()
         self._accepted: set[str] = set()
@@ -29,7 +29,7 @@ class ConfirmingProducer:
 
     def publish(self, body: Any, **options: Any) -> Any:
         task_id = options.get("correlation_id", "")
-        # Otherwise the broker also confirms a task for which it has no queue.
+        # Without "mandatory", the broker confirms a task even if no queue receives it.
         result = self._producer.publish(
             body, **options | {"retry": False, "mandatory": bool(task_id)}
         )

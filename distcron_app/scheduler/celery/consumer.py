@@ -143,7 +143,7 @@ class Consumer:
     def is_foreign(self, run_id: int, owner_token: str, sender: Sender | None) -> bool | None:
         """Return whether a message that was not executed here is another deployment's.
 
-        Return None if it has no sender, and could as well be a duplicate.
+        Return None if the message names no sender, because it could also be a duplicate.
         """
 
         def decide() -> bool | None:
@@ -174,7 +174,7 @@ class Consumer:
                 with self._lock:
                     del self._deliveries[run_id]
             obstacle = delivery.obstacle
-        # Meanwhile another copy of the message may have started the run.
+        # Retry only if the run still waits: another copy of the message may have started it.
         if obstacle and self._retry_on_db_error(
             lambda: lifecycle.dispatched_run(run_id, owner_token)
         ):
@@ -186,13 +186,15 @@ class Consumer:
         session = self._session
         outcome, node_id = None, session.node_id
         try:
-            # Locks are acquired in that thread too, so a large pool needs one Redis connection.
+            # The database thread also acquires the locks, so that even a large thread pool needs
+            # only one Redis connection.
             run = self._retry_on_db_error(lambda: delivery.start(session.node_id, self._lenient))
             if run and delivery.grant:
                 if session.heartbeat.may_claim and session.node_id == node_id:
                     outcome = self._run_job(run, delivery.grant)
                 else:
-                    # A reply was so late that others may have recovered the run.
+                    # The database replied so late that other nodes may have recovered the run, so
+                    # requeue it instead of running the job.
                     unstarted = [run._replace(state=Run.State.RUNNING)]
                     self._retry_on_db_error(lambda: lifecycle.requeue_unstarted(unstarted))
         except BaseException:
@@ -268,7 +270,7 @@ class Consumer:
                 log_failure(logger, "watch_without_database", error)
                 connection.close()
             except Exception:
-                # If this thread ended, the process would be declared dead.
+                # Keep this thread alive, or the process would be declared dead.
                 logger.exception("watch_failed")
         connection.close()
 

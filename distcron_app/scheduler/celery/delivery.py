@@ -28,8 +28,8 @@ def lenient_levels(config: Config) -> list[str]:
 class Delivery:
     """One copy of a message. The run starts under a token that no other copy shares.
 
-    After ``start``, the caller must release ``grant`` if there is one. ``obstacle`` says why the
-    run did not start, unless it does not wait here for this message.
+    After ``start``, the caller must release ``grant`` if it is set. ``obstacle`` says why the run
+    did not start. It is empty if no run in this database is waiting for the message.
     """
 
     def __init__(
@@ -53,14 +53,16 @@ class Delivery:
         found = start_if_ready(*message, node_id, self._token, registry.names(), lenient)
         found = found or self._check_and_start(node_id)
         if found is None and is_repeat:
-            # Not earlier: an unanswered start may still be under way, and those above wait for it.
+            # An earlier call may have committed the start and lost the response. Check this last:
+            # that transaction may still be in progress, and the statements above wait for it to
+            # end.
             found = read_started(self.run_id, self._token)
         if found is None:
             require_primary()
             return None
         if self.grant is None or self.grant.lease is None:
-            # The database has decided, so a duplicate never competes for this lock. If it is
-            # unavailable now, a later renewal acquires it.
+            # The lock is acquired after the start is committed, so a duplicate message never
+            # competes for it. If the lock is unavailable now, a later renewal acquires it.
             self._acquire(self._lock_request(found[1]))
         return found[0]
 
@@ -70,7 +72,7 @@ class Delivery:
         return [found[0]] if found else []
 
     def _check_and_start(self, node_id: UUID) -> tuple[ClaimedRun, Run] | None:
-        """Read the run first, to find what it lacks or to acquire a strict lock."""
+        """Read the run, check it for obstacles, acquire its lock if strict, and then start it."""
         found = lifecycle.read_dispatched(self.run_id, self._message_token)
         self.obstacle = self._prepare(found[1]) if found else ""
         if found is None or self.obstacle:
@@ -87,7 +89,8 @@ class Delivery:
             return f"job {run.job!r} is not registered in this worker"
         if run.schedule is None:
             return "its schedule was deleted"
-        # Other arguments are from before the sync, so a newer worker may not accept them.
+        # Leave the run to newer code only if it has the schedule's current job and arguments.
+        # Different ones date from before the sync, so a newer worker may not accept them either.
         is_new = awaits_new_code(run.schedule, utc_now(), self._config)
         if is_new and run.job == run.schedule.job and run.arguments == run.schedule.arguments:
             return f"job {run.job!r} refuses the arguments that a deploy has just synced"
@@ -110,7 +113,7 @@ class Delivery:
         return Grant(level, name, self._token, is_exclusive=exclusive)
 
     def _acquire(self, request: Grant) -> str:
-        """Set ``grant``, and return why it has no lease, or ""."""
+        """Try to acquire the lock and set ``grant``. Return the cause of a failure, or ""."""
         self.grant, ttl_ms = request, int(self._config.lock_ttl_seconds * 1000)
         try:
             leases = request.level.backend.acquire({request.name: request.owner_token}, ttl_ms)

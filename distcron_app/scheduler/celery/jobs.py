@@ -101,7 +101,7 @@ class CeleryJobs:
                 reserving_in_job(assignment.run_id),
             ):
                 return execute(
-                    # The process is Celery's, so its memory is not limited.
+                    # The process belongs to Celery, so the job's memory limit is not applied to it.
                     assignment._replace(own_process=False),
                     context=context,
                     output_limit_bytes=self._output_limit_bytes,
@@ -161,7 +161,8 @@ class CeleryJobs:
             self._kill_this_process(attempt)
         elif now >= attempt.interrupt_at:
             attempt.interrupt_at = max(attempt.kill_at, now + _REPEAT_SECONDS)
-            # A coroutine is cancelled instead. It would go on in its event loop's thread.
+            # An async job is cancelled and not interrupted: after an interrupt, its coroutine would
+            # keep running in the event loop's thread.
             if not inspect.iscoroutinefunction(registry.get(assignment.job).function):
                 attempt.job.interrupt()
             if now >= attempt.kill_at:
@@ -188,7 +189,7 @@ class CeleryJobs:
 
     @contextlib.contextmanager
     def _hard_deadline(self, attempt: _Attempt) -> Iterator[None]:
-        """End a prefork process even if the job holds the GIL, so that no Python thread runs."""
+        """Have faulthandler end an overdue prefork process, even if the job holds the GIL."""
         if not self._is_prefork or attempt.kill_at == math.inf:
             yield
             return

@@ -63,7 +63,7 @@ class CeleryPublisher:
         self._clock = clock
         self._heartbeat = heartbeat
         self._log = log
-        # Only the Celery queues, with the capacity for one batch.
+        # The publisher claims only from the Celery queues, and at most one batch at a time.
         self._config = dataclasses.replace(
             config,
             queues=config.dispatched_queues,
@@ -85,7 +85,7 @@ class CeleryPublisher:
         self._thread: threading.Thread | None = None
         self._failures = 0
         self._resend_at = 0.0
-        # The alert about refused messages stays until they must have been tried again.
+        # The alert about refused messages lasts until this time, by which they have been retried.
         self._refused_until = 0.0
         self._lock = threading.Lock()
         self._skipped_count = 0
@@ -102,7 +102,7 @@ class CeleryPublisher:
 
     @property
     def is_busy(self) -> bool:
-        """Return True before the first poll has ended, and while a working broker is written to."""
+        """Return True until the first poll ends, and while publishing to a working broker."""
         if self._thread is None:
             return False
         return not self._has_polled or bool(self.in_flight and not self.error)
@@ -144,7 +144,7 @@ class CeleryPublisher:
                 connection.close()
                 wait = self._config.poll_seconds
             except Exception:
-                # If this thread ended, nothing would be published any more.
+                # Keep this thread alive, or nothing would be published any more.
                 logger.exception("courier_failed")
                 wait = self._config.poll_seconds
             self._has_polled = True
@@ -164,7 +164,7 @@ class CeleryPublisher:
         if is_idle and not self._dispatcher.may_have_work():
             return self._config.poll_seconds
         if self._failures:
-            # One run probes the broker, and the others stay due.
+            # After a broker failure, claim a single run as a probe. The others stay due.
             capacity = 1
         queued = self._dispatcher.claim_queued(node_id, capacity)
         self._record_skipped(queued)
@@ -178,7 +178,8 @@ class CeleryPublisher:
             return self._backoff_seconds()
         if may_resend and not self._resend():
             return self._backoff_seconds()
-        # With nothing left to send, only a check can end the alert.
+        # There may be nothing left to send, so probe the broker with an empty batch to clear the
+        # error.
         if self.error and self._clock.monotonic() >= self._refused_until:
             self._send([])
         if self._failures:
@@ -186,7 +187,7 @@ class CeleryPublisher:
         return min(tick.wait_seconds, self._dispatcher.queued_wait_seconds)
 
     def _publish(self, runs: Sequence[ClaimedRun]) -> bool:
-        """Return False if the broker is unavailable."""
+        """Publish the runs and requeue the unsent ones. Return False if the broker is down."""
         if not runs:
             return True
         self.in_flight = frozenset(run.run_id for run in runs)
@@ -237,7 +238,10 @@ class CeleryPublisher:
         return delay
 
     def _resend(self) -> bool:
-        """Return False if the broker is unavailable. The next poll then tries again."""
+        """Resend the messages of runs that Celery has not started.
+
+        Return False if the broker is unavailable. The next poll then tries again.
+        """
         period = timedelta(seconds=self._config.celery_resend_seconds)
         if messages := lifecycle.messages_to_resend(period):
             sent = self._send(messages)

@@ -1,6 +1,6 @@
-"""Tell this deployment's messages from those of another one that uses the same Celery queue.
+"""Distinguish this deployment's messages from those of others on the same Celery queue.
 
-The sender is a header, because workers of earlier releases accept no further argument.
+The sender is sent as a header, because workers of earlier releases accept no further argument.
 """
 
 from __future__ import annotations
@@ -22,15 +22,16 @@ _HEADER = "distcron_sender"
 class Sender(NamedTuple):
     """The node that sent a message.
 
-    ``database`` is a digest of the address that it connects to, which outlasts a failover.
-    ``identity`` is one of what answers there, which is the same through a pooler.
+    ``database`` is a digest of the address that the node connects to, which stays the same after a
+    failover. ``identity`` is a digest of the identity that the database itself reports, which stays
+    the same through a connection pooler.
     """
 
     environment: str
     database: str
     node_id: UUID
     sent_at: datetime
-    identity: str = ""  # 0.3.0 sends none
+    identity: str = ""  # Empty in messages from 0.3.0.
 
     @classmethod
     def of(cls, node_id: UUID) -> Sender:
@@ -39,7 +40,7 @@ class Sender(NamedTuple):
 
     @classmethod
     def from_headers(cls, headers: Any) -> Sender | None:
-        """Return None for a message of an earlier release."""
+        """Parse the sender header. Return None if it is missing, as with earlier releases."""
         try:
             environment, database, node_id, at, *more = headers[_HEADER].split(",")
             return cls(environment, database, UUID(node_id), datetime.fromisoformat(at), *more[:1])
@@ -52,17 +53,19 @@ class Sender(NamedTuple):
     def is_in_this_environment(self) -> bool:
         """Return whether a worker here may start the run, if its database has it.
 
-        A restored copy can have the very run, with the same token.
+        Finding the run is not enough: a restored copy of the database can contain the same run with
+        the same token.
         """
         name = current_environment().name
         if self.environment == name:
             return True
-        # Where the name is only a label, the nodes and workers of one database may differ in it.
+        # Unless schedules are restricted to environments, the name is only a label. The nodes and
+        # workers of one database may then use different names, so compare the databases instead.
         is_binding = self.environment and name and Schedule.objects.are_restricted()
         return not is_binding and (self.database == _database() or self.identity == _identity())
 
     def is_in_this_database(self) -> bool:
-        """Return whether the node held a lease here, under whatever address. One query."""
+        """Return whether the sender held a lease in this database when it sent. One query."""
         return Node.objects.filter(pk=self.node_id, expires_at__gte=self.sent_at).exists()
 
 

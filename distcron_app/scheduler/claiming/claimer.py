@@ -18,7 +18,8 @@ from distcron_app.scheduler.session import NodeSession
 
 # The share of its time that a node with a busy lane may spend polling an idle one.
 IDLE_LANE_SHARE = 0.02
-# A node with enough work still polls, because only it decides overlaps with its own runs.
+# The poll interval of a node whose slots are full. It must keep polling, because no other node
+# decides the overlaps with its active runs.
 SATURATED_POLL_SECONDS = 0.25
 # The share of its time that a node with short jobs may spend polling an empty queue.
 QUEUE_SHARE = 0.05
@@ -62,7 +63,8 @@ class Claimer:
         ``until_due`` is the time until a schedule of any lane is known to become due.
         """
         if until_due < self._idle_poll_seconds and not self.dispatcher.is_due:
-            # The poll would still be waiting for a slow database when the schedule is due.
+            # A schedule is due sooner than a poll of this slow database would return. Wait for it,
+            # so that the poll does not delay its run.
             return until_due
         idle_seconds = self._idle_until - self._clock.monotonic()
         (own, others), (own_before, others_before) = self._ended(), self._ended_at_last_poll
@@ -80,8 +82,8 @@ class Claimer:
         in_burst = self.dispatcher.is_due and self._slots.in_flight
         may_block = session.leases.schedules() or self.dispatcher.has_backlog_at_limit
         if session.outcomes.pending_count and may_block and not in_burst:
-            # A finished run blocks its successors until it is written. The rest of a burst does
-            # not wait for any run, so it is claimed first.
+            # A finished run blocks its successors until its outcome is written, so write it now.
+            # The rest of a burst does not depend on any run, so it is claimed without this step.
             session.flush(force=True)
         started_at = self._clock.monotonic()
         ahead = self._claim_ahead_of_backlog()
@@ -147,7 +149,7 @@ class Claimer:
         return queued
 
     def _claim_ahead_of_backlog(self) -> Tick | None:
-        """Let due schedules go first while a backlog takes every slot. Return None if none did."""
+        """Claim due schedules before a backlog that fills every slot. Return None if none was."""
         turns = self.dispatcher.turns
         if not turns.is_backlog_filling_slots or self._slots.capacity()[0] <= 0:
             return None

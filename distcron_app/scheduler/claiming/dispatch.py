@@ -38,8 +38,8 @@ from distcron_app.scheduler.due.lanes import ALL_WORK, Lane
 from distcron_app.scheduler.housekeeping.replanning import REJECTED, mark_invalid
 from distcron_app.scheduler.liveness.leases import FindLevel, Grant, LeaseRegistry
 
-# The wait after meeting locked rows, or losing every lock race in a backlog. Other work is
-# available right away.
+# The wait after finding locked rows, or losing every lock race in a backlog. It is short, because
+# other work is available right away.
 BACKLOG_BACKOFF_SECONDS = 0.02
 # How long a late run waits for its predecessor before the overlap policy applies.
 OVERLAP_GRACE_SECONDS = 0.5
@@ -52,11 +52,11 @@ class Tick:
     """The result of one poll for due schedules."""
 
     claimed: Claimed = dataclasses.field(default_factory=Claimed)
-    # Schedule keys.
+    # ``lost_races`` and ``invalid`` hold schedule keys.
     lost_races: tuple[str, ...] = ()
     invalid: tuple[str, ...] = ()
     lag_seconds: float = 0.0
-    # Until the next known scheduled time, at most one poll interval.
+    # The time until the next known scheduled time, at most one poll interval.
     wait_seconds: float = 0.0
 
 
@@ -96,13 +96,14 @@ class Dispatcher:
         self._filled_capacity = False
         # The locks of claims whose COMMIT has not been confirmed, by owner token.
         self._unconfirmed: dict[str, Grant] = {}
-        # As of the last read. Nothing is claimed before the first one.
+        # The database's time at the last read. The placeholder is safe, because nothing is claimed
+        # before the first read.
         self._database_time = datetime.min.replace(tzinfo=UTC)
         # Whether the last read found queued runs, even ones that wait for their time or a lock.
         self.has_queued = False
         # Whether the last poll had free slots and found no work, not even upcoming work.
         self.is_idle = False
-        # Until the next queued run is due, at most one poll interval.
+        # The time until the next queued run is due, at most one poll interval.
         self.queued_wait_seconds = config.poll_seconds
 
     @property
@@ -143,7 +144,7 @@ class Dispatcher:
         ``select`` narrows down the due schedules.
         """
         if capacity + reserved <= 0 and self.is_due:
-            # The rest of a burst waits for a slot.
+            # The rest of a burst is already preloaded and only needs a slot, so skip the query.
             return Tick(wait_seconds=HEAD_START.total_seconds())
         preloaded = self._reader.take_preloaded() if capacity > 0 else []
         rows = preloaded or self._read_due(capacity, reserved, shard)
@@ -163,7 +164,7 @@ class Dispatcher:
             self._reader.keep_preloaded([row for row in rows if row.pk not in selected_ids])
         if not selected:
             return Tick(wait_seconds=min(wait, BACKOFF_SECONDS) if due else wait)
-        # Other schedules may have become due since the rows were preloaded.
+        # After preloaded rows, poll again at once: other schedules may have become due since.
         return self._dispatch(
             selected, node_id, active_here, due_count=len(due), wait=0.0 if preloaded else wait
         )
@@ -189,7 +190,7 @@ class Dispatcher:
         wanted = capacity * batches
         rows = self._reader.queued(wanted, reserved, without=blocked_levels)
         backfill_rows = self._reader.backfill_runs(wanted, reserved, without=blocked_levels)
-        # Last, so that the regular runs of the same schedule go first.
+        # Backfill runs come last, so that the regular runs of the same schedule go first.
         rows += backfill_rows
         if capacity <= 0:
             rows += self._reader.queued_when_full(
@@ -221,7 +222,8 @@ class Dispatcher:
             free = _after_trying(free, selected)
         started = {run.run_id for run in claimed.runs}
         self.turns.record(due, started, is_full=len(started) >= capacity)
-        # A batch may have been cut off, or a backfill's next run may start concurrently.
+        # Poll again at once if the batch left runs out, or if a backfill's next run may start
+        # concurrently.
         is_cut_off = free or (self._reader.queue.has_backlog and len(started) > 1)
         if started and (is_cut_off or started & backfills):
             self.queued_wait_seconds = 0.0
@@ -275,7 +277,10 @@ class Dispatcher:
         return due, wait
 
     def _finishing(self, due: Sequence[DueSchedule | QueuedRun]) -> set[str]:
-        """Return the locks of due work that an ended job still holds, which is no overlap."""
+        """Return the locks of due work that are held by jobs which have already ended.
+
+        Such a lock does not count as an overlap, because it is about to be released.
+        """
         held = self._leases.names().keys() & (row.lock_name for row in due)
         return held and held & self._leases.names_of(self._ended_runs())
 
@@ -377,7 +382,7 @@ class Dispatcher:
         elif met_locks:
             wait = min(wait, BACKLOG_BACKOFF_SECONDS)
         elif lost_races and not claimed.runs:
-            # By then the winners have advanced these schedules.
+            # Back off until the nodes that won the locks have advanced these schedules.
             wait = min(
                 wait, BACKLOG_BACKOFF_SECONDS if self._reader.has_backlog else BACKOFF_SECONDS
             )
@@ -436,8 +441,8 @@ class Dispatcher:
                     if gate.back_off(row) and request.level.name not in gate.unavailable:
                         lost_races.append(row.key)
                     continue
-                # A run here, or on a retired or paused node, holds the lock. A strict level
-                # allows only an overlap decision.
+                # The lock is held by a run on this node, or on a retired or paused one. At a strict
+                # level, the claim may then apply the overlap policy but must not start a run.
                 decision = decision._replace(only_if_active=request.level.is_strict)
             admitted.append(decision)
             self._unconfirmed[request.owner_token] = grant or request
@@ -451,7 +456,8 @@ class Dispatcher:
                 {decision.schedule_id: REJECTED % cause}
             ),
         )
-        # Before the confirmation, so that the claims are reconciled if this fails.
+        # Mark them before _confirm(). If marking fails, the claims are then still unconfirmed, and
+        # reconcile_claims() finds them.
         invalid = self._mark_invalid(rows, rejected)
         met_locks = self._locked_schedules.examine(_unclaimed(admitted, rows, parts))
         if met_locks:
@@ -463,7 +469,8 @@ class Dispatcher:
         requests = {row: request for row in rows if (request := self.gate.request_for_run(row))}
         acquired = self._acquire([(request, row.due_at) for row, request in requests.items()])
         tokens: dict[QueuedRun, str] = {}
-        # The scopes in which a later run would take the place of one that lacks its lock.
+        # The scopes in which a run did not get its lock. Their later runs are not claimed either,
+        # because they would take that run's place.
         refused: set[tuple[int, str]] = set()
         for row, request in requests.items():
             grant = acquired.get(request.owner_token)
@@ -476,12 +483,12 @@ class Dispatcher:
                     tokens[row] = ""
                 refused.add(row.scope)
         if not any(tokens.values()):
-            # The holders of the locks are about to release them or to start these runs.
+            # Retry soon: the lock holders are about to release the locks or to start these runs.
             self.queued_wait_seconds = min(self.queued_wait_seconds, backoff_seconds())
         return self._write_runs(tokens, node_id)
 
     def _write_runs(self, tokens: Mapping[QueuedRun, str], node_id: UUID) -> Claimed:
-        """Claim runs with their owner tokens. One without a token gets only an overlap decision."""
+        """Claim runs under their owner tokens. A run without one gets only an overlap decision."""
         unlocked = {row.pk for row, token in tokens.items() if not token}
         parts: list[Claimed] = []
         self._locked_runs.writes.write(
@@ -503,7 +510,7 @@ class Dispatcher:
         """Acquire locks, each given with its run's due time; return them by owner token."""
         acquired = self.gate.acquire(request for request, _due_at in wanted)
         if len(acquired) < len(wanted):
-            # First, so that they are released if the database fails.
+            # Record the acquired locks first, so that they are released if the query below fails.
             self._unconfirmed |= acquired
             self.gate.record_refusals(
                 each for each in wanted if each[0].owner_token not in acquired
@@ -515,8 +522,8 @@ class Dispatcher:
         claimed = _merge(parts)
         runs = tuple(run for run in claimed.runs if run.run_id not in active_here)
         if len(runs) < len(claimed.runs):
-            # After a flush or a restore, a new run can get the id of one that is still executing.
-            # The outcome of the old job would be stored as that of the new run.
+            # After a flush or a restore, a new run can get the id of one that is still executing
+            # here. Requeue the new run, or the old job's outcome would be stored as its own.
             lifecycle.requeue_unstarted([run for run in claimed.runs if run.run_id in active_here])
         grants, self._unconfirmed = self._unconfirmed, {}
         self._leases.hold(
@@ -531,13 +538,14 @@ class Dispatcher:
 def _waits_for_predecessor(
     due_at: datetime, now: datetime, running_since: datetime, delay_seconds: float, config: Config
 ) -> bool:
-    """Return True if a run was already due when the active run began a moment ago.
+    """Return True if a run should wait for the active run instead of overlapping it.
 
-    That is a backlog and not an overlap: after a stall, the runs of a short job execute
-    sequentially. A longer run does count as overlapping, or a slow job would never catch up.
+    A run waits if it was already due when the active run began a moment ago. That is a backlog:
+    after a stall, the runs of a short job execute sequentially. Once the active run has taken
+    longer, it does count as an overlap, or a slow job would never catch up.
 
-    Runs that have waited for a trigger get its interval to catch up. A later run also waits for
-    as long as the trigger delayed the active one, which overlaps only if it would have anyway.
+    With an external trigger, runs get the trigger's interval to catch up. A later run also waits
+    for as long as the trigger delayed the active run, so that the delay alone causes no overlap.
     """
     if (now - due_at).total_seconds() < min(delay_seconds, config.trigger_interval_seconds):
         return True
@@ -547,7 +555,7 @@ def _waits_for_predecessor(
 
 
 def _after_trying(rows: Sequence[QueuedRun], tried: Sequence[QueuedRun]) -> list[QueuedRun]:
-    """Return the runs for the next batch. Only a scope without a limit or turns can have more."""
+    """Return the untried runs, except those in a tried scope that has a limit or takes turns."""
     ids = {row.pk for row in tried}
     scopes = {row.scope for row in tried if row.active_limit is not None or row.takes_turns}
     return [row for row in rows if row.pk not in ids and row.scope not in scopes]

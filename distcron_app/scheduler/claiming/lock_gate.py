@@ -1,7 +1,7 @@
 """Acquire the locks that precede a claim, and track which lock levels are unavailable.
 
-At a strict level, nothing starts without its lock. At other levels the lock only spares the
-database the losing claims, so it can be bypassed.
+At a strict level, nothing starts without its lock. At other levels, the lock only keeps claims that
+would lose the race away from the database, so it can be bypassed.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ STUCK_MARGIN_SECONDS = 2.0
 # How long a schedule is left alone after a lost lock race, before jitter.
 BACKOFF_SECONDS = 0.3
 _MAX_LOST_RACES = 10_000
-# How long a level's error stands before the level is probed.
+# The delay between a lock level's error and the next probe of that level.
 _RECHECK_SECONDS = 3.0
 
 
@@ -36,7 +36,7 @@ def backoff_seconds() -> float:
 
 
 class LockGate:
-    """``unavailable`` maps the name of each lock level that does not respond to the cause."""
+    """Acquires locks for claims. ``unavailable`` maps each failing level's name to the cause."""
 
     def __init__(self, config: Config, clock: Clock, find_level: FindLevel) -> None:
         self._ttl_seconds = config.lock_ttl_seconds
@@ -47,7 +47,7 @@ class LockGate:
         self._find_level = find_level
         self._levels: dict[str, Level] = {}
         self.unavailable: dict[str, str] = {}
-        # A level is available again when a circuit breaker that was seen open has closed.
+        # The levels whose circuit breaker was seen open. They are available again when it closes.
         self._open_breakers: set[str] = set()
         self._recheck_at: dict[str, float] = {}
         # By schedule id: the scheduled time that was lost, and the monotonic time to retry.
@@ -88,7 +88,7 @@ class LockGate:
         return acquired
 
     def record_refusals(self, refused: Iterable[tuple[Grant, datetime]]) -> None:
-        """Find out which of these locks, each with its run's due time, are foreign."""
+        """Record refused locks with their due times, to detect those of another database."""
         self.refused.record(each for each in refused if each[0].level.name not in self.unavailable)
 
     def may_bypass(self, request: Grant, late_seconds: float) -> bool:
@@ -128,7 +128,7 @@ class LockGate:
         """
         for name, level in self._levels.items():
             if "file" in level.parts:
-                # Its probe succeeds even if the disk is full.
+                # A file lock's probe succeeds even if the disk is full, so it proves nothing.
                 continue
             agrees = (level.backend.state == "open") == (name in self.unavailable)
             if agrees or self._clock.monotonic() < self._recheck_at.get(name, 0.0):

@@ -15,7 +15,7 @@ from distcron_app.lifecycle.new_code import is_newly_synced, refuses_arguments
 from distcron_app.models import Node, Run, Schedule
 from distcron_app.scheduler.due import DueSchedule, QueuedRun
 
-# The time for which waiting work stays out of this node's polls.
+# How long this node leaves such work out of its polls before it checks again.
 RECHECK_SECONDS = 2.0
 
 
@@ -37,7 +37,7 @@ def refused_schedules(rows: Sequence[DueSchedule], node_id: UUID, config: Config
 
 
 def refused_runs(rows: Sequence[QueuedRun], node_id: UUID, config: Config) -> set[int]:
-    """Return the same for queued runs, such as chained ones."""
+    """Return the queued runs whose arguments this node's job refuses, and that can wait."""
     new = {row.pk: row for row in rows if is_newly_synced(row.synced_at, row.now, config)}
     if not new:
         return set()
@@ -47,9 +47,11 @@ def refused_runs(rows: Sequence[QueuedRun], node_id: UUID, config: Config) -> se
         "pk", "arguments", "schedule__arguments", "schedule__start_deadline_seconds"
     ):
         row = new[pk]
-        # A run that waited past its start deadline would be skipped without an alert.
+        # Wait for at most half of the start deadline. After the deadline, the run would be skipped
+        # without an alert.
         has_time = not deadline or (row.now - row.due_at).total_seconds() < deadline / 2
-        # Other arguments are from before the sync, so newer code would not accept them either.
+        # Only a run with the schedule's current arguments waits. Different ones date from before
+        # the sync, so newer code would not accept them either.
         if has_time and same_value(arguments, current) and refuses_arguments(row.job, arguments):
             refused.add(pk)
     return set() if refused and _has_newer_workers(node_id) else refused

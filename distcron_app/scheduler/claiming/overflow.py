@@ -14,7 +14,8 @@ _WAIT_SECONDS = 0.5
 def select_overflow(due: Sequence[DueSchedule]) -> list[DueSchedule]:
     """Return the schedules that no node has taken, and whose previous run is not still queued.
 
-    Overlap policies do not count such a run, so the queue of an overloaded node would have no end.
+    Overlap policies do not count queued runs, so without the second condition the queue of an
+    overloaded node would grow without limit.
     """
     late = [row for row in due if row.late_seconds >= _WAIT_SECONDS]
     if not late:

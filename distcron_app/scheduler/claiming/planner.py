@@ -58,7 +58,7 @@ class Planner:
         """Return the decisions by priority, and the error of each invalid schedule by id."""
         decisions: list[Decision] = []
         errors: dict[int, str] = {}
-        # In a burst, most schedules share their rules, scheduled time and job.
+        # Reuse the next run time: in a burst, most schedules share rules, scheduled time and job.
         next_times: dict[tuple[SchedulingRules, datetime, str], datetime | None] = {}
         ordered = sorted(rows, key=lambda row: (-row.priority, row.next_run_at))
         for row, token in zip(ordered, new_owner_tokens(len(rows)), strict=True):
@@ -74,12 +74,13 @@ class Planner:
             decisions.append(decision)
             if decision.is_ordinary:
                 next_times[key] = decision.next_run_at
-        # Others with the same concurrency key wait for the next tick, which sees this one's run.
+        # Keep one decision per concurrency key. The others wait for the next tick, which sees the
+        # run that the first one created.
         return lifecycle.first_per_scope(decisions), errors
 
     def _decide_one(self, row: DueSchedule, owner_token: str) -> Decision:
         rules = row.rules
-        # Both raise if the schedule is invalid.
+        # These two lookups only validate: they raise for an unknown job or lock level.
         registry.get(row.cached.snapshot.job)
         self._find_level(rules.lock_level)
         delay = row.now - row.next_run_at

@@ -1,4 +1,4 @@
-"""Tell a lost lock race from a lock that belongs to another database.
+"""Distinguish a lost lock race from a foreign lock, which belongs to another database.
 
 A lost race costs no further call. Only a lock that is refused again for the same run is looked up,
 and it is foreign if two lookups in a row find no run of this database that holds it.
@@ -17,7 +17,7 @@ from distcron_app.queries.cluster.retired_nodes import finishing_locks
 from distcron_app.queries.locks.foreign import CERTAIN_MS, is_in_use, without_run
 from distcron_app.scheduler.liveness.leases import Grant
 
-# Between two lookups of a lock. It is below the shortest backoff after a lost race.
+# The minimum time between two lookups of a lock, less than the shortest backoff after a lost race.
 _LOOKUP_SECONDS = 0.2
 # How long a lock stays known as foreign, and is reported, after it was last seen.
 REMEMBER_SECONDS = 60.0
@@ -28,16 +28,16 @@ _MAX_REFUSALS = 10_000
 class _Refusal:
     due_at: datetime
     checked_at: float
-    # Since when every lookup for this run has found no holder in this database.
+    # The time since which no lookup for this run has found the holder in this database.
     unowned_since: float | None = None
-    # Outlasts the run, so that the next runs of a frequent schedule do not wait at all.
+    # Kept for later runs, so that those of a frequent schedule do not wait for the lock at all.
     is_foreign: bool = False
     is_finishing: bool = False
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Sharing:
-    """A foreign lock that was in the way at the monotonic time ``seen_at``."""
+    """A foreign lock that blocked a run at the monotonic time ``seen_at``."""
 
     level: Level
     holder: str
@@ -45,7 +45,7 @@ class Sharing:
 
 
 class RefusedLocks:
-    """For one thread, except that any may read ``sharing``."""
+    """Tracks refused locks. Not thread-safe, except that any thread may read ``sharing``."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -102,7 +102,8 @@ class RefusedLocks:
         else:
             refusal.is_foreign = True
         if info is not None and refusal.is_foreign:
-            # A neighbour's short runs may also follow each other without a gap.
+            # Report the lock if it is in use. The other deployment may also hold it for a series of
+            # short runs without a gap, so the time waited here counts too.
             waited_ms = (now - (refusal.unowned_since or now)) * 1000
             if is_in_use(info) or (waited_ms >= CERTAIN_MS and info.is_renewed):
                 self.sharing = Sharing(level, info.note, now)

@@ -36,7 +36,7 @@ class Slots:
         self._config = config
         self._pool = pool
         self.prefetch = prefetch
-        # By priority, then in order of arrival.
+        # Sorted by priority, then in order of arrival.
         self._waiting: list[ClaimedRun] = []
         # Runs in flight that may not use the reserved slots.
         self._ordinary: set[int] = set()
@@ -237,8 +237,9 @@ class PrefetchEstimator:
     def max_claim_size(self) -> int:
         """Return how many runs can be claimed at once without a long transaction.
 
-        That would leave this node's workers idle, and on SQLite it would block other nodes. The
-        size stays large enough to be measured, so that it recovers from one slow claim.
+        A long transaction would leave this node's workers idle, and on SQLite it would block other
+        nodes. The size stays large enough to be measured, so that the estimate recovers from one
+        slow claim.
         """
         return max(MIN_SAMPLE_SIZE, int(MAX_CLAIM_SECONDS / max(self._claim_seconds, 1e-6)))
 

@@ -13,7 +13,7 @@ from datetime import datetime
 
 from distcron_app.scheduler.due import DueSchedule, QueuedRun
 
-# The schedules whose last turn is remembered.
+# The maximum number of schedules whose last turn is remembered.
 _MAX_TURNS = 1000
 
 
@@ -28,7 +28,7 @@ class _Turn:
 
 class Turns:
     def __init__(self) -> None:
-        # By schedule id, the oldest first.
+        # Each schedule's last turn by schedule id, the oldest first.
         self._turns: dict[int, _Turn] = {}
         # A run of the backlog that took the last free slot.
         self._last: QueuedRun | None = None
@@ -76,7 +76,7 @@ class Turns:
     def ahead_of_backlog(self, due: list[DueSchedule]) -> list[DueSchedule]:
         """Return the due schedules that go before the backlog which took the last free slot.
 
-        A schedule with queued runs in its scope does not, because it would overtake them.
+        A schedule with queued runs in its scope is left out, because it would overtake them.
         """
         last = self._last
         if last is None or not due or (turn := self._turns.get(last.schedule_id)) is None:
@@ -104,7 +104,7 @@ class Turns:
 
 
 def _by_scope(due: Sequence[QueuedRun]) -> list[list[QueuedRun]]:
-    """Group the runs. One that waits for a retry still occupies its scope, so it goes first."""
+    """Group the runs by scope. A retry goes first, because it still occupies its scope."""
     scopes: dict[tuple[int, str], list[QueuedRun]] = {}
     for row in due:
         scopes.setdefault(row.scope, []).append(row)

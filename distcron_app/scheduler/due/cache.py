@@ -52,7 +52,7 @@ _DATETIME_INDEXES = tuple(
 
 
 class _RulesKey(Func):
-    """A schedule's rule columns as one string, which is equal for equal rules."""
+    """A schedule's rule columns as one string, which is the cache key for those rules."""
 
     function = "JSON_ARRAY"
     output_field = TextField()
@@ -104,7 +104,7 @@ class ScheduleCache:
         for rules_key, digest, version, concurrency_key, *values, synced in rows:
             rules = self._rules.get(rules_key)
             if rules is None:
-                continue  # edited between the two queries
+                continue  # The schedule was edited between the two queries.
             values[_ARGUMENTS] = parse(values[_ARGUMENTS])
             snapshot = ScheduleSnapshot._make(values)
             pk, job = snapshot.schedule_id, snapshot.job

@@ -1,8 +1,9 @@
 """Keep the work that another transaction has locked out of a node's polls.
 
 A claim skips locked rows, so they stay at the start of the index, where they would fill every
-batch. Once a claim has met one, polls read with SKIP LOCKED until it is released. That works for
-any number of rows, but briefly locks the rows that it reads, so other polls do without.
+batch. Once a claim has found a locked row, polls read with SKIP LOCKED until that row is released.
+SKIP LOCKED works for any number of rows, but briefly locks the rows that it reads, so polls do not
+use it at other times.
 """
 
 from __future__ import annotations
@@ -19,17 +20,17 @@ from distcron_app.scheduler.contention import BlockedRows
 
 T = TypeVar("T")
 
-# The longest wait between polls while locks are held, and thus after their release.
+# The longest wait between polls while rows are locked, which limits the delay after their release.
 RECHECK_SECONDS = 0.25
 # This many locked rows are watched to tell when the transactions have ended.
 _WATCHED_ROWS = 16
 
 
 class LockedWork:
-    """What keeps either due schedules or queued runs from being claimed. For one thread.
+    """Tracks the locks that block claims of due schedules or of queued runs. Not thread-safe.
 
-    ``find_locked`` names the ids with a locked row, without waiting. ``writes`` defers those whose
-    claim timed out on a related row.
+    ``find_locked`` returns the ids with a locked row, without waiting. ``writes`` defers the ids
+    whose claim timed out on a related row.
     """
 
     def __init__(self, clock: Clock, find_locked: Callable[[Collection[int]], set[int]]) -> None:
@@ -46,7 +47,10 @@ class LockedWork:
         return RECHECK_SECONDS if is_waiting else math.inf
 
     def examine(self, unclaimed: Mapping[int, str]) -> bool:
-        """Return whether a lock kept any of these ids, with their concurrency keys, unclaimed."""
+        """Record the locks that kept these ids unclaimed; return whether there are any.
+
+        ``unclaimed`` maps each id to its concurrency key.
+        """
         if not unclaimed:
             return False
         rows = self._find_locked(unclaimed)
@@ -69,7 +73,8 @@ class LockedWork:
         """Return up to ``limit`` rows that could be claimed.
 
         ``fetch`` takes a limit and whether to skip locked rows. ``identify`` returns the id and the
-        concurrency key of a row. Rows that wait for another table are dropped here, and more read.
+        concurrency key of a row. Rows that wait for a lock in another table are dropped here, and
+        more rows are read to replace them.
         """
         deferred, buckets, size = self.writes.waiting(), self._buckets, limit
 

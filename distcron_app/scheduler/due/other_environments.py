@@ -1,7 +1,8 @@
 """Keep the schedules of other environments out of a node's polls.
 
-Nothing advances them in a copied database, so they collect at the start of the index by
-``next_run_at``. While there are any, polls begin behind them, and a rarer query reads the rest.
+In a copied database, no node advances those schedules, so they collect at the start of the
+``next_run_at`` index. While any exist, polls read only recent scheduled times, and a less frequent
+query checks the older ones.
 """
 
 from __future__ import annotations
@@ -19,12 +20,16 @@ from distcron_app.scheduler.due.queries import ScheduleFilter, first_due
 
 # Polls leave out the schedules that have been due for longer than this.
 RECENT_SECONDS = 300.0
-# The longest extra delay of such a schedule, for example after its restriction was lifted.
+# The interval of the query for older schedules. An older schedule that this node should run, for
+# example after its restriction was lifted, is delayed by at most this long.
 RECHECK_SECONDS = 10.0
 
 
 class Leftovers:
-    """``exist`` is set by a poll that asks ``first_elsewhere`` along with its other questions."""
+    """Narrows a node's polls while schedules of other environments exist.
+
+    ``DueReader.may_have_work()`` sets ``exist`` from the ``first_elsewhere`` query.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self.exist = False

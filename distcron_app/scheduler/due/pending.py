@@ -26,9 +26,9 @@ def pending_work(config: Config) -> Hashable | None:
 
 
 def left_behind(config: Config, due_by: datetime) -> dict[int, int]:
-    """Return the schedules with work that was due by then, each with the id of a run or 0.
+    """Return the schedules with work that was due by ``due_by``, each with a run id or 0.
 
-    Those that a live node is executing are left out: that node starts their next runs.
+    Schedules that a live node is executing are left out, because that node starts their next runs.
     """
     due = _due_schedules(config).filter(next_run_at__lte=due_by)
     left = dict.fromkeys(due.values_list("pk", flat=True), 0)
@@ -42,7 +42,7 @@ def left_behind(config: Config, due_by: datetime) -> dict[int, int]:
 
 
 def has_upcoming_retry(config: Config, within_seconds: float) -> bool:
-    """Return whether a retry that is not due yet will be within this time."""
+    """Return whether a retry becomes due within the next ``within_seconds``."""
     retries = Run.objects.queued_due(within_seconds).filter(attempt__gt=0, due_at__gt=DatabaseNow())
     return _run_filter(config).runs(retries).exists()
 

@@ -95,8 +95,8 @@ def poll_columns(schedules: ScheduleQuerySet) -> QuerySet[Any, Any]:
 def _calendar_revision() -> str | Subquery:
     if connection.vendor != "mysql":
         return "calendar__revision"
-    # MySQL joins a small table by hash, which loses the index order. Each poll would then read and
-    # sort all due schedules.
+    # Use a subquery, because MySQL joins a small table by hash, which loses the index order. Each
+    # poll would then read and sort all due schedules.
     return Subquery(Calendar.objects.filter(pk=OuterRef("calendar")).order_by().values("revision"))
 
 
@@ -124,8 +124,8 @@ def due_with_concurrency_key(served: ScheduleFilter) -> QuerySet[Any, Any]:
 def due_in_shard(served: ScheduleFilter, shard: int, shard_count: int) -> QuerySet[Any, Any]:
     """Select the schedules whose id modulo ``shard_count`` is ``shard``.
 
-    PostgreSQL estimates that a plain modulo comparison matches almost no rows, and would scan the
-    table instead of the start of an index.
+    The comparison is wrapped in CASE. PostgreSQL estimates that a plain modulo comparison matches
+    almost no rows, and would scan the table instead of the start of an index.
     """
     own = When(Exact(Mod("pk", shard_count), shard), then=Value(True))
     is_own = Case(own, default=Value(False), output_field=BooleanField())
@@ -149,8 +149,8 @@ class RunFilter(NamedTuple):
         return self.columns(queued.startable())
 
     def columns(self, queued: RunQuerySet) -> QuerySet[Any, Any]:
-        """Select the fields of ``QueuedRun``, whether or not other runs are in the way."""
-        # An inner join, so that a poll can skip locked schedules.
+        """Select the fields of ``QueuedRun``, including for runs that other runs block."""
+        # This filter forces an inner join, so that a poll can skip locked schedules.
         queued = self.candidates(queued).filter(schedule__state__isnull=False)
         queued = queued.filter(self.lane.condition("schedule__"))
         queued = queued.exclude(schedule__lock_level__in=self.without)
@@ -183,7 +183,7 @@ def queued_runs(startable: RunFilter) -> QuerySet[Any, Any]:
 def delayed_runs(
     wanted: RunFilter, schedule_ids: Collection[int], *, scopes: bool
 ) -> Compiled[Any]:
-    """Select the runs with start jitter of these schedules and, with ``scopes``, of all keys."""
+    """Select these schedules' runs with start jitter and, with ``scopes``, those of any key."""
     own = Q(schedule__in=inline_ids(schedule_ids))
     delayed = Run.objects.queued_due(wanted.within_seconds).filter(IS_JITTER_PENDING)
     return Compiled(wanted.columns(delayed.filter(own | ~Q(concurrency_key="") if scopes else own)))
@@ -226,7 +226,7 @@ def _queued_among(
 
 
 def candidates_among(wanted: RunFilter, ids: list[int]) -> Callable[..., list[tuple[Any, ...]]]:
-    """Like ``queued_among``, but for any queued runs, and whether or not others are in the way."""
+    """Like ``queued_among``, but for any queued runs, including those that others block."""
     if connection.vendor == "postgresql":
         return functools.partial(_candidates_by_ids(wanted).rows, ids=array_literal(ids))
     return Compiled(_candidates_among(wanted, ids)).rows
@@ -262,7 +262,7 @@ def read_registered(
     known = set(names)
     if any(row.job not in known for row in rows):
         rows = read(wanted._replace(jobs=names))
-    # Compared here as well, because a collation may ignore case.
+    # Compare the names in Python too, because the database's collation may ignore case.
     return [row for row in rows if row.job in known]
 
 
@@ -278,8 +278,8 @@ def first_due(served: ScheduleFilter) -> QuerySet[Any, Any]:
 
 @compiled
 def first_queued(within_seconds: float, environment: Environment) -> QuerySet[Any, Any]:
-    # In an order that no index has. With many held runs, a search by due time would read the
-    # whole history.
+    # Keep the ordering, which no index provides. Without it the database could search by due time,
+    # which reads the whole history if many runs are held.
     return Run.objects.queued_due(within_seconds).here(environment).values_list("pk")
 
 

@@ -35,7 +35,7 @@ from distcron_app.scheduler.due.types import QueuedRun
 
 # The share of its time that a node may spend on fruitless searches of a long line.
 _SEARCH_SHARE = 0.05
-# Runs read from a long line for each one that could start at the last poll.
+# How many runs are read from a long line for each of its runs that could start at the last poll.
 _HEAD_GROWTH = 4
 
 
@@ -47,7 +47,7 @@ class _LongLine:
 
 
 class QueueReader:
-    """Remembers the long lines between polls; see ``queue_lines``."""
+    """Reads queued runs, and remembers the long lines (see ``queue_lines``) between polls."""
 
     def __init__(self, config: Config, clock: Clock, locked: LockedWork) -> None:
         self._config = config
@@ -56,9 +56,9 @@ class QueueReader:
         self._lines: dict[Line, _LongLine] = {}
         # Whether the last poll found more runs outside the long lines than one query returns.
         self._is_long = False
-        # Whether it found a long line of runs that this node starts, even if they had to wait.
+        # Whether the last poll found a long line of runs for this node, even if they had to wait.
         self.has_backlog = False
-        # Whether some of those wait for other runs to end.
+        # Whether some runs of such a line wait for active runs to end.
         self.is_at_limit = False
 
     def read(self, wanted: RunFilter, limit: int) -> list[QueuedRun]:
@@ -68,7 +68,7 @@ class QueueReader:
         self.has_backlog = self.is_at_limit = False
         if len(sample.others) >= SAMPLE_SIZE:
             others = self._read_others(wanted_others, limit)
-            # The sample may have ended before their lines.
+            # These runs may belong to long lines that the sample was too short to reach.
             self._add_long_lines((row.line for row in others), limit)
             rows = self._read_heads(wanted, Sample(sample.heads, []), limit) + others
         elif sample.heads:
@@ -107,7 +107,8 @@ class QueueReader:
     def _read_others(self, wanted: RunFilter, limit: int) -> list[QueuedRun]:
         """Examine only the head of a long queue, unless too few of the runs there can start."""
         if self._is_long:
-            # Another node may claim a batch between the two queries.
+            # Read one extra batch, because another node may claim that many between the two
+            # queries.
             head = [pk for (pk,) in head_of_queue(wanted).rows(limit + self._config.batch_size)]
             rows = self.fetch(queued_among(wanted, head), limit) if head else []
             if len(rows) == limit:
@@ -117,7 +118,7 @@ class QueueReader:
         return rows
 
     def _read_heads(self, wanted: RunFilter, sample: Sample, limit: int) -> list[QueuedRun]:
-        """Return the runs of the sample that could start, and those that a head hides."""
+        """Return the startable runs of the sample, and any hidden behind the head of a line."""
         ids = [entry.pk for entry in sample.others if entry.is_near]
         for head in sample.heads.values():
             ids += [entry.pk for entry in head if entry.is_near]
@@ -150,9 +151,10 @@ class QueueReader:
 
 
 def _may_hide_runs(head: Sequence[Entry], candidates: Sequence[QueuedRun], startable: int) -> bool:
-    """Return whether runs behind a head could start, although some in it cannot.
+    """Return whether runs behind a line's head could start, although some in the head cannot.
 
-    They may have another queue, job, priority or concurrency key, or await an overlap decision.
+    The later runs may have another queue, job, priority or concurrency key, or await an overlap
+    decision.
     """
     if startable == len(head):
         return False
@@ -163,7 +165,9 @@ def _may_hide_runs(head: Sequence[Entry], candidates: Sequence[QueuedRun], start
 
 def _within_limits(rows: Sequence[QueuedRun]) -> list[QueuedRun]:
     """Keep as many runs of each scope as it has room for. The claim checks again, under a lock."""
-    # Retries keep their places. Counting them again would mean reading a whole bulk retry.
+    # A waiting retry keeps its place in its scope, so drop the new runs for which the retries among
+    # these rows leave no room. Counting the retries in the database would mean reading a whole bulk
+    # retry.
     retries = Counter(row.scope for row in rows if row.attempt)
     rows = [
         row

@@ -60,9 +60,11 @@ _OWN_JOBS_SECONDS = 2.0
 # A few preloaded schedules are read again if the node is later than this. Another node may already
 # have finished them, so the lock would be free and the claim wasted.
 _PRELOAD_MAX_DELAY = timedelta(milliseconds=10)
-# Far from the database, the limit is the time that the queries of another poll would take.
+# If the database is slow to reach, the maximum delay above grows to the time of this many queries,
+# which is what another poll would take.
 _POLL_QUERIES = 3
-# Between two reads, the loop may poll other lanes, write outcomes and sweep.
+# The estimated number of queries between two reads, which extends the lookahead. In that time the
+# loop may poll other lanes, write outcomes and sweep.
 _ITERATION_QUERIES = 20
 _MAX_ITERATION_SECONDS = 5
 # For this long, each schedule of a burst is left to the node that has it in its shard.
@@ -126,7 +128,7 @@ class DueReader:
         self._preloaded = []
         rows = self._own_shard(limit, served, shard, at) if self.has_backlog else []
         if len(rows) < limit:
-            # Enough for every node's shard.
+            # Read enough rows for every node's shard.
             limit = min(batch_size, limit * shard.nodes)
             soon = oldest_due(self._schedule_filter(without, self._lookahead_seconds))
             found = self._read(soon, limit)
@@ -141,7 +143,8 @@ class DueReader:
         while _is_full(found, limit):
             lowest = min(row.priority for row in found)
             if lowest >= 0:
-                # Priorities above the default are rare, and have an index in this order.
+                # One more query is enough: priorities above the default are rare, and an index
+                # returns them in priority order.
                 return _distinct(rows + self._read(urgent_due(served, lowest + 1), limit))
             found = self._read(due_above_priority(served, lowest), limit)
             rows = rows + found
@@ -150,7 +153,7 @@ class DueReader:
     def may_have_work(self, *, without: Sequence[str]) -> bool:
         """Return whether any lane has a schedule, a queued run or a backfill that is due soon."""
         if self.queue.has_backlog:
-            # The query would sort all of it.
+            # Skip the query, which would sort the whole backlog.
             return True
         soon = self._schedule_filter(without, self._lookahead_seconds)._replace(lane=ALL_WORK)
         queued = first_queued(self._config.poll_seconds, soon.environment)
@@ -164,7 +167,7 @@ class DueReader:
     def has_preloaded_due(self) -> bool:
         """Return True if preloaded schedules are due and unlikely to have been run elsewhere.
 
-        That holds for longer in a burst, in which each node has its own shard.
+        In a burst the rows stay usable for longer, because each node claims only its own shard.
         """
         if not self._preloaded:
             return False
@@ -182,8 +185,8 @@ class DueReader:
     def take_preloaded(self) -> list[DueSchedule]:
         """Remove and return the preloaded schedules once the first is due, without a query.
 
-        Only on PostgreSQL, where the claim checks the database's clock again, and only schedules
-        without a holiday calendar, which may have changed since.
+        They are returned only on PostgreSQL, where the claim checks the database's clock again.
+        Schedules with a holiday calendar are left out, because it may have changed since the read.
         """
         if not self.has_preloaded_due:
             return []
@@ -309,7 +312,7 @@ class DueReader:
         queried_at = self._clock.monotonic()
         rows = schedules.rows(limit, unlocked=(Schedule,) if skip_locked else ())
         if len(rows) < _FEW_ROWS and not skip_locked:
-            # So few rows transfer instantly, so the time was spent waiting for the database.
+            # A few rows take no time to transfer, so the elapsed time measures the round trip.
             sent_at, queried_at = queried_at, self._clock.monotonic()
             self._round_trip = timedelta(seconds=queried_at - sent_at)
         known = self._cache.load({row[0]: row[1] for row in rows})

@@ -30,9 +30,9 @@ class CachedSchedule(NamedTuple):
     snapshot: ScheduleSnapshot
     # The rendered concurrency key, or "" if the schedule has none.
     scope: str
-    # The lock of all its runs, or "" if each scheduled time has its own.
+    # The lock that all runs of the schedule share, or "" if each scheduled time has its own.
     lock_name: str
-    # When it last changed, if it is defined in code.
+    # When the schedule last changed, if it is defined in code.
     synced_at: datetime | None = None
 
 
@@ -103,7 +103,7 @@ class QueuedRun(NamedTuple):
     is_jitter_pending: bool
     trigger: str
     recoveries: int
-    # When its schedule last changed, if that is defined in code.
+    # When the run's schedule last changed, if it is defined in code.
     synced_at: datetime | None = None
 
     @property

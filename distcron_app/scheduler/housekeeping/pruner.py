@@ -40,14 +40,16 @@ _MAX_PAUSE_SECONDS = 3600.0
 _BUDGET_PER_SECOND = 0.002
 _BUDGET_PER_NEW_RUN = 20e-6
 _BUDGET_PER_DELETED_RUN = 500e-6
-# Runs per transaction. From 1,000 ids, MariaDB plans a list as a join.
+# Runs per transaction. This stays below 1,000 ids, from which MariaDB plans a list as a join.
 _BATCH = 900
 # Runs per search. A search that reads many retained runs returns more, to spread that cost.
 _MIN_FOUND = 5 * _BATCH
 _MAX_FOUND = 50 * _BATCH
-# A longer backlog continues in the next pass, so that other schedules get their turn.
+# The maximum repeats of one search. A longer backlog continues in the next pass, so that other
+# schedules get their turn.
 _MAX_REPEATS = 20
-# SQLite has one write lock and no queue for it. Waiting writers retry at least this often.
+# The pause between batches on SQLite, which has one write lock and no queue for it. Waiting writers
+# retry at least this often, so they get their turn.
 _SQLITE_YIELD_SECONDS = 0.1
 _JOIN_SECONDS = 0.5
 # A single pass ends early once it has searched this long beyond its budget, or has taken this long.
@@ -102,7 +104,8 @@ class Pruner:
         self._last_pass = PruningPass()
         self._last_pass_at = clock.monotonic()
         self._last_run_id = 0
-        # Kept after an error, so that repeated errors cannot starve the later schedules.
+        # The schedule id after which the pass continues. It is kept after an error, so that
+        # repeated errors cannot starve the later schedules.
         self._after = 0
 
     def start(self) -> None:
@@ -154,7 +157,10 @@ class Pruner:
         return self._make_pass(current, self._from_random_schedule(current)).pause_seconds
 
     def _from_random_schedule(self, current: PruningPass) -> Iterator[Search]:
-        """Begin anywhere and wrap around, because no process remembers where the last one ended."""
+        """Start at a random schedule and wrap around.
+
+        No process remembers where the previous single pass ended.
+        """
         ids = Schedule.objects.order_by("pk").values_list("pk", flat=True)
         offset = random.randrange(ids.count() or 1)  # noqa: S311
         start = next(iter(ids[offset : offset + 1]), 1) - 1
@@ -237,7 +243,8 @@ class Pruner:
     def _delete(self, search: Search, found: Mapping[int, str], current: PruningPass) -> None:
         runs = list(found.items())
         for start in range(0, len(runs), _BATCH):
-            # Correcting a mistyped limit must stop the deletion at once.
+            # Check the limits before each batch, so that correcting a mistyped one stops the
+            # deletion at once.
             if self._stopping.is_set() or not search.is_current():
                 return
             batch, started_at = dict(runs[start : start + _BATCH]), self._clock.monotonic()

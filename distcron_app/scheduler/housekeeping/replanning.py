@@ -29,11 +29,13 @@ from distcron_app.scheduler.housekeeping.time_slice import BATCH, TimeSlices
 
 # Validation runs the job's own code, so an unchanged invalid schedule is not checked each sweep.
 RECHECK_SECONDS = 15.0
-# The reason of a schedule whose claim or plan was rejected. Only trying shows whether it still is,
-# so it stays invalid for long enough to alert. Stored in English, so that every node recognizes it.
+# The state reason of a schedule whose claim or plan the database rejected. It is stored in English,
+# so that every node recognizes it. Only another attempt shows whether the problem persists, so the
+# schedule stays invalid for REJECTED_SECONDS, long enough to raise an alert.
 REJECTED = gettext_noop("The database rejected a write for this schedule: %s")
 REJECTED_SECONDS = 60.0
-# An edit, a claim or a change of its calendar alters one of these.
+# The columns that show whether a schedule changed after it was read. An edit, a claim or a change
+# of its calendar alters at least one of them.
 _CHANGE_MARKS = ("pk", "version", "fencing_token", "planned_from")
 
 
@@ -106,7 +108,10 @@ def _keys(schedules: Sequence[Schedule], state: str) -> tuple[str, ...]:
 
 
 def mark_invalid(schedules: ScheduleQuerySet, reason: str) -> bool:
-    """Return whether any was marked. The reason is escaped if the database rejects it."""
+    """Mark the schedules as invalid, and return whether any was marked.
+
+    The reason is escaped if the database rejects it.
+    """
     counts: list[int] = []
     if rejection(atomic()(lambda: counts.append(schedules.mark_invalid(reason)))):
         return bool(schedules.mark_invalid(escaped(reason)))
@@ -116,7 +121,7 @@ def mark_invalid(schedules: ScheduleQuerySet, reason: str) -> bool:
 class Reactivator:
     """Reactivates the invalid schedules that this node can run.
 
-    Planning continues where it stopped, so the misfire policy decides about the gap.
+    Planning continues where it stopped, so the misfire policy applies to the runs missed meanwhile.
     """
 
     def __init__(self, config: Config, clock: Clock) -> None:

@@ -54,7 +54,7 @@ _STRAY_AFTER = timedelta(seconds=10)
 # any, each sweep replans a batch.
 _ZONES_SECONDS = 60.0
 _PARTITIONS_SECONDS = 600.0
-# Resuming this many takes about one time slice.
+# Resuming this many schedules takes about one time slice.
 _RESUME_BATCH = 200
 
 _active_maintenance = compiled(Maintenance.objects.on)
@@ -75,9 +75,9 @@ class SweepResult:
     reactivated: tuple[str, ...] = ()
     replanned: tuple[str, ...] = ()
     maintenance: Maintenance | None = None
-    # This node's row is marked as draining.
+    # Whether this node's row is marked as draining.
     is_draining: bool = False
-    # Another sweep would continue work for which this one had no time.
+    # Whether the sweep ran out of time and left work for the next one.
     has_backlog: bool = False
 
     def log_to(self, log: EventLog) -> None:
@@ -133,7 +133,7 @@ class Sweeper:
         return self.notifier.is_busy or (thread is not None and thread.is_alive())
 
     def clean_up(self) -> None:
-        """Do now what sweeps do only every few minutes."""
+        """Run the cleanup and partition maintenance now, instead of every few minutes."""
         self._partitions_at = 0.0
         self._start_partition_maintenance()
         self._blocked.call("cleanup", _clean_up, None)
@@ -155,7 +155,7 @@ class Sweeper:
         self.notifier.invalidate()
 
     def clock_stepped(self) -> None:
-        """Look for rows that the step has left in the future."""
+        """Make the next sweep search for rows that a clock step has left in the future."""
         self._clock_repair.clock_stepped()
 
     def sweep(
@@ -196,11 +196,12 @@ class Sweeper:
             expired=expired,
             invalid=step("plan", lambda: replanning.plan_unplanned(slices), no_keys)
             + step("zones", lambda: self._plan_with_newer_zones(slices), no_keys),
-            # In this order, because a pause that is noticed late may already be over.
+            # Pause before resuming, because a pause that is noticed late may already be over.
             paused=self._pause_failing(slices),
             resumed=_resume_expired_pauses(self._blocked, slices),
             replanned=step("clock", self._clock_repair.repair, no_keys),
-            # A draining node would not claim them, and they would turn invalid again.
+            # A draining node reactivates nothing: it would not claim these schedules, and they
+            # would become invalid again.
             reactivated=()
             if is_draining
             else step("invalid", lambda: self._reactivator.reactivate(slices), no_keys),
@@ -211,10 +212,12 @@ class Sweeper:
             has_backlog=slices.has_backlog,
         )
         is_settled = database_up_seconds >= self._config.node_lease_seconds
-        # A node that keeps restarting must not ping the monitor.
+        # Ping the monitor only after one full lease of uptime, so that a node that keeps restarting
+        # does not look healthy.
         self._has_settled |= is_settled
         if database_up_seconds:
-            # Just after an outage, schedules are overdue only until the nodes have caught up.
+            # Check for stalls only after a full lease without an outage. Before that, schedules may
+            # be overdue merely because the nodes have not caught up yet.
             self.notifier.poll(check_stalls=is_settled, ping=self._has_settled)
         return result
 
@@ -236,7 +239,7 @@ class Sweeper:
             return ()
         found = _planned_before(tzdata_version(), current_environment())
         if found.exists():
-            # From now, because the history since planning began may have been pruned.
+            # Plan from now, because the history since planning began may have been pruned.
             return replanning.plan_batch(found.queryset, slices, from_now=True)
         self._zones_at = now + _jittered(_ZONES_SECONDS)
         return ()
@@ -303,7 +306,8 @@ def _failing(environment: Environment) -> models.QuerySet[Any, Any]:
             outcome_state=outcomes.newest("state"),
         )
     )
-    # Of concurrent runs, an older one can be the last to fail.
+    # Select the latest failure times too. With concurrent runs, an older run can be the last to
+    # fail, which leaves outcome_id unchanged.
     runs = Run.objects.filter(schedule=OuterRef("pk"))
     ends = [runs.filter(state=state).last_finished("finished_at") for state in Run.BROKEN_STATES]
     return watched.filter(outcome_state__in=Run.BROKEN_STATES).values_list(
@@ -356,7 +360,8 @@ def _resume_expired_pauses(blocked: BlockedRows, slices: TimeSlices) -> tuple[st
 def _resume(expired: Collection[Schedule]) -> tuple[str, ...]:
     forget_changed_calendars(row.calendar_id for row in expired)
     now = database_now()
-    # Checked again under the row lock: another node may have resumed it, or a user paused it again.
+    # only_if repeats the check under the row lock: another node may have resumed the schedule, or a
+    # user may have paused it again.
     result = operations.resume(
         expired,
         reason=_("The pause is over."),
@@ -375,7 +380,8 @@ def _pause(schedule: Schedule) -> bool:
         return False
     until = None
     if schedule.auto_pause_minutes:
-        # A later edit may have set the limit. A clock that was set back must not prolong the pause.
+        # The pause begins at the failure, or at a later edit, which may have set the limit. It
+        # begins no later than now, so that a clock that was set back does not prolong it.
         since = max(newest.finished_at or schedule.updated_at, schedule.updated_at)
         until = min(since, database_now()) + timedelta(minutes=schedule.auto_pause_minutes)
     author = Actor(Schedule.SCHEDULER_ACTOR, None, "scheduler", _auto_pause_reason(count, newest))

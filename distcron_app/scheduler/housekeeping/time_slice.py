@@ -29,9 +29,9 @@ class TimeSlices:
                 self._was_cut = True
                 return
             yield item
-            # From here, because the first item pays for the queries that the batch shares.
+            # Start the slice after the first item, which also pays for the batch's shared queries.
             deadline = deadline or self._clock.monotonic() + SLICE_SECONDS
 
     def record(self, changed_count: int) -> None:
-        """End a step. One that changed nothing would only repeat itself, so it has no backlog."""
+        """End a step. A step that changed nothing has no backlog, as it would only repeat."""
         self.has_backlog |= self._was_cut and changed_count > 0

@@ -1,4 +1,7 @@
-"""Let a woken node wait for its database, because the parent's restarts would notice it late."""
+"""Let a woken node wait for its database to return.
+
+If the node failed instead, the parent's restarts would notice the recovery late.
+"""
 
 from __future__ import annotations
 
@@ -16,8 +19,8 @@ from distcron_app.models import Node
 from distcron_app.scheduler.liveness.systemd import LivenessNotifier
 from distcron_app.scheduler.logging.console import EventLog
 
-# The node then fails, so that its parent sends the alert. At this age it is restarted without
-# backoff, and reads its settings again, which may have been the cause.
+# After this wait the node fails, so that its parent sends the alert. A node that has run this long
+# is restarted without backoff, and rereads its settings, which may have been the cause.
 _WAIT_SECONDS = 60.0
 _POLL_SECONDS = 1.0
 
@@ -42,10 +45,11 @@ def wait_for_database(
 
 
 def _transient_error(node_id: UUID) -> str:
-    """Return an error that waiting can cure, or ""."""
+    """Probe the database; return the error if it is a temporary one, or else ""."""
     try:
         with short_sqlite_waits(), atomic():
-            # A standby that awaits its promotion refuses the lock, as it would a write.
+            # Lock the row to detect a standby that awaits promotion, which refuses locks as it does
+            # writes.
             list(Node.objects.filter(pk=node_id).select_for_update().values_list("pk"))
     except (DatabaseError, InterfaceError) as error:
         connection.close()

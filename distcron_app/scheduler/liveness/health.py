@@ -61,14 +61,14 @@ class NodeHealth:
     def database_succeeded(self, *, has_swept: bool, rejected_count: int) -> None:
         """Record an iteration without an error.
 
-        That is progress only if the last sweep was completed. ``rejected_count`` is the number of
-        runs in a row for which the database rejected every write.
+        The iteration counts as progress only if the last sweep was completed. ``rejected_count`` is
+        the number of runs in a row for which the database rejected every write.
         """
         self._failure_count, self.database_error = 0, ""
         self._rejected_count = rejected_count
         if has_swept:
             self._last_error = ""
-            # A single bad row is no reason to restart.
+            # Only rejections of several runs count as a stall. One bad row is no reason to restart.
             self._record_progress(self._stall_seconds if rejected_count > 1 else None)
         if self._is_unreachable:
             self._is_unreachable = False
@@ -113,7 +113,7 @@ class NodeHealth:
             self._log("locks_back", level=name)
 
     def update_sharing(self, *sightings: Sharing | None) -> None:
-        """Record the foreign locks that were last in the way. They are reported for a minute."""
+        """Record the foreign locks that recently blocked runs. Each is reported for a minute."""
         oldest, before = self._clock.monotonic() - REMEMBER_SECONDS, self._sharing
         latest = [*before.values(), *filter(None, sightings)]
         self._sharing = {each.level.name: each for each in latest if each.seen_at > oldest}
@@ -133,7 +133,7 @@ class NodeHealth:
             for name, each in self._sharing.items()
         ]
         if self._last_error:
-            # Escaped, because the heartbeat stores this line.
+            # Escape the error, so that the database cannot reject the heartbeat that stores it.
             problems.append(escaped(self._last_error))
         if self._rejected_count:
             problems.append(_("the database rejects changes to runs; see the node's log"))
@@ -148,7 +148,10 @@ class NodeHealth:
         return "; ".join(problems)
 
     def _record_progress(self, stall_seconds: float | None) -> None:
-        """Continue a period without progress that may last ``stall_seconds``; None ends it."""
+        """Mark the loop as stalled after ``stall_seconds`` without progress.
+
+        Passing None records progress and resets the timer.
+        """
         if stall_seconds is None:
             self._failing_since = None
             return
@@ -160,7 +163,10 @@ class NodeHealth:
             logger.error("loop_stalled seconds=%.0f cause=%s", now - since, cause)
 
     def _outage_code(self, name: str) -> str:
-        """Mark an outage for the health checks. The last error may be old, unlike the breaker."""
+        """Return the prefix that marks a lock outage for the health checks, or "".
+
+        The circuit breaker decides this, because the level's last error may be out of date.
+        """
         try:
             is_open = self._find_level(name).backend.state == "open"
         except ConfigurationError:

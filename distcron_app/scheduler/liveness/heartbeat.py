@@ -1,8 +1,8 @@
 """Background threads that renew a node's heartbeat and the leases of its runs.
 
-They are separate from each other and from the loop, so a hung database costs no lock and a hung
-Redis no heartbeat. The heartbeat stops if the loop has not run for a whole node lease, because a
-node with a hung loop must look dead.
+The threads are separate from each other and from the loop, so a hung database does not stop lock
+renewals and a hung Redis does not stop heartbeats. The heartbeat stops if the loop has not run for
+a whole node lease, because a node with a hung loop must look dead.
 """
 
 from __future__ import annotations
@@ -140,7 +140,7 @@ class Heartbeat:
         return now - up_since
 
     def _is_outage(self, gap_seconds: float) -> bool:
-        """Return whether others may not have been able to renew their heartbeats meanwhile."""
+        """Return whether a heartbeat gap is long enough to have affected other nodes too."""
         share = OUTAGE_SHARE if self.has_failed else 1.0
         return gap_seconds >= share * self._config.node_lease_seconds
 
@@ -184,7 +184,7 @@ class Heartbeat:
         return lost
 
     def _heartbeat_loop(self) -> None:
-        # Short enough to reconnect within the lease.
+        # Keep the response deadline short enough to reconnect before the lease expires.
         seconds = min(RESPONSE_SECONDS, max(2.0, self._config.node_lease_seconds / 3))
         with response_deadline(seconds):
             while not self._stop.is_set():
@@ -200,7 +200,7 @@ class Heartbeat:
         connection.close()
 
     def _log_errors(self, action: Callable[[], bool]) -> bool:
-        """Log any exception: without these threads the node would be a zombie."""
+        """Call ``action`` and log any exception, because the node depends on these threads."""
         try:
             return action()
         except Exception:
@@ -232,7 +232,7 @@ class Heartbeat:
                 ),
             )
             self.shard = nodes.current_shard(node_id)
-            # Sweeps read the clock too, unless the loop is busy.
+            # Sweeps normally measure the clock. Do it here only if a busy loop has delayed them.
             if self._database_clock.age_seconds > self._config.heartbeat_seconds:
                 self._database_clock.measure()
         except (DatabaseError, InterfaceError) as error:
@@ -244,8 +244,8 @@ class Heartbeat:
             return False
         with self._lock:
             if self._is_outage(sent_at - self._acknowledged_at):
-                # A suspension of this process counts too. Other nodes may have been suspended with
-                # it, and need time to send their heartbeats.
+                # A suspension of this process also counts as an outage. Other nodes may have been
+                # suspended with it, and need time to send their heartbeats.
                 self._up_since = sent_at
             self.has_failed = False
             if alive:

@@ -25,9 +25,9 @@ FindLevel = Callable[[str], Level]
 class Grant(NamedTuple):
     """A lock that is requested or was acquired.
 
-    ``lease`` is None until then, and if the lock was bypassed because its backend was unavailable
-    or it was stuck. An exclusive lock guards a whole schedule or concurrency key; any other guards
-    one scheduled time.
+    ``lease`` is None until the lock is acquired. It stays None if the lock was bypassed because it
+    was stuck or its backend was unavailable. An exclusive lock guards a whole schedule or
+    concurrency key; any other guards one scheduled time.
     """
 
     level: Level
@@ -184,7 +184,7 @@ class LeaseRegistry:
                     if self._entries.get(run_id) is entry:
                         entry.grant = grant
                     else:
-                        # The run ended while its lease was being renewed.
+                        # The run ended while its lease was being renewed, so release the new lease.
                         stray.append(grant)
                 elif self._entries.get(run_id) is entry and entry.grant.lease is not None:
                     entry.lost = True
@@ -196,7 +196,8 @@ class LeaseRegistry:
         self, entries: Mapping[int, _RunLock], cause: str, sent_at: float
     ) -> dict[int, str]:
         now = self._clock.monotonic()
-        # The next try begins a third of the TTL from now, and may take as long to fail.
+        # Estimate when the next renewal will have a result. It begins a third of the TTL from now,
+        # and may take as long to fail as this one did.
         next_result_at = now + self._ttl_ms / 3000 + (now - sent_at)
         lost: dict[int, str] = {}
         with self._lock:

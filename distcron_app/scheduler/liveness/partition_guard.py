@@ -36,11 +36,12 @@ _CANCEL_MARGIN = 0.15
 _KILL_MARGIN = 0.07
 _CHECK_INTERVAL = 1 / 60
 _SUSPENSION = 1 / 3
-# After a heartbeat, the guard sleeps for at most this share. A suspension that lasts until the time
-# to cancel jobs is then always noticed as one.
+# After a heartbeat, the guard sleeps for at most this share of the lease. It can then always detect
+# a suspension of the process that lasts until jobs would be cancelled.
 _LONGEST_SLEEP = 0.4
 _LATE_HEARTBEATS = 1.2
-# Visible to other hosts first. Database locks are no use without the database.
+# The witness backends in order of preference, those visible to other hosts first. Database locks
+# are left out, because the witness is needed when the database is unreachable.
 _WITNESS_PARTS = ("redis", "redlock", "file", "memory")
 
 
@@ -118,7 +119,7 @@ class PartitionGuard:
         """Cancel, and then kill, the jobs whose runs other nodes may soon recover."""
         now = self._clock.monotonic()
         if now - max(self._checked_at, self._wake_at()) > self._lease_seconds * _SUSPENSION:
-            # This process was suspended, and has had no chance to renew anything yet.
+            # This process was suspended, so give it time to renew before stopping any job.
             self._grace_until = now + self._lease_seconds * _SUSPENSION
         self._checked_at = now
         if now < self._grace_until:
@@ -167,7 +168,7 @@ class RecoveryGate:
     def __init__(self, config: Config, clock: Clock) -> None:
         self._config = config
         self._clock = clock
-        # Since when each lock in doubt has not been seen; None if the last check saw it.
+        # The time at which each lock in doubt was first missing; None if the last check saw it.
         self._unseen_since: dict[str, float | None] = {}
 
     def still_executing(self, fencing_tokens: Mapping[int, int]) -> set[int]:

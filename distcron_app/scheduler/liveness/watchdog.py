@@ -37,7 +37,8 @@ HANG_SECONDS = 50.0
 STOP_SECONDS = 5.0
 # The time between checks, after a stop signal and before one. Any signal ends a wait early.
 _STOPPING_TICK_SECONDS, _TICK_SECONDS = 0.25, 5.0
-# Time beyond the end of a wait counts only up to this, because the process may have been suspended.
+# If a wait overruns, count at most this much of the excess. The process may have been suspended,
+# which is not a hang.
 _OVERSLEEP_SECONDS = 0.75
 
 
@@ -64,14 +65,15 @@ class Watchdog:
         self._reset_at = self._clock.monotonic()
         self._stalled_seconds = 0.0
         self._stopping_seconds = 0.0
-        # Until the node registers. The main thread may be in a driver that is connecting.
+        # Until catch_stop_signals() is called, a stop signal exits from another thread, because the
+        # main thread may be blocked in a database driver that is connecting.
         self._on_stop: Callable[[], None] = exit_now if until_exit else lambda: None
         self._seconds_to_exit = math.inf
         self._stops = StopCounter()
 
     @property
     def stop_signals(self) -> int:
-        """Return the number of stop signals so far, without those that only repeat one."""
+        """Return the number of stop signals so far, not counting duplicates of one signal."""
         return self._stops.count
 
     def __enter__(self) -> Self:
@@ -92,7 +94,8 @@ class Watchdog:
     def catch_stop_signals(self, on_stop: Callable[[], None], exit_seconds: float) -> None:
         """Count SIGTERM and SIGINT from now on, instead of exiting on them.
 
-        The first one calls ``on_stop`` in a new thread, and leaves the process ``exit_seconds``.
+        The first signal calls ``on_stop`` in a new thread. The process is ended ``exit_seconds``
+        later.
         """
         self._on_stop, self._seconds_to_exit = on_stop, exit_seconds
         for signum in STOP_SIGNALS:
@@ -134,7 +137,10 @@ class Watchdog:
         return True
 
     def _check(self, elapsed: float, signal_count: int) -> None:
-        """Count a wait that began after ``signal_count`` stop signals. Exit at a deadline."""
+        """Count ``elapsed`` against the deadlines, and exit if one has passed.
+
+        ``signal_count`` is the number of stop signals that had arrived before that time began.
+        """
         if signal_count:
             self._seconds_to_exit -= elapsed
         if self._seconds_to_exit <= 0:
@@ -151,7 +157,7 @@ class Watchdog:
             self._log("node_hung", stack=_main_stack(), **fields)
             self._flush()
 
-        # In a thread, because the log stream may be blocked.
+        # Report from a thread with a time limit, because the log stream may be blocked.
         reporter = threading.Thread(target=report, daemon=True)
         try:
             reporter.start()

@@ -1,1 +1,1 @@
-"""The node's log."""
+"""The node's log: event formatting, and the relay of its processes' output and log records."""

@@ -21,7 +21,7 @@ from distcron_app.timetable import zone
 
 T = TypeVar("T")
 
-# The text log shows this many run events per second, and only the number of the others.
+# The text log shows this many run events per second. The rest are summarized as a count.
 LINES_PER_SECOND = 40
 _RUN_EVENTS = frozenset({"run_started", "run_finished", "skipped", "stood_back"})
 # These events announce the node's own id.
@@ -44,10 +44,10 @@ _STYLES = {
     **dict.fromkeys(("database_away", "database_error", "broker_away"), _ERROR),
     **dict.fromkeys(("node_hung", "worker_died", "worker_broken", "pool_broken", "cut"), _ERROR),
 }
-# How Django prints the error that ends a command.
+# Matches the line that Django prints for an error that ends a command.
 _ERROR_MESSAGE = re.compile(r"\w+Error: ")
 _COLOURS = {"✔": "32", "✖": "31", "⚠": "33"}
-# These characters could forge a second line or move the cursor.
+# Escape the characters that could forge a second line or move the cursor.
 _ESCAPES = str.maketrans(
     {"\n": "\\n", "\r": "\\r", "\x1b": "\\e", "\u2028": "\\u2028", "\u2029": "\\u2029"}
 )
@@ -172,7 +172,7 @@ class TextConsole:
         if self._quiet:
             items = _problems(event, items, fields)
         if event == "run_finished" and are_failures_unhandled():
-            # Nothing else prints a failure, so it is never left out.
+            # No log handler prints failures, so they are exempt from the rate limit.
             rows = list(map(fields, items))
             failed = [row for row in rows if row["state"] == "failed"]
             others = [row for row in rows if row["state"] != "failed"]
@@ -217,7 +217,7 @@ class TextConsole:
 
     def _write(self, lines: str) -> None:
         if not lines:
-            return  # a command's stdout would add a line break
+            return  # A management command's stdout would turn "" into a blank line.
         with self._lock:
             self._stream.write(lines)
             self._stream.flush()

@@ -21,7 +21,7 @@ def start_fields(run: ClaimedRun) -> dict[str, Any]:
 
 
 def failure_fields(run: ClaimedRun, traceback: str) -> dict[str, Any]:
-    """Return what the event of a failed attempt has in place of a log record."""
+    """Return the fields that a failed attempt's event carries in place of a log record."""
     message = f"Run {run.run_id} of schedule {run.schedule.schedule_key} failed"
     return {"message": f"{message} (attempt {run.attempt_number})", "traceback": traceback}
 

@@ -66,7 +66,8 @@ class EventFormatter:
     def _on_run_finished(self, fields: Fields) -> str:
         late = _("  reported late") if fields["late"] else ""
         error = f"  {fields['error']}" if fields["error"] else ""
-        # Not the run's duration, which includes the worker's work before and after the job.
+        # This is the time in the job's code. The run's duration also includes the worker's work
+        # before and after it.
         spent = _("%s in the job") % _duration(fields["duration_seconds"])
         return _about_run(fields, spent + error + late)
 

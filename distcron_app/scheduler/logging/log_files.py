@@ -1,11 +1,11 @@
 """Keep the project's file handlers on the current log file, whichever process rotates it.
 
 A handler remembers its file and its next rollover from the time when the project was loaded. Every
-fork inherits both, and a spare worker may wait for days. Each would find its file full or overdue,
-and rotate again until no backup is left.
+fork inherits both, and a spare worker may wait for days. Without this module, each process would
+find its file full or overdue, and rotate again until no backup is left.
 
-The check is made for each record, so it also covers a rotation during a run, and costs nothing in
-a run that does not log.
+The check is made for each record, so it also covers a rotation during a run, and costs nothing in a
+run that does not log.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ from logging.handlers import TimedRotatingFileHandler, WatchedFileHandler
 
 from distcron_app.private_apis import has_private
 
-# The handler keeps its stream if the new file is not writable, or the stream is not an open file.
+# These errors are ignored, and the handler keeps its stream. They occur if the new file is not
+# writable, or the stream is not an open file.
 _FILE_ERRORS = (OSError, ValueError, AttributeError)
 
 
@@ -37,7 +38,7 @@ def follow_rotations() -> None:
 
 
 class _RotationCheck(logging.Filter):
-    """Brings its handler up to date, and passes every record."""
+    """A filter that points its handler at the current log file, and accepts every record."""
 
     def __init__(self, handler: logging.FileHandler) -> None:
         super().__init__()
@@ -51,7 +52,7 @@ class _RotationCheck(logging.Filter):
             self._last_pid = os.getpid()
             was_reopened = _follow_file(handler)
             if isinstance(handler, TimedRotatingFileHandler) and (is_first or was_reopened):
-                # As in the handler's constructor.
+                # Recompute the rollover time from the file, as the handler's constructor does.
                 current = _status(handler.baseFilename)
                 written_at = current.st_mtime if current else record.created
                 handler.rolloverAt = handler.computeRollover(int(written_at))
@@ -59,20 +60,21 @@ class _RotationCheck(logging.Filter):
 
 
 def _follow_file(handler: logging.FileHandler) -> bool:
-    """Move to the end of the file that has the handler's name; return whether it is another one."""
+    """Seek to the end of the handler's file; reopen it and return True if it was rotated."""
     stream, path = handler.stream, handler.baseFilename
     if stream is None or stream.name not in (path, stream.fileno()):
-        return False  # not open yet, or a subclass has chosen another file
+        return False  # The file is not open yet, or a subclass has opened another one.
     opened, current = os.fstat(stream.fileno()), _status(path)
     if not all(stat.S_ISREG(each.st_mode) for each in (opened, current) if each):
-        return False  # such as /dev/stdout
+        return False  # Special files such as /dev/stdout are never rotated.
     if current and os.path.samestat(opened, current):
-        # Others may have extended or truncated it, and a handler takes its position for the size.
+        # Seek to the end: other processes may have extended or truncated the file, and a handler
+        # uses its position as the file's size.
         os.lseek(stream.fileno(), 0, os.SEEK_END)
         return False
     mode = handler.mode
     try:
-        # Other processes may have written to the new file already.
+        # Open in append mode, because other processes may have written to the new file already.
         handler.mode = mode.replace("w", "a").replace("x", "a")
         handler.stream = handler._open()
     finally:

@@ -30,9 +30,9 @@ class RecordHandler(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         if record.name == _FAILURE_LOGGER and hasattr(record, "run_id"):
-            return  # the node logs an event about it
+            return  # The node logs failed runs as events of its own.
         try:
-            # Not sys.stderr, which a job may have redirected.
+            # Use sys.__stderr__, because a job may have redirected sys.stderr.
             if stream := self._stream or sys.__stderr__:
                 stream.write(f"{MARK}{json.dumps(_fields(record))}\n")
                 stream.flush()
@@ -76,7 +76,7 @@ def _handlers() -> Iterator[logging.Handler]:
 
 
 def _fields(record: logging.LogRecord) -> dict[str, str]:
-    # In a job, exc_text is set if it had to be masked.
+    # Prefer exc_text: in a job, it holds the traceback with its secrets masked, if any were found.
     trace = record.exc_text
     if record.exc_info and not trace:
         trace = logging.Formatter().formatException(record.exc_info)

@@ -21,7 +21,7 @@ from distcron_app.platforms import native
 from distcron_app.scheduler.logging import log_records
 from distcron_app.scheduler.logging.log_writer import LogWriter
 
-# At exit, the remaining lines are given up if a stream accepts none for this long.
+# At exit, the remaining lines are dropped if a stream accepts none for this long.
 EXIT_PATIENCE_SECONDS = 5.0
 # An unfinished line or traceback is relayed after this time, or at this size.
 _UNFINISHED_SECONDS = 1.0
@@ -30,7 +30,7 @@ _MARK = log_records.MARK.encode()
 _TRACEBACK = "Traceback (most recent call last):"
 _TRACEBACK_LINES = 5000
 
-# Returns the lines of an event.
+# A function that formats an event's name and fields as log lines.
 Format = Callable[[str, dict[str, Any]], str]
 
 
@@ -47,12 +47,13 @@ class LogRelay:
 
         def writer(descriptor: int) -> LogWriter:
             copy = os.dup(descriptor)
-            # Otherwise the journal's socket would look like a connection that prevents forking.
+            # Make the copy inheritable for now. Otherwise the fork safety check would mistake the
+            # journal's socket for an open connection, which prevents forking.
             os.set_inheritable(copy, True)
             return LogWriter(copy, encoding, self._report_dropped)
 
         self.events = writer(1)
-        # One writer for one destination, so that lines do not mix.
+        # If stdout and stderr are the same file, they share a writer, so that lines do not mix.
         self._writers = [self.events] if os.path.sameopenfile(1, 2) else [self.events, writer(2)]
         self._is_started = False
 
@@ -88,7 +89,8 @@ class LogRelay:
         logging.lastResort = self._last_resort
         for source in self._sources:
             if is_exiting and source.writer in broken:
-                # The remaining exit handlers must not block, or change the exit code.
+                # Redirect a broken stream to /dev/null, so that the remaining exit handlers neither
+                # block on it nor change the exit code.
                 with open(os.devnull, "wb") as nowhere:
                     os.dup2(nowhere.fileno(), source.descriptor)
             else:
@@ -173,7 +175,7 @@ class Source:
             self.writer.write_bytes(lines)
             return
         for line in lines.split(b"\n")[:-1]:
-            # Another process may have left its line unfinished.
+            # A record may follow the unfinished line of another process, so split at the mark.
             before, mark, rest = line.rpartition(_MARK)
             record = log_records.decode(rest) if mark else None
             if record is None or before:

@@ -12,7 +12,8 @@ from collections.abc import Callable
 
 # Lines are dropped once this much waits for a stream. A busy node logs a few megabytes a second.
 BUFFER_BYTES = 32 * 1024 * 1024
-# A write to a pipe returns only when it is complete, so smaller ones show a reader's progress.
+# A write to a pipe returns only when it is complete. Writing in pieces of this size lets wait() see
+# that a slow reader is still making progress.
 _PIECE_BYTES = 65_536
 _RETRY_SECONDS = 1.0
 
@@ -20,8 +21,8 @@ _RETRY_SECONDS = 1.0
 class LogWriter:
     """A stream of whole lines that never blocks or raises. Thread-safe.
 
-    Lines that cannot be written are counted. Once writing works again, the line that
-    ``report`` returns for their number follows. ``run`` closes ``descriptor`` when it ends.
+    Lines that cannot be written are counted. Once writing works again, ``report`` is called with
+    that count, and the line that it returns is written. ``run`` closes ``descriptor`` when it ends.
     """
 
     def __init__(self, descriptor: int, encoding: str, report: Callable[[int], str]) -> None:
@@ -57,7 +58,8 @@ class LogWriter:
     def wait(self, patience_seconds: float) -> bool:
         """Wait for the pending lines while the stream accepts any; return whether it works."""
         with self._changed:
-            self._pending.append(b"")  # starts a round, which reports the dropped lines
+            # Wake the writer thread, so that it reports any dropped lines.
+            self._pending.append(b"")
             self._changed.notify_all()
             while self._pending or self._is_writing:
                 seen = self._progress
@@ -73,7 +75,8 @@ class LogWriter:
 
     def run(self) -> None:
         """Write until ``close`` is called."""
-        # The project may have restored the default action, which ends the process.
+        # Block the signals that a failed write raises. The project may have restored their default
+        # action, which ends the process.
         signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGPIPE, signal.SIGXFSZ})
         while (batch := self._take()) is not None:
             lines, dropped = batch
@@ -100,7 +103,7 @@ class LogWriter:
         """Write the lines; return how many of them were lost."""
         data, sent, is_cut = self._unfinished + lines, 0, bool(self._unfinished)
         while sent < len(data):
-            # Whole lines, because other processes may write to the same stream.
+            # Write whole lines only, because other processes may write to the same stream.
             end = data.find(b"\n", min(sent + self._piece_bytes, len(data))) + 1 or len(data)
             try:
                 sent += os.write(self.descriptor, data[sent:end])

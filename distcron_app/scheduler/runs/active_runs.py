@@ -15,7 +15,7 @@ class ActiveRun:
     """One claimed run. Only ``ActiveRuns`` changes these fields."""
 
     claim: ClaimedRun
-    # The start was sent to the database, and it is unknown whether it was committed.
+    # True while the start has been sent to the database and its commit is unconfirmed.
     is_starting: bool = False
     # Monotonic time of the first submission. A worker can return a run that it has not started.
     submitted_at: float | None = None
@@ -24,7 +24,7 @@ class ActiveRun:
     stop_reason: str = ""
     stop_cause: str = ""
     is_cancelled: bool = False
-    # The job is still executing after its timeout.
+    # True while the job is still executing after its timeout.
     is_overdue: bool = False
     # Flags that have yet to be written to the run's row.
     unsaved_lease_loss: str = ""

@@ -22,7 +22,7 @@ from distcron_app.jobs.inspection import needs_process
 from distcron_app.models import IsolatedSchedule, Run
 
 Reason = IsolatedSchedule.Reason
-# Counted from the last crash. Long enough for a monthly schedule to run again.
+# How long a schedule stays isolated after its last crash: enough for a monthly one to run again.
 ISOLATION_PERIOD = timedelta(days=35)
 
 
@@ -31,7 +31,8 @@ class IsolationPolicy:
 
     def __init__(self) -> None:
         self._isolated: set[int] = set()
-        # Kept until the node exits, because a one-off is deleted together with its row.
+        # The jobs that need the main thread. They are remembered until the node exits, because a
+        # one-off schedule is deleted together with its IsolatedSchedule row.
         self._main_thread_jobs: set[str] = set()
         self._unsaved: list[tuple[Reason, list[int]]] = []
 
@@ -45,16 +46,18 @@ class IsolationPolicy:
             or assignment.job in self._main_thread_jobs
             or assignment.job == SHELL_COMMAND
             or needs_process(assignment.job)
-            # A recovery can arrive from another node before the next sync.
+            # Isolate a run whose worker died, even before sync() has loaded that finding from the
+            # node on which it crashed.
             or (earlier is not None and earlier.reason == Run.Reason.WORKER_DIED)
         ):
             return assignment._replace(dedicated_process=True)
         return assignment
 
     def apply_on_loop(self, assignment: Assignment) -> Assignment:
-        """Like ``apply`` for the loop lane, whose queries exclude the suspects of other nodes.
+        """Like ``apply``, but isolate a run only if its schedule is already isolated here.
 
-        Other recoveries stay on the loop, because no thread slot was claimed for them.
+        The loop lane's queries already exclude the suspects that other nodes have stored. Other
+        recovered runs stay on the loop, because no thread slot was claimed for them.
         """
         return self.apply(assignment) if assignment.schedule_id in self._isolated else assignment
 

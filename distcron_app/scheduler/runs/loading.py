@@ -34,9 +34,10 @@ class SpawningSupervisor(RunSupervisor):
             try:
                 self._start(runs, slots)
             finally:
-                # Those that were refused, or whose start is uncertain or was confirmed too late.
+                # Release the workers of the runs that did not begin: their start was refused, is
+                # uncertain or was confirmed too late.
                 self._withdraw({run.run_id for run in runs})
-        # Their start was committed for a worker that they no longer have.
+        # Requeue the runs whose start was committed for a worker that they no longer have.
         self.requeue([run for run in self.loading if run.state == Run.State.RUNNING])
 
     def drop_waiting(self, run_ids: Collection[int]) -> list[int]:

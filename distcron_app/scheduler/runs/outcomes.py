@@ -90,7 +90,8 @@ class OutcomeWriter:
             if run is None:
                 continue
             if outcome.state == "cancelled" and outcome.reason in Run.SYSTEM_STOP_REASONS:
-                # Without exceptions the retry policy does not apply; the delivery decides.
+                # Clear the exceptions, so that the delivery mode and not the retry policy decides
+                # whether the run is repeated.
                 outcome = outcome._replace(state="failed", exceptions=(), fingerprint="")
             if outcome.state == "failed" and not outcome.is_logged:
                 log_failure(run, outcome.reason, outcome.error)
@@ -107,7 +108,7 @@ class OutcomeWriter:
         reports = self._pending[: self._config.batch_size]
         if self._blocked is None:
             if rejected := write_apart(reports, self._write, self._write_reduced):
-                self._write(rejected)  # Raises the error.
+                self._write(rejected)  # Write them again, so that the database's error is raised.
         elif deferred := self._blocked.write(reports, self._write, settle=self._write_reduced):
             self._remove(deferred)
             self._pending += deferred
@@ -129,7 +130,7 @@ class OutcomeWriter:
         self._pending = [report for report in self._pending if report.run_id not in removed]
 
     def _write(self, reports: Sequence[Finished]) -> None:
-        # The last checkpoints can be stored only while their runs are still running.
+        # Write progress first: a checkpoint can be stored only while its run is still running.
         self._progress.write(self._runs.tokens, now={report.run_id for report in reports})
         for report in filter(self._needs_recovery, reports):
             self._recover(report)
@@ -174,7 +175,8 @@ class OutcomeWriter:
         """Requeue the run, or end it as reported if it has no recoveries left."""
         claim = self._runs[report.run_id].claim
         if report.reason == Run.Reason.CONNECTION_LOST:
-            # Without recoveries it is an ordinary failure, to which the retry policy applies.
+            # With no recoveries left, a lost connection is an ordinary failure, to which the retry
+            # policy applies.
             recovered = requeue_disconnected(claim)
         else:
             recovered = lifecycle.recover_owned(

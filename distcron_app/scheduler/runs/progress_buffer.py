@@ -65,8 +65,8 @@ class ProgressBuffer:
     def write(self, tokens_of: TokensOf, *, now: Collection[int] = ()) -> None:
         """Write the data of the runs in ``now``, and of all others if the interval has passed.
 
-        Uses a fixed number of statements. Raise DatabaseError; for a locked row only if it is in
-        ``now``.
+        Uses a fixed number of statements. Raise DatabaseError. A locked row raises only if its run
+        is in ``now``, and is deferred otherwise.
         """
         if now:
             self._store(tokens_of, now)
@@ -89,7 +89,10 @@ class ProgressBuffer:
 
 
 def _store_apart(values: Mapping[int, Any], tokens: Tokens, store: Store, fallback: Store) -> None:
-    """Store the values by run id. One that the database rejects in both forms is dropped."""
+    """Store the values by run id, using ``fallback`` for any that the database rejects.
+
+    A value that is rejected again is dropped.
+    """
     write_apart(
         list(values),
         lambda run_ids: store({pk: values[pk] for pk in run_ids}, tokens),

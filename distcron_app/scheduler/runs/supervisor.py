@@ -86,7 +86,7 @@ class RunSupervisor:
                 self._start(ready, slots)
 
     def _start(self, ready: Sequence[ClaimedRun], slots: Slots) -> None:
-        # These were started together with their claim and have only waited for a thread.
+        # Runs that were started together with their claim need no further write.
         self._submit([run for run in ready if run.state == Run.State.RUNNING], slots)
         batch = [run for run in ready if run.state != Run.State.RUNNING]
         if not batch:
@@ -119,7 +119,8 @@ class RunSupervisor:
             if run is None:
                 self._session.forget([claim.run_id])
             elif run.state == Run.State.RUNNING:
-                # Only the response was lost; nothing has been executed yet.
+                # The start was committed and only its response was lost, so the job still has to be
+                # submitted.
                 self._starting_in.put_back(self._runs.mark_returned(claim.run_id))
             else:
                 self._starting_in.put_back(claim)
@@ -201,7 +202,8 @@ class RunSupervisor:
     def _handle_ended(self, events: Sequence[Ended]) -> None:
         for event in events:
             slots = self.loop_slots if self.loop_slots.holds(event.outcome.run_id) else self.slots
-            # Starting and ending a process can take a thousand times as long as its job.
+            # Prefer the process's time for the estimate: starting and ending a process can take a
+            # thousand times as long as its job.
             slots.record_run(event.process_seconds or event.outcome.seconds)
         self.record_outcomes([event.outcome for event in events])
 
@@ -245,7 +247,8 @@ class RunSupervisor:
         except (DatabaseError, InterfaceError) as error:
             self._health.database_failed(error)
             remaining = [run for run in runs if not session.outcomes.is_pending(run.run_id)]
-        # The sweep recovers runs that belong to this node but that it no longer tracks.
+        # Forget the runs that could not be recovered now. The sweep recovers any run that belongs
+        # to this node but is no longer tracked.
         session.forget([run.run_id for run in remaining])
 
     def _recover(self, runs: Sequence[ClaimedRun], cause: str) -> None:
@@ -260,7 +263,8 @@ class RunSupervisor:
             if run.run_id in recovered_ids:
                 log_failure(run, Run.Reason.WORKER_DIED, cause)
             elif run.schedule.delivery == TRANSACTIONAL:
-                # The worker died between the commit and its report.
+                # Nothing was recovered, so the job committed its success and the worker died before
+                # it could report that.
                 outcome = Outcome(run.run_id, run.fencing_token, "succeeded", committed=True)
                 self.record_outcomes([outcome])
                 run_ids.remove(run.run_id)

@@ -1,7 +1,8 @@
 """Call result backends and brokers with a deadline.
 
-Their clients share no way to set one, so each call runs in a helper thread that can be left behind.
-Celery's backends and Django's connections belong to a thread, so the next thread reconnects.
+Their clients have no common way to set a deadline, so each call runs in a helper thread that can be
+abandoned. Celery's backends and Django's connections belong to a thread, so the next thread
+reconnects.
 """
 
 from __future__ import annotations
@@ -23,8 +24,9 @@ DEADLINE_SECONDS = 5.0
 # After this time the next call starts in another thread, until _MAX_SLOW calls are waiting.
 _PATIENCE_SECONDS = 0.25
 _MAX_SLOW = 3
-# A hanging thread holds a connection. Beyond the limit, one is added only now and then, and
-# repeated calls get half of it, so that they leave room for the others.
+# The limit on hanging threads, each of which holds a connection. Beyond it, one thread is added
+# every _EXTRA_THREAD_SECONDS. A call whose previous attempt still hangs may use only half of the
+# limit, to leave room for the other calls.
 _MAX_THREADS = 8
 _EXTRA_THREAD_SECONDS = 60.0
 
@@ -59,7 +61,7 @@ class Caller:
         self._release(self._idle()[1:])
 
     def close(self) -> None:
-        """End the idle threads. A hanging one still counts towards the limit."""
+        """End the idle threads. Hanging threads still count towards the limit."""
         self._release(self._idle())
 
     def _idle(self) -> list[_Helper]:
@@ -124,7 +126,8 @@ def _reconnecting(call: Callable[[], Any]) -> Any:
     try:
         return call()
     except Error:
-        # Outside a request, Django keeps a broken connection, on whichever alias.
+        # Outside a request, Django never replaces a broken connection. Any alias may be the broken
+        # one, so close them all and retry.
         _close_connections()
         return call()
 

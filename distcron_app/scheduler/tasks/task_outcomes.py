@@ -40,7 +40,8 @@ def reader(run: Run) -> Reader:
 
 def _with_app(function: Callable[[Any, SentTask], Any], sent: SentTask) -> Callable[[], Any]:
     try:
-        # The first call imports the project's tasks, which must not count towards a deadline.
+        # Get the app before the timed call: the first project_app() imports the project's tasks,
+        # which must not count towards the deadline.
         return functools.partial(function, project_app(), sent)
     except Exception:  # noqa: BLE001 - raised again by the call, where it is handled
         return lambda: function(project_app(), sent)
@@ -83,10 +84,10 @@ def check(
 
 
 def revoker(run: Run, report: Finished) -> Callable[[], None] | None:
-    """Return a function that revokes the task of a cancelled or timed-out run, if it can be.
+    """Return a function that revokes the task of a cancelled or timed-out run, if possible.
 
-    The report of such a run still holds the receipt. Write the report first, or another node
-    could record the revocation as the outcome.
+    The report of such a run still holds the ``SentTask`` as its result. Write the report before
+    revoking, or another node could record the revocation as the outcome.
     """
     sent = SentTask.from_result(report.result)
     if sent is None or sent.is_duplicate or run.job != celery_tasks.CELERY_TASK:

@@ -40,14 +40,14 @@ _MIN_POLL_SECONDS = 0.5
 _MAX_POLL_SECONDS = 30.0
 # The thread and its connections are kept this long after the last task.
 _IDLE_SECONDS = 30.0
-# How often a node that sends no tasks looks for those of an earlier configuration.
+# How often a node that sends no tasks checks for tasks sent under an earlier configuration.
 _LEFTOVER_SECONDS = 60.0
 _BATCH = 500
 
 
 @compiled
 def _awaiting(environment: Environment) -> RunQuerySet:
-    """Return the runs to track. One that was copied from another environment can be cancelled."""
+    """Return the runs to track. Another environment's run is included only to cancel it."""
     is_own = unless_label(is_own_run(environment), Run, environment)
     is_tracked = starts_here(Run, environment) & is_own | Q(cancel_requested_at__isnull=False)
     return Run.objects.awaiting_task().filter(is_tracked).order_by()
@@ -74,7 +74,7 @@ class TaskTracker:
         self._written: deque[_Written] = deque()
         self._poll_at: dict[int, float] = {}
         self._has_checked_all = False
-        # Separate, so that a silent broker does not use up the threads for lookups.
+        # Separate pools, so that revocations on a hung broker cannot use up the lookup threads.
         self._lookups, self._revocations = Caller(self._clock), Caller(self._clock)
 
     @property

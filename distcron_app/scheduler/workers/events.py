@@ -17,7 +17,7 @@ _MAX_SUSPECTS = 3
 GROWTH_MARK = "[worker_growing] "
 
 
-# A tuple, because it is cheaper to create and every run has one.
+# A NamedTuple is cheaper to create than a dataclass, and every run produces this event.
 class Ended(NamedTuple):
     """An attempt has ended."""
 
@@ -28,7 +28,7 @@ class Ended(NamedTuple):
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Delayed:
-    """No longer reported, because a run starts when its worker is ready. Kept for imports."""
+    """An obsolete event, kept so that imports work. A run now starts when its worker is ready."""
 
     run_ids: tuple[int, ...]
     until: float
@@ -96,7 +96,7 @@ class Recycled:
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Broken:
-    """A worker gets no more runs. One of ``schedules`` is the cause."""
+    """A worker has a fault and gets no more runs. One of ``schedules`` caused it."""
 
     pid: int
     fault: Fault

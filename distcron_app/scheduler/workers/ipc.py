@@ -122,7 +122,7 @@ class EventSender:
         self._lock = threading.Lock()
         self._is_muted = False
         self._pending: collections.deque[list[Any]] = collections.deque()
-        # Unlike an Event, it may be used by a job's signal handler.
+        # A SimpleQueue is safe to use from a job's signal handler, unlike a threading.Event.
         self._wakeups: queue.SimpleQueue[None] = queue.SimpleQueue()
 
     def put(self, event: list[Any]) -> None:

@@ -38,8 +38,9 @@ class PoolJob:
 
     @contextlib.contextmanager
     def running(self) -> Iterator[None]:
-        """Allow interrupts during the block. A late one can raise RunStopped as it exits."""
-        # Celery does not use SIGURG, and one that arrives after the block is ignored.
+        """Allow interrupts during the block. A late interrupt can raise RunStopped on exit."""
+        # Interrupts use SIGURG, because Celery does not use it and it is ignored if it arrives
+        # after the block.
         previous = signal.signal(signal.SIGURG, self._on_signal) if self._uses_signal else None
         self._is_running = True
         try:
@@ -52,7 +53,8 @@ class PoolJob:
 
     def interrupt(self) -> None:
         """Raise RunStopped in the job. In a thread, a blocking call has to return first."""
-        # subprocess.run() is about to kill its child, which would orphan the grandchildren.
+        # Record the job's processes first. On the interrupt, subprocess.run() kills its child,
+        # which would orphan the grandchildren.
         self._find_processes()
         with self._mutex:
             if not self._is_running:

@@ -1,10 +1,12 @@
 """Find and kill the processes that a worker has started.
 
-Each worker leads a session and puts its pid in an environment variable. A process belongs to
-the worker if it has either mark or descends from a process that does. On Linux the fork server
-adopts all orphans, so only its descendants are searched; elsewhere ``ps`` lists the processes.
+Each worker marks its processes in two ways: it leads a session, and it puts its pid in an
+environment variable. A process belongs to the worker if it has either mark or descends from a
+process that does. On Linux the fork server adopts all orphans, so only its descendants are
+searched; elsewhere ``ps`` lists the processes.
 
-A process is detached if it has left the worker's session. It outlives a successful run.
+A process is detached if it has left the worker's session. A detached process outlives a successful
+run.
 """
 
 from __future__ import annotations
@@ -28,7 +30,8 @@ _PR_SET_CHILD_SUBREAPER = 36
 _PF_EXITING = 0x4
 # Linux's __WALL: include children that were created without an exit signal.
 _WAIT_ALL = 0x40000000
-# A process in uninterruptible I/O dies when that returns, and runs no more code until then.
+# How long to wait for killed processes to disappear. Giving up is safe: a process in
+# uninterruptible I/O dies when that returns, and runs no more code until then.
 _KILL_WAIT_SECONDS = 2.0
 _EXEC_WAIT_SECONDS = 1.0
 # Larger than the environment that Linux allows by default.
@@ -91,7 +94,8 @@ class ProcessTable:
 
     def names(self, pids: Iterable[int]) -> set[str]:
         """Return program names, without exiting ones and the helpers of ``multiprocessing``."""
-        # In this order, because a process loses its command line as it exits.
+        # Check for exiting last: a helper loses its command line as it exits, and would then not be
+        # recognized.
         return {
             self._names[pid]
             for pid in pids
@@ -186,7 +190,7 @@ def kill_all(find: Callable[[], set[int]]) -> bool:
                 os.kill(pid, signal.SIGKILL)
             except ProcessLookupError:
                 pass
-            except PermissionError:  # it runs as another user, through sudo for example
+            except PermissionError:  # The process runs as another user, through sudo for example.
                 denied.add(pid)
         clock.wait(threading.Event(), 0.002)
     return found
@@ -247,7 +251,8 @@ def _environment(pid: int) -> bytes:
     deadline = clock.monotonic() + _EXEC_WAIT_SECONDS
     while True:
         with open(f"/proc/{pid}/environ", "rb", buffering=0) as file:
-            data = file.read(_ENVIRONMENT_BYTES)  # in one call, which an exec cannot cut short
+            # Read in one call, so that an exec cannot cut it short.
+            data = file.read(_ENVIRONMENT_BYTES)
         if data or not _may_have_environment(pid) or clock.monotonic() >= deadline:
             return data
         clock.wait(threading.Event(), 0.001)
@@ -257,6 +262,7 @@ def _may_have_environment(pid: int) -> bool:
     fields = _stat_fields(pid)
     state, memory, code_address = fields[0], int(fields[20]), int(fields[23])
     environment_bounds = set(fields[47:49])
-    # An exec sets the address of the code last, after the bounds of the environment.
+    # A code address of 0 shows that an exec is in progress: the kernel sets that address last,
+    # after the bounds of the environment.
     is_in_exec = state in b"RD" and memory > 0 and code_address == 0
     return is_in_exec or len(environment_bounds) > 1

@@ -15,7 +15,7 @@ from distcron_app.clock import Clock
 from distcron_app.jobs.context import JobContext
 from distcron_app.jobs.output import capture
 
-# This is also the longest that a checkpoint is delayed.
+# The poll interval, which is also the longest that a checkpoint is delayed.
 _POLL_SECONDS = 0.25
 _OUTPUT_SECONDS = 1.0
 # Output is sent in full, because masking and truncation change earlier parts. Long output is sent
@@ -90,7 +90,7 @@ class ProgressReporter:
             if not runs:
                 self._busy.clear()
         for run_id, state in runs:
-            # Outside the lock: the output may be long, and a finishing job must not wait.
+            # Read the output outside the lock: it may be long, and a finishing job must not wait.
             text = self._new_output(state, now)
             with self._lock:
                 if self._runs.get(run_id) is not state:

@@ -31,8 +31,9 @@ from distcron_app.scheduler.workers.worker_side.worker import SharedWorker
 def worker_command(*, from_command_line: bool) -> Invocation | None:
     """Return how to start a worker, or None if a new process cannot find the settings.
 
-    A worker starts as the node did. A script that uses ``call_command()`` may do other work too,
-    so it is not run again, and its workers need the variables that it has set.
+    A worker normally starts with the node's own command line. A script that uses ``call_command()``
+    may do other work too, so it is not run again. Its workers set up Django themselves, with the
+    environment variables that the script has set.
     """
     if from_command_line and "runscheduler" in sys.orig_argv:
         return original_invocation()
@@ -78,7 +79,7 @@ def run_worker(kind: WorkerKind, link: socket.socket, options: WorkerOptions) ->
     elif kind == "unlock":
         from distcron_app.locks import orphans
 
-        link.setblocking(True)  # whatever socket.setdefaulttimeout() says
+        link.setblocking(True)  # Override any socket.setdefaulttimeout().
         with link, link.makefile() as lines:
             orphans.release(json.loads(lines.readline()))
     elif kind == "shared":

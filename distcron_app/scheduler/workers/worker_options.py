@@ -29,10 +29,11 @@ class WorkerOptions(NamedTuple):
     threads: int
     output_limit_bytes: int
     transact: Transact | None
-    # The node reads the workers' standard streams; see ``log_relay``.
+    # Whether the node reads the workers' standard streams; see ``scheduler.logging.log_relay``.
     relays_log: bool = False
     is_fresh: bool = False
-    # The node understands the "broken" event, an outcome's logged errors, and its named fields.
+    # Whether the node understands, respectively, the "broken" event, an outcome's logged errors,
+    # and an outcome's named fields.
     reports_leaks: bool = True
     reports_logged_errors: bool = True
     reports_extras: bool = True

@@ -27,7 +27,7 @@ def ignore_stop_signals() -> None:
 
 
 def blocked() -> contextlib.AbstractContextManager[None]:
-    """Start threads in this block to keep the kernel from delivering signals to them."""
+    """Block signals, so that threads started inside the ``with`` block never receive them."""
     return native.signals_blocked(stop_signals() | signals_named("SIGALRM"))
 
 

@@ -1,12 +1,12 @@
 """Decide whether the node can be forked, and clean up before and after a fork.
 
-Forked workers start in milliseconds and share memory. But a fork loses the project's threads
-and duplicates its sockets and exit handlers, so a node that has any of these starts its
-workers as new interpreters instead (see ``spawning``).
+Forked workers start in milliseconds and share memory. But a fork loses the project's threads and
+duplicates its sockets and exit handlers, so a node that has any of these starts its workers as new
+interpreters instead (see ``workers.spawning``).
 
-Trial forks reveal harmless exit handlers. A library's handler that has no effect outside a new
-fork has inherited nothing to deliver, so every worker runs it. The project's own handlers get no
-trial: after a job has run, they may delete something that all workers share.
+A library's exit handler is first run in a trial fork. If it has no effect outside that fork, it has
+no inherited data to deliver, so it is harmless and every worker runs it. The project's own handlers
+get no trial: after a job has run, they may delete something that all workers share.
 """
 
 from __future__ import annotations
@@ -48,7 +48,8 @@ from distcron_app.scheduler.workers.fork_safety.renewal import (
 )
 from distcron_app.scheduler.workers.fork_safety.trial_fork import holds_in_fork, stays_in_process
 
-# Without the interpreter's shutdown hooks, the threads of an idle executor never end.
+# The wait for each thread if threading._shutdown() is missing. It needs a limit, because without
+# that hook the threads of an idle executor never end.
 _JOIN_SECONDS = 5.0
 # Packages whose exit handlers affect only the calling process, so every fork can run them.
 _FORK_AWARE_PACKAGES = frozenset(
@@ -57,19 +58,23 @@ _FORK_AWARE_PACKAGES = frozenset(
 )
 # As exit handlers, these delete the node's temporary files, such as matplotlib's cache directory.
 _NODE_ONLY_HANDLERS = (shutil.rmtree, os.remove, os.unlink, os.rmdir)
-# In a fork, jemalloc (in pyarrow and Polars) does this thread's work in the calling threads.
+# Native threads that a fork can do without. In a fork, jemalloc (in pyarrow and Polars) does its
+# background thread's work in the calling threads.
 _DISPENSABLE_THREADS = frozenset({"jemalloc_bg_thd"})
-# OpenTelemetry restarts these in a fork, with an empty queue. They stay idle in the fork server.
+# Threads that OpenTelemetry restarts in a fork, with an empty queue. They stay idle in the fork
+# server.
 _RESTARTED_THREADS = frozenset({"OtelBatchSpanRecordProcessor", "OtelBatchLogRecordProcessor"})
-# The kernel lists a thread for a moment after it has been joined.
+# How long to wait for a native thread to disappear. The kernel still lists a thread for a moment
+# after it has been joined.
 _THREAD_EXIT_SECONDS = 0.1
 # The exit handlers that have passed their trial.
 _harmless_handlers: list[object] = []
-# Found once in the fork server, and renewed in every worker.
+# The inherited files and event loops, found once in the fork server and renewed in every worker.
 _renewable: list[IdleLoop | InputFile] = []
 # Inherited connections stay referenced: finalizing one would close the parent's session.
 _detached: list[object] = []
-# Remembered because gc.get_objects() omits the objects that the fork server has frozen.
+# The log handlers and files to flush. They are remembered because gc.get_objects() omits the
+# objects that the fork server has frozen.
 _buffers: weakref.WeakSet[Any] = weakref.WeakSet()
 
 
@@ -91,8 +96,9 @@ def fork_hazards() -> list[str]:
     """Describe what a forked worker would lose or share with the node. This takes trial forks."""
     hazards = evident_hazards()
     if sys.platform != "linux" or {"gevent", "OpenBLAS"}.intersection(hazards) or _lost_threads():
-        return hazards  # a trial could hang, or repeat the work of a thread
-    # Before any trial: a library may stop its threads for a fork, yet fail to restart them.
+        return hazards  # Skip the trial forks, which could hang or repeat the work of a thread.
+    # Check native threads before any trial fork, which could hide them: a library may stop its
+    # threads for a fork and then fail to restart them.
     if threads := _lasting_native_threads():
         return hazards + [f"native thread {name!r}" for name in sorted(threads)]
     return hazards + _hazards_in_trials()
@@ -110,12 +116,14 @@ def evident_hazards() -> list[str]:
         hazards.append("open sockets")
     if has_own_numpy_generator():
         hazards.append("NumPy random generator")
-    # Some builds deadlock after a fork. It may have no threads yet, or none at the moment.
+    # Some OpenBLAS builds deadlock after a fork. Look for the library itself, because it may have
+    # no threads running at this moment.
     if b"openblas" in Path("/proc/self/maps").read_bytes():
         hazards.append("OpenBLAS")
     if "gevent.monkey" in sys.modules:
         hazards.append("gevent")
-    if not _exit_handlers():  # logging always registers one
+    # logging always registers a handler, so an empty list means that they cannot be listed.
+    if not _exit_handlers():
         warn_missing("atexit.unregister")
         hazards.append("unknown atexit handlers")
     return hazards
@@ -132,7 +140,7 @@ def flush_buffers() -> None:
 
 
 def renew_shared_state() -> None:
-    """In a forked worker, replace what it must not have in common with the other workers."""
+    """In a forked worker, replace the inherited files, event loops and NumPy seed."""
     for each in _renewable:
         each.renew()
     reseed_numpy()
@@ -162,15 +170,18 @@ def detach_from_node(*, keep: int) -> None:
             atexit.unregister(handler)
     for each in gc.get_referrers(weakref.finalize):
         if type(each) is weakref.finalize:
-            each.atexit = False  # it would delete the node's TemporaryDirectory, for example
+            # A finalizer could delete the node's TemporaryDirectory, for example.
+            each.atexit = False
     _renewable.extend(find_input_files())
     if sockets := set(_sockets()) - {keep}:
         _renewable.extend(find_idle_loops())
     for descriptor in sockets:
         with socket.socket(fileno=os.dup(descriptor)) as inherited:
             if inherited.type != socket.SOCK_STREAM:
-                continue  # datagrams (syslog, statsd) do not interleave
-        # Its owner sees a connection that the peer has closed, and reconnects.
+                # Datagram sockets (syslog, statsd) can be shared, because messages do not
+                # interleave.
+                continue
+        # Replace the socket with one whose peer has closed, so that its owner reconnects.
         ours, theirs = socket.socketpair()
         with ours, theirs:
             os.dup2(ours.fileno(), descriptor, inheritable=False)
@@ -180,7 +191,8 @@ def detach_connections() -> None:
     """In a process that a job has forked, make Django open new database connections."""
     for connection in connections.all():
         _detached.append((connection, _detach_pool(connection)))
-        # Not deleted: libraries such as Haystack delete it themselves, and expect it to exist.
+        # Replace the connection instead of deleting it: libraries such as Haystack delete it
+        # themselves, and expect it to exist.
         connections[connection.alias] = connections.create_connection(connection.alias)
 
 
@@ -222,7 +234,7 @@ def _lasting_native_threads() -> set[str]:
 
 
 def _native_threads() -> set[str]:
-    # Thread.native_id of the main thread is stale after a fork.
+    # Use the pid for the main thread, because its native_id is stale after a fork.
     python = {os.getpid(), *(each.native_id for each in threading.enumerate())}
     names = set()
     for task in Path("/proc/self/task").iterdir():
@@ -239,7 +251,8 @@ def _runs_in_workers(handler: object) -> bool:
 def _is_from_library(handler: object) -> bool:
     if isinstance(handler, functools.partial):
         return _is_from_library(handler.func)
-    if isinstance(handler, MethodType):  # an inherited method may call the project's overrides
+    # Check the instance too: a library's method may call the overrides in a project's subclass.
+    if isinstance(handler, MethodType):
         return _is_from_library(handler.__func__) and _is_from_library(handler.__self__)
     module = _module(handler)
     path = getattr(sys.modules.get(module), "__file__", None) or ""
@@ -253,7 +266,8 @@ def _is_harmless(handler: object) -> bool:
     def run_alone() -> None:
         for other in others:
             atexit.unregister(other)
-        atexit._run_exitfuncs()  # only atexit knows the handler's arguments
+        # Run the handler through atexit, because only atexit knows its arguments.
+        atexit._run_exitfuncs()
         _flush(files)
 
     return has_private(atexit, "_run_exitfuncs") and stays_in_process(run_alone)
@@ -271,7 +285,8 @@ def _detach_pool(connection: Any) -> object:
     if connection.vendor == "postgresql" and options.get("pool"):
         if has_private(connection, "_connection_pools"):
             return connection._connection_pools.pop(connection.alias, None)
-        del options["pool"]  # the inherited pool holds the parent's sessions
+        # Disable pooling, because the inherited pool holds the parent's sessions.
+        del options["pool"]
     return None
 
 
@@ -286,7 +301,11 @@ def _sockets() -> list[int]:
 
 
 def _exit_handlers() -> list[Any]:
-    """List the atexit handlers, which ``unregister`` compares one by one with its argument."""
+    """List the atexit handlers.
+
+    atexit has no function for this, but ``unregister`` compares each handler with its argument, so
+    an object with a custom ``__eq__`` can record them.
+    """
     handlers: list[Any] = []
 
     class Recorder:

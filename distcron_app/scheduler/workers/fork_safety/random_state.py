@@ -1,4 +1,4 @@
-"""Keep forked workers from drawing the same numbers, as new interpreters would not."""
+"""Forked workers inherit the node's random state. Keep them from all drawing the same numbers."""
 
 from __future__ import annotations
 
@@ -12,10 +12,11 @@ from distcron_app.scheduler.workers.fork_safety.trial_fork import holds_in_fork
 def has_repeating_generator() -> bool:
     """Return whether a fork keeps the state of a ``random.Random()``. This takes a trial fork.
 
-    Nothing shows whether its seed was chosen or random, so a worker cannot renew it.
+    A worker cannot simply reseed such a generator, because nothing shows whether the project chose
+    its seed on purpose.
     """
     objects = gc.get_objects()
-    # tempfile replaces its generator when it finds itself in another process.
+    # Ignore tempfile's generator, which tempfile replaces itself in a new process.
     owners = [each for each in objects if getattr(type(each), "__module__", "") == "tempfile"]
     replaced = {id(value) for each in owners for value in getattr(each, "__dict__", {}).values()}
     states = [
@@ -39,7 +40,8 @@ def reseed_numpy() -> None:
     if (random := sys.modules.get("numpy.random")) is None:
         return
     generator = random.get_bit_generator() if hasattr(random, "get_bit_generator") else None
-    # seed() clears it. NumPy 1.24 and earlier do not have it.
+    # seed_seq is None if the project called seed(). NumPy 1.24 and earlier lack the attribute, so
+    # always reseed there.
     if getattr(generator, "seed_seq", True) is not None:
         random.seed()
 

@@ -37,7 +37,7 @@ class IdleLoop(NamedTuple):
     epoll: int
     watched: list[int]
     socket_pair: list[int]
-    # The read end and the write end of each; Twisted adds a pipe.
+    # Each pipe as (read end, write end). Twisted adds a pipe to the loop.
     pipes: list[tuple[int, int]]
 
     def renew(self) -> None:
@@ -53,7 +53,7 @@ class IdleLoop(NamedTuple):
 
 def find_input_files() -> list[InputFile]:
     """Return the files that can be renewed, except for the standard input."""
-    import fcntl  # not available on Windows
+    import fcntl  # Imported here, because Windows has no fcntl.
 
     found = []
     for descriptor in map(int, os.listdir("/proc/self/fd") if sys.platform == "linux" else ()):

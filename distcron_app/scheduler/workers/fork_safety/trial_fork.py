@@ -13,12 +13,14 @@ from collections.abc import Callable
 
 from distcron_app.clock import Clock
 
-# A library may hold a lock that nothing releases in the child.
+# A trial is killed after this time, because it may wait for a lock that a library held at the fork
+# and that nothing releases in the child.
 _TRIAL_SECONDS = 5.0
-# Not 0, with which the code on trial might exit by itself.
+# The exit code of a passed trial. It is not 0, because the code on trial might exit with 0 itself.
 _PASSED = 77
-# close, lseek, mmap, munmap, brk, mremap, madvise, futex, clock_gettime and exit_group: what it
-# takes to free memory and to close a file that has no buffered data.
+# The system calls that a trial may make: close, lseek, mmap, munmap, brk, mremap, madvise, futex,
+# clock_gettime and exit_group. They suffice to free memory and to close a file that has no buffered
+# data.
 _LOCAL_CALLS = {
     "x86_64": (3, 8, 9, 11, 12, 25, 28, 202, 228, 231),
     "aarch64": (57, 62, 222, 215, 214, 216, 233, 98, 113, 94),
@@ -45,7 +47,7 @@ def holds_in_fork(condition: Callable[[], bool]) -> bool:
             if clock.monotonic() > deadline:
                 os.kill(pid, signal.SIGKILL)
             clock.wait(threading.Event(), 0.001)
-    except ChildProcessError:  # the project ignores SIGCHLD
+    except ChildProcessError:  # The project ignores SIGCHLD, so the exit code is lost.
         return False
     return os.waitstatus_to_exitcode(ended[1]) == _PASSED
 
@@ -79,7 +81,7 @@ def _allow_only_local_calls() -> bool:
     code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *each) for each in program))
     header = struct.pack("HP", len(program), ctypes.addressof(code))
     libc, word = ctypes.CDLL(None), ctypes.c_ulong
-    libc.signal(signal.SIGSYS, libc._exit)  # by default, the trap would dump core
+    libc.signal(signal.SIGSYS, libc._exit)  # Exit on SIGSYS, which would dump core by default.
     libc.prctl(_PR_SET_NO_NEW_PRIVS, word(1), word(0), word(0), word(0))
     seccomp = word(_SECCOMP_CALL[platform.machine()])
     return bool(libc.syscall(seccomp, word(_SET_MODE_FILTER), word(_IN_ALL_THREADS), header) == 0)

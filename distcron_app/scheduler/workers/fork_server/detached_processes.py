@@ -13,18 +13,20 @@ from collections.abc import Collection
 from distcron_app.scheduler.workers.processes import ProcessTable, session_of
 
 _PIPE_VARIABLE = "DISTCRON_SPARE_PIPE"
-# Keeps a line within the size that a pipe writes atomically. The server finds the others itself.
+# The most sessions in one report, which keeps the line within the size that a pipe writes
+# atomically. The fork server finds any further sessions itself.
 _MAX_SESSIONS = 50
 
 
 class SparedProcesses:
-    """The fork server's side."""
+    """Tracks, in the fork server, the detached processes that must not be killed."""
 
     def __init__(self) -> None:
         self._reports, self._write_end = os.pipe()
         os.set_blocking(self._reports, False)
         self._sessions: set[int] = set()
-        # Workers with detached processes. After a clean exit, their mark spares later daemons too.
+        # The workers that have reported detached processes. After a clean exit, a worker's pid
+        # moves to _marks, which also spares the processes with its mark that daemonize later.
         self._reporters: set[int] = set()
         self._marks: set[int] = set()
         self._was_unused = False
@@ -49,7 +51,8 @@ class SparedProcesses:
         others, self._was_unused = set(workers), False
         for worker, *sessions in (map(int, line.split()) for line in lines):
             others.discard(worker)
-            # A search can miss the children of a worker that exits meanwhile.
+            # Trust the reported sessions too, because the search below can miss the children of a
+            # worker that exits meanwhile.
             self._sessions.update(sessions)
             self._sessions_of.setdefault(worker, set()).update(sessions)
             if sessions:
@@ -84,9 +87,11 @@ class SparedProcesses:
         members = table.in_sessions(self._sessions)
         spared = table.descendants(members) | table.started_by(self._marks)
         spared -= table.in_sessions(self._marks)
-        # A live worker's subtree is not in the table, but may hold spared processes.
+        # Keep the records while a reporting worker is alive. Its subtree is not in the table, but
+        # may contain spared processes.
         is_unused = not spared and not self._reporters
-        # Twice, because one search can miss a process whose parent is exiting.
+        # Clear the records only after two empty searches in a row, because one search can miss a
+        # process whose parent is exiting.
         if is_unused and self._was_unused:
             self._sessions.clear()
             self._marks.clear()
@@ -95,7 +100,7 @@ class SparedProcesses:
 
 
 class SpareRequests:
-    """A worker's side. It does nothing under the fork server of an earlier release."""
+    """Reports a worker's detached processes. A no-op under an earlier release's fork server."""
 
     def __init__(self) -> None:
         self._pipe = int(os.environ.pop(_PIPE_VARIABLE, -1))

@@ -1,6 +1,7 @@
 """Keep the end of each worker's standard error, on its way through the fork server.
 
-A process that cannot load the project never reaches distcron's code, so only this says why.
+A process that cannot load the project never reaches distcron's code, so its standard error is the
+only record of the cause.
 """
 
 from __future__ import annotations
@@ -16,7 +17,8 @@ _READ_BYTES = 1024 * 1024
 
 class ErrorPipes:
     def __init__(self) -> None:
-        # The worker of each read end. A pipe stays open while a detached process holds it.
+        # Maps each pipe's read end to its worker's pid. A pipe stays open while a detached process
+        # holds it.
         self.workers: dict[int, int] = {}
         self._tails: dict[int, bytes] = {}
 
@@ -52,6 +54,7 @@ class ErrorPipes:
 
 def tail_text(tail: bytes) -> str:
     if len(tail) == TAIL_BYTES:
-        # Half a line could show half a secret, which masking would not find.
+        # Drop the truncated first line. It could show part of a secret, which masking would not
+        # find.
         tail = tail.partition(b"\n")[2]
     return tail.decode(errors="replace")

@@ -31,8 +31,9 @@ from distcron_app.scheduler.workers.fork_server.detached_processes import Spared
 from distcron_app.scheduler.workers.fork_server.error_pipes import ErrorPipes
 from distcron_app.scheduler.workers.fork_server.held_locks import HeldLocks
 
-# shared: jobs in threads. dedicated: one job at a time. own: one job, then it exits.
-# unlock: no job; it releases the locks that it reads from its link.
+# shared: runs jobs in threads. loop: runs async jobs on a shared event loop. dedicated: runs one
+# job at a time. own: runs one job and exits. unlock: runs no job, and releases the locks that it
+# reads from its link.
 WorkerKind = Literal["shared", "loop", "dedicated", "own", "unlock"]
 WorkerMain = Callable[[WorkerKind, socket.socket], None]
 
@@ -70,7 +71,7 @@ def run_and_exit(body: Callable[[], None]) -> None:
 
 
 class Server:
-    """Serves one node until its end of the control socket is gone."""
+    """Serves one node until the node's end of the control socket closes."""
 
     def __init__(
         self, control: socket.socket, main: WorkerMain, *, keeps_errors: bool = False
@@ -196,7 +197,7 @@ class Server:
             return bool(unkillable or spared or table.descendants(holders))
 
         killed = processes.kill_named(find) or set()
-        # Before the report of the exit, so that the locks are free when a run is repeated.
+        # Send the locks before the exit is reported, so that they are free when a run is repeated.
         locks = [each for pid in exited for each in self._locks.take(pid, has_survivors)]
         if locks and not self._send({"locks": locks}):
             self._orphaned_locks += locks
@@ -205,7 +206,8 @@ class Server:
     def _send(self, message: Mapping[str, object]) -> bool:
         try:
             self._control.sendall(json.dumps(message).encode() + b"\n")
-        except OSError:  # the node is gone; the next read of the control socket says so too
+        # The node has exited, which the next read of the control socket also detects.
+        except OSError:
             return False
         return True
 
@@ -217,7 +219,7 @@ class Server:
         ours.settimeout(_UNLOCK_SECONDS)
         with contextlib.suppress(OSError):
             ours.sendall(json.dumps(self._orphaned_locks).encode() + b"\n")
-            ours.recv(1)  # the worker dies with this process, so wait until it closes its end
+            ours.recv(1)  # The worker would die with this process, so wait until it closes its end.
 
     def _kill_all(self) -> None:
         for pid in self._workers:
@@ -230,6 +232,7 @@ class Server:
 def _signal_group(worker: int, signum: int) -> None:
     try:
         os.killpg(worker, signum)
-    except (ProcessLookupError, PermissionError):  # it has no group yet, or has exited
+    # The worker has no process group yet, or has exited.
+    except (ProcessLookupError, PermissionError):
         with contextlib.suppress(ProcessLookupError):
             os.kill(worker, signum)

@@ -25,7 +25,7 @@ from distcron_app.scheduler.workers.worker_options import UPGRADED
 
 
 class FreshPool(ProcessPool):
-    """A run has its worker from the start, so it never gets one that loaded before it was due."""
+    """Spawns a worker for each run, so that no run gets code loaded before it was due."""
 
     def start_spawned(self, command: Invocation) -> None:
         options = self._options._replace(is_fresh=True).to_json()
@@ -78,7 +78,8 @@ class FreshPool(ProcessPool):
 def _failed_outcome(assignment: Assignment, stderr: str, exit_code: int) -> Outcome:
     """Return an ordinary failure, so that the retry policy can bridge a deploy.
 
-    The error is visible without ``view_output``, so of the output it has only the exception.
+    Users without ``view_output`` can see the error text, so it contains only the exception line
+    from the worker's output.
     """
     text = clean_text(hide_credentials(assignment.masker()(stderr)))
     cause = UPGRADED if UPGRADED in text else exception_line(text) or _("exit code %s") % exit_code

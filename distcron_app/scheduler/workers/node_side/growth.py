@@ -12,12 +12,13 @@ from distcron_app.jobs.execution.memory import resident_mb
 from distcron_app.jobs.execution.runner import Assignment
 from distcron_app.scheduler.workers.events import Growing
 
-# A worker keeps growing if it has gained GROWTH_MB, and FURTHER_MB of that outside its two largest
-# steps. A job that loads a large model makes those two: one while it runs, and one when it ends.
+# A worker counts as growing if it has gained GROWTH_MB, of which FURTHER_MB lie outside its two
+# largest steps. Those two are ignored because a job that loads a large model causes them: one while
+# it runs, and one when it ends.
 GROWTH_MB = 500
 FURTHER_MB = 150
 STEP_MB = 25
-# Other systems start a program for each measurement.
+# Measure less often outside Linux, where each measurement starts a program.
 SAMPLE_SECONDS = 0.25 if sys.platform == "linux" else 10.0
 # A job is named if it accounts for this part of the growth.
 _NAMED_SHARE = 0.2
@@ -29,7 +30,7 @@ class GrowthMonitor:
     def __init__(self, pid: int) -> None:
         self._pid = pid
         self._size = resident_mb(pid) or 0.0
-        # The starting size, and then the size after each step that has not been returned.
+        # The starting size, and then the size after each step of growth that has not been freed.
         self._levels = [self._size]
         self._is_reported = False
         self._sampled_at = -math.inf
@@ -48,7 +49,7 @@ class GrowthMonitor:
         return Growing(self._pid, round(grown), (first, *named))
 
     def note_end(self, job: str, running: Mapping[int, Assignment], now: float) -> list[Growing]:
-        """Record the end of a run while ``running`` go on. Return an event once per worker."""
+        """Record the end of a run while ``running`` continue. Report growth once per worker."""
         self._recent_jobs.add(job)
         if now < self._sampled_at + SAMPLE_SECONDS or (size := resident_mb(self._pid)) is None:
             return []
@@ -58,7 +59,8 @@ class GrowthMonitor:
         self._size, self._sampled_at, self._recent_jobs = size, now, set()
         while len(self._levels) > 1 and size < self._levels[-1] - STEP_MB:
             self._levels.pop()
-        # One long run may need ever more memory, and return it at its end.
+        # Count another step only when the runs of the previous step have ended. One long run may
+        # need more and more memory, and free it all at its end.
         if size >= self._levels[-1] + STEP_MB and self._step_runs.isdisjoint(running):
             self._levels.append(size)
             self._step_runs = set(running)

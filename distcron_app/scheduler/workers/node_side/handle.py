@@ -78,18 +78,19 @@ class WorkerHandle:
         self.run_count = 0
         # When a run last ended here, or the worker last became busy or ready.
         self.quiet_since = 0.0
-        # The worker has loaded the project.
+        # Whether the worker has loaded the project.
         self.is_ready = False
         self.is_recalling = False
         self.is_retired = False
         self.stop: StopRequest | None = None
-        # In a worker with several runs, those for which it may be killed.
+        # In a worker with several runs, the stop requests for which the worker may be killed, by
+        # run id.
         self.stops: dict[int, StopRequest] = {}
-        # Held back until the separate process and its children have exited.
+        # The run's outcome, held back until the separate process and its children have exited.
         self.outcome: Outcome | None = None
-        # What the fork server killed after the worker's exit.
+        # The names of the programs that the fork server killed after the worker's exit.
         self.killed_programs: list[str] = []
-        # The end of its standard error, if the fork server keeps that.
+        # The end of the worker's standard error, if the fork server keeps it.
         self.stderr = ""
         self.growth: GrowthMonitor | None = None
 
@@ -104,7 +105,7 @@ class WorkerHandle:
             self.quiet_since = self._clock.monotonic()
 
     def _watch_growth(self) -> None:
-        # The fork server and the worker report in either order.
+        # Wait for both the pid and "ready", which arrive in either order.
         if self.pid and self.is_ready and self.kind != "own":
             self.growth = GrowthMonitor(self.pid)
 
@@ -161,14 +162,15 @@ class WorkerHandle:
             self.connection.send("stop")
 
     def abandon(self) -> None:
-        """Retire a worker without runs. If it is still loading, it counts as hung."""
+        """Retire a worker without runs. If it is still loading, it counts as hung and is killed."""
         self._ready_by = -math.inf
         self.retire()
 
     def retire_with(self, outcome: Outcome) -> None:
         """Ask the worker to exit, and hold back its outcome until then."""
         if self.stop is not None and outcome.reason == WORKER_DIED:
-            # The signal arrived before the cancel command that explains it.
+            # The stop signal reached the worker before the cancel command that explains it, so
+            # report the stop request instead of a crash.
             outcome = outcome._replace(state=self.stop.state, reason=self.stop.reason)
         self.outcome = outcome
         self.retire()

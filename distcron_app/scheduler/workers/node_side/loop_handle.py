@@ -12,7 +12,8 @@ from distcron_app.scheduler.workers.node_side.handle import WorkerHandle
 UNRESPONSIVE_SECONDS = 30.0
 # A loop is blocked if it does not answer a probe within this time.
 BLOCKED_SECONDS = 2.0
-# Time to name the blocking job. A worker cannot if that job holds the GIL.
+# How long a blocked worker has to name the blocking job, which it cannot do if that job holds the
+# GIL. After this time, all of its runs are suspects.
 _BLAME_SECONDS = 1.0
 
 
@@ -32,7 +33,10 @@ class LoopHandle(WorkerHandle):
         return self._blocked_at < math.inf
 
     def probe(self) -> Broken | None:
-        """Check that the loop turns. Return an event if it does not and has named no culprit."""
+        """Check that the event loop responds.
+
+        Return an event if the loop is blocked and the worker has not named the cause in time.
+        """
         now = self._clock.monotonic()
         if self._probed_at == math.inf:
             if self.is_ready and self.running:
@@ -88,7 +92,7 @@ class LoopHandle(WorkerHandle):
 
     @property
     def should_be_killed(self) -> bool:
-        """Return True if no run that could still finish is left."""
+        """Return True if all of the worker's runs are stuck, or it has stopped responding."""
         return len(self._stuck) == len(self.running) or self._clock.monotonic() > self._answer_by
 
     def exit_events(self, exit_code: int) -> list[WorkerEvent]:

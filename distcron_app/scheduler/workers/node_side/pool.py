@@ -58,7 +58,8 @@ from distcron_app.scheduler.workers.worker_options import WorkerOptions
 # Single-use processes that are kept ready once one has been needed: a fork costs milliseconds,
 # and several runs may become due together.
 SPARE_PROCESSES = 2
-# Separate processes that may be starting at once. A burst of short jobs reuses the first ones.
+# The most separate processes that may be starting at once, so that a burst of short jobs reuses the
+# first ones.
 MAX_STARTING = 4
 # An idle dedicated worker exits after this time.
 IDLE_SECONDS = 120.0
@@ -132,20 +133,22 @@ class ProcessPool:
         self._mutex = threading.RLock()
         self._workers = WorkerList(self._clock, threads=threads, slots=self._slots)
         self._worker_by_run: dict[int, WorkerHandle] = {}
-        # Jobs that have started a process from a shared worker.
+        # Jobs that have started a process from a shared worker, and now get a separate process.
         self._process_jobs: set[str] = set()
         self._waiting = ProcessQueue(self._clock)
         self._pending_events: list[WorkerEvent] = []
         self._is_spawning = False
         # The runs that are not sent to their worker until ``begin``.
         self._reserved: dict[int, _Reservation] = {}
-        # Those of them that were cancelled, or whose worker could not load the project.
+        # The events of reserved runs that were cancelled, or whose worker could not load the
+        # project.
         self._early_ends: dict[int, WorkerEvent] = {}
         self._check_at = 0.0
         self._probe_at = 0.0
         self._last_leak: tuple[Broken, float] | None = None
         self._has_stop_signal = False
-        # Busy workers that died of SIGTERM, and until when the node's own signal may follow.
+        # Busy workers that died of SIGTERM, each with a deadline. If the node gets a stop signal by
+        # then, the exit counts as part of its shutdown instead of as a crash.
         self._terminated: dict[WorkerHandle, float] = {}
 
     def start(self) -> None:
@@ -333,7 +336,7 @@ class ProcessPool:
 
     @_synchronized
     def announce_stop_signal(self) -> None:
-        """Tell the workers that a SIGTERM which they or their programs get means a drain."""
+        """Tell the workers to treat a SIGTERM to them or their programs as the node's drain."""
         self._has_stop_signal = True
         for worker in self._workers:
             worker.connection.send("drain")
@@ -408,9 +411,9 @@ class ProcessPool:
     def poll(self, seconds: float) -> list[WorkerEvent]:
         """Wait up to ``seconds`` for events. Raise PoolBroken if the fork server has exited.
 
-        Each return costs the node several queries. So outcomes are collected for up to
-        ``BATCH_SECONDS`` while runs wait for a separate process, or until a shared worker has used
-        half of its prefetched runs.
+        Outcomes are batched, because the node makes several queries each time this returns. They
+        are collected for up to ``BATCH_SECONDS`` while runs wait for a separate process, or until a
+        shared worker has used half of its prefetched runs.
         """
         deadline = self._clock.monotonic() + seconds
         refill_at = self._workers.shortest_backlog() // 2
@@ -441,7 +444,8 @@ class ProcessPool:
         outcomes = {each.outcome.run_id: each.outcome for each in self._workers if each.outcome}
         late = self._stop_workers(FLUSH_SECONDS) if flush and self._server.is_alive else []
         for event in late:
-            # The exit handlers may have caused a late failure, so that counts as interrupted.
+            # Keep only late successes. The exit handlers may have caused a late failure, so that
+            # run counts as interrupted.
             if isinstance(event, Ended) and event.outcome.state == "succeeded":
                 outcomes[event.outcome.run_id] = event.outcome
         self._disconnect()
@@ -512,7 +516,7 @@ class ProcessPool:
             if worker.is_ready and now - worker.quiet_since > IDLE_SECONDS:
                 worker.retire()
         for worker in self._workers.usable_loops()[self._processes :]:
-            if not worker.running:  # it stood in for a blocked loop
+            if not worker.running:  # This extra worker replaced a loop while it was blocked.
                 worker.retire()
         for worker in self._workers:
             if worker.is_hung and worker.pid:
@@ -558,7 +562,8 @@ class ProcessPool:
     def _start_waiting(self) -> None:
         """Give waiting runs a separate process, in order, while slots are free.
 
-        A run is not tied to a worker that loads the project, because another may be free sooner.
+        A run is not assigned to a worker that is still loading the project, because another worker
+        may become free sooner.
         """
         if not self._waiting:
             return
@@ -587,7 +592,7 @@ class ProcessPool:
                 self._spawn("own")
 
     def _assign_to_failed(self, worker: WorkerHandle) -> None:
-        """Let a run that waits for a worker share its failure to load, rather than wait forever."""
+        """Make a waiting run share a worker's failure to load, so it does not wait forever."""
         for assignment in self._waiting.first(len(self._waiting)):
             if _process_kind(assignment) == worker.kind:
                 self._assign(worker, self._waiting.pop(assignment.run_id))
@@ -652,7 +657,8 @@ class ProcessPool:
             elif key.fileobj is self._wakeup:
                 self._wakeup.clear()
                 is_woken = True
-            elif key.data in self._workers:  # its exit may have been handled in this loop
+            # Skip a worker whose exit was handled earlier in this loop.
+            elif key.data in self._workers:
                 if mask & selectors.EVENT_WRITE:
                     key.data.connection.flush()
                 if mask & selectors.EVENT_READ:
@@ -661,7 +667,8 @@ class ProcessPool:
             events += self._settle_terminated()
         events += self._timeouts.enforce()
         self._start_waiting()
-        # Only after reading: the node may have been busy for longer than the worker was quiet.
+        # Recall only after reading the messages. A worker may look stalled merely because the node
+        # was too busy to read them.
         events += self._recall()
         events += self._probe_loops()
         return events, bool(ready) and not is_woken
@@ -692,7 +699,8 @@ class ProcessPool:
             case ["ready"]:
                 worker.mark_ready()
             case ["logging", run_id] if isinstance(worker, LoopHandle):
-                # Waiting behind the failure logs of other runs must not cause a timeout.
+                # The job has ended and its failure is being logged. Clear the timeout, so that
+                # waiting behind the failure logs of other runs does not trigger it.
                 worker.mark_job_ended(run_id)
                 self._timeouts.clear(run_id)
             case ["pong"] if isinstance(worker, LoopHandle):
@@ -723,7 +731,8 @@ class ProcessPool:
             return ended
         self._timeouts.clear(outcome.run_id)
         if worker.stop is not None:
-            # It must not use the time for flushing to continue the job in other threads.
+            # Limit the stopped worker's time for flushing, so that it cannot continue the job in
+            # other threads.
             self._timeouts.kill_after(outcome.run_id, FLUSH_SECONDS)
         worker.retire_with(outcome)
         return None
@@ -741,13 +750,15 @@ class ProcessPool:
         return events
 
     def _handle_exit(self, worker: WorkerHandle, exit_code: int) -> list[WorkerEvent]:
-        # Messages that it sent before it died are still in the socket, and still count.
+        # First handle the messages that the worker sent before it died, which are still in the
+        # socket.
         events = self._read_worker(worker)
         if self._is_spawning and not (worker.is_ready or worker.is_retired or worker.running):
             self._assign_to_failed(worker)
         displaced = self._take_reserved(worker, exit_code)
         if exit_code == -signal.SIGTERM and worker.running and not (worker.stop or worker.outcome):
-            # It was still starting, or its job had restored the default handler.
+            # SIGTERM ends a worker that is still starting, or whose job has restored the default
+            # handler. Wait briefly to see whether the node gets a stop signal too.
             worker.retire()
             self._terminated[worker] = self._clock.monotonic() + stop_signal.SPREAD_SECONDS
         else:
@@ -758,7 +769,7 @@ class ProcessPool:
         return events
 
     def _take_reserved(self, worker: WorkerHandle, exit_code: int) -> list[Assignment]:
-        """Release the reserved runs of a worker that has exited; return those that get another."""
+        """Release an exited worker's reserved runs; return those that get another worker."""
         displaced = []
         for each in [each for each in worker.running.values() if each.run_id in self._reserved]:
             reservation = self._reserved[each.run_id]
@@ -793,5 +804,6 @@ class ProcessPool:
         self._workers.remove(worker)
         worker.connection.close()
         if worker.kind == "shared" and worker.is_ready and not worker.is_retired:
-            # One that failed to start is replaced on demand, which avoids a restart loop.
+            # Replace the worker now. A worker that failed to start is replaced only on demand,
+            # which avoids a restart loop.
             self._ensure_shared_workers()

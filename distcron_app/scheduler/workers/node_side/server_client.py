@@ -1,4 +1,4 @@
-"""The node's side of the fork server (see ``server``): start it, and send it requests."""
+"""Start the fork server (see ``fork_server.server``), and send it the node's requests."""
 
 from __future__ import annotations
 
@@ -26,7 +26,8 @@ else:
     release_locks = deferred("distcron_app.locks.orphans:release")
 
 _SERVER_EXITED = "The workers' fork server exited. Restart the node."
-# Skips the __init__.py of the server's packages, which import Django: 20 MB that it does not need.
+# This code lets the fork server skip the __init__.py of its parent packages. They import Django,
+# which would take 20 MB that the server does not need.
 _EMPTY_PACKAGES = """from importlib.util import find_spec, module_from_spec
 for name in "distcron_app", "distcron_app.scheduler.workers":
     sys.modules[name] = module_from_spec(find_spec(name))
@@ -43,13 +44,14 @@ def fork_server(main: WorkerMain) -> ForkServerClient:
     def work(kind: WorkerKind, link: socket.socket) -> None:
         forking.renew_shared_state()
         main(kind, link)
-        # A fork must not unwind the node's stack, so it performs the interpreter's exit steps.
+        # A fork exits with os._exit(), because it must not unwind the node's stack. It therefore
+        # performs the interpreter's exit steps itself.
         forking.join_threads()
         forking.run_exit_handlers()
 
     def serve() -> None:
         forking.detach_from_node(keep=theirs.fileno())
-        capture.install()  # once here instead of in every fork
+        capture.install()  # Install once here instead of in every worker.
         theirs.sendall(b"\n")
         Server(theirs, work).serve()
 
@@ -85,7 +87,7 @@ def spawn_server(
 def _control_sockets() -> tuple[socket.socket, socket.socket]:
     pair = socket.socketpair()
     for end in pair:
-        end.setblocking(True)  # whatever socket.setdefaulttimeout() says
+        end.setblocking(True)  # Override any socket.setdefaulttimeout().
     return pair
 
 
@@ -104,7 +106,10 @@ class Launcher(Protocol):
 
 
 class ForkServerClient:
-    """``spawn`` and ``receive`` raise PoolBroken if the server has exited."""
+    """The node's connection to the fork server.
+
+    ``spawn`` and ``receive`` raise PoolBroken if the server has exited.
+    """
 
     def __init__(self, pid: int, control: socket.socket) -> None:
         self.pid = pid
@@ -136,7 +141,7 @@ class ForkServerClient:
             self._control.sendall(_request(pid=pid, signal=signum))
 
     def receive(self) -> list[dict[str, Any]]:
-        """Return messages about started and exited workers, after releasing the latter's locks.
+        """Return messages about started and exited workers, and release the exited ones' locks.
 
         Blocks unless there is data.
         """
@@ -159,7 +164,7 @@ class ForkServerClient:
         with contextlib.suppress(OSError, PoolBroken):
             self._control.shutdown(socket.SHUT_WR)
             while True:
-                self.receive()  # for the locks of the killed workers
+                self.receive()  # Releases the locks of the killed workers.
         self._control.close()
         try:
             _pid, status = os.waitpid(self.pid, 0)

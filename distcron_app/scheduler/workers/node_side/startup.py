@@ -29,7 +29,7 @@ def find_hazards(method: str) -> list[str]:
     close_connections()
     if method == "fresh":
         return []
-    # A project may have chosen "spawn" because even a trial fork does harm.
+    # Make no trial forks under "spawn": a project may have chosen it because any fork does harm.
     return evident_hazards() if method == "spawn" else fork_hazards()
 
 

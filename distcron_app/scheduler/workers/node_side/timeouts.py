@@ -1,6 +1,6 @@
 """Enforce timeouts and stop requests: cancel the job, then send SIGTERM, then SIGKILL.
 
-This happens in the node, because in the worker a job that holds the GIL would delay it.
+The node enforces them, because a job that holds the GIL would delay enforcement in the worker.
 """
 
 from __future__ import annotations
@@ -68,7 +68,11 @@ class TimeoutEnforcer:
         *,
         within: float | None = None,
     ) -> None:
-        """Schedule the steps that force a job to stop. With ``within``, the caller kills it."""
+        """Schedule the steps that force a job to stop.
+
+        With ``within``, no kill is scheduled, because the caller kills the pool after that many
+        seconds.
+        """
         if isinstance(worker, LoopHandle):
             self._stop_on_loop(worker, run_id, StopRequest(reason, cause), within)
             return

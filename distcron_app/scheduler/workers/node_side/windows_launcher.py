@@ -1,6 +1,7 @@
 """Start and watch the workers of a node on Windows, which is always a fresh node.
 
-The node starts them itself. It needs no fork server, because their job objects end them with it.
+The node starts the workers itself. No fork server is needed, because Windows job objects end the
+workers when the node exits.
 """
 
 from __future__ import annotations
@@ -96,7 +97,8 @@ class _WorkerProcess(windows.ProcessTree):
             env={**command.environment, **windows.UTF8_OUTPUT, **request},
             bufsize=0,
             stdin=subprocess.DEVNULL,
-            # Not the console: Python's streams for it break when their descriptors are captured.
+            # Use a pipe, because Python's console streams break when their descriptors are
+            # captured.
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
         )
@@ -109,7 +111,7 @@ class _WorkerProcess(windows.ProcessTree):
             self.terminate_group()
 
     def watch(self) -> dict[str, Any]:
-        """Wait for the exit, kill what the worker has left, and return the message about it."""
+        """Wait for the exit, kill any remaining descendants, and return the "ended" message."""
         threading.Thread(target=self._offer.give, args=[self.theirs], daemon=True).start()
         relay = threading.Thread(target=self._relay_output, name="log", daemon=True)
         relay.start()

@@ -54,7 +54,8 @@ class WorkerList(list[WorkerHandle]):
     def least_busy(self, workers: Sequence[WorkerHandle]) -> WorkerHandle:
         if len(workers) == 1:
             return workers[0]
-        # In a stalled worker, a run would only wait until it is recalled.
+        # Prefer a worker that has not stalled. In a stalled one, a run would only wait to be
+        # recalled.
         now = self._clock.monotonic()
         return min(workers, key=lambda worker: (self.is_stalled(worker, now), len(worker.running)))
 

@@ -1,7 +1,8 @@
 """Find the processes that a job leaves behind, and kill or spare them.
 
 Jobs that visibly start processes never run in a shared worker (see ``jobs.inspection``), but a
-library may start one on their behalf. An audit hook notices that, so other runs pay for no search.
+library may start one on their behalf. An audit hook notices that, so the slow search for processes
+is made only after such runs.
 """
 
 from __future__ import annotations
@@ -50,8 +51,8 @@ class ChildTracker:
     def watch(self, on_open: Callable[[str], None] = lambda _key: None) -> None:
         """Ignore the existing processes and install the audit hook.
 
-        ``on_open`` gets the schedule key of a job that opens a file or socket. It shares the hook,
-        because each one slows down every audited call.
+        ``on_open`` gets the schedule key of a job that opens a file or socket. It is called from
+        the same hook, because every additional hook slows down each audited call.
         """
         self.ignore_existing()
 
@@ -69,10 +70,11 @@ class ChildTracker:
 
     def may_have_leftovers(self) -> bool:
         """Return False if a search, which takes milliseconds, would find nothing new."""
-        import resource  # not available on Windows
+        import resource  # Imported here, because Windows has no resource module.
 
         if not has_children() and not resource.getrusage(resource.RUSAGE_CHILDREN).ru_minflt:
-            # It has never waited for a child, unless it has let the kernel do that.
+            # The worker has no children and has never reaped one, so it has started none. The
+            # exception is an ignored SIGCHLD, with which the kernel reaps them unrecorded.
             return signal.getsignal(signal.SIGCHLD) == signal.SIG_IGN
         roots = self._roots()
         return not roots or roots != self._searched_roots or bool(self._baseline)
@@ -108,7 +110,8 @@ class ChildTracker:
     def end_run(self, outcome: Outcome, *, shares_threads: bool = False) -> tuple[Outcome, bool]:
         """Kill the processes of a finished run; return its outcome and whether it left any.
 
-        The processes of runs that share threads look alike, so the last of them kills them all.
+        If runs share threads, their processes cannot be told apart, so the last run to end kills
+        them all.
         """
         threads = self._threads.pop(outcome.run_id)
         has_spared = outcome.state == "succeeded" and self.spare_detached()
@@ -119,13 +122,14 @@ class ChildTracker:
         # A leftover descends from a child of this worker, or from an orphan that the fork server
         # has adopted.
         children = process_children(os.getpid()) if has_children() else []
-        server = os.getppid()  # its main thread adopts the orphans
+        server = os.getppid()  # Orphans become children of the fork server's main thread.
         return {*children, *thread_children(server, server)}
 
     def _leftovers(self, threads: set[int]) -> tuple[ProcessTable, set[int]]:
         table, worker = ProcessTable(os.getppid()), os.getpid()
         if self._threads:
-            # An orphan may belong to another run. It is killed when the last of them finishes.
+            # Kill only the descendants of this run's threads. An orphan may belong to another run,
+            # so it is killed when the last run with processes finishes.
             found = table.descendants(
                 pid for thread in threads for pid in thread_children(worker, thread)
             )

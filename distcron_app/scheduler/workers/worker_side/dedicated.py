@@ -32,7 +32,8 @@ from distcron_app.scheduler.workers.worker_side.worker import Worker
 
 # Time for the main thread to handle SIGTERM before it is interrupted again.
 _NOTICE_SECONDS = 0.05
-# Short, because an idle dedicated worker holds no slot, so its connection is an additional one.
+# The idle time before the database connection is closed. It is short because an idle dedicated
+# worker holds no slot, so its connection comes on top of the usual number.
 _CONNECTION_IDLE_SECONDS = 2.0
 
 
@@ -46,7 +47,7 @@ class DedicatedWorker(Worker):
             self._connection_idle_seconds, _CONNECTION_IDLE_SECONDS if is_reusable else 0
         )
         self._was_terminated = False
-        # The run that SIGTERM has reached, and the one that it may stop.
+        # The run during which SIGTERM arrived, and the run that SIGTERM is allowed to stop.
         self._signalled_run: int | None = None
         self._stoppable_run: int | None = None
         self._wake_read, self._wake_write = os.pipe()
@@ -69,13 +70,14 @@ class DedicatedWorker(Worker):
         """Execute and report one attempt; return whether the process can be reused."""
         signal.set_wakeup_fd(self._wake_write, warn_on_full_buffer=False)
         if assignment.timeout_seconds is not None:
-            # Sent from this thread: a job that holds the GIL would block the sender thread.
+            # Send from this thread, because a job that holds the GIL would block the sender thread.
             self._events.send(["began", assignment.run_id, self._clock.monotonic()])
         with _process_state_restored(self._handlers):
             outcome = self._execute(assignment)
         if self._is_reusable:
             outcome = self._check_descriptors(assignment, outcome)
-        # A failure is reported first: a kill during the wait would replace it with a second one.
+        # Wait for the job's threads only after a success. A failure is reported without waiting,
+        # because a kill during the wait would replace it with another failure.
         if not self._is_reusable and outcome.state == "succeeded":
             join_threads()
         if outcome.state == "succeeded":
@@ -90,23 +92,24 @@ class DedicatedWorker(Worker):
     def _spare_detached(self) -> None:
         if self._children.may_have_leftovers() and self._children.spare_detached():
             capture.discard_later_output()
-            self._children.spare_detached()  # the process that discards it
+            self._children.spare_detached()  # Also spare the process that discards the output.
 
     def _report(self, outcome: Outcome) -> None:
-        # There is nothing to batch it with, and waking the sender takes longer than a short job.
+        # Send directly: there is nothing to batch the outcome with, and waking the sender thread
+        # takes longer than a short job.
         self._events.send(self._ended_event(outcome))
 
     def _handle(self, command: str, payload: list[Any]) -> None:
         super()._handle(command, payload)
         if command == "cancel":
             for run_id, _cause, reason in payload:
-                if reason != LEASE_LOST:  # which the node does not follow with a signal
+                if reason != LEASE_LOST:  # The node sends no signal for a lost lease.
                     self._stoppable_run = run_id
 
     def _on_sigterm(self, signum: int, frame: FrameType | None) -> None:
         self._signalled_run = self._current_run()
         self._stop_job()
-        # The job may have replaced the wakeup descriptor.
+        # Wake _repeat_sigterm() directly, because the job may have replaced the wakeup descriptor.
         with contextlib.suppress(BlockingIOError):
             os.write(self._wake_write, bytes([signum]))
 
@@ -114,7 +117,7 @@ class DedicatedWorker(Worker):
         for run_id, context in list(self._contexts.items()):
             if run_id == self._signalled_run == self._stoppable_run:
                 self._signalled_run, self._was_terminated = None, True
-                signal.signal(signal.SIGTERM, signal.SIG_DFL)  # a second one ends the process
+                signal.signal(signal.SIGTERM, signal.SIG_DFL)  # A second SIGTERM ends the process.
                 self._cancel_statements()
                 context.terminate(signal.SIGTERM.name)
 
@@ -122,7 +125,7 @@ class DedicatedWorker(Worker):
         return next(iter(list(self._contexts)), None)
 
     def _cancel_statements(self) -> None:
-        # Outside job code, the statement may be the commit of a transactional run.
+        # Cancel only in job code. Outside it, the statement may be a transactional run's commit.
         if any(context.is_in_job for context in list(self._contexts.values())):
             self._statements.cancel_once()
 
@@ -150,7 +153,7 @@ class DedicatedWorker(Worker):
         """Return whether a SIGTERM comes from the node, or was sent to this process only."""
         deadline = self._clock.monotonic() + stop_signal.SPREAD_SECONDS
         while self._stoppable_run != run_id and self._clock.monotonic() < deadline:
-            # The node's signal can overtake its cancel command.
+            # Wait briefly, because the node's signal can arrive before its cancel command.
             select.select([], [], [], _NOTICE_SECONDS)
             if stop_signal.has_reached_node():
                 return self._stoppable_run == run_id
@@ -171,7 +174,7 @@ def _process_state_restored(handlers: Mapping[int, Any]) -> Iterator[None]:
     os.umask(umask)
     try:
         directory = os.getcwd()
-    except OSError:  # a deploy has deleted it
+    except OSError:  # A deploy has deleted the working directory.
         directory = os.sep
     try:
         yield
@@ -189,8 +192,9 @@ def _process_state_restored(handlers: Mapping[int, Any]) -> Iterator[None]:
 
 def _forget_closed_event_loop() -> None:
     """Let ``get_event_loop()`` create a loop again, as it does in a new process."""
-    if sys.version_info < (3, 14):  # later versions never create one
-        # There is no public way to undo set_event_loop(), which asyncio.run() calls too.
+    if sys.version_info < (3, 14):  # From Python 3.14, get_event_loop() never creates a loop.
+        # This uses private state, because there is no public way to undo set_event_loop(), which
+        # asyncio.run() also calls.
         policy: Any = asyncio.get_event_loop_policy()
         if has_private(policy, "_local") and has_private(policy._local, "_loop"):
             loop = policy._local._loop

@@ -22,14 +22,14 @@ class FreshWorker(DedicatedWorker):
     def _run_one(self, assignment: Assignment) -> bool:
         context = self._contexts[assignment.run_id]
         if assignment.delivery == TRANSACTIONAL:
-            resolve(self._options.transact)  # before the timeout begins
+            resolve(self._options.transact)  # Import it before the timeout begins.
         super()._run_one(assignment)
         self._events.send(["final_output", final_output(context)])
         return False
 
 
 def final_output(context: JobContext) -> str:
-    """Take the interpreter's exit steps, and return the run's output with theirs.
+    """Run the interpreter's exit steps, and return the run's output including what they print.
 
     The node holds back the outcome until this process has exited.
     """

@@ -9,16 +9,20 @@ from collections import Counter
 
 from distcron_app.clock import Clock
 
-# A run needs a few descriptors, for example to import a module and connect to the database.
+# The number of descriptors that must be free, because a run needs a few, for example to import a
+# module and connect to the database.
 _SPARE = 8
-# Limits the cost for short jobs. A failed run is always followed by a check.
+# This limit keeps the checks cheap for short jobs. A failed run is always followed by a check.
 _CHECKS_PER_SECOND = 20
 # A schedule is the culprit if it has opened this part of all descriptors.
 _CULPRIT_SHARE = 0.25
 
 
 class LeakDetector:
-    """Probes by duplicating ``link``. Races between threads only blur the counts."""
+    """Detects descriptor exhaustion by duplicating ``link``.
+
+    It takes no lock, because races between threads only make the counts imprecise.
+    """
 
     def __init__(self, link: socket.socket, clock: Clock) -> None:
         self._link = link

@@ -33,9 +33,10 @@ class LoopWorker(Worker):
         self._loop = new_event_loop()
         self._threads = LoopThreads(options.threads)
         self._scopes: dict[int, JobScope] = {}
-        # A run belongs to the thread that removes it from here: it either starts or is returned.
+        # The runs that have not started. Whichever thread pops a run from this dict owns it, so a
+        # run is either started or returned to the node, never both.
         self._unstarted: dict[int, Assignment] = {}
-        # The loop has only weak references to its tasks.
+        # Keep references to the tasks, because the loop holds only weak ones.
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_stopping = False
         signal.signal(signal.SIGURG, interrupt_blocking_job)
@@ -46,7 +47,8 @@ class LoopWorker(Worker):
         with worker_signals.blocked():
             threading.Thread(target=self._read_until_stopped, name="read", daemon=True).start()
         while not self._is_stopping:
-            # asyncio stores these in the task that raised them, but also leaves the loop.
+            # If a task raises one of these, asyncio stores it in the task but also exits
+            # run_forever(), so enter the loop again.
             with contextlib.suppress(SystemExit, KeyboardInterrupt):
                 self._loop.run_forever()
 
@@ -61,7 +63,7 @@ class LoopWorker(Worker):
                 scope.interrupt()
                 signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGURG)
         elif command == "ping":
-            # Runs need both the loop and a thread to make progress.
+            # Answer through the loop and then a thread, because runs need both to make progress.
             self._loop.call_soon_threadsafe(self._threads.calls.submit, self._events.put, ["pong"])
         elif command == "probe":
             self._loop.call_soon_threadsafe(self._events.put, ["turning"])
@@ -87,7 +89,8 @@ class LoopWorker(Worker):
             self._scopes[each.run_id] = JobScope(self._contexts[each.run_id], self._loop)
             self._unstarted[each.run_id] = each
         if timed := [each for each in assignments if each.timeout_seconds is not None]:
-            # Sent first: a job that holds the GIL would block the sender thread.
+            # Send before the jobs start, because a job that holds the GIL would block the sender
+            # thread.
             self._events.send(*(["began", each.run_id, now] for each in timed))
         self._loop.call_soon_threadsafe(self._start, assignments)
 
@@ -114,8 +117,9 @@ class LoopWorker(Worker):
         if self._children.has_started_any(run_id):
             outcome, has_left_any = self._children.end_run(outcome, shares_threads=True)
             if has_left_any or context.cancelled:
-                # A library may hold a handle to a killed process. Those of a stopped run may still
-                # be alive, and new runs must not postpone their end.
+                # Retire this worker. A library may still hold a handle to a killed process. A
+                # stopped run's processes may also be alive, and new runs must not postpone killing
+                # them.
                 self._events.put(["retire"])
         self._report(outcome)
 

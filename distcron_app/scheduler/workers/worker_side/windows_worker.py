@@ -35,16 +35,17 @@ class WindowsWorker(Worker):
     def _serve(self) -> None:
         capture.capture_descriptors()
         threading.Thread(target=self._read_commands, name="read", daemon=True).start()
-        # It waits for "stop", which the node sends once it has the outcome.
+        # Keep waiting until "stop", which the node sends once it has the outcome.
         while (assignment := self._work.get()) is not None:
             self._run(assignment, self._contexts[assignment.run_id])
 
     def _run(self, assignment: Assignment, context: JobContext) -> None:
         if assignment.delivery == TRANSACTIONAL:
-            resolve(self._options.transact)  # before the timeout begins
+            resolve(self._options.transact)  # Import it before the timeout begins.
         signal.signal(signal.SIGINT, lambda *_signal: self._stop_job(context))
         handle = int(os.environ.pop(INTERRUPT_VARIABLE))
-        # A database driver returns, and lets the handler run, only if its statement is cancelled.
+        # Also cancel the running statement: until the database driver returns, the signal handler
+        # cannot run.
         windows.Interrupt.listen(handle, then=lambda: self._cancel_statements(context))
         if assignment.timeout_seconds is not None:
             self._events.send(["began", assignment.run_id, self._clock.monotonic()])
@@ -64,6 +65,6 @@ class WindowsWorker(Worker):
             context.terminate("an interrupt")
 
     def _cancel_statements(self, context: JobContext) -> None:
-        # Outside job code, the statement may be the commit of a transactional run.
+        # Cancel only in job code. Outside it, the statement may be a transactional run's commit.
         if context.is_in_job:
             self._statements.cancel_once()

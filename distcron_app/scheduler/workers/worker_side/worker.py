@@ -42,7 +42,8 @@ from distcron_app.scheduler.workers.worker_side.leaks import LeakDetector
 
 # The size of psycopg's pool unless configured otherwise.
 _DEFAULT_POOL_SIZE = 4
-# The node kills an aborted worker a second after this, whatever its exit handlers are doing.
+# The time for an aborted worker's exit handlers before its SQL statements are cancelled. The node
+# kills the worker one second later.
 _CUT_OFF_SECONDS = 2.0
 
 
@@ -51,7 +52,7 @@ class Worker(abc.ABC):
 
     def __init__(self, link: socket.socket, options: WorkerOptions) -> None:
         self._link = link
-        link.setblocking(True)  # whatever socket.setdefaulttimeout() says
+        link.setblocking(True)  # Override any socket.setdefaulttimeout().
         self._options = options
         self._log_stream: TextIO | None = None
         self._clock = Clock()
@@ -133,7 +134,10 @@ class Worker(abc.ABC):
             self._work.put(assignment)
 
     def _abort(self) -> NoReturn:
-        """Exit in the middle of the jobs. The buffers also hold data of finished ones."""
+        """Exit in the middle of the jobs, after flushing buffers.
+
+        The flush matters because the buffers also hold data of jobs that have finished.
+        """
         try:
             list(self._take_unstarted())
             with contextlib.suppress(RuntimeError):  # a job may have used up the threads
@@ -144,7 +148,8 @@ class Worker(abc.ABC):
             os._exit(1)
 
     def _cut_off(self) -> None:
-        # How a job reacts to the error of its statement is not its outcome.
+        # Mute events first, so that a job's reaction to its cancelled statement is not reported as
+        # its outcome.
         self._events.mute()
         self._statements.cut_off()
 
@@ -156,7 +161,8 @@ class Worker(abc.ABC):
                 yield assignment
 
     def _create_context(self, assignment: Assignment) -> Assignment:
-        # The context exists before a thread is free, so that a cancel cannot miss it.
+        # Create the context before a thread takes the run, so that an early cancel still reaches
+        # it.
         self._contexts[assignment.run_id] = assignment.context(
             on_progress=self._reporter.progress, on_checkpoint=self._reporter.checkpoint
         )
@@ -176,7 +182,7 @@ class Worker(abc.ABC):
         return outcome
 
     def _check_descriptors(self, assignment: Assignment, outcome: Outcome) -> Outcome:
-        """Ask to be replaced if no descriptors are left, and then explain that in a failure."""
+        """Ask to be replaced if no descriptors are left, and add the cause to a failed outcome."""
         has_failed = outcome.state == "failed"
         may_report = self._options.reports_leaks and not self._leaking
         if may_report and self._leaks.is_exhausted(has_failed=has_failed):
@@ -207,7 +213,8 @@ class SharedWorker(Worker):
     def _serve(self) -> None:
         self._children.watch(self._leaks.note_open)
         for number in range(self._options.threads):
-            # Not daemonic: the threads that a job starts would inherit the flag.
+            # These are not daemon threads, because the threads that a job starts would inherit the
+            # flag.
             threading.Thread(target=self._run_jobs, name=f"job-{number}").start()
         self._read_commands()
 
@@ -218,7 +225,7 @@ class SharedWorker(Worker):
         except BaseException:  # noqa: BLE001 - a dead thread would leave its run open forever
             sys.excepthook(*sys.exc_info())
             os._exit(1)
-        self._work.put(None)  # for the next thread
+        self._work.put(None)  # Pass the stop marker on to the next thread.
         connections.close_all()
 
     def _run_one(self, assignment: Assignment) -> None:
@@ -231,7 +238,7 @@ class SharedWorker(Worker):
             self._events.put(["needs_process", assignment.job])
             outcome, has_left_any = self._children.end_run(outcome)
             if has_left_any:
-                # A library may still hold a handle to a process that no longer exists.
+                # Retire this worker, because a library may still hold a handle to a killed process.
                 self._events.put(["retire"])
         self._report(outcome)
 

@@ -29,7 +29,8 @@ SCHEDULE_STATES = {
     "finished": "exhausted",  # the label shown in tables
     "invalid": "invalid",
 }
-# argparse translates these with the standard library's gettext, bypassing Django.
+# Listed so that they are in the app's catalogue. argparse translates them with the standard
+# library's gettext, bypassing Django.
 ARGPARSE_MESSAGES = (
     gettext_noop("usage: "),
     gettext_noop("options"),

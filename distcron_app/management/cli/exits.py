@@ -78,7 +78,7 @@ def errors_as_exits() -> Iterator[None]:
 
 def _arguments_text(error: InvalidArguments) -> str:
     return "; ".join(
-        # The registry has a special key for errors about no single argument.
+        # ALL_ARGUMENTS is the key for errors that concern no single argument.
         f"{_('arguments') if parameter == ALL_ARGUMENTS else parameter}: {message}"
         for parameter, message in error.problems.items()
     )

@@ -50,12 +50,13 @@ def find_schedules(keys: Sequence[str]) -> list[Schedule]:
 
 
 def run_argument(text: str) -> int:
-    """Parse a run ID for argparse. The error for a schedule's key names its latest run."""
+    """Parse a run ID for argparse. Given a schedule's key, the error names its latest run."""
     try:
         return object_id(text)
     except argparse.ArgumentTypeError as error:
         latest = None
-        with contextlib.suppress(DatabaseError, ValueError):  # the usage error comes first
+        # A failed lookup must not hide the usage error.
+        with contextlib.suppress(DatabaseError, ValueError):
             newest = Run.objects.begun_or_due().of_schedule(OuterRef("pk")).newest()
             latest = Schedule.objects.filter(key=text).values_list(newest, flat=True).first()
         if latest is None:

@@ -12,7 +12,8 @@ from distcron_app.clock import Clock
 from distcron_app.management.cli.output.console import Console
 from distcron_app.models import Maintenance, Node, Run, RunQuerySet
 
-# Nodes claim until their next sweep. It is due within 3 s, and claims can put it off for 2 s more.
+# The time by which every node has noticed maintenance mode. Nodes claim until their next sweep,
+# which is due within 3 s, and claims can put it off for 2 s more.
 NOTICE_SECONDS = 6.0
 _POLL_SECONDS = 0.5
 _NAMED_RUNS = 5
@@ -31,14 +32,15 @@ def wait_until_idle(console: Console, timeout_seconds: float | None) -> WaitResu
     """Block until no run is active or can start, the mode ends, or the timeout passes."""
     clock, never_set = Clock(), threading.Event()
     started_at = clock.monotonic()
-    # A node that starts or wakes later reads the mode before its first claim.
+    # Only nodes that are active now need time to notice. A node that starts or wakes later reads
+    # the mode before its first claim.
     may_claim = Node.objects.scheduling().filter(state=Node.State.ACTIVE).exists()
     notice_seconds = NOTICE_SECONDS if may_claim else 0.0
     shown: Sequence[tuple[int, str]] = ()
     while True:
         seconds = clock.monotonic() - started_at
         runs = _list_active(_executing())
-        # After the runs, so that the mode is known to have been on when they were read.
+        # Read the mode after the runs, so that it is known to have been on when they were read.
         is_on = Maintenance.objects.on().exists()
         is_noticed = seconds >= notice_seconds
         is_idle = is_on and is_noticed and not runs
@@ -67,7 +69,7 @@ def _executing() -> RunQuerySet:
 
 
 def _warn_of_dead_nodes(console: Console) -> None:
-    # Without a live node, nothing would ever recover these runs.
+    # These runs are not waited for, because without a live node nothing would ever recover them.
     if runs := _list_active(Run.objects.exclude(node=None).exclude(node__in=Node.objects.leased())):
         message = _("Did not wait for these runs, because their nodes do not respond: %s")
         console.info(message % name_runs(runs), "yellow")

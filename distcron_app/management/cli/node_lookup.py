@@ -27,7 +27,8 @@ def find_nodes(query: str) -> list[Node]:
     Raise Exit if none matches.
     """
     members = list(Node.objects.scheduling().registered().order_by("name"))
-    # A sleeper that was replaced may still be running on its own host.
+    # Fall back to nodes with a lease: a sleeping node that was replaced may still be running on its
+    # own host.
     matches = _matching(members, query) or _matching(Node.objects.scheduling().leased(), query)
     if matches:
         return [node for node in matches if not node.retired_at] or matches

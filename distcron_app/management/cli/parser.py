@@ -25,7 +25,8 @@ def add_subcommands(parser: CommandParser, words: Collection[str] | None = None)
     parser.description = lazy(_description, str)()
     parser.epilog = _exit_codes()
     parser.formatter_class = HelpFormatter
-    # Python 3.14 suggests merely similar names, such as "pause" for "unpause".
+    # Turn off Python 3.14's suggestions, which offer merely similar names, such as "pause" for
+    # "unpause".
     vars(parser)["suggest_on_error"] = False
     subparsers = parser.add_subparsers(
         dest="verb", metavar="SUBCOMMAND", help=argparse.SUPPRESS, parser_class=SubcommandParser
@@ -35,7 +36,8 @@ def add_subcommands(parser: CommandParser, words: Collection[str] | None = None)
     for name in NAMES:
         aliases = [alias for alias, target in ALIASES.items() if target == name]
         if words is not None and not {name, *aliases}.intersection(words):
-            subparsers.add_parser(name, aliases=aliases, add_help=False)  # for error messages
+            # Add a stub, so that error messages still list this subcommand.
+            subparsers.add_parser(name, aliases=aliases, add_help=False)
             continue
         subcommand = load_subcommand(name)
         notes = (_("Also available as: %s") % alias for alias in aliases)

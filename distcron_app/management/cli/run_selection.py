@@ -212,6 +212,9 @@ def _show_matches(console: Console, batch: Batch) -> None:
 
 
 def _continuation(ended_by: datetime | None) -> str:
-    """Return the command for the rest. It leaves out the runs whose retry has failed by then."""
+    """Return the command that continues an interrupted batch.
+
+    ``--ended-by`` leaves out the runs that were already retried and have failed again since.
+    """
     command = current_command_line()
     return f"{command} --ended-by {ended_by.isoformat()}" if ended_by else command

@@ -106,7 +106,8 @@ def warn_about_zones(console: Console, result: ImportResult) -> None:
     )
     for name, given in result.wanted.columns.items():
         if isinstance(COLUMNS.get(name), InstantField) and (at := getattr(schedule, name)):
-            with contextlib.suppress(ValueError):  # Empty, or out of range in that zone.
+            # ValueError means that the value is empty, or out of range in the project's zone.
+            with contextlib.suppress(ValueError):
                 if to_utc(parse_datetime(given), times.zone_for_times(project)) != at.astimezone(
                     UTC
                 ):
@@ -116,12 +117,12 @@ def warn_about_zones(console: Console, result: ImportResult) -> None:
 
 
 def warn_without_runs(console: Console, result: ImportResult, *, dry_run: bool) -> None:
-    """Print a warning if the schedule has no run to come."""
+    """Print a warning if the schedule has no upcoming run."""
     if result.after is None:
         return
     schedule = copy.copy(result.after)
     if dry_run:
-        schedule.prepare_insert(database_now())  # plans it, and saves nothing
+        schedule.prepare_insert(database_now())  # Computes the next run without saving.
     if warning := no_run_warning(schedule, is_new=result.before is None):
         console.info(f"⚠ {warning}", "yellow")
 
@@ -171,7 +172,8 @@ def validate_cron_lines(
         for line in expression.splitlines()
         if line.strip()
     ]
-    for line in lines[:MAX_CRON_LINES]:  # a schedule refuses more
+    # Validate only up to the limit, because the schedule rejects further lines anyway.
+    for line in lines[:MAX_CRON_LINES]:
         try:
             build(kind="cron", cron=line, timezone=timezone, gap=gap, fold=fold)
         except TimetableError as error:

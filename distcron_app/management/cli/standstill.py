@@ -70,7 +70,7 @@ def warn_of_standstill(console: Console, *, has_queued_run: bool = False) -> Non
 
 def warn_of_nodes(console: Console, members: nodes.Membership) -> None:
     """Write the warnings that ``status`` and ``nodes`` share to stderr."""
-    # Both warnings are normal during a deploy, so a script that reads JSON is spared them.
+    # Omit the version and old-code warnings in JSON mode: both are normal during a deploy.
     codes = () if console.options.as_json else (node_warnings.VERSIONS, node_warnings.OLD_CODE)
     for finding in node_warnings.node_findings(members, *codes):
         fix = f". {finding.fix}" if finding.code == node_warnings.OLD_CODE else ""
@@ -84,7 +84,7 @@ def warn_of_nodes(console: Console, members: nodes.Membership) -> None:
 
 
 def _warn_of_pauses(console: Console, members: nodes.Membership) -> None:
-    """Write a line for each paused name, and for each node that ignores its pause."""
+    """Write a line for each paused node name, and for each node that ignores its pause."""
     for pause in members.pauses:
         name = f"{pause.name} ({pause.environment})" if pause.environment else pause.name
         line = _("Node %(name)s is paused.") % {"name": name} + f" “{pause.reason}” · {pause.by}"

@@ -36,7 +36,7 @@ STATE_CHANGE = record(
     schedules=array(CHANGED_STATE),
 )
 _MAX_COUNTS = 20
-# Reading whole rows would take a third of the time.
+# Load only these columns, because reading whole rows would take a third of the time.
 _COLUMNS = (
     "key",
     "job",
@@ -125,7 +125,10 @@ def selected_schedules(options: dict[str, Any]) -> list[Schedule]:
 
 
 def _unfinished_one_offs(schedules: Sequence[Schedule]) -> set[int]:
-    """Return the finished one-offs whose run can still give them a new time, or just has."""
+    """Return the ids of the finished one-offs that may still run again.
+
+    Either an open run can still give the schedule a new time, or one has just done so.
+    """
     ids = [each.pk for each in schedules if each.state == Schedule.State.EXHAUSTED]
     has_open_run = Exists(Run.objects.open().filter(schedule=OuterRef("pk")))
     one_offs = Schedule.objects.filter(pk__in=ids, kind=Schedule.Kind.ONCE)

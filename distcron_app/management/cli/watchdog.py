@@ -1,7 +1,8 @@
-"""Kills the command of ``locked`` or ``runscheduler --with`` when the process that holds it dies.
+"""Kill the command of ``locked`` or ``runscheduler --with`` if the process that started it dies.
 
-The holder runs this file as a script and keeps a pipe to it. The kernel closes the pipe however
-the holder ends. The script imports only the standard library, so that it starts in milliseconds.
+That process, the holder, runs this file as a script and keeps a pipe to it. The kernel closes the
+pipe however the holder ends. The script imports only the standard library, so that it starts in
+milliseconds.
 """
 
 from __future__ import annotations
@@ -18,7 +19,10 @@ _IGNORED_SIGNALS = ("SIGTERM", "SIGINT", "SIGHUP")
 
 
 class CommandWatchdog:
-    """The holder's side. Start the command with ``environment``, then call ``watch()``."""
+    """The holder's handle on the watchdog process.
+
+    Start the command with ``environment``, then call ``watch()``.
+    """
 
     def __init__(self, environment: Mapping[str, str] = os.environ) -> None:
         # Identifies the command's processes on Linux even after they have daemonized.
@@ -29,7 +33,7 @@ class CommandWatchdog:
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
             bufsize=0,
-            # A signal to the holder's process group must not reach it.
+            # Keep signals to the holder's process group from reaching the watchdog.
             start_new_session=True,
         )
 

@@ -52,7 +52,8 @@ class Command(BaseCommand):
     """Acquire the lock, run the command, forward signals to it and exit with its exit code."""
 
     help = "Run any command under a lock."
-    # It needs no database, and crontabs use it for programs unrelated to Django.
+    # Skip the system checks: this command needs no database, and crontabs use it for programs
+    # unrelated to Django.
     requires_system_checks: tuple[str, ...] = ()
     _command_argv: Sequence[str] = ()
 
@@ -140,7 +141,8 @@ class Command(BaseCommand):
             if options["verbosity"]:
                 self.stderr.write(_busy_message(error))
             return int(options["busy_exit_code"])
-        except ValueError as error:  # from lock(), or a TTL that the level does not allow
+        # ValueError comes from lock(), or from a TTL that the level does not allow.
+        except ValueError as error:
             raise Exit(USAGE, error) from error
 
     def _run_locked(self, held: Held, argv: Sequence[str], *, stop_on_loss: bool) -> int:
@@ -176,7 +178,7 @@ class _ChildProcess:
         self._process: subprocess.Popen[bytes] | None = None
         self._ended = threading.Event()
         self._pending_signals: list[int] = []
-        # One for each signal, because the command may ignore one and obey the other.
+        # Count each signal separately, because the command may ignore one and obey the other.
         self._stops = {int(signum): StopCounter() for signum in STOP_SIGNALS}
         self._clock = Clock()
 
@@ -197,7 +199,9 @@ class _ChildProcess:
         try:
             yield
             for requests in self._stops.values():
-                requests.wait_for_repeats()  # One would keep the lock from being released.
+                # A repeated signal after the handlers are restored would end this process before it
+                # releases the lock.
+                requests.wait_for_repeats()
         finally:
             for signum in caught:
                 signal.signal(signum, previous[signum])
@@ -235,7 +239,7 @@ class _ChildProcess:
         """Send SIGTERM to the process group, and SIGKILL after ten seconds."""
         kill_at = self._clock.monotonic() + _KILL_SECONDS
         self._send(signal.SIGTERM)
-        # The command may exit before its children.
+        # Wait for the whole group, because the command may exit before its children.
         while not (self.has_ended() and self._group_has_exited()):
             if self._clock.monotonic() >= kill_at:
                 self._send(signal.SIGKILL)
@@ -254,7 +258,7 @@ class _ChildProcess:
         if self._process is None:
             self._pending_signals.append(signum)
         elif not (signum == signal.SIGINT and self._has_terminal):
-            # A terminal has sent Ctrl-C to the command as well.
+            # SIGINT is not forwarded on a terminal, which sends Ctrl-C to the command itself.
             self._send(signum)
 
     def _send(self, signum: int) -> None:
@@ -271,7 +275,8 @@ class _ChildProcess:
             return True
         try:
             os.killpg(self._process.pid, 0)
-        except (ProcessLookupError, PermissionError):  # macOS: the latter if only zombies are left
+        # macOS raises PermissionError if only zombies are left.
+        except (ProcessLookupError, PermissionError):
             return True
         return False
 

@@ -26,7 +26,8 @@ from distcron_app.scheduler.workers.spawning import import_urlconf, run_if_worke
 from distcron_app.scheduler.workers.worker_signals import do_nothing
 from distcron_app.stop_signals import exit_on_stop_signals
 
-# A spawned worker imports this module too, and needs none of these.
+# These imports are deferred, because a spawned worker also imports this module and needs none of
+# them.
 if TYPE_CHECKING:
     from distcron_app.management.cli import arguments
     from distcron_app.management.node import assembly, node_options
@@ -65,7 +66,7 @@ class Command(BaseCommand):
     _relay: LogRelay | None = None
 
     def run_from_argv(self, argv: list[str]) -> None:
-        """Choose the role, because workers and a parent's children repeat this command line."""
+        """Dispatch on the process's role: workers and a parent's children repeat this command."""
         run_if_worker()
         if self._role.is_probe:
             return
@@ -78,7 +79,8 @@ class Command(BaseCommand):
         super().run_from_argv(argv)
 
     def add_arguments(self, parser: CommandParser) -> None:
-        # Not in create_parser(): django-configurations replaces it with one without keywords.
+        # Set these here and not in create_parser(), which django-configurations replaces with a
+        # version that takes no keyword arguments.
         parser.epilog = _epilog()
         parser.formatter_class = argparse.RawDescriptionHelpFormatter
         parser.description = _(
@@ -89,7 +91,8 @@ class Command(BaseCommand):
             action="store_true",
             help=_("on SIGHUP or schedulerctl restart, load new code and let running jobs finish"),
         )
-        # A released abbreviation of --help, which --hot-restart would make ambiguous.
+        # --h worked as an abbreviation of --help in earlier releases. Keep it, since --hot-restart
+        # would make it ambiguous.
         parser.add_argument("--h", action="help", dest="help", help=argparse.SUPPRESS)
         parser.add_argument(
             "--fresh",
@@ -153,13 +156,16 @@ class Command(BaseCommand):
         if options.conflict:
             raise CommandError(options.conflict, returncode=EXIT_USAGE)
         if options.sleep:
-            # A subclass may read these in handle().
+            # Store the resolved flags in the parsed options, because a subclass may read them in
+            # handle().
             parsed.update(fresh=True, sleep=options.sleeps, stays_awake=options.why_awake)
         if options.is_parent:
-            # The node runs the checks, and is restarted until they pass.
+            # The parent skips the system checks. The node runs them, and is restarted until they
+            # pass.
             return super().execute(*args, **(parsed | {"skip_checks": True}))
         if options.is_service:
-            # SIGHUP is meant for the parent and the server, even if every process gets it.
+            # Ignore SIGHUP in the node. It is meant for the parent and the server, even if every
+            # process gets it.
             for signum in signals_named("SIGHUP"):
                 signal.signal(signum, do_nothing)
         self._is_quiet = options.is_repeated
@@ -173,11 +179,13 @@ class Command(BaseCommand):
         """Run the system checks. An invalid schedule defined in code is only a warning."""
         if self._role.sleeper_id:
             import_urlconf()
-            # The settings may have changed during the sleep, and these checks are cheap.
+            # A woken node runs only distcron's checks, which are cheap. It cannot skip them,
+            # because the settings may have changed during the sleep.
             options["tags"] = ["distcron"]
         stderr = self.stderr
         if self._is_quiet:
-            # The same warnings would follow every trigger or wake. Errors are raised.
+            # Discard the warnings, which would repeat on every trigger or wake-up. Errors are still
+            # raised.
             self.stderr = OutputWrapper(io.StringIO())
         try:
             with definitions_tolerated():
@@ -186,7 +194,8 @@ class Command(BaseCommand):
             self.stderr = stderr
 
     def handle(self, *args: Any, **parsed: Any) -> None:
-        options = self._read_options(parsed)  # A subclass may have changed them since execute().
+        # Read the options again, because a subclass may have changed them since execute().
+        options = self._read_options(parsed)
         if options.is_parent:
             raise SystemExit(
                 self._run_site(options) if options.is_service else self._run_reloader()
@@ -226,7 +235,7 @@ class Command(BaseCommand):
             server = launch.parse_server(options.servers) if options.servers else None
         except ValueError as error:
             raise CommandError(f"--with: {error}", returncode=EXIT_USAGE) from error
-        # Invalid options are refused here. Invalid settings stop only the node.
+        # Refuse invalid options here, but ignore invalid settings, which stop only the node.
         with contextlib.suppress(ConfigurationError):
             _config(options)
         config = options.override(get_valid_config())
@@ -315,6 +324,7 @@ def _epilog() -> str:
 def _config(options: NodeOptions) -> Config:
     config = options.override(get_config())
     for error in consistency_errors(config):
-        # This node's options may conflict with settings that are valid for other nodes.
+        # Check again with the flags applied, which may conflict with settings that are valid for
+        # other nodes.
         raise CommandError(str(error), returncode=EXIT_USAGE)
     return config

@@ -32,9 +32,11 @@ class Command(BaseCommand):
     """Dispatches to a subcommand and converts errors into exit codes."""
 
     help = "Inspect and manage schedules, runs, nodes and locks."
-    # Inspection must work when checks fail, and "next" must not load the URLconf.
+    # Skip the system checks: inspection must work when they fail, and "next" must not load the
+    # URLconf.
     requires_system_checks: tuple[str, ...] = ()
-    # None under call_command(), which accepts the options of every subcommand as keywords.
+    # The command line's words, which select the subcommands to import. None under call_command(),
+    # which accepts the options of every subcommand as keywords.
     _words: list[str] | None = None
     _is_from_shell = False
 
@@ -78,7 +80,8 @@ class Command(BaseCommand):
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
             sys.exit(0)
         except Exception as error:
-            # Ctrl-C can break the cleanup of the code that it interrupts, such as Event.wait().
+            # Treat an error during Ctrl-C as an interruption. Ctrl-C can break the cleanup of the
+            # code that it interrupts, such as Event.wait().
             if isinstance(error.__context__, KeyboardInterrupt):
                 sys.exit(INTERRUPTED)
             raise

@@ -66,7 +66,8 @@ from distcron_app.transfer.sync import sync_after_migrate
 
 logger = logging.getLogger("distcron.scheduler")
 
-# Far more than an alert shows, so that the cut cannot expose half of a secret.
+# The length of the error that is sent to the parent. It is far more than an alert shows, so a
+# secret that the truncation splits, and masking then misses, never appears in the alert.
 _MAX_ERROR_LENGTH = 16_000
 
 
@@ -98,7 +99,8 @@ def run(
     )
     preload(uses_redis=config.uses_redis)
     follow_rotations()
-    # Before the node opens connections or starts threads, which would prevent forking.
+    # Start the workers before the node opens connections or starts threads, which would prevent
+    # forking.
     close_backends()
     start_log = relay.start if relay else lambda: None
     _start_workers(pool, config, console, start_log, from_command_line=options.from_command_line)
@@ -123,7 +125,9 @@ def errors_reported(role: Role) -> Iterator[None]:
         text = str(error)
         if not isinstance(error, CommandError | SystemExit):
             text = f"{type(error).__name__}: {text}"
-        if role.restart_id:  # The old node does not know the secrets that are new.
+        # Mask the error here, because the old node that stores it does not know this release's new
+        # secrets.
+        if role.restart_id:
             text = alert_sender.hide_secrets(get_valid_config(), text)
         if not text.isdigit():
             system.report_to_parent(role.link, error=text[:_MAX_ERROR_LENGTH])
@@ -191,7 +195,8 @@ def _run_loop(
         with code_watched(config, options, scheduler.report_code):
             return scheduler.run(watchdog, lambda: _report_ready(config, options))
     except (DatabaseError, InterfaceError) as error:
-        # Only at startup, as on a read-only standby: the loop handles its own errors.
+        # This happens only at startup, for example on a read-only standby. The loop handles its own
+        # errors.
         message = _("The node cannot start. %s") % describe_failure(error)
         raise CommandError(message, returncode=EXIT_DEPENDENCY_DOWN) from error
 
@@ -250,9 +255,11 @@ def _scheduler_class(config: Config, options: NodeOptions) -> Callable[..., Sche
 
 
 def _report_ready(config: Config, options: NodeOptions) -> None:
-    if options.role.restart_id is None:  # Otherwise, RestartRelay does after the first sweep.
+    # A node that replaces another is reported as ready by RestartRelay, after its first sweep.
+    if options.role.restart_id is None:
         system.report_to_parent(options.role.link, ready=True)
-    # A woken node has a run to start, and the parent has the list from before the sleep.
+    # A woken node skips this query: it has a run to start, and the parent still has the recipients
+    # from before the sleep.
     if options.is_service and not options.role.sleeper_id:
         _report_audiences(config, options.role.link)
 
@@ -298,7 +305,7 @@ def _start_workers(
     except PoolBroken as error:
         raise CommandError(str(error)) from error
     if isinstance(pool, FreshPool):
-        return  # the banner says so
+        return  # The banner reports this start method.
     if isinstance(console, JsonConsole):
         if method == "spawn":
             console("workers_spawned", reasons=hazards)

@@ -1,6 +1,6 @@
 """Notice that the code on a node's host is no longer the code that the node has loaded.
 
-It has its own thread, so that a slow file system delays neither a claim nor a heartbeat.
+The scan has its own thread, so that a slow file system delays neither a claim nor a heartbeat.
 """
 
 from __future__ import annotations
@@ -24,14 +24,18 @@ SCAN_SECONDS = 20.0
 
 
 class CodeWatch:
-    """Remembers the command's release links. ``pinned`` has those that a parent has resolved."""
+    """Detects moved release links and changed files.
+
+    ``pinned`` holds the links that a parent has already resolved.
+    """
 
     def __init__(
         self, command: Invocation, *, is_fresh: bool, pinned: Iterable[ReleaseLink] = ()
     ) -> None:
         links = find_release_links(command)
         self._links = {*links.followed, *links.bypassed, *pinned}
-        # A worker inherits the real working directory, not the path that a shell has recorded.
+        # Leave out PWD when finding the links that workers follow. A worker inherits the real
+        # working directory, not the path that a shell has recorded.
         environment = {name: value for name, value in command.environment.items() if name != "PWD"}
         self._followed = find_release_links(command._replace(environment=environment)).followed
         self._is_fresh = is_fresh
@@ -55,12 +59,13 @@ def code_watched(
         return
     is_fresh = config.worker_start_method == "fresh"
     watch = CodeWatch(original_invocation(), is_fresh=is_fresh, pinned=options.role.release)
-    # A woken node may send only one heartbeat.
+    # Report now: a node that has woken for one run may exit before the first scan.
     report(watch.read())
     stop = threading.Event()
 
     def scan() -> None:
-        # Each wake loads the files again, so they matter only if the node stays awake.
+        # Delay the first scan of a --sleep node. Each wake-up loads the files again, so changes
+        # matter only if the node stays awake.
         if options.sleeps and Clock().wait(stop, SCAN_SECONDS):
             return
         files = ProjectFiles(code_directories())

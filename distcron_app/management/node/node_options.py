@@ -25,7 +25,8 @@ class NodeOptions:
 
     fresh: bool = False
     sleep: bool = False
-    stays_awake: str = ""  # Replaces ``sleep`` after execute(), if the node cannot sleep.
+    # Why the node cannot sleep despite --sleep. execute() then sets this and clears ``sleep``.
+    stays_awake: str = ""
     hot_restart: bool = False
     reload: bool = False
     once: bool = False
@@ -91,7 +92,7 @@ class NodeOptions:
 
     @property
     def is_parent(self) -> bool:
-        """Return whether the node is to run in a child, which repeats this command line."""
+        """Return whether this process is the parent, whose child repeats the command as a node."""
         return (self.reload or self.is_service) and self.role.link is None
 
     @property

@@ -1,7 +1,8 @@
-"""The contents of the project's Python files, cheap enough to compare again and again.
+"""Detect changes to the project's Python files, cheaply enough to check repeatedly.
 
-Directories are walked because the node's own modules lack a new ``jobs.py`` and whatever only its
-workers import. Unlike the watcher of ``--reload``, this must cope with a production host's data.
+Directories are walked, because the node's imported modules do not include a new ``jobs.py`` or
+anything that only its workers import. Unlike the watcher of ``--reload``, this must cope with the
+data directories of a production host.
 """
 
 from __future__ import annotations
@@ -21,9 +22,10 @@ from distcron_app.management.parent.sources import may_hold_code, source_roots
 
 _NEVER_RUN = ("tests", "tests.py", "conftest.py", "migrations")
 _ASSETS = ("locale", "static", "templates")
-# A larger directory holds data, unless it is a package or has manage.py.
+# A directory with more entries is skipped as data, unless it is a package or has manage.py.
 _MAX_ENTRIES = 500
-# Times of files can be this coarse, so a directory that changed more recently may do so unnoticed.
+# A directory's listing is cached only once its modification time is this old. File times can be
+# this coarse, so a further change within that period might not alter them.
 _SETTLED_SECONDS = 3.0
 _ABSENT = (FileNotFoundError, NotADirectoryError, PermissionError)
 
@@ -71,7 +73,8 @@ class ProjectFiles:
     def _walk(self, directory: str, *, parent_has_code: bool = True) -> Iterator[str]:
         files, children = self._entries(directory)
         yield from files
-        # One level may lack files, as "management" does without an __init__.py.
+        # Descend through one level without Python files, such as "management" without an
+        # __init__.py.
         if files or (parent_has_code and os.path.basename(directory) not in _ASSETS):
             for child in children:
                 yield from self._walk(child, parent_has_code=bool(files))
@@ -111,7 +114,8 @@ def _list(directory: str) -> tuple[list[str], list[str]]:
             if entry.is_dir(follow_symlinks=False):
                 children.append(entry.path)
             elif entry.name.endswith(".py") and (entry.is_file() or not os.path.exists(entry)):
-                # A link's target can appear later, without a change to this directory.
+                # Include broken links: a target can appear later, without a change to this
+                # directory.
                 files.append(entry.path)
     return files, [] if is_virtualenv else children
 

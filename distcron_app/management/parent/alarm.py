@@ -15,7 +15,7 @@ from distcron_app.management.parent import posix
 from distcron_app.platforms.origin import Invocation
 
 _FAILING_SECONDS = 60
-# A node that crashes as soon as it is ready has not recovered.
+# How long a node must stay ready to count as recovered, since it may crash right after starting.
 _RECOVERED_SECONDS = 10
 # The sender runs again after these delays, for the reminders and for failed deliveries.
 _FIRST_DELAY_SECONDS = 30
@@ -48,18 +48,22 @@ class NodeAlarm:
         self._send_at = math.inf
         self._delay_seconds = _FIRST_DELAY_SECONDS
         self.sender: posix.Child | None = None
-        # From the last node that worked, in case the sender cannot read the schedules.
+        # The recipients reported by the last node that worked, in case the sender cannot read the
+        # schedules.
         self.audiences: list[object] = []
         os.set_inheritable(plan.state_file, False)
 
     def use_project(self, node: Invocation, project: dict[str, Any]) -> None:
-        """Follow a deploy, which may delete the first release. See ``describe_project()``."""
+        """Send future alerts from the new release, because a deploy may delete the first one.
+
+        ``project`` is the result of ``alert_sender.describe_project()``.
+        """
         request = {**self._plan.request, **project, "command": node.arguments}
         sender = node._replace(arguments=project["sender"])
         self._plan = dataclasses.replace(self._plan, sender=sender, request=request)
 
     def note_failure(self, *, error: str, code: int | None, loading_seconds: float = 0.0) -> None:
-        """Record that a node has failed. The time that it has spent loading in vain counts too."""
+        """Record that a node has failed. The failure is dated from when it began to load."""
         if not self._failure:
             since = self._clock.now() - timedelta(seconds=loading_seconds)
             self._failure = {"since": since.isoformat()}
@@ -78,13 +82,14 @@ class NodeAlarm:
         if is_node_ready:
             self._ready_at = min(self._ready_at, now)
         if now - self._ready_at >= _RECOVERED_SECONDS and not self._has_recovered:
-            # Even without a failure: the usual cure is a deploy, which restarts the command.
+            # Plan a recovery notice even if this process saw no failure. The usual fix is a deploy,
+            # which restarts the command, so the open alert may be from an earlier one.
             self._failure, self._has_recovered = None, True
             self._plan_sending(0)
         if now < self._send_at or (self.sender and self.sender.code is None):
             return
         if self._failure and has_node:
-            return  # this attempt may succeed
+            return  # Wait, because the node that is starting may succeed.
         if not (self._failure or os.fstat(self._plan.state_file).st_size):
             self._send_at = math.inf
             return

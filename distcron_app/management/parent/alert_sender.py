@@ -1,8 +1,8 @@
 """The process that reports a node that cannot start, or its recovery.
 
-It repeats the node's command, which then sends the messages without system checks. If the
-project does not load, it sends them itself, with the settings that the parent started with.
-The parent may be of another release, so new keys of its request are optional.
+It repeats the node's command, which then sends the messages without system checks. If the project
+does not load, this process sends them itself, with the settings that the parent started with. The
+parent may be of another release, so new keys of its request are optional.
 """
 
 from __future__ import annotations
@@ -43,17 +43,18 @@ if TYPE_CHECKING:
     from distcron_app.lifecycle import restarts
     from distcron_app.locks import lock_directory
     from distcron_app.notifications import http, node_alerts
-else:  # These need the settings.
+else:  # Deferred, because importing these requires configured settings.
     restarts = deferred("distcron_app.lifecycle.restarts")
     lock_directory = deferred("distcron_app.locks.lock_directory")
     http = deferred("distcron_app.notifications.http")
     node_alerts = deferred("distcron_app.notifications.node_alerts")
 
 _TIMEOUT_SECONDS = 120
-# A project's code may exit with 0 while it loads.
+# The exit code that shows that the project has sent the alert. It is not 0, because a project's
+# code may exit with 0 while it loads.
 _EXIT_HANDLED = 86
 _CONFIG_FIELDS = ("notify", "notify_on", "notify_remind_hours", "environment")
-_MAX_DEPTH = 6  # settings may refer to themselves
+_MAX_DEPTH = 6  # Limits recursion, because settings may refer to themselves.
 _NOT_SECRET = {"AUTH_USER_MODEL": False, "PWD": False}
 
 
@@ -75,7 +76,7 @@ def plan_alarm(
     }
     return AlarmPlan(
         sender=node._replace(arguments=request["sender"]),
-        # Without the project's own types, which the parent could not unpickle.
+        # The JSON round trip removes the project's own types, which the parent could not unpickle.
         request=json.loads(json.dumps(request)),
         state_file=_open_state(config.lock_path, name),
     )
@@ -134,7 +135,8 @@ def main() -> None:
 def send_from_project() -> int:
     """Run in the project that ``main`` has started, and return the exit code."""
     request = json.load(sys.stdin.buffer)
-    # Whatever keeps the node from starting, such as the project's router, must not stop its alert.
+    # Ignore any error. Whatever keeps the node from starting, such as the project's database
+    # router, must not also stop its alert.
     with contextlib.suppress(Exception), response_deadline():
         limit_connections()
         failure = request["failure"]
@@ -180,7 +182,7 @@ def _cause(request: dict[str, Any], config: Config, load_error: str) -> str:
 
 
 def _fail_restarts(request: dict[str, Any]) -> None:
-    """Answer the requests that wait for a node, as when a sleeper wakes to broken code."""
+    """Fail the pending restart requests, as when a sleeping node wakes to broken code."""
     parent_id = UUID(request["parent_id"])
     for each in restarts.pending_restarts(parent_id):
         restarts.end_restarts(parent_id, each.pk, error=_cause(request, get_valid_config(), ""))
@@ -189,7 +191,8 @@ def _fail_restarts(request: dict[str, Any]) -> None:
 def _store(request: dict[str, Any], notified: dict[str, str]) -> None:
     data = json.dumps(notified).encode() if notified else b""
     _overwrite(request["state_file"], data)
-    # The next command opens the path, and a cleanup of temporary files may have removed it.
+    # Also write the state by path. The next command opens that path, and a cleanup of temporary
+    # files may have removed the file that is open here.
     if directory := request.get("state_directory"):
         with contextlib.suppress(OSError), open(_open_state(directory, request["key"])) as file:
             _overwrite(file.fileno(), data)
@@ -201,7 +204,10 @@ def _overwrite(descriptor: int, data: bytes) -> None:
 
 
 def _open_state(directory: str, name: str) -> int:
-    """Return a file that outlives the command if possible, for the recovery after a deploy."""
+    """Open the alert state file, or an anonymous file if the directory is unusable.
+
+    The file outlives the command, so that the recovery can be reported after a deploy.
+    """
     try:
         lock_directory.prepare_directory(directory)
         descriptor = os.open(os.path.join(directory, name), os.O_RDWR | os.O_CREAT, 0o600)
@@ -225,7 +231,10 @@ def project_settings() -> dict[str, Any]:
 
 
 def _plain(value: Any, depth: int) -> Any:
-    """Replace other objects with None. Even ``isinstance()`` would evaluate a lazy one."""
+    """Copy plain data, and replace other objects with None.
+
+    This uses ``type()``, because even ``isinstance()`` would evaluate a lazy object.
+    """
     kind = type(value)
     if depth and issubclass(kind, dict):
         return {key: _plain(value[key], depth - 1) for key in value if type(key) is str}

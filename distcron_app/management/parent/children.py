@@ -10,12 +10,13 @@ if TYPE_CHECKING:
 
 # A node goes through the first three. A "recording" process only marks a sleeping node as stopped.
 State = Literal["loading", "ready", "draining", "recording"]
-# Without --hot-restart, every child is "current". A "probe" finds out why a candidate has failed.
+# The child's part in a hot restart; without --hot-restart, it is always "current". A "probe" finds
+# out why a candidate has failed.
 Part = Literal["current", "candidate", "retired", "probe"]
 
 
 class ChildRecord:
-    """The process is killed unless it is ready or has exited within ``limit_seconds``."""
+    """A child process, which is killed unless it is ready or exits within ``limit_seconds``."""
 
     def __init__(
         self, process: system.Node, state: State, *, now: float, limit_seconds: float | None
@@ -25,7 +26,8 @@ class ChildRecord:
         self.part: Part = "current"
         self.started_at = now
         self.deadline = None if limit_seconds is None else now + limit_seconds
-        # A deploy changes the node but not its parent, so any field may be missing or unknown.
+        # The fields that the child has reported. A deploy changes the node but not its parent, so
+        # any field may be missing or unknown.
         self.report: dict[str, Any] = {}
         self._taken: dict[str, Any] = {}
         self.load_seconds: float | None = None

@@ -34,8 +34,8 @@ from distcron_app.scheduler.workers.processes import own_age_seconds
 
 _QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
 _SHELL_SYNTAX = re.compile(r"^\w+=|\$[\w{}]*|[|&;<>`]+")
-# They select the settings, which the server shares with the node. The second is from
-# django-configurations.
+# The variables that select the settings, which the server must share with the node. The second is
+# from django-configurations.
 _SETTINGS_VARIABLES = ("DJANGO_SETTINGS_MODULE", "DJANGO_CONFIGURATION")
 
 
@@ -51,7 +51,7 @@ def parse_server(commands: Sequence[str]) -> list[str]:
         message = _('%(text)r needs a shell. Use "%(shell)s", or quote it to pass it as text.')
         raise ValueError(message % {"text": syntax[0], "shell": native.SHELL_EXAMPLE})
     if not shutil.which(words[0]):
-        # A process manager does not activate the virtualenv.
+        # Also look in the virtualenv's scripts, because a process manager does not activate it.
         if program := shutil.which(words[0], path=sysconfig.get_path("scripts")):
             return [program, *words[1:]]
         message = _("%r was not found or is not executable. Install it, or give its full path.")
@@ -78,7 +78,7 @@ def run_site(
 ) -> int:
     """Be the parent of a node and any server. Without ``sources``, this replaces the process."""
     connections.close_all()
-    # Django puts TIME_ZONE in the environment, except on Windows.
+    # Only Windows needs an explicit zone. Elsewhere, Django puts TIME_ZONE in the environment.
     zone = None if IS_POSIX else timezone.get_default_timezone()
     log = ParentLog(messages=_messages(), as_json=as_json, node_name=config.label, zone=zone)
     if settings.DEBUG and server and not sources:
@@ -97,7 +97,8 @@ def run_site(
         log=log,
         alarm=plan_alarm(config, node, log, parent_id=parent_id) if is_slim else None,
         sleeps=sleeps,
-        # A node on Windows never reports readiness. Under --reload, it may be in a debugger.
+        # Set no load limit on Windows, where a node never reports readiness, or under --reload,
+        # where it may be stopped in a debugger.
         load_limit_seconds=START_SECONDS if is_slim else None,
         launch_seconds=own_age_seconds() if is_slim else 0.0,
     )
@@ -107,15 +108,17 @@ def run_site(
 
 
 def _add_hot_restart(plan: Plan, config: Config, parent_id: str) -> Plan:
-    # The children need a directory by name, because the parent's own may be deleted.
+    # Give the children their directory by name, because the parent's working directory may be
+    # deleted.
     node = plan.node._replace(directory=os.path.realpath(plan.node.directory or os.curdir))
     started_at, links = Clock().monotonic(), find_release_links(node)
     for link in links.bypassed:
-        if os.path.basename(link.path) == "current":  # Other links may be only shortcuts.
+        # Warn only about a link named "current". Other links may be mere shortcuts.
+        if os.path.basename(link.path) == "current":
             plan.log("warning", "release_pinned", link=link.path, release=link.target)
     server = plan.server
     if server:
-        # On SIGHUP, gunicorn changes to the directory that PWD named at its start.
+        # Set PWD, because on SIGHUP gunicorn changes to the directory that PWD named at its start.
         environment = {**server.environment, "PWD": os.getcwd()}
         server = links.unpin(Invocation(server.arguments, environment, os.getcwd()))
     alarm = plan_alarm(config, node, plan.log, topic="restart")
@@ -137,11 +140,13 @@ def _become_parent(plan: Plan) -> NoReturn:
 
 
 def _server_environment() -> dict[str, str]:
-    """Undo what loading has removed or changed, because the server loads the settings again.
+    """Return the server's environment, with the original values of changed or removed variables.
 
-    Added variables stay: some projects read their ``.env`` file only in ``manage.py``.
+    The server loads the settings again, and so needs them as they were. Added variables stay,
+    because some projects read their ``.env`` file only in ``manage.py``.
     """
-    # Without it, uWSGI 2.0 reloads on SIGTERM. A variable also reaches it behind a script.
+    # Without UWSGI_DIE_ON_TERM, uWSGI 2.0 reloads on SIGTERM instead of exiting. Unlike a flag, a
+    # variable also reaches a uWSGI that a script starts.
     environment = {"UWSGI_DIE_ON_TERM": "1", **os.environ, **original_environment()}
     for name in _SETTINGS_VARIABLES:
         if name in os.environ:
@@ -150,7 +155,10 @@ def _server_environment() -> dict[str, str]:
 
 
 def _reverted_variables() -> list[str]:
-    """Return the names whose new values the server does not get. Django sets TZ there too."""
+    """Return the variables whose new values the server does not get.
+
+    TZ is left out, because Django sets it in the server too.
+    """
     server = _server_environment()
     return sorted(name for name in os.environ if name != "TZ" and server[name] != os.environ[name])
 

@@ -8,17 +8,18 @@ from typing import NamedTuple
 from distcron_app.platforms.origin import take_variable
 from distcron_app.platforms.releases import ReleaseLink
 
-# For a node: the argument of ``system.stop_with_parent`` and ``system.report_to_parent``.
+# Set for a node. Holds the argument of ``system.stop_with_parent`` and ``system.report_to_parent``.
 VARIABLE = "DISTCRON_RELOADER_PIPE"
-# For the process that only sends the node's alert.
+# Set for the process that only sends the node's alert.
 ALERT_VARIABLE = "DISTCRON_NODE_ALERT"
-# For a node that is woken: its id.
+# Set for a node that is woken. Holds its id.
 SLEEPER_VARIABLE = "DISTCRON_SLEEPING_NODE"
-# For the process that only marks a sleeping node as stopped: its id.
+# Set for the process that only marks a sleeping node as stopped. Holds that node's id.
 STOP_VARIABLE = "DISTCRON_STOPPED_NODE"
-# For a node under --hot-restart: JSON with its parent's id and start, its request and its release.
+# Set for a node under --hot-restart. Holds JSON with the parent's id and start time, the restart
+# request and the release.
 HOT_RESTART_VARIABLE = "DISTCRON_HOT_RESTART_ROLE"
-# For the process that only shows why the project does not load.
+# Set for the process that only shows why the project does not load.
 PROBE_VARIABLE = "DISTCRON_LOAD_PROBE"
 
 

@@ -26,10 +26,11 @@ if TYPE_CHECKING:
     from distcron_app.management.parent.sources import SourceWatcher
 
 _POLL_SECONDS = 0.5
-# uvicorn raises the stop signal again after its graceful shutdown, and uWSGI without a master
-# process exits with 30.
+# The server's exit codes that mean a clean stop. uvicorn raises the stop signal again after its
+# graceful shutdown, and uWSGI without a master process exits with 30.
 _STOPPED_CODES = (0, 30, *(128 + signum for signum in STOP_SIGNALS))
-# A terminal that closes sends SIGHUP a little before or after it disappears.
+# A SIGHUP this close to the terminal's disappearance means that the terminal has closed. The signal
+# can come a little before or after.
 _HANGUP_SECONDS = 3
 
 
@@ -47,7 +48,7 @@ class Parent:
         clock = clock or Clock()
         self._plan = plan
         self._system = system
-        # Unlike an Event, it is safe to use in a signal handler.
+        # A SimpleQueue is safe to use in a signal handler, unlike a threading.Event.
         self._wakeups: queue.SimpleQueue[None] = queue.SimpleQueue()
         self._stops = StopCounter(clock)
         self._terminal = _Terminal(system, clock)
@@ -84,8 +85,8 @@ class Parent:
         return self.exit_code()
 
     def handlers(self) -> dict[str, Callable[[int, Any], None]]:
-        # Handlers forward at once: a node that was also signalled directly would take a late
-        # copy for a second request.
+        # The handlers forward signals at once. A node that was also signalled directly would
+        # mistake a late copy for a second stop request.
         if not self._plan.is_service:
             return {
                 **dict.fromkeys(("SIGTERM", "SIGINT"), self._forward_stop_signal),
@@ -101,7 +102,7 @@ class Parent:
         }
 
     def step(self) -> bool:
-        """Look after the children once, and return whether to continue."""
+        """Poll the children once, and return whether to continue."""
         nodes, server = self._nodes, self._server
         self._reap()
         self._stop_if_terminal_closed()
@@ -127,7 +128,8 @@ class Parent:
             return self._nodes.code
         if not self._stops.count or self._server.code not in _STOPPED_CODES:
             return self._server.code
-        # A node that was still starting has died of the signal, or has failed with no job running.
+        # Any other code counts as success. It means that a node that was still starting died of the
+        # signal, or that a node failed with no job running.
         return self._nodes.code if self._nodes.code in DRAINED_CODES else 0
 
     def _poll_alarms(self) -> None:
@@ -186,7 +188,8 @@ class Parent:
         if self._nodes.is_asleep:
             self._plan.log("info", "node_asleep")
         for child in self._nodes.children:
-            if child.process.report().get("ready"):  # The signal would kill a loading node.
+            # Signal only ready nodes, because SIGUSR1 would kill one that is still loading.
+            if child.process.report().get("ready"):
                 child.process.send(signum)
 
     def _on_upgrade_signal(self, signum: int, frame: object) -> None:
@@ -194,7 +197,7 @@ class Parent:
 
 
 class _Terminal:
-    """Tells the SIGHUP of a closing terminal from a request to reload."""
+    """Distinguishes the SIGHUP of a closing terminal from a request to reload."""
 
     def __init__(self, system: ModuleType, clock: Clock) -> None:
         self._system = system

@@ -21,14 +21,16 @@ if TYPE_CHECKING:
     from distcron_app.management.parent import system
     from distcron_app.management.parent.sources import SourceWatcher
 
-# Marking a sleeping node as stopped takes a load of the project, however short the drain period is.
+# The minimum time allowed for marking a sleeping node as stopped. That requires loading the
+# project, however short the drain period is.
 _MIN_STOP_SECONDS = 15.0
 
 
 class NodeSupervisor:
-    """Keeps a record of each process until it exits. ``code`` counts for the command's exit code.
+    """Starts nodes, and keeps a record of each process until it exits.
 
-    Signal handlers may call ``stop()`` and ``interrupt()`` in the middle of ``poll()``.
+    ``code`` is the nodes' contribution to the command's exit code. Signal handlers may call
+    ``stop()`` and ``interrupt()`` in the middle of ``poll()``.
     """
 
     def __init__(
@@ -92,7 +94,7 @@ class NodeSupervisor:
         if not self.is_stopping:
             self._start_if_needed()
             return True
-        self._drain()  # The signal may have come while a node was being started.
+        self._drain()  # Drain again, in case the signal came while a node was being started.
         if self._sleeper and not self.children:
             self._record_stop(self._sleeper)
         return bool(self.children)
@@ -119,7 +121,8 @@ class NodeSupervisor:
         if self.replacer and not self.is_stopping:
             self.replacer.poll(child)
         if child.part == "current" and child.take_new("ready"):
-            if self.replacer:  # A candidate also takes the place of a node that has exited.
+            # Cancel any planned restart, because a candidate also replaces a node that has exited.
+            if self.replacer:
                 self._start_at = None
             self.policy.note_load(child.load_seconds or 0.0)
             self.policy.has_worked = True
@@ -150,10 +153,11 @@ class NodeSupervisor:
 
     def _on_unexpected_exit(self, node: ChildRecord, code: int) -> None:
         if code == 0:
-            self._forget_sleeper()  # It was drained while it slept.
+            self._forget_sleeper()  # The node was drained while it slept.
         verdict = self.policy.judge_exit(node)
         if verdict == "end_command" and self.children:
-            # Exiting would stop the retired nodes' jobs, so no process manager can start a node.
+            # Restart the node here instead of exiting for the process manager to do it, because
+            # exiting would stop the retired nodes' jobs.
             seconds = self._plan_restart(self._clock.monotonic() - node.started_at)
             self._plan.log("warning", "node_restarting", code=code, seconds=seconds)
             return

@@ -11,7 +11,11 @@ from distcron_app.platforms.releases import ReleaseLinks
 
 
 class HotRestartPlan(NamedTuple):
-    """``alarm`` reports a failed restart. It is separate, so that it cannot hide a failed node."""
+    """The parent's settings for ``--hot-restart``.
+
+    ``alarm`` reports a failed restart. It is separate from the node's alarm, so that it cannot hide
+    a failed node.
+    """
 
     parent_id: str
     links: ReleaseLinks

@@ -24,16 +24,17 @@ from distcron_app.platforms import native, signals_named
 from distcron_app.platforms.origin import Invocation
 from distcron_app.scheduler.workers.worker_signals import stop_signals
 
-# For processes that outlive the server, such as the child of a shell. gunicorn waits as long.
+# How long to wait for processes that outlive the server, such as the child of a shell. gunicorn
+# waits as long.
 _LEFTOVER_SECONDS = 30.0
 _TELL_SECONDS = 2.0
 
 
 class Child:
-    """A process in its own session, which gets signals for the parent's group only if forwarded.
+    """A process in its own session, which gets the parent's group signals only if forwarded.
 
-    Otherwise, Ctrl-C would stop gunicorn at once. Unlike a background process group, another
-    session can still read from the terminal, as a debugger does.
+    In the parent's session, Ctrl-C would stop gunicorn at once. Unlike a background process group,
+    another session can still read from the terminal, as a debugger does.
     """
 
     def __init__(self, command: Sequence[str], **options: Any) -> None:
@@ -67,7 +68,7 @@ class Child:
 
 
 class Node(Child):
-    """Has a link to the parent, through which it reports and learns that the parent has died."""
+    """A node process, with a link on which it reports and learns of the parent's death."""
 
     def __init__(self, command: Invocation, **options: Any) -> None:
         self._link, theirs = socket.socketpair()
@@ -75,13 +76,16 @@ class Node(Child):
         self._received = b""
         self._pipes: list[int] = []
         with theirs:
-            theirs.setblocking(True)  # whatever socket.setdefaulttimeout() says
+            theirs.setblocking(True)  # Override any socket.setdefaulttimeout().
             env = {**command.environment, lifeline.VARIABLE: str(theirs.fileno())}
             options |= {"env": env, "cwd": command.directory, "pass_fds": [theirs.fileno()]}
             super().__init__(command.arguments, **options)
 
     def tell(self, **fields: object) -> None:
-        """Send a message to a node under ``--hot-restart``. Any other would take it for a stop."""
+        """Send a message to a node under ``--hot-restart``.
+
+        Any other node would treat the message as a request to stop.
+        """
         data = json.dumps(fields).encode() + b"\n"
         with contextlib.suppress(OSError):
             while data and select.select([], [self._link], [], _TELL_SECONDS)[1]:
@@ -111,7 +115,10 @@ class Node(Child):
 
 
 class Server(Child):
-    """Has the descriptors that the command inherited. A watchdog kills it if the parent dies."""
+    """The web server, which inherits the command's descriptors.
+
+    A watchdog kills it if the parent dies.
+    """
 
     def __init__(self, command: Invocation) -> None:
         self._leftover_deadline: float | None = None
@@ -169,11 +176,13 @@ def stop_with_parent(pipe: int, on_message: Callable[[Any], None] | None = None)
 
     def watch() -> None:
         rest = b""
-        with contextlib.suppress(ConnectionResetError):  # it has left a report unread
+        # The link is reset if the parent exits with a report unread.
+        with contextlib.suppress(ConnectionResetError):
             while (data := os.read(pipe, 65536)) and on_message:
                 *lines, rest = (rest + data).split(b"\n")
                 for line in lines:
-                    with contextlib.suppress(ValueError):  # the parent has given up halfway
+                    # Skip a partial message, which the parent has given up sending.
+                    with contextlib.suppress(ValueError):
                         on_message(json.loads(line))
         os.kill(os.getpid(), signal.SIGTERM)
 
@@ -198,10 +207,10 @@ def reap(children: Iterable[Child]) -> None:
 
 def scratch_file(data: bytes) -> BinaryIO:
     """Return a file without a name, to read ``data`` from."""
-    import tempfile  # It would enlarge the waiting parent.
+    import tempfile  # Imported here, to keep the waiting parent's memory small.
 
-    # In memory if possible, which also works in a read-only container. Many builds of Python lack
-    # os.memfd_create().
+    # Prefer /dev/shm, which also works in a read-only container. os.memfd_create() is not used,
+    # because many builds of Python lack it.
     with contextlib.suppress(OSError):
         return _filled(tempfile.TemporaryFile(dir="/dev/shm"), data)
     return _filled(tempfile.TemporaryFile(), data)
@@ -240,7 +249,8 @@ def has_terminal() -> bool:
 @contextlib.contextmanager
 def terminal_restored() -> Iterator[None]:
     """Restore the terminal's modes: a debugger that is stopped at its prompt leaves echo off."""
-    import termios  # Windows lacks it, and must be able to import this module.
+    # Imported here, because Windows has no termios and must be able to import this module.
+    import termios
 
     modes = termios.tcgetattr(0) if _is_in_foreground() else None
     yield
@@ -251,7 +261,8 @@ def terminal_restored() -> Iterator[None]:
 
 def print_if_possible(line: str) -> None:
     """Write a short line to standard output, or drop it if the stream is full or closed."""
-    # A terminal can answer a background write with SIGTTOU, which would be passed on.
+    # Block SIGTTOU, which a terminal can send after a background write. The parent would forward it
+    # to the server.
     with contextlib.suppress(OSError), native.signals_blocked([signal.SIGTTOU]):
         _readable, writable, _broken = select.select([], [1], [], 0)
         if writable:
@@ -265,9 +276,10 @@ def _filled(file: BinaryIO, data: bytes) -> BinaryIO:
 
 
 def _enter_environment(environment: Mapping[str, str], parent: int) -> None:
-    """Run between fork and exec, the first moment at which the server's pid is known."""
+    """Set the server's environment between fork and exec, when its pid is first known."""
     os.environ.update(environment)
-    os.environ.pop("LISTEN_PIDFDID", None)  # an optional second check of LISTEN_PID
+    # LISTEN_PIDFDID is an optional second check of LISTEN_PID, and still identifies the parent.
+    os.environ.pop("LISTEN_PIDFDID", None)
     for name in PID_VARIABLES:
         if environment.get(name) == str(parent):
             os.environ[name] = str(os.getpid())

@@ -1,6 +1,6 @@
-"""Report why the project has not loaded, from inside the process that has tried.
+"""Report why the project did not load, from inside the process that tried to load it.
 
-Only that process knows the secrets that are new in its release.
+Only that process knows the secrets that are new in its release, and so can mask them.
 """
 
 from __future__ import annotations
@@ -18,8 +18,10 @@ def report_error() -> None:
     """Call this under ``python -i``, after the main script has raised an exception."""
     error = sys.last_value
     if isinstance(error, SystemExit) and not isinstance(error.code, str):
-        return  # The reason was printed, as for a flag that the release does not know.
-    # If the settings have failed, their values so far are only in the traceback's modules.
+        # The reason is already on standard error, as for a flag that the release does not know.
+        return
+    # Look for secrets in the traceback's modules too. If the settings module has failed, its values
+    # so far are only there.
     sources = [
         {name: value for name, value in frame.f_globals.items() if name.isupper()}
         for frame, _line in traceback.walk_tb(sys.last_traceback)

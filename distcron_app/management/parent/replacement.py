@@ -74,8 +74,8 @@ class Replacer:
     def next_command(self) -> Invocation:
         """Return the command for a start after a sleep or a crash.
 
-        It stays on the release that last worked, because the present one may be broken. While
-        loads fail, it tries the two in turn.
+        The command stays on the release that last worked, because the one that is linked now may be
+        broken. While loads fail, it alternates between the two.
         """
         is_deleted = not all(os.path.isdir(link.target) for link in self._release)
         may_move = is_deleted or (self._awaits_load and self._tried == self._release)
@@ -113,7 +113,8 @@ class Replacer:
             self.has_failed, self._answered_hangups = True, self._sent_hangups
             if self._restart_alarm:
                 self._restart_alarm.note_failure(error=failure["error"], code=None)
-        # A crash does not void its request, which may be for the release that ends the crashes.
+        # A crashed node's restart request is still served, because it may be for the release that
+        # ends the crashes.
         if node.process.code in DRAINED_CODES or self._having("candidate", "probe"):
             return
         if request := node.take_new("restart"):
@@ -157,7 +158,8 @@ class Replacer:
     def _start_probe(self, code: int) -> None:
         """Load the project again, to read an error that came before the command could report it.
 
-        A node's own standard error is not captured, because its log handlers would keep the file.
+        A node's own standard error cannot be captured for this, because its log handlers would keep
+        writing to the capture file.
         """
         command = self._command(self._tried, None)
         command.environment[lifeline.PROBE_VARIABLE] = "1"

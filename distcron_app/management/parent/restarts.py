@@ -15,14 +15,17 @@ _FIRST_DELAY_SECONDS = 1
 _MAX_DELAY_SECONDS = 30
 # A node that has lived this long resets the backoff.
 _STABLE_SECONDS = 60
-# Bounds how long a hung load can delay the first start after a repair.
+# The highest load limit, which bounds how long a hung load can delay the first start after a fix.
 _MAX_LOAD_SECONDS = 960
 
 Verdict = Literal["end_command", "stay_stopped", "await_edit", "restart"]
 
 
 class RestartPolicy:
-    """A node never ends a command that has a server. ``has_worked`` is whether any was ready."""
+    """Decides what follows a node's exit. A node's exit never ends a command with a server.
+
+    ``has_worked`` is True once any node has been ready.
+    """
 
     def __init__(self, plan: Plan, *, reloads: bool) -> None:
         self._plan = plan
@@ -30,7 +33,8 @@ class RestartPolicy:
         self._delay_seconds = _FIRST_DELAY_SECONDS
         self.has_worked = False
         self.load_limit_seconds = plan.load_limit_seconds
-        # A node loads the project, and may then wait for spawned workers to do the same.
+        # Count the launch time twice: a node loads the project, and may then wait for spawned
+        # workers to do the same.
         self.note_load(2 * plan.launch_seconds)
 
     def note_load(self, seconds: float) -> None:
@@ -47,7 +51,7 @@ class RestartPolicy:
         if code in DRAINED_CODES:
             return "stay_stopped" if self._plan.server else "end_command"
         if self._reloads and code == _EXIT_ERROR and not node.has_loaded:
-            return "await_edit"  # an error in the code
+            return "await_edit"  # The project's code has an error.
         return "restart" if self._plan.server or self.has_worked else "end_command"
 
     def next_delay(self, lived_seconds: float) -> int:

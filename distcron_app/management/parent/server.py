@@ -13,14 +13,16 @@ if TYPE_CHECKING:
     from distcron_app.management.parent import system
 
 _EXIT_USAGE = 2
-# Longer than the 30 s that gunicorn gives its workers by default.
+# A server that takes this long to stop is reported. It is longer than the 30 s that gunicorn gives
+# its workers by default.
 _SLOW_STOP_SECONDS = 35
 
 
 class ServerSupervisor:
-    """Does nothing without a ``command``.
+    """Starts and stops the server. Does nothing without a ``command``.
 
-    At its deadline, a serving server is stopped, and a stopping one is reported but not killed.
+    At the deadline, a server that is still serving is stopped, and one that is already stopping is
+    reported but not killed.
     """
 
     def __init__(
@@ -41,7 +43,7 @@ class ServerSupervisor:
         self.code = 0
 
     def poll(self, *, is_stopping: bool) -> None:
-        """Start the server, at first and after SIGHUP has killed it. Any other exit is its end."""
+        """Start the server, and restart it if SIGHUP has killed it. Any other exit is final."""
         if self.process and self.process.code is not None:
             self._on_exit(self.process, self.process.code, is_stopping=is_stopping)
         if self._command and self.state == "serving" and not (self.process or is_stopping):

@@ -1,6 +1,6 @@
-"""Speak to systemd for the server, because it listens only to the process that it has started.
+"""Relay the server's messages to systemd, which listens only to the process that it started.
 
-The node has no say, so that its failure or its drain cannot restart the site.
+The node sends none, so that its failure or its drain cannot make systemd restart the site.
 """
 
 from __future__ import annotations
@@ -20,16 +20,18 @@ SERVER_ONLY_VARIABLES = (
     *(NOTIFY_VARIABLE, "WATCHDOG_USEC", "WATCHDOG_PID"),
     *("LISTEN_FDS", "LISTEN_FDNAMES", "LISTEN_PID"),
 )
-# Most servers never report that they are ready. gunicorn and uWSGI do so sooner.
+# The server counts as ready after this time, because most servers never report it. gunicorn and
+# uWSGI report it sooner.
 _SILENT_SECONDS = 5.0
-# The parent remains the main process, and may start the server again. systemd discards a
-# message that has a barrier beside other lines; receiving the barrier here has released its sender.
+# Messages that are not relayed. MAINPID and STOPPING are dropped because the parent remains the
+# main process, and may start the server again. BARRIER is dropped because systemd discards a
+# message that has it beside other lines; receiving it here has already released its sender.
 _DROPPED = ("MAINPID", "STOPPING=", "BARRIER=")
 _CREDENTIALS = struct.Struct("iII")
 
 
 class ServiceRelay:
-    """Passes on the server's messages, and sends those that it leaves out.
+    """Relays the server's systemd messages, and sends those that the server does not.
 
     It does nothing unless ``environment`` names systemd's socket. Give ``variables`` to the server.
     """
@@ -72,7 +74,8 @@ class ServiceRelay:
                 size = socket.CMSG_SPACE(_CREDENTIALS.size)
                 data, ancillary, _flags, _address = self._socket.recvmsg(4096, size)
                 sender, _user, _group = _CREDENTIALS.unpack(ancillary[0][2])
-                # Any process on the host can write to an abstract socket.
+                # Accept only the server's session, because any process on the host can write to an
+                # abstract socket.
                 if os.getsid(sender) == server_pid:
                     lines += data.decode(errors="replace").splitlines()
         return [line for line in lines if not line.startswith(_DROPPED)]

@@ -15,12 +15,13 @@ from distcron_app.scheduler.liveness.systemd import ALIVE_FILE_VARIABLE
 # A node is started this long, plus twice its last load time, before it is needed.
 _LEAD_SECONDS = 5.0
 _MAX_LEAD_SECONDS = 30.0
-# The parent vouches for a waking node for this long. Then the node has to touch the file itself.
+# The parent keeps touching the liveness file for this long after a wake-up. After that, the node
+# has to touch it itself.
 _LOADING_SECONDS = 30.0
 
 
 class Sleeper:
-    """Lasts from a node's report that it sleeps until the next node is ready.
+    """A sleeping node, from its report that it sleeps until the next node is ready.
 
     ``report`` is from ``describe_sleep()``, and ``pipe`` is the node's wake-up pipe.
     """
@@ -33,7 +34,8 @@ class Sleeper:
         self._pipe = pipe
         self._clock = clock
         lead = min(_LEAD_SECONDS + 2 * load_seconds, _MAX_LEAD_SECONDS)
-        # Both clocks: one can be stepped, and the other stops while a virtual machine is paused.
+        # Wake by whichever clock is first. The wall clock can be stepped, and the monotonic one
+        # stops while a virtual machine is paused.
         self._wake_at_monotonic = report["monotonic"] - lead
         self._wake_at_timestamp = report["timestamp"] - lead
         self._woken_at = math.inf
@@ -59,7 +61,11 @@ class Sleeper:
                 Path(path).touch()
 
     def close(self, *, keeps_path: bool = False) -> None:
-        """Keep the path if the node's row still says that it sleeps, to show that nobody waits."""
+        """Close the wake-up pipe, and remove its path unless ``keeps_path``.
+
+        Keep the path if the node's row still says that it sleeps. The pipe then has no reader,
+        which shows that no parent is waiting.
+        """
         if not keeps_path:
             with contextlib.suppress(OSError):
                 os.unlink(self._path)
@@ -72,7 +78,7 @@ class Sleeper:
             bool(poller.poll(0))
             or self._clock.monotonic() >= self._wake_at_monotonic
             or self._clock.now().timestamp() >= self._wake_at_timestamp
-            # The temporary directory has been cleaned. The node makes a new pipe.
+            # The temporary directory was cleaned, so wake the node to create a new pipe.
             or not os.path.exists(self._path)
         )
 

@@ -58,9 +58,10 @@ def source_roots() -> list[Path]:
     paths = [app.path for app in apps.get_app_configs()]
     paths.append(getattr(settings, "BASE_DIR", ""))
     for name, module in list(sys.modules.items()):
-        # An ordinary look-up would execute a lazily loaded module.
+        # Use getattr_static(), because an ordinary lookup would execute a lazily loaded module.
         file = None if "." in name else inspect.getattr_static(module, "__file__", None)
-        # The directory of a script such as django-admin holds no project code.
+        # Require ".py", because the directory of a script such as django-admin holds no project
+        # code.
         if isinstance(file, str) and file.endswith(".py"):
             paths.append(str(Path(file).parent))
     roots = {Path(path).resolve() for path in paths if path and not is_library(str(path))}
@@ -79,7 +80,7 @@ def snapshot(roots: Collection[Path]) -> Snapshot:
     files = {}
     for root in roots:
         for path in _python_files(root):
-            with contextlib.suppress(OSError):  # An editor may be replacing it.
+            with contextlib.suppress(OSError):  # An editor may be replacing the file.
                 status = path.stat()
                 files[str(path)] = (status.st_mtime_ns, status.st_size)
     return files

@@ -38,12 +38,13 @@ class Child(ProcessTree):
 class Server(Child):
     def __init__(self, command: Invocation) -> None:
         program, *arguments = command.arguments
-        # Windows would look beside the base interpreter first, and so leave the virtualenv.
+        # Resolve the program on PATH first. Windows would look beside the base interpreter, and so
+        # leave the virtualenv.
         argv = [shutil.which(program) or program, *arguments]
         super().__init__(argv, gets_ctrl_c=True, env=command.environment, stdout=1, stderr=2)
 
     def stop(self) -> None:
-        """Do nothing: it has had the same key press."""
+        """Do nothing: the server gets the same key press from the console."""
 
     def clean_up(self) -> bool:
         self.kill_group()
@@ -88,7 +89,7 @@ terminal_restored = contextlib.nullcontext
 
 
 def wait(wakeups: queue.SimpleQueue[None], seconds: float) -> None:
-    time.sleep(seconds)  # a wait on a queue would delay the handler of Ctrl-C
+    time.sleep(seconds)  # Waiting on the queue would delay the Ctrl-C handler.
 
 
 def reap(children: Iterable[Child]) -> None:
@@ -111,7 +112,7 @@ def is_under_nohup() -> bool:
 
 
 def has_terminal() -> bool:
-    """Windows ends the processes of a console that closes, so there is nothing to watch."""
+    """Always return True, because Windows itself ends the processes of a closed console."""
     return True
 
 

@@ -74,7 +74,8 @@ class Stream:
         self.encoding = getattr(file, "encoding", None) or "utf-8"
         if self.is_tty and not supports_utf8():
             self.encoding = "ascii"
-        # If not, as in a pipe on Windows, a document needs its own escapes to stay whole.
+        # If the stream is not UTF-8, as in a pipe on Windows, a document such as JSON must use its
+        # own escapes, or write() would replace some of its characters.
         self.is_utf8 = codecs.lookup(self.encoding).name == "utf-8"
 
     def write(self, line: str, *, end: str = "\n") -> None:

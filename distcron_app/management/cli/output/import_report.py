@@ -59,8 +59,9 @@ _OUTCOMES = {
 class ImportSource:
     """The parsed input of an import. ``switch_off`` disables source entries by index.
 
-    ``removed`` holds the schedules whose entries are gone, and ``pauses`` those that it pauses.
-    ``twice_warning`` replaces the warning about entries that stay enabled; "" omits it.
+    ``removed`` holds the schedules whose entries are gone, and ``pauses`` those of them that the
+    import pauses. ``twice_warning`` replaces the warning about entries that stay enabled; "" omits
+    it.
     """
 
     verb: str

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from distcron_app.operations.batches import Batch
 
 _BAR_CELLS = 20
-_LINE_EVERY_SECONDS = 10.0  # if stderr is not a terminal
+_LINE_EVERY_SECONDS = 10.0  # The interval of progress lines if stderr is not a terminal.
 
 
 def bar(percent: float, cells: int = _BAR_CELLS) -> str:

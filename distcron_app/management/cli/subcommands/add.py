@@ -192,7 +192,8 @@ def _reject_interval(text: str) -> None:
         message = _("%(text)r is an interval. Replace it with --set interval_seconds=%(seconds)d.")
         raise Exit(USAGE, message % {"text": text, "seconds": seconds})
     if days:
-        # Unlike elapsed seconds, this kind keeps its time of day when DST begins or ends.
+        # Suggest a calendar interval for whole days. Unlike elapsed seconds, it keeps its time of
+        # day when DST begins or ends.
         flags = (
             f"--set kind=calendar --set calendar_every={days} "
             "--set calendar_date=YYYY-MM-DD --set calendar_time=HH:MM"

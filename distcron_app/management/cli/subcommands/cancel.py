@@ -53,7 +53,8 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
-    # Until 0.4.0, --force was short for --force-color, so it must not prevent a cancellation.
+    # If --force does not apply, it is ignored instead of rejected. Until 0.4.0 it was short for
+    # --force-color, so existing commands must still cancel.
     force = options.get("force")
     if selects_all(options):
         if force:

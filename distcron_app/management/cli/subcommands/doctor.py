@@ -72,7 +72,8 @@ def add_arguments(parser: CommandParser) -> None:
         metavar="DURATION",
         help=_("First wait for nodes that are starting, for at most this long (default: 60 s)."),
     )
-    # A released abbreviation of --wide, which --wait would make ambiguous.
+    # --w worked as an abbreviation of --wide in earlier releases. Keep it, since --wait would make
+    # it ambiguous.
     parser.add_argument(
         "--w", dest="wide", action="store_true", default=argparse.SUPPRESS, help=argparse.SUPPRESS
     )
@@ -123,22 +124,27 @@ def handle(console: Console, options: dict[str, Any]) -> None:
 
 
 def _wait(console: Console, limit: float) -> list[Finding]:
-    limit = _WAIT_SECONDS if limit is True else limit  # from call_command(wait=True)
+    # call_command(wait=True) passes True instead of a number.
+    limit = _WAIT_SECONDS if limit is True else limit
     text = _("Waiting up to %g s for the nodes.") % limit
     return wait_for_nodes(limit, Clock(), lambda: console.info(text))
 
 
 def _check_start_method() -> list[Finding]:
-    """Examine this process as a node examines itself, before the other checks open connections.
+    """Check this process for fork hazards as a node would. Call it before opening connections.
 
-    Under ``call_command()``, the process has done more than load the project, so it tells nothing.
+    The check is skipped under ``call_command()``, where the process has done more than load the
+    project and the result would be meaningless.
     """
     if not IS_POSIX or "schedulerctl" not in sys.orig_argv or setting_errors():
         return []
     from distcron_app.scheduler.workers.node_side.startup import find_hazards
 
-    with contextlib.suppress(Exception):  # a node would not start, and the other checks say why
-        run_checks()  # which import the URLconf, and Pillow for an ImageField
+    # If the system checks raise, a node would not start, and doctor's other checks report why.
+    with contextlib.suppress(Exception):
+        # Run the system checks as a node does, because they import the URLconf, and Pillow for an
+        # ImageField.
+        run_checks()
     close_backends()
     used, megabytes = os.times(), resident_mb(os.getpid()) or 0.0
     method = get_config().worker_start_method

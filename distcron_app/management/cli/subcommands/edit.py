@@ -109,7 +109,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         result = _edit_interactively(console, schedule, actor, dry_run=options["dry_run"])
     _show(console, result, dry_run=options["dry_run"])
     for change in result.links:
-        # The editor's text has no incoming links.
+        # Do not report incoming links that were kept, because the editor's text never lists them.
         if change.outcome != "kept" or change.link.parent == schedule.key:
             console.info(str(change))
     warn_about_job(console, result)

@@ -93,7 +93,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
             "Run without the flag to see the error, then fix the line or comment it out."
         )
         raise Exit(USAGE, message % parsed.unreadable[0])
-    # The report words this one according to --pause-removed.
+    # Drop the warning about removed entries. The report adds its own, worded according to
+    # --pause-removed.
     removal = removal_warning(parsed.removed)
     warnings = [*encoding_warnings(data), *(each for each in parsed.warnings if each != removal)]
     if not (options["timezone"] or options["tz"]):

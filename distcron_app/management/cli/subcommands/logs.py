@@ -115,7 +115,7 @@ class _Follower:
         text, is_tty = self._line + new, self._console.out.is_tty
         self._line = text.rpartition("\n")[2]
         if "\r" in self._line and not is_tty:
-            # A pipe cannot take text back, so it gets a redrawn line once that is complete.
+            # A pipe cannot overwrite text, so hold back a redrawn line until it is complete.
             text = text.removesuffix(self._line)
         if not text:
             return

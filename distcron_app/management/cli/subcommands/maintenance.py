@@ -69,7 +69,8 @@ def add_arguments(parser: CommandParser) -> None:
         metavar="SECONDS",
         help=_("With --wait: exit 7 after this time. Maintenance mode stays on."),
     )
-    # A released abbreviation of --wide, which --wait would make ambiguous.
+    # --w worked as an abbreviation of --wide in earlier releases. Keep it, since --wait would make
+    # it ambiguous.
     hidden = argparse.SUPPRESS
     parser.add_argument("--w", action="store_true", dest="wide", default=hidden, help=hidden)
     add_dry_run(parser)

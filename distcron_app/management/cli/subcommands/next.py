@@ -171,10 +171,11 @@ def _preview_expressions(
 
 def _scheduled_times(schedule: Schedule, start: str | None, now: datetime) -> Iterable[datetime]:
     if start is not None:
-        # --from is inclusive, and the number of runs before it is unknown.
+        # Start just before --from, which is inclusive. Pass runs=None, because the number of runs
+        # before that time is unknown.
         after = _start(start, schedule.timezone) - timedelta(microseconds=1)
         return times_from(schedule, schedule.first_after(after), runs=None)
-    # A due occurrence that no node has claimed yet still comes next.
+    # Start from the stored next run if there is one, even if it is due and not yet claimed.
     return Prediction(schedule, now, from_now=not schedule.upcoming(1))
 
 
@@ -200,7 +201,8 @@ def _show_table(
         for occurrence in upcoming
     ]
     columns = [Column(title="") for _place in range(4)] + [Column(title="", flexible=True)]
-    if all(each.due_at == each.scheduled_at for each in upcoming):  # no start column
+    # Drop the start column if every run starts at its scheduled time.
+    if all(each.due_at == each.scheduled_at for each in upcoming):
         rows, columns = [[*row[:3], row[4]] for row in rows], [*columns[:3], columns[4]]
     console.table(columns, rows, has_header=False)
 

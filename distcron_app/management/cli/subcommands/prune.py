@@ -54,7 +54,7 @@ SCHEMAS: Schemas = {"prune": [record(_RESULT), record(_RESULT, protected=COUNT)]
 
 @dataclasses.dataclass(slots=True, kw_only=True)
 class _Counts:
-    """The JSON keys of the result."""
+    """The result's counts. The field names are its JSON keys."""
 
     runs: int
     prunable: int

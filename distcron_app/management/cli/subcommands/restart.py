@@ -80,7 +80,9 @@ def add_arguments(parser: CommandParser) -> None:
 
 def handle(console: Console, options: dict[str, Any]) -> None:
     user = authorize(options, actions.RESTART_NODE)
-    if not options["nodes"]:  # First, so that a node that registers meanwhile is not missed.
+    # Request the restart of starting nodes before listing the registered ones, so that a node that
+    # registers in between is not missed.
+    if not options["nodes"]:
         restart_starting_nodes(
             drain_seconds=options["drain_seconds"], reason=options["reason"], **actor_kwargs(user)
         )
@@ -113,7 +115,8 @@ def _warn_of_unsynced(console: Console) -> None:
     try:
         problems = code_problems()
     except Exception:
-        # Validators are the project's code, and a warning must not fail a deploy.
+        # Only log the error: validators are the project's code, and a warning must not fail a
+        # deploy.
         logger.exception("deploy_check_failed")
         return
     for problem in problems[:_MAX_PROBLEMS_SHOWN]:
@@ -138,7 +141,10 @@ def _describe_no_nodes() -> str:
 
 
 def _select_nodes(console: Console, queries: list[str]) -> list[Node]:
-    """Return one node of each parent. A name means another environment's node only if it must."""
+    """Return one node for each parent process.
+
+    A name selects another environment's node only if it matches none in this environment.
+    """
     running = Node.objects.registered().exclude(state=Node.State.DRAINING)
     here = list(running.scheduling().here())
     selected = [] if queries else here
@@ -183,7 +189,7 @@ def _wait(console: Console, restarts: list[RestartProgress], timeout: float) -> 
             with response_deadline():
                 update_progress(restarts, clock.monotonic())
         except (OperationalError, InterfaceError):
-            connection.close()  # The nodes outlast an outage, so wait for them.
+            connection.close()  # Keep waiting, because the nodes survive an outage.
         for each in restarts:
             if each.outcome is None and clock.monotonic() >= deadline:
                 message = _("It was not replaced within %g s, but still may be. Check its log.")
@@ -191,7 +197,7 @@ def _wait(console: Console, restarts: list[RestartProgress], timeout: float) -> 
 
 
 def _print_results(console: Console, restarts: list[RestartProgress]) -> list[RestartProgress]:
-    """Print those that have ended, and return the others."""
+    """Print the restarts that have ended, and return the pending ones."""
     for each in restarts:
         if each.outcome == "replaced":
             text = _("Node %s was replaced.") % each.node.name

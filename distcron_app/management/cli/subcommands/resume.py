@@ -52,7 +52,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     missed = _MISSED.get(options["missed"], options["missed"] or "")
     paused = [each for each in selected_schedules(options) if actions.RESUME.applies_to(each)]
     is_catch_up = missed in Schedule.CatchUp.values
-    # A catch-up is refused as a whole. Otherwise --all skips what the user may not resume.
+    # A catch-up needs permission for every selected schedule. Without one, --all skips the
+    # schedules that the user may not resume.
     required = paused if is_catch_up or not options["all"] else None
     user = authorize(options, actions.RESUME, required, missed=missed)
     if is_catch_up:
@@ -67,7 +68,10 @@ def handle(console: Console, options: dict[str, Any]) -> None:
 
 
 def _advice(options: dict[str, Any]) -> str:
-    """Say how to run a dropped one-off. Without a confirmation, it is too late for --missed."""
+    """Say how to run a dropped one-off.
+
+    ``--missed`` is suggested only if the user can still back out, in a dry run or at the prompt.
+    """
     if options["dry_run"] or (options["all"] and not options["yes"]):
         return _("To run the missed runs, add --missed latest.")
     return _("To run a skipped one-off: python manage.py schedulerctl run KEY")

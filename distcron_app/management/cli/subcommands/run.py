@@ -50,7 +50,7 @@ EXAMPLES = (
 SCHEMAS: Schemas = {"run": [record(dry_run=BOOLEAN, run=RUN)]}
 
 _POLL_SECONDS = 0.25
-_PROGRESS_SECONDS = 10.0  # between progress lines if stderr is not a terminal
+_PROGRESS_SECONDS = 10.0  # The interval of progress lines if stderr is not a terminal.
 _BAR_CELLS = 10
 _CLEAR_LINE = "\r\x1b[K"
 

@@ -183,7 +183,7 @@ def _format_call(job: str, arguments: dict[str, Any]) -> str:
 
 def _show_run(console: Console, run_id: int) -> None:
     details = read_run_details(run_id)
-    if details is None:  # pruned since it was looked up
+    if details is None:  # The run was pruned after it was looked up.
         raise Exit(NOT_FOUND, _("run %d: not found, or its history was pruned.") % run_id)
     if console.options.as_json:
         console.json("show", **serialize_run_details(details))

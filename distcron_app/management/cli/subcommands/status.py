@@ -273,7 +273,7 @@ def _count_and_keys(ids: list[int], health: Health) -> str:
 
 
 def _history_row(label: str, count: int) -> list[Cell | str]:
-    """Past failures are a warning; only a schedule that is still failing is unhealthy."""
+    """Return the row for past failures, which are only a warning and not unhealthy."""
     if not count:
         return _row(True, label, "0")
     return [states.cell("warn", _("warning")), label, str(count)]

@@ -58,8 +58,8 @@ SCHEMAS: Schemas = {
     ]
 }
 
-MAX_RUNS = 1000  # limit for --since
-_PAST_LINES = 10  # per past run, if several runs are shown
+MAX_RUNS = 1000  # The most runs that --since shows.
+_PAST_LINES = 10  # The lines shown for each past run, if several runs are shown.
 _STATE_CELLS = 12
 _POLL_SECONDS = 0.5
 # Runs commit out of ID order, so each poll rereads this many IDs.
@@ -197,7 +197,7 @@ class _Tail:
                 cursor.last_event = started
             for line in self._last_lines(run, lines, is_past=cursor.last_event is None):
                 self._output(run, line)
-            # A start follows a claim at once, so printing both would only add noise.
+            # Do not print the claim: the start follows at once, so it would only add noise.
             if run.state != Run.State.CLAIMED and cursor.last_event != (phase, run.attempt):
                 self._event(phase, run, run.finished_at or run.started_at or run.due_at)
                 cursor.last_event = (phase, run.attempt)

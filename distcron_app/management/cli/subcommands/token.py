@@ -145,7 +145,7 @@ def _create(console: Console, options: dict[str, Any]) -> None:
     except ValueError as error:
         raise Exit(USAGE, str(error)) from None
     if console.options.as_json:
-        # A dry-run token was rolled back and would never authenticate.
+        # Hide a dry run's token, which was rolled back and would never authenticate.
         data = _serialize(token) | ({"id": None, "hint": ""} if dry_run else {})
         console.json("token", dry_run=dry_run, token=data, text=None if dry_run else text)
         return

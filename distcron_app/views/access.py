@@ -66,7 +66,7 @@ def in_admin(view: Callable[..., Any], site: AdminSite) -> Callable[..., Any]:
         with in_site(site.name):
             return view(request, *args, **kwargs)
 
-    # Read by LoginRequiredMiddleware.
+    # LoginRequiredMiddleware reads this attribute, and redirects to the admin site's login page.
     vars(wrapper)["login_url"] = reverse_lazy("admin:login", current_app=site.name)
     return wrapper
 
@@ -90,7 +90,11 @@ def required_login(request: HttpRequest) -> str | None:
 
 
 def redirect_to_login(request: HttpRequest, login: str) -> HttpResponseRedirect:
-    """Like Django's function, whose module cannot be imported without the auth app."""
+    """Redirect to ``login``, with the current URL as ``next``.
+
+    Django's ``redirect_to_login()`` is not used, because its module cannot be imported without the
+    auth app.
+    """
     url = urlsplit(resolve_url(login))
     query = QueryDict(url.query, mutable=True)
     query["next"] = request.get_full_path()
@@ -111,6 +115,10 @@ def _admits(name: str, request: HttpRequest) -> bool:
 
 
 def _has_own_page(path: str) -> bool:
-    """Return whether a pattern matches the path, other than one that matches any name there."""
+    """Return whether the login path has a URL pattern of its own.
+
+    A catch-all pattern does not count. It is recognized by also matching the path with another word
+    in place of "login".
+    """
     match, other = is_valid_path(path), is_valid_path(path.replace("/login/", "/other/"))
     return match is not False and (other is False or other.route != match.route)

@@ -27,7 +27,7 @@ _HEADERS = {
     "Cache-Control": f"public, max-age={_CACHE_SECONDS}",
     "Content-Security-Policy": "default-src 'none'; frame-ancestors 'none'",
     "X-Content-Type-Options": "nosniff",
-    # Badges are embedded in other sites.
+    # Allow other sites to embed badges.
     "Cross-Origin-Resource-Policy": "cross-origin",
 }
 
@@ -57,7 +57,8 @@ def show_badge(request: HttpRequest, key: str) -> HttpResponse:
         return _text(_("Badge not found. Copy its URL from the schedule page."), 404)
     language = request.GET.get("lang", settings.LANGUAGE_CODE)
     try:
-        # LANGUAGES may list neither Django's default, "en-us", nor the dashboard's fallback.
+        # Always accept LANGUAGE_CODE and "en", the dashboard's fallback. LANGUAGES may list
+        # neither: Django's default code, "en-us", is not in it.
         if language not in (settings.LANGUAGE_CODE, "en"):
             language = translation.get_supported_language_variant(language)
     except LookupError:

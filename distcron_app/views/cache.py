@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class CacheEntry(Generic[T]):
-    """A value, its monotonic load time, and the change number at which it was loaded."""
+    """A cached value, with the monotonic time and ``Membership.changed`` at which it was loaded."""
 
     value: T
     at: float
@@ -26,8 +26,9 @@ class CacheEntry(Generic[T]):
 class QueryCache(Generic[T]):
     """Cache the result of ``load`` for ``seconds``, per language.
 
-    One thread reloads at a time while the others get the stale entry, however old. A caller that
-    has seen a newer change number waits instead, so users always see their own changes.
+    One thread reloads at a time, while other threads get the stale entry, however old. A caller
+    that has seen a newer change number (``Membership.changed``) waits for the reload instead, so
+    users always see their own changes.
     """
 
     def __init__(self, load: Callable[..., T], seconds: float, clock: Clock | None = None) -> None:

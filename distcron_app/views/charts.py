@@ -72,7 +72,8 @@ class TimelinePage(SingleZonePage):
         if until is not None:
             self.poll_seconds = SLOW_POLL_SECONDS if until > now else 0
             return timeline.TimeRange(start=until - length, end=until, now=now)
-        # Advance in imperceptible steps, so that the ETag does not change on every poll.
+        # Round the time up to an imperceptible step, so that the ETag does not change on every
+        # poll.
         step = length / 360
         now += -(now - datetime.fromtimestamp(0, UTC)) % step
         end = now + length / 40

@@ -15,7 +15,7 @@ _is_probing = ContextVar("distcron_is_probing", default=False)
 
 
 class ScheduleKey(StringConverter):
-    """Any key: forms require a slug, but application code can store other text.
+    """A converter for any schedule key: forms require a slug, but code can store other text.
 
     A key that cannot be a path segment is written as "~" followed by its base64url encoding.
     """
@@ -55,7 +55,7 @@ def _is_project_route(rest: str) -> bool:
         for root in ("/api/", f"/{translation.get_language()}/api/"):
             match = is_valid_path(f"{root}locks")
             if match and "distcron" in match.app_names:
-                # APPEND_SLASH redirects to the second form.
+                # Also try the path with a trailing slash, to which APPEND_SLASH would redirect.
                 return bool(is_valid_path(root + rest) or is_valid_path(f"{root}{rest}/"))
         return False
     finally:

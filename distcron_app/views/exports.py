@@ -91,7 +91,8 @@ def _iter_runs(search: RunSearch) -> Iterator[Run]:
     return islice(chain.from_iterable(search.all_pages()), MAX_EXPORT_ROWS)
 
 
-# The same names as in the CLI's JSON output. New columns go last, for readers that count them.
+# The columns have the same names as in the CLI's JSON output. Add new columns at the end, because
+# consumers may read them by position.
 _COLUMNS = (
     *("id", "schedule", "schedule_name", "job", "arguments", "state", "reason", "error"),
     *("attempt", "node", "queue", "trigger", "triggered_by", "backfill", "scheduled_at"),

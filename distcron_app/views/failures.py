@@ -18,7 +18,10 @@ _groups = {
 
 
 class FailuresPage(Page):
-    """Failed and lost runs by job and error, or one of these groups by schedule, newest first."""
+    """Failed and lost runs grouped by job and error, newest first.
+
+    If the query selects one of these groups, its runs are grouped by schedule instead.
+    """
 
     permission = "view_run"
     section = "failures"
@@ -42,7 +45,8 @@ class FailuresPage(Page):
             cached = _groups[days].get(since, changed=self.membership.changed)
             groups, listed = cached.value, {group.error for group in cached.value}
             context["read_at"] = self.read_at(cached)
-            # Without a row of its own, such a silence could not be ended.
+            # List the silences whose error is not on this page, so that the user can still end
+            # them.
             context["other_silences"] = [silences[key] for key in silences if key not in listed]
         return context | {
             "groups": failures.with_silences(groups, silences),

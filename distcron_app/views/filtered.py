@@ -24,13 +24,14 @@ _MAX_NAME_LENGTH = 200
 
 
 class FilteredPage(Page):
-    # The parameter that takes the id of a schedule that was entered by name.
+    # The query parameter that receives the schedule's id when the user enters a name.
     schedule_parameter: ClassVar[str] = "schedule"
 
     def get(self, request: HttpRequest, **kwargs: Any) -> HttpResponseBase:
         if not self.is_poll and (changes := self._picked_times() | self._named_schedule()):
             response = HttpResponseRedirect("?")
-            # The constructor refuses the long URL of a long search.
+            # Set the header directly, because HttpResponseRedirect() rejects the very long URL that
+            # a long search produces.
             response["Location"] = self._url_with(changes)
             return response
         return super().get(request, **kwargs)
@@ -54,7 +55,7 @@ class FilteredPage(Page):
         changes: dict[str, str] = {}
         for name in ("since", "until"):
             day, at = f"{name}_date", f"{name}_time"
-            # A time without a date is left for the form to refuse.
+            # Do not convert a time without a date, so that the form reports it as an error.
             if day in query and (query[day] or not query.get(at)):
                 value = DateTimePicker().value_from_datadict(query, None, name)
                 changes |= {name: value, day: "", at: ""}

@@ -30,7 +30,7 @@ _DST_LOOKAHEAD = timedelta(days=14)
 
 
 class ForecastPage(SingleZonePage):
-    """Expected runs in the next 24 hours with peaks and DST changes, and those of any period."""
+    """The expected runs, peaks and DST changes ahead, and a list of the runs in any period."""
 
     permission = "view_schedule"
     section = "forecast"
@@ -110,7 +110,7 @@ class ForecastPage(SingleZonePage):
 def _agenda(
     form: ForecastFilters, planned: Iterable[PlannedRuns]
 ) -> tuple[list[Entry], dict[str, Any]]:
-    """Return a page of the list that the valid form asks for, and the context around it."""
+    """Return a page of the upcoming runs that the valid form selects, and its context."""
     data = form.cleaned_data
     job, pk, page = data["job"], data["schedule_id"], data["page"] or 1
     matching = (runs for runs in planned if job in ("", runs.job) and pk in (None, runs.pk))
@@ -148,7 +148,7 @@ def _entry_row(
 
 
 def _periods(form: ForecastFilters) -> list[tuple[str, bool, str]]:
-    """Return the label of each ready-made period, whether it is shown, and its query string."""
+    """Return ``(label, is selected, query string)`` for each preset period."""
     tomorrow = str(form.now.astimezone(form.zone).date() + timedelta(days=1))
     shown = form.data.get("since", ""), form.data.get("until", "")
     return [

@@ -18,7 +18,7 @@ from distcron_app.views.charting import last_hour
 from distcron_app.views.page import Page
 
 _locks = QueryCache(possibly_stuck_locks, 10)
-# Exact latencies would change the ETag on every poll.
+# Latencies are rounded up to these values, because exact ones would change the ETag on every poll.
 _LATENCY_BUCKETS_MS = (1, 2, 5, 10, 20, 50, 100, 200, 500, 1000, 5000)
 
 
@@ -57,7 +57,7 @@ class LatencyPage(Page):
         try:
             return _locks.get((), self.membership.now).value
         except ConfigurationError:
-            return None  # reported on the locks page
+            return None  # The locks page reports the configuration error.
 
 
 def _latency_bucket(milliseconds: float | None) -> int | None:

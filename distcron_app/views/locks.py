@@ -15,7 +15,8 @@ from distcron_app.views.cache import QueryCache
 from distcron_app.views.page import FAST_POLL_SECONDS, Page
 
 _LOCKS_SHOWN = 300
-_SAMPLE_SECONDS = 0.02  # this page does not show the sampled latency
+# Keep the Redis latency sample short, because this page does not show its result.
+_SAMPLE_SECONDS = 0.02
 # Checks that determine whether a server can lose a granted lock.
 _DURABILITY_CHECKS = {
     "redis.eviction",
@@ -28,7 +29,7 @@ _DURABILITY_CHECKS = {
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class _LevelSnapshot:
-    """The locks of one level at its last response. ``at`` is database time."""
+    """The locks that a lock level reported when it last responded. ``at`` is database time."""
 
     name: str
     at: datetime

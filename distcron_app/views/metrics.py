@@ -39,7 +39,9 @@ __all__ = ["metrics"]
 
 _CACHE_SECONDS = 10
 _REDIS_CACHE_SECONDS = 60
-_SAMPLE_SECONDS = 0.02  # latency is reported per lock level instead
+# Keep the Redis latency sample short. Its result is unused, because latency is reported per lock
+# level.
+_SAMPLE_SECONDS = 0.02
 # Checks that determine whether Redis can lose a granted lock.
 _REDIS_CHECKS = ("redis.answers", "redis.eviction", "redis.memory", "redis.persistence")
 # These headers indicate a proxy, whose IP address does not identify the client.
@@ -81,7 +83,7 @@ def _is_allowed_client(request: HttpRequest, config: Config) -> bool:
     try:
         client = ipaddress.ip_address(request.META.get("REMOTE_ADDR", ""))
     except ValueError:
-        return False  # a Unix socket
+        return False  # The client has no IP address, as with a Unix socket.
     return any(client in ipaddress.ip_network(each) for each in config.metrics_clients)
 
 

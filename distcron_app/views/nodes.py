@@ -51,7 +51,8 @@ class NodesPage(Page):
         cluster = self.membership
         members = (*cluster.live, *cluster.silent, *cluster.celery)
         replaced = cleanly_replaced(cluster)
-        # If all nodes are asleep, every page already has a banner about waking them.
+        # Show the wake-up warning only if a node is awake. If all nodes are asleep, every page
+        # already has a banner about waking them.
         codes = [node_warnings.VERSIONS, *([node_warnings.WAKEUP] if cluster.alive else [])]
         return {
             "nodes": [
@@ -76,7 +77,8 @@ class NodesPage(Page):
 
 
 def _node_row(node: Node, cluster: Membership) -> _NodeRow:
-    # The page shows a pause beside the state, so that a paused node can also be seen to sleep.
+    # Compute the state without the pause. The page shows the pause separately, so a node can appear
+    # as both paused and asleep.
     state, label = node_status(node, cluster.now, is_paused=False)
     is_alive = state in ALIVE
     return _NodeRow(

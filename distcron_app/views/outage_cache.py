@@ -20,9 +20,10 @@ from django.http import HttpRequest
 from distcron_app.clock import Clock
 from distcron_app.language import site_language
 
-# Older data is of little use, and the session may have ended in another process.
+# Snapshots expire, because older data is of little use and the session may have ended in another
+# process.
 MAX_AGE_SECONDS = 3600
-# Each snapshot is about 50 kB.
+# This limit bounds the memory use: each snapshot takes about 50 kB.
 MAX_SNAPSHOTS = 100
 
 _clock = Clock()
@@ -83,6 +84,9 @@ def _key(request: HttpRequest) -> tuple[str, ...] | None:
 
 
 def _session_hash(request: HttpRequest) -> str:
-    """Return a hash of the session cookie, which cannot be used to sign in, or ""."""
+    """Return a hash of the session cookie, or "" if there is none.
+
+    Unlike the cookie, the hash cannot be used to sign in.
+    """
     cookie = request.COOKIES.get(settings.SESSION_COOKIE_NAME)
     return hashlib.sha256(cookie.encode()).hexdigest() if cookie else ""

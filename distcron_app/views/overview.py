@@ -46,4 +46,5 @@ class OverviewPage(Page):
         try:
             return _possibly_stuck_locks.get(claimed, now, changed=self.membership.changed).value
         except ConfigurationError:
-            return LockReport(levels=(), locks=())  # reported on the locks page
+            # The locks page reports the configuration error.
+            return LockReport(levels=(), locks=())

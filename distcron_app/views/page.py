@@ -143,9 +143,9 @@ class Page(View):
 
     @classmethod
     def as_view(cls, **initkwargs: Any) -> _ViewFunction:
-        """Return the view. Like the admin, it does not rely on CsrfViewMiddleware."""
+        """Return the view with its own CSRF protection, as the admin does."""
         view = access.non_atomic(csrf_protect(super().as_view(**initkwargs)))
-        # Read by LoginRequiredMiddleware.
+        # LoginRequiredMiddleware reads this attribute to find the login page.
         vars(view)["login_url"] = lazy(access.login_url, str)()
         return view
 
@@ -255,7 +255,8 @@ class Page(View):
             outage_cache.clear_session(request)
             return self.permission_denied(f"distcron.{self.permission}")
         try:
-            # A post keeps the site's language until it renders a page.
+            # Handle a POST in the site's language. render_page() switches to distcron's own
+            # language if the request renders a page.
             with in_site_language() if request.method == "POST" else in_own_language():
                 return super().dispatch(request, *args, **kwargs)
         except Http404 as error:
@@ -326,7 +327,8 @@ def _environment() -> dict[str, str]:
     try:
         config = get_config()
     except ConfigurationError:
-        return {"environment": "", "environment_color": ""}  # reported by system checks
+        # The system checks report the configuration error.
+        return {"environment": "", "environment_color": ""}
     return {"environment": config.environment, "environment_color": config.environment_color}
 
 

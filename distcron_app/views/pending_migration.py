@@ -1,4 +1,4 @@
-"""The answers of pages whose tables or columns ``migrate`` has yet to create."""
+"""The response of pages whose tables or columns ``migrate`` has yet to create."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ logger = logging.getLogger("distcron.views")
 
 @in_own_language()
 def migration_page() -> HttpResponse:
-    """Return the 503 page, without a query."""
+    """Return the 503 page without querying the database."""
     logger.warning("migration_pending command=%r", migrate_command())
     html = render_to_string("distcron_app/migration_pending.html", {"command": migrate_command()})
     response = HttpResponse(html, status=503)
@@ -29,8 +29,9 @@ def migration_page() -> HttpResponse:
 def call_admin_view(view: Callable[[], HttpResponseBase]) -> HttpResponseBase:
     """Return the view's response, or the 503 page if it fails for lack of a migration.
 
-    The admin's templates make queries after the view has returned. Rendering them here would hide
-    their context from middleware, so that happens only while a migration is pending.
+    The admin's templates make queries after the view has returned, so the response must be rendered
+    here to catch their errors. This is done only while a migration is pending, because rendering
+    early hides the template context from middleware.
     """
 
     def render() -> HttpResponseBase:

@@ -15,7 +15,7 @@ _View = Callable[..., Any]
 
 
 class _DeferredView(lazy.Deferred):
-    """Passes for a function, which every view is, so that ``inspect`` accepts it."""
+    """A proxy for a view that reports itself as a function, so that ``inspect`` accepts it."""
 
     __slots__ = ()
 
@@ -24,12 +24,17 @@ class _DeferredView(lazy.Deferred):
 
 
 class DeferredPattern(URLPattern):
-    """Only ``callback`` is a stand-in. A match, and so all middleware, has the real view."""
+    """A URL pattern that imports its view when a request first matches.
+
+    Only ``callback`` is a proxy. The ``ResolverMatch`` has the real view, so middleware never sees
+    the proxy.
+    """
 
     def __init__(self, like: URLPattern, build: Callable[[], _View], dotted_path: str) -> None:
         view = _DeferredView(functools.cache(build))
         super().__init__(like.pattern, view, like.default_args, like.name)
-        # reverse() reads it from every pattern, and Django would take it from the view.
+        # Set lookup_str here. reverse() reads it from every pattern, and Django would compute it
+        # from the view, which would import every view.
         self.lookup_str = dotted_path
 
     def resolve(self, path: str) -> ResolverMatch | None:

@@ -18,7 +18,7 @@ from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.lookups import run_not_found
 from distcron_app.views.page import FAST_POLL_SECONDS, SLOW_POLL_SECONDS, Page
 
-# A complete output that can be read at a glance has its filters folded.
+# The filter form is collapsed for a finished run whose output has at most this many lines.
 _SHORT_LINES = 20
 
 
@@ -44,7 +44,7 @@ class RunLog(Page):
 def run_poll_seconds(run: Run) -> float:
     """Return the poll interval for a run, or 0 if it can no longer change."""
     if run.state == Run.State.LOST:
-        # The node may still be alive and report late.
+        # Keep polling a lost run, because its node may still be alive and report late.
         return SLOW_POLL_SECONDS
     return 0 if run.is_final else FAST_POLL_SECONDS
 

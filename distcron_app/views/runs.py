@@ -83,7 +83,10 @@ class RunsPage(FilteredPage):
         } | autocomplete
 
     def _matching_schedules(self, text: str) -> dict[str, Any]:
-        """Return the schedules that match a search, which may have no runs to find them by."""
+        """Return the schedules that match the search text.
+
+        The page lists them because a schedule without runs would not appear in the results.
+        """
         if not text or self.is_poll or not self.request.user.has_perm("distcron.view_schedule"):
             return {}
         matches = list(search_schedules(text).only("name")[: _MAX_SCHEDULES + 1])
@@ -117,7 +120,7 @@ def _bulk_actions(form: RunFilters) -> dict[str, bool]:
 
 
 def _rerun_context(run: Run) -> dict[str, Any]:
-    """Return the run that made up for this one, and how both compare with their schedule."""
+    """Return the rerun of this run, if any, and how both compare with their schedule."""
     rerun, schedule = find_rerun(run), run.schedule
     if schedule is None:
         return {"rerun": rerun}
@@ -194,7 +197,7 @@ class RunPage(Page):
         try:
             return locks.lock_for_run(run, self.membership.now)
         except ConfigurationError:
-            return None  # reported on the locks page
+            return None  # The locks page reports the configuration error.
 
     def _can_retry(self, run: Run) -> bool:
         return actions.RETRY_RUN.applies_to(run) and self._can_run(run)

@@ -75,7 +75,8 @@ _RUN_TABS: dict[str, list[str]] = {
     "skipped": [Run.State.SKIPPED],
 }
 
-# The fields of the settings that are folded while they have their defaults.
+# The model fields behind each row of the settings panel. A row is collapsed while its fields have
+# their defaults.
 _SETTINGS = {
     "timeout": ("run_timeout_seconds", "total_timeout_seconds"),
     "queue": ("queue", "priority"),
@@ -83,7 +84,7 @@ _SETTINGS = {
     **{name: (name,) for name in ("max_attempts", "overlap", "misfire", "delivery", "lock_level")},
 }
 
-# Counting matches stops here.
+# The pages count matching schedules and queued runs only up to this number.
 _MAX_COUNT = 500
 
 
@@ -281,7 +282,7 @@ class SchedulePage(Page):
         outcomes = trends.outcomes(days)
         releases = trends.releases_by_day(deployments, days)
         urls = daily_runs_urls((day.day for day in days), schedule.pk)
-        # A shorter history is all in the chart of the recent runs.
+        # Chart the long-term trend only if the chart of recent runs cannot show the whole history.
         medians = period_medians(schedule.pk) if len(timed) == RECENT_RUNS else []
         return {
             "drift": trends.Drift(medians) if len(medians) > 1 else None,
@@ -319,7 +320,7 @@ class SchedulePage(Page):
         try:
             return locks.lock_for_schedule(schedule, self.membership.now)
         except ConfigurationError:
-            return None  # reported on the locks page
+            return None  # The locks page reports the configuration error.
 
 
 def _hindrance(schedule: Schedule, verdicts: Verdicts, now: datetime) -> str:
@@ -339,7 +340,8 @@ def _health(schedule: Schedule, last: LastOutcomes) -> str:
         return "failed"
     if schedule.distcron_parents and find_dropped([schedule.pk]):
         return "dropped"
-    # A failure is over only if a run has succeeded, even one that is no longer retained.
+    # A past failure also means "healthy": the schedule is no longer failing, so a later run has
+    # succeeded, even if that run has since been pruned.
     return "healthy" if last.success or last.failure else "waiting"
 
 
@@ -391,7 +393,10 @@ def _differences(entry: AuditEntry, changes: Changes, schedule: Schedule) -> lis
 
 
 def _chart_days(runs: Sequence[Run]) -> int:
-    """Return how many days to chart. Scheduled times give the frequency even after a backfill."""
+    """Return how many days to chart, which is fewer for a frequent schedule.
+
+    The frequency is estimated from scheduled times, which a backfill does not distort.
+    """
     if len(runs) < RECENT_RUNS:
         return _DAYS
     times = [run.scheduled_at or run.due_at for run in runs]
@@ -400,7 +405,7 @@ def _chart_days(runs: Sequence[Run]) -> int:
 
 
 def _first_rows(page: RunListPage) -> RunListPage:
-    """Truncate the page. The run list shows the rest."""
+    """Return the first rows of the page. The full run list shows the rest."""
     shown = page.rows[:_RUNS_SHOWN]
     has_more = len(page.rows) > len(shown)
     return dataclasses.replace(page, rows=shown, older=shown[-1].pk if has_more else None)

@@ -16,7 +16,7 @@ from distcron_app.queries.scheduling.schedule_names import looks_like_id, with_i
 from distcron_app.views.cache import QueryCache
 from distcron_app.views.page import Page
 
-# More options would outweigh the rest of the page.
+# Limit the options, because more of them would be larger than the rest of the page.
 _MAX_SCHEDULES = 1000
 _CACHE_SECONDS = 60
 
@@ -24,7 +24,7 @@ _CACHE_SECONDS = 60
 def _read_schedules() -> SafeString:
     rows = Schedule.objects.order_by("name", "pk").values_list("pk", "key", "name")[:_MAX_SCHEDULES]
     uses = Counter(text for _pk, key, name in rows for text in {key.lower(), name.lower()})
-    # Firefox shows and searches only the label.
+    # Repeat the name in the label, because Firefox shows and searches only the label.
     options = (
         (with_id(name, pk) if uses[name.lower()] > 1 or looks_like_id(name) else name, name, key)
         for pk, key, name in rows

@@ -22,7 +22,7 @@ from distcron_app.views.lookups import schedule_or_404
 
 
 class SendTestAlert(ActionView[Schedule | None]):
-    """Offers the recipients of ``?schedule=<id>``, or else those in the settings."""
+    """Send a test alert to a recipient of ``?schedule=<id>``, or to one from the settings."""
 
     action = actions.SEND_TEST_ALERT
     section = "notifications"

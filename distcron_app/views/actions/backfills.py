@@ -23,7 +23,7 @@ from distcron_app.views.page import add_message
 
 
 class BackfillSchedule(SingleScheduleActionView):
-    """The first POST shows a preview; the second confirms its number of runs."""
+    """Start a backfill. The first POST shows a preview; the second confirms the number of runs."""
 
     action = actions.BACKFILL
     template = "distcron_app/actions/backfill.html"

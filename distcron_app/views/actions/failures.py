@@ -23,7 +23,10 @@ from distcron_app.views.lookups import schedule_or_404
 
 
 class _GroupView(ActionView[Any]):
-    """An action on one error of the schedule in the URL's path, or else of the job in its query."""
+    """An action on one error of a schedule or of a job.
+
+    The URL's path names the schedule. If the path has no schedule, the query string names the job.
+    """
 
     section = "failures"
 
@@ -83,7 +86,10 @@ class RetryJobFailures(_GroupView, RunBatchView):
 
 
 class RetryGroup(RetryJobFailures):
-    """For one schedule. Its released form has no ids, and then retries whatever matches."""
+    """Retry the runs of one schedule that failed with the same error.
+
+    The form of earlier releases posts no ids. Such a request retries all runs that match.
+    """
 
     def get_target(self) -> Batch:
         return super().get_target() if "ids" in self.request.POST else self.select()
@@ -96,7 +102,7 @@ class RetryGroup(RetryJobFailures):
 
 class _SilenceView(_GroupView):
     def get_target(self) -> tuple[Schedule, str] | tuple[FailureKey]:
-        """Return the positional arguments of the operation."""
+        """Return the positional arguments for the action's ``perform()``."""
         return (self.schedule, self.fingerprint) if self.schedule else (self.filters.key(),)
 
 

@@ -21,7 +21,7 @@ _MAX_NAMES = 200
 
 
 class AddJitter(ActionView[Peak]):
-    """The URL identifies the minute by a Unix timestamp."""
+    """Add start jitter to the schedules due in the minute that the URL gives as a Unix time."""
 
     action = actions.ADD_JITTER
     section = "forecast"
@@ -56,7 +56,7 @@ class AddJitter(ActionView[Peak]):
         return self.finish(" ".join([text % group_digits(count), *skipped.describe_skipped()]))
 
     def _select(self) -> tuple[list[Schedule], Batch]:
-        """Return the schedules that the user may change, and the counts of the others."""
+        """Return the schedules that the user may change, and a batch that counts the rest."""
         batch, rows = Batch(ids=[]), operations.spreadable(self.target.schedules)
         allowed = self.action.permitted(self.request.user, rows.only("name", "job"), batch)
         return allowed, batch

@@ -23,7 +23,8 @@ class ReleaseLock(ActionView[locks.HeldLock]):
     is_destructive = True
 
     def post(self, request: HttpRequest, **kwargs: Any) -> HttpResponse:
-        # A repeated submission would otherwise get a 404, because the lock is gone.
+        # Answer a repeated submission with the result of the first. The lock is gone by then, so
+        # looking it up would give a 404.
         key = request.POST.get("idempotency_key", "")
         if earlier := operations.earlier_release(request.GET.get("name", ""), key):
             return self._report(earlier)
@@ -32,7 +33,7 @@ class ReleaseLock(ActionView[locks.HeldLock]):
     def get_target(self) -> locks.HeldLock:
         name, level = self.request.GET.get("name", ""), self.request.GET.get("level", "")
         label = escape_control_characters(name)
-        # No lock name contains NUL, and databases reject it.
+        # Skip the lookup of a name with NUL: no lock has such a name, and databases reject it.
         if name and "\x00" not in name:
             report = locks.lock_by_name(name, self.membership.now)
             for lock in locks.matching_locks(report, name, level):

@@ -83,7 +83,10 @@ class ResumeNode(ActionView[NodePause]):
     template = "distcron_app/actions/resume_node.html"
 
     def get_target(self) -> NodePause:
-        """Return an unsaved pause if it is over, so that a repeated submission is harmless."""
+        """Return the node's pause, or an unsaved ``NodePause`` if the pause has ended.
+
+        A repeated submission then gets a message instead of a 404.
+        """
         return NodePause.objects.on().filter(pk=self.kwargs["pause_id"]).first() or NodePause()
 
     def confirmation_context(self) -> dict[str, Any]:
@@ -100,7 +103,7 @@ class _MaintenanceView(ActionView[None]):
     section = "nodes"
 
     def get_target(self) -> None:
-        """Maintenance mode applies to the whole cluster."""
+        """Return no target, because maintenance mode applies to the whole cluster."""
 
 
 class BeginMaintenance(_MaintenanceView):

@@ -23,12 +23,16 @@ from distcron_app.views.page import add_message
 # A level of django.contrib.messages, and the text.
 Message = tuple[int, str]
 
-# Further results are reported as counts.
+# Results beyond this number are reported only as counts.
 _MAX_MESSAGES = 20
 
 
 def warn_about_options(request: HttpRequest) -> None:
-    """Warn about shell syntax even if nothing is saved: the form shows it again in quotes."""
+    """Warn if the submitted command options contain shell syntax.
+
+    The warning is shown even if nothing is saved, because the redisplayed form has the options in
+    quotes.
+    """
     if warning := options_warning(request.POST):
         add_message(request, warning, level=messages.WARNING)
 
@@ -36,7 +40,11 @@ def warn_about_options(request: HttpRequest) -> None:
 def change_schedules(
     action: actions.Action[..., Any], batch: Batch, options: Mapping[str, Any]
 ) -> None:
-    """Perform a bulk action on the batch's next schedules. A single one raises its error."""
+    """Perform a bulk action on the batch's next schedules.
+
+    A schedule that refuses the action is skipped, unless it is the only one selected. In that case,
+    the error is raised.
+    """
     assert isinstance(action, actions.BulkAction)  # noqa: S101 - the others have their own function
     changed = selections.change(action, batch, options, skips_refused=batch.total > 1)
     stopped = (Schedule.State.INVALID, Schedule.State.EXHAUSTED)
@@ -75,7 +83,7 @@ def run_schedules(
 
 
 def perform_each(batch: Batch, perform: Callable[[Schedule], Message | None]) -> None:
-    """Call ``perform`` for the batch's next schedules. An error does not stop the others."""
+    """Call ``perform`` for the batch's next schedules, and report each error without stopping."""
 
     def step(schedules: Sequence[Schedule]) -> None:
         (schedule,) = schedules
@@ -93,7 +101,7 @@ def perform_each(batch: Batch, perform: Callable[[Schedule], Message | None]) ->
 def why_unchanged(
     action: actions.Action[..., Any], user: Any, schedules: Sequence[Schedule], batch: Batch
 ) -> list[tuple[Schedule, str]]:
-    """Return each selected schedule with the reason why the action will leave it, or ""."""
+    """Return each schedule with the reason why the action will skip it, or "" if it will not."""
     return [
         (schedule, refusal if action.selects(schedule, batch) else _("nothing to do"))
         for schedule, refusal in zip(schedules, action.refusals(user, schedules), strict=True)

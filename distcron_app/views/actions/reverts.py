@@ -57,7 +57,7 @@ class RevertChange(SingleScheduleActionView):
         try:
             saved = actions.REVERT.perform(self.target, self.entry, **options)
         except StaleVersion as error:
-            # Reload the page, which then compares with the current version.
+            # Redirect to the confirmation page, so that it compares with the current version.
             add_message(self.request, str(error), level=messages.WARNING)
             return redirect(self.request.path)
         if warning := no_run_warning(saved):

@@ -77,7 +77,9 @@ class CancelRun(_RunActionView):
         is_forced = options.pop("force", False)
         result = actions.CANCEL_RUN.perform(self.target, **options)
         if is_forced:
-            with contextlib.suppress(RunMovedOn):  # The job has stopped in between.
+            # RunMovedOn means that the job stopped after the cancellation, so nothing is left to
+            # force.
+            with contextlib.suppress(RunMovedOn):
                 result = actions.FORCE_STOP.perform(self.target, skips_grace=True, **options)
         return self.finish(result.in_words())
 
@@ -106,7 +108,10 @@ class RetryRun(_RunActionView):
 
     @functools.cached_property
     def changed(self) -> Schedule | None:
-        """Return the schedule if its job or arguments are not the run's and the user may run it."""
+        """Return the run's schedule if its job or arguments now differ from the run's.
+
+        Return None if the run cannot be retried, or if the user may not run the schedule.
+        """
         run, schedule = self.target, self.target.schedule
         if schedule is None or not self.action.applies_to(run) or is_same_call(run, schedule):
             return None
@@ -135,7 +140,8 @@ class RetryRun(_RunActionView):
             schedule,
             nominal_at=self.target.scheduled_time,
             like=self.target,
-            # Without a concurrency limit, other runs do not keep a retry from starting either.
+            # If the schedule has no concurrency limit, queue the run even while other runs are
+            # active, as a retry would be.
             behind=schedule.active_limit is None,
             **options,
         )

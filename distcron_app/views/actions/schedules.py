@@ -64,7 +64,8 @@ def selected_batch(query: QueryDict) -> Batch:
 
 
 def _filter_errors(filters: ScheduleListFilters) -> list[tuple[str, str]]:
-    # Other filters cannot widen a selection of ids.
+    # For a selection by id, do not check the other parameters: ignoring them cannot select more
+    # schedules.
     is_by_id = not filters.data.get("all")
     return filters.selection_errors(filters.data if is_by_id else ("all", "id", "page"))
 
@@ -82,7 +83,7 @@ class BatchActionView(BatchView):
 
     @functools.cached_property
     def listed(self) -> list[Schedule]:
-        """Return the first of the remaining schedules. They determine the form's fields."""
+        """Return the first few remaining schedules, which determine the form's fields."""
         if self.schedule:
             return [self.schedule]
         return self.target.first(Schedule.objects.order_by("name", "pk"))
@@ -178,7 +179,8 @@ class RunSchedules(BatchActionView):
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
         if self.schedule is None:
             return super().perform(form, options)
-        # From a schedule's page, success leads to the run and an error keeps the input.
+        # A single schedule bypasses the batch, so that success redirects to the new run and an
+        # error shows the form again with the user's input.
         run = actions.RUN_NOW.perform(self.schedule, like=self.earlier_run, **options)
         add_message(self.request, _("Run %s is queued.") % run.pk)
         return redirect(run if self.request.user.has_perm("distcron.view_run") else self.schedule)
@@ -199,12 +201,16 @@ class RunSchedules(BatchActionView):
     def uses_current(self) -> bool:
         """Return whether the form starts with the schedule's arguments, not the earlier run's."""
         run = self.earlier_run
-        # Another job's secrets would not be masked by the declarations of this one.
+        # Never prefill the arguments of a run of another job. The form masks the secrets that the
+        # current job declares, so it could reveal those of the earlier job.
         return run is None or run.job != self.listed[0].job or "current" in self.request.GET
 
     @functools.cached_property
     def is_new_work(self) -> bool:
-        """Return whether the earlier run's time is left out, to get a new idempotency key."""
+        """Return whether the form omits the earlier run's scheduled time.
+
+        Without that time, the new run gets a new idempotency key.
+        """
         run = self.earlier_run
         if run is None or "same_time" in self.request.GET:
             return False

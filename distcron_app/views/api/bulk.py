@@ -70,7 +70,7 @@ class _BulkEndpoint(ActionEndpoint):
         )
 
     def select(self, form: Any) -> tuple[Batch, dict[str, Any]]:
-        """Return the matches, and the keys of the response that describe them."""
+        """Return the matching objects, and extra response keys that describe them."""
         raise NotImplementedError
 
     def _valid_filters(self, given: Any) -> RunFilters | ScheduleFilters:
@@ -146,7 +146,10 @@ def _counts(name: str, counts: Counts) -> list[dict[str, Any]]:
 
 
 def _as_query(given: Any) -> QueryDict:
-    """Convert the JSON filter to a list's query. A null or an empty list becomes a blank value."""
+    """Convert the JSON filter to a list page's query string.
+
+    A null or an empty list becomes a blank value.
+    """
     if not isinstance(given, dict):
         message = _("Send an object with at least one filter.")
         raise invalid_input(

@@ -81,7 +81,8 @@ class LockList(Endpoint):
         report = locks.held_locks(read_membership().now)
         payload = LOCK_REPORT.serialize(report)
         for item, lock in zip(payload["locks"], report.locks, strict=True):
-            # The full token would allow renewing and releasing the lock.
+            # Truncate the token, because the full token would allow renewing and releasing the
+            # lock.
             item["owner_token"] = f"{lock.owner_prefix}…" if lock.owner_prefix else None
         return json_response("locks", **payload)
 

@@ -77,13 +77,15 @@ class Endpoint(PublicEndpoint):
     permission: ClassVar[str]
     # Replaces ``permission`` for some HTTP methods.
     method_permissions: ClassVar[Mapping[str, str]] = {}
-    # Ignoring "?dry_run=1" on a write would be dangerous, but the endpoints of the first 0.1.0 did.
+    # Whether a write ignores query parameters instead of rejecting them. Ignoring "?dry_run=1" is
+    # dangerous, so only endpoints that already did so in the first 0.1.0 release set this.
     ignores_query: ClassVar[bool] = False
 
     # False for a view that commits in steps and has its own protection against repeated requests.
     is_atomic: ClassVar[bool] = True
 
-    # For the OpenAPI document. A view with several methods overrides ``describe()`` instead.
+    # These attributes describe the view in the OpenAPI document. A view with several methods
+    # overrides ``describe()`` instead.
     operation_id: ClassVar[str]
     response_schema: ClassVar[Schema]
     # The form that validates the query or the body.
@@ -113,7 +115,9 @@ class Endpoint(PublicEndpoint):
         body, call_handler = self._write_parameters(), super().handle
 
         def write() -> HttpResponseBase:
-            self.body = dict(body)  # A deadlock repeats this, and handlers remove keys.
+            # Copy the body, because handlers remove keys from it and write() is called again after
+            # a deadlock.
+            self.body = dict(body)
             self.is_replay = self.is_atomic and idempotency.register(request, body)
             return call_handler(request, *args, **kwargs)
 
@@ -158,7 +162,8 @@ class Endpoint(PublicEndpoint):
         self, action: actions.Action[..., Any], target: Any, schedules: Sequence[Schedule] = ()
     ) -> Any:
         """Perform an action on ``target`` with the options in the body."""
-        # Check first: validation errors would reveal the parameters of a restricted job.
+        # Check permissions before validating, because validation errors would reveal the parameters
+        # of a restricted job.
         action.check(self.request.user, target)
         options = self.valid_options(partial(action_form, action), schedules)
         try:
@@ -166,7 +171,8 @@ class Endpoint(PublicEndpoint):
         except IntegrityError:
             if not self.is_replay:
                 raise
-            # The audit entry has outlived the run.
+            # The first request's audit entry still holds the idempotency key, but its run has been
+            # pruned.
             raise Http404(
                 _("This request has already succeeded, and its run was pruned.")
             ) from None
@@ -185,7 +191,8 @@ class Endpoint(PublicEndpoint):
     def _write_parameters(self) -> dict[str, Any]:
         body, query = read_body(self.request), self.request.GET.dict()
         if self.request.method == "DELETE":
-            # Many clients and proxies do not send a body with DELETE.
+            # Accept query parameters too, because many clients and proxies send no body with
+            # DELETE.
             return query | body
         if query and not self.ignores_query:
             raise invalid_input(unknown_parameters(query, ()))

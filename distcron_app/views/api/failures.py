@@ -73,7 +73,7 @@ class SilenceFailures(ActionEndpoint):
 
     def post(self, request: HttpRequest) -> HttpResponse:
         if self.is_replay:
-            # It is not validated again, because ``until`` may have passed.
+            # A replay is not validated again, because ``until`` may have passed.
             key = _pop_key({"target": ""} | self.body)
         else:
             options = self.valid_options(SilenceBody, ())

@@ -35,7 +35,7 @@ def request_key(request: HttpRequest) -> str | None:
         message = _("Idempotency-Key must have %(low)d to %(high)d characters, got %(length)d.")
         params = {"length": len(text), "low": MIN_LENGTH, "high": MAX_LENGTH}
         raise ApiError("invalid_idempotency_key", message % params)
-    # Stored audit entries depend on this formula.
+    # Do not change this formula: existing audit entries store keys that were computed with it.
     return uuid.uuid5(uuid.NAMESPACE_OID, f"{request.user.pk}:{text}").hex
 
 
@@ -48,10 +48,12 @@ def register(request: HttpRequest, body: Mapping[str, Any]) -> bool:
     key, route = request_key(request), request.resolver_match
     if key is None or route is None:
         return False
-    # Not the path, because the API can be mounted under several prefixes.
+    # Identify the endpoint by its route instead of its path, because the API can be mounted under
+    # several prefixes.
     scope = [request.method, route.url_name, route.kwargs]
     bare = {name: value for name, value in body.items() if name != "reason"}
-    # Web processes of 0.1.0 compare the whole body, so a second row omits the reason.
+    # A retry may give another reason. Web processes of 0.1.0 compare the digest of the whole body,
+    # so the main row keeps that digest, and a second row stores the digest without the reason.
     bare_row = {"key": _digest(key, [*scope, "without reason"]), "body_digest": _digest(key, bare)}
     stored, is_new = IdempotencyKey.objects.get_or_create(
         key=_digest(key, scope), defaults={"body_digest": _digest(key, body)}
@@ -72,7 +74,11 @@ def register(request: HttpRequest, body: Mapping[str, Any]) -> bool:
 
 
 def _first_reasons(request: HttpRequest, stored: IdempotencyKey) -> list[str | None]:
-    """Return the reasons that the first request may have had, if 0.1.0 stored its key."""
+    """Return the reasons that the first request with this key may have given.
+
+    Release 0.1.0 stored only a digest of the whole body, so the candidates come from the user's
+    audit entries of that time.
+    """
     entries = AuditEntry.objects.filter(
         user=request.user.pk,
         via=AuditEntry.Via.API,

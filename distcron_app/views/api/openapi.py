@@ -36,7 +36,7 @@ _PATH_PARAMETERS = {
     "run_id": ID,
     "backfill_id": ID,
 }
-# Client generators create one class for each of these.
+# These schemas become named components, so client generators create one class for each.
 _NAMED: dict[str, Schema] = {
     "AuditEntry": AUDIT_ENTRY,
     "Backfill": BACKFILL,
@@ -56,7 +56,7 @@ _WRITE_ERRORS = (409, 413, 422)
 
 
 class OpenApiDocument(PublicEndpoint):
-    """Needs no token, because it contains nothing about the project."""
+    """The OpenAPI document. It needs no token, because it contains nothing about the project."""
 
     def get(self, request: HttpRequest) -> HttpResponse:
         with translation.override("en"):
@@ -76,7 +76,7 @@ def _document(base_url: str) -> dict[str, Any]:
         "paths": _with_references(paths),
         "components": {
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
-            # Copied, or each would become a reference to itself.
+            # Pass a copy of each schema. The original would be replaced by a reference to itself.
             "schemas": {name: _with_references(dict(item)) for name, item in _NAMED.items()},
         },
     }

@@ -67,7 +67,7 @@ STATUS_BY_CODE = {
     "database_busy": 503,
     "misconfigured": 503,
 }
-# The first match applies.
+# Subclasses must precede their base classes, because the first match applies.
 _CODE_BY_EXCEPTION = {
     Http404: "not_found",
     UnknownJob: "unknown_job",
@@ -104,7 +104,7 @@ class Problem:
 
 
 def invalid_input(problems: Sequence[Problem], code: str = "invalid_input") -> ApiError:
-    """Return the error for invalid fields. Its size does not depend on the request's."""
+    """Return the error for invalid fields, truncated so that a large request cannot inflate it."""
     items: list[dict[str, Any]] = [
         {
             "field": _shorten(problem.field, _MAX_VALUE_LENGTH),
@@ -122,7 +122,7 @@ def invalid_input(problems: Sequence[Problem], code: str = "invalid_input") -> A
 def json_response(verb: str, *, status: int = 200, **payload: Any) -> HttpResponse:
     """Return a response in the format of ``schedulerctl --json``."""
     text = json.dumps(json_document(verb, **payload), cls=DjangoJSONEncoder, ensure_ascii=False)
-    # JsonResponse would fail on an unpaired surrogate.
+    # Encode the text here, because JsonResponse would fail on an unpaired surrogate.
     return HttpResponse(
         text.encode(errors="replace"), content_type="application/json", status=status
     )
@@ -140,7 +140,8 @@ def error_response(request: HttpRequest, exception: Exception) -> HttpResponse:
     elif status == 405:
         response["Allow"] = ", ".join(error.payload["allowed"])
     elif error.code == "internal_error":
-        # As Django does for an uncaught exception, so that Sentry and ADMINS are notified.
+        # Report the bug as Django reports an uncaught exception, so that Sentry and ADMINS are
+        # notified.
         got_request_exception.send(sender=None, request=request)
         log_response(
             "Internal Server Error: %s",
@@ -193,7 +194,7 @@ def _message(problem: Problem) -> str:
 
 
 def _echo(problem: Problem) -> Any:
-    # Without a valid job, it is not known which of its arguments are secret.
+    # Never echo job arguments. Without a valid job, there is no way to tell which are secret.
     if problem.field in ("arguments", "args") or _has_options(problem):
         return None
     value = masked_data(problem.value, {})
@@ -202,5 +203,8 @@ def _echo(problem: Problem) -> Any:
 
 
 def _shorten(text: str, limit: int) -> str:
-    """Cut out the middle, because a message often explains itself after quoting a value."""
+    """Shorten the text to ``limit`` characters by cutting out its middle.
+
+    The end is kept, because a message often gives its explanation after a long quoted value.
+    """
     return text if len(text) <= limit else f"{text[: limit // 2 - 1]}…{text[-limit // 2 :]}"

@@ -15,7 +15,8 @@ from distcron_app.queries.json_schema import OBJECT, STRING, Schema, array, enum
 from distcron_app.transfer import COLUMNS
 from distcron_app.views.api.schemas import field_schema, optional
 
-# In a schedule's ``settings``, but an update may only repeat them.
+# These fields appear in a schedule's ``settings``. An update may send them back, but not change
+# them.
 READ_ONLY_FIELDS = tuple(name for name in EDITABLE_FIELDS if name not in COLUMNS)
 # The optional keys depend on the user's permissions.
 _STORED = optional(record(key=STRING, etag=STRING), schedule=SCHEDULE, settings=OBJECT)
@@ -29,7 +30,7 @@ SCHEDULE_DETAILS = optional(
 
 
 def schedule_body(*required: str) -> Schema:
-    """Describe the body that creates a schedule, if the key is required, or updates one."""
+    """Describe the body that creates a schedule (if "key" is required) or updates one."""
     properties = {name: _column_schema(column) for name, column in COLUMNS.items()}
     properties["job"] = STRING | {"description": "A job's name, or manage.py NAME OPTIONS."}
     properties["starts"] = array(record(event=enum(*ChainLink.Event.values), key=STRING))

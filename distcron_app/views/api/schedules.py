@@ -160,7 +160,7 @@ class ScheduleDetail(Endpoint):
     def _lock(self, key: str) -> Schedule:
         """Lock the schedule until the request ends, and check If-Match."""
         schedule = Schedule.objects.select_for_update().filter(pk=find_schedule(key).pk).first()
-        # MySQL also finds a key that differs in case.
+        # Compare the key again, because MySQL also finds a key that differs in case.
         if schedule is None or schedule.key != key:
             raise _not_found(key)
         header = self.request.headers.get("If-Match")
@@ -185,12 +185,12 @@ def _not_found(key: str) -> Http404:
 
 
 def _revision(schedule: Schedule) -> str:
-    # The id distinguishes a schedule that was deleted and created again.
+    # Include the id, so that the ETag changes if a schedule is deleted and created again.
     return f"{schedule.pk}.{schedule.version}"
 
 
 def _matches(header: str, schedule: Schedule) -> bool:
-    # Compression weakens an ETag, and shells drop its quotes.
+    # Accept weak and unquoted ETags: compression adds the W/ prefix, and shells drop the quotes.
     tags = {tag.strip().removeprefix("W/").strip('"') for tag in header.split(",")}
     return not tags.isdisjoint({"*", _revision(schedule)})
 
@@ -200,11 +200,14 @@ def _settings(schedule: Schedule) -> dict[str, Any]:
 
 
 def _writable_fields(body: Mapping[str, Any], schedule: Schedule) -> dict[str, Any]:
-    """Drop the fixed fields that an update only repeats, so that ``settings`` can be sent back."""
+    """Return the body without the read-only fields whose values are unchanged.
+
+    This lets a client send back the ``settings`` that it has read.
+    """
     writable = OVERRIDABLE_FIELDS if schedule.is_in_code else COLUMNS
     fixed = {name: value for name, value in _settings(schedule).items() if name not in writable}
     if schedule.interval_anchor is None:
-        # An explicit null would restart the interval.
+        # Also drop a null anchor that is unchanged, because saving it would restart the interval.
         fixed["interval_anchor"] = None
     fields = {
         name: value for name, value in body.items() if name not in fixed or value != fixed[name]

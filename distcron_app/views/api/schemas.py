@@ -63,7 +63,7 @@ def form_schema(form: type[forms.Form], *required: str) -> Schema:
 
 def field_schema(field: Any) -> Schema:
     choices = [value for value, _label in getattr(field, "choices", ()) if value]
-    # The first match applies.
+    # Subclasses must precede their base classes, because the first match applies.
     types: dict[type, Schema] = {
         ArgumentsField: OBJECT,
         forms.JSONField: OBJECT,

@@ -19,11 +19,12 @@ from distcron_app.jobs.arguments import json_problem
 from distcron_app.transfer import COLUMNS
 from distcron_app.views.api.responses import ApiError, Problem, invalid_input
 
-# The closing quotation mark is optional, so that an unclosed string is scanned only once.
+# Matches a JSON string. The closing quotation mark is optional, so that an unclosed string is
+# scanned only once.
 _STRING = re.compile(r'"(?:[^"\\]++|\\.)*+"?')
-# Deeper than job arguments may be, and far from the recursion limit.
+# The nesting limit is above that of job arguments, and far below Python's recursion limit.
 _MAX_DEPTH = 32
-# Room for the largest arguments and thousands of chain links, and quick to validate.
+# This limit allows the largest arguments and thousands of chain links, but keeps validation quick.
 _MAX_VALUES = 25_000
 
 
@@ -52,7 +53,7 @@ def read_body(request: HttpRequest) -> dict[str, Any]:
 
 
 def _body_bytes(request: HttpRequest) -> bytes:
-    """Return the body, even if it is chunked. Under WSGI, Django reads that as empty."""
+    """Return the body, even a chunked one, which Django reads as empty under WSGI."""
     body: bytes = request.body
     environ = request.META
     is_chunked = "chunked" in request.headers.get("Transfer-Encoding", "").lower()
@@ -74,7 +75,8 @@ def _body_bytes(request: HttpRequest) -> bytes:
 
 def _parse(body: bytes) -> Any:
     text = body.decode(json.detect_encoding(body), "surrogatepass")
-    # The parser is fast, except for the garbage collections that many lists and objects cause.
+    # Count lists and objects before parsing. Creating very many of them is slow, because it
+    # triggers garbage collections.
     if sum(map(_STRING.sub("", text).count, "]}")) > _MAX_VALUES:
         raise ApiError("invalid_json", _too_many_values())
     return json.loads(text)
@@ -132,7 +134,7 @@ def form_data(data: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def wrong_types(data: Mapping[str, Any], form: forms.Form) -> list[Problem]:
-    """Report misplaced and missing booleans, which a form would silently coerce."""
+    """Report booleans in non-boolean fields and the reverse, which a form would silently coerce."""
     problems = []
     for name, value in data.items():
         is_boolean = isinstance(form.fields.get(name), forms.BooleanField)
@@ -169,7 +171,7 @@ def field_problems(error: ValidationError, data: Mapping[str, Any]) -> list[Prob
             name,
             item.code or "invalid",
             " ".join(item.messages),
-            # An unknown field may be a misspelling of "arguments".
+            # Do not echo an unknown field's value: a misspelt "arguments" could contain secrets.
             None if item.code == "unknown_field" else data.get(name),
             _choices(COLUMNS.get(name)),
         )

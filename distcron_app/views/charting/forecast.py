@@ -63,7 +63,8 @@ def load_chart(
         _TOP_MARGIN - 8,
         _("Peak: %s") % group_digits(top),
         _band(intervals, *chosen) if chosen else "",
-        # These contain only numbers and constants.
+        # The columns are safe without escaping: they contain only numbers, constants and an escaped
+        # URL.
         SafeString("".join(columns)),
         line,
         format_html_join(

@@ -23,7 +23,7 @@ _MINUTES = 60
 
 
 class Column(NamedTuple):
-    """A series. overview.js selects its style by ``name``."""
+    """One data series of a chart. overview.js selects its style by ``name``."""
 
     name: str
     heading: str
@@ -33,7 +33,11 @@ class Column(NamedTuple):
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Chart:
-    """``units`` is JSON for an axis of durations, and ``cap_seconds`` is a limit that was hit."""
+    """A chart of the last hour, with one value per minute in each series.
+
+    ``units`` is JSON that lists the units of a duration axis. ``cap_seconds`` is the largest delay
+    that can be recorded, and is set only if a value has reached it.
+    """
 
     title: str
     columns: Sequence[Column]

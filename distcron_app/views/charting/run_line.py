@@ -14,7 +14,7 @@ from distcron_app.models import Attempt, Run
 
 _WIDTH, _HEIGHT = 1000, 26
 _MIN_BAR_WIDTH = 3  # keeps a short attempt visible next to a long one
-# Grow in steps, so that the ETag does not change on every poll.
+# The bar of a running attempt grows in steps, so that the ETag does not change on every poll.
 _STEP = timedelta(seconds=5)
 _STYLES = {
     Run.State.SUCCEEDED: "good",
@@ -82,7 +82,7 @@ def _spans(run: Run, attempts: Sequence[Attempt], now: datetime) -> Iterator[_Sp
         if attempt.started_at and (first is None or attempt.started_at >= first):
             label = _label(attempt.number, str(attempt.get_reason_display()))
             yield _Span(attempt.started_at, attempt.ended_at, "bad", label)
-    # A requeued run still has the start time of its previous attempt.
+    # Draw no bar for a requeued run: its start time is still that of its previous attempt.
     if run.started_at is None or run.state in (Run.State.QUEUED, Run.State.CLAIMED):
         return
     end = run.finished_at or max(run.started_at, now - (now - run.started_at) % _STEP)

@@ -92,7 +92,7 @@ class Caption:
 def captions(data: Timeline, tz: tzinfo) -> Iterator[tuple[Row, list[Caption]]]:
     """Yield each row with the captions of its bars or columns."""
     runs = page_url("runs")
-    # Most labels repeat.
+    # Cache the labels, because most of them repeat.
     outcome_label, state_label = functools.cache(_outcome), functools.cache(_state)
     for row in data.rows:
         if data.is_counted:
@@ -242,7 +242,7 @@ def _time_axis(time_range: TimeRange, tz: tzinfo, height: int) -> SafeString:
     lines = []
     while at < time_range.end:
         x = 100 * time_range.position(at)
-        # A label at the edge would be clipped.
+        # Omit a label near the edge, where it would be clipped.
         text = f"{at.astimezone(tz):%H:%M}" if 3 < x < 97 else ""
         lines.append((f"{x:.2f}", _AXIS - 6, height, f"{x:.2f}", text))
         at += step

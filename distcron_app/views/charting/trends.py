@@ -122,7 +122,7 @@ class Durations:
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Drift:
-    """At least two median durations over the kept history, oldest first."""
+    """The trend of a schedule's median duration. ``points`` has two or more, oldest first."""
 
     points: Sequence[PeriodMedian]
 
@@ -147,7 +147,7 @@ class Drift:
 
 
 class _Scale:
-    """A duration axis of two round steps from zero."""
+    """A duration axis from zero, with two equal steps of a round length."""
 
     def __init__(self, seconds: float) -> None:
         half = max(seconds / 2, 0.001)
@@ -174,7 +174,7 @@ class _Scale:
             "<span>0</span></p>{}</div>",
             f"≥ {top}" if longest > self.top else top,
             middle,
-            # An element with role="img" must not contain links.
+            # Use role="group", because an element with role="img" must not contain links.
             _svg(name, _WIDTH, _HEIGHT, label, grid + content, role="group"),
         )
 

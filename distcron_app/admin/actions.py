@@ -59,7 +59,8 @@ if TYPE_CHECKING:
     from distcron_app.admin.schedule_list import ScheduleListAdmin
 
 _MAX_LISTED_SCHEDULES = 100
-# Each request loads the schedules that it may act on, to ask the admin class about them.
+# Limit the schedules per request, because each is loaded so that the ModelAdmin can check the
+# user's permission for it.
 _MAX_PER_REQUEST = 2000
 # The actions that have a button on the change form.
 _OBJECT_TOOLS = ("run", "pause", "resume", "backfill", "duplicate")
@@ -154,7 +155,8 @@ class _ConfirmationPage:
     request: HttpRequest
     admin_action: AdminAction
     batch: Batch
-    # The first of the remaining schedules, and the ids of those that the admin class refuses.
+    # The remaining schedules that this request handles, and the ids of those for which the
+    # ModelAdmin denies permission.
     schedules: Sequence[Schedule]
     forbidden: set[int]
 
@@ -165,7 +167,8 @@ class _ConfirmationPage:
     @functools.cached_property
     def return_url(self) -> str:
         """Return the page on which the action was started, with its filters, if it is known."""
-        if ACTION_CHECKBOX_NAME in self.request.POST:  # the list's own form
+        # The request comes from the change list's action form.
+        if ACTION_CHECKBOX_NAME in self.request.POST:
             return self.request.get_full_path()
         return self.model_admin.return_url(self.request)
 
@@ -179,7 +182,7 @@ class _ConfirmationPage:
         return found | dict.fromkeys(self.forbidden, _("You do not have permission to do this."))
 
     def show(self) -> HttpResponse:
-        # A button in the list posts its own key.
+        # Keep the idempotency key that a button in the change list has posted.
         key = self.request.POST.get("idempotency_key")
         return self._render_form(self._form(initial={"idempotency_key": key} if key else {}))
 
@@ -219,7 +222,8 @@ class _ConfirmationPage:
                 return self._render({"next_form": next_form, "results": summarize(action, batch)})
         show_results(self.request, action, batch)
         if batch.total == 1 and submission.created:
-            # Never the original's form, which could be taken for that of the copy.
+            # If the copy cannot be opened, go to the list. The user could mistake the original's
+            # form for that of the copy.
             fallback = _list_url(self.site) if action is actions.DUPLICATE else self._back_url()
             return HttpResponseRedirect(self._url_of_new(submission.created[0]) or fallback)
         return HttpResponseRedirect(self._back_url())
@@ -321,7 +325,10 @@ class _ConfirmationPage:
 def _requested_batch(
     request: HttpRequest, permitted: QuerySet[Schedule], ids: Sequence[int] | None
 ) -> Batch:
-    """Return the selection: ``ids``, those in the request, or that of the dashboard's list."""
+    """Return the selected schedules as a batch.
+
+    They come from ``ids``, from the ids in the request, or from the query of the dashboard's list.
+    """
     if ids is None and request.method == "POST":
         batch = Batch.from_form(request.POST)
     elif ids is None and "ids" not in request.GET:
@@ -329,7 +336,7 @@ def _requested_batch(
     else:
         batch = Batch(ids=parse_ids(request.GET["ids"]) if ids is None else list(ids))
         batch.is_by_filter = request.POST.get("select_across") == "1"
-    # A subclass of the admin may hide schedules from this user.
+    # Keep only the schedules in the admin's queryset, which a subclass may restrict for this user.
     visible = select_schedules(permitted.filter(pk__in=inline_ids(batch.ids)))
     if not batch.done:
         batch.total = len(visible.ids)

@@ -74,7 +74,8 @@ class AuditHistoryMixin(_AnyAdmin):
         }
         response = super().history_view(request, object_id, context)
         if isinstance(response, TemplateResponse) and response.context_data is not None:
-            # In some languages, Django's "Change history" is translated as an imperative.
+            # Replace Django's title, "Change history", which some languages translate as an
+            # imperative.
             text = _("History of %s")
             response.context_data["title"] = text % response.context_data["object"]
         return response
@@ -149,7 +150,7 @@ def _model_of(entry: AuditEntry) -> type[models.Model] | None:
 
 
 def _with_changes(entries: Iterable[Any]) -> Iterable[Any]:
-    """Set ``changes`` on a page of entries, with shared queries."""
+    """Set ``changes`` on each entry of a page, using one set of queries for all entries."""
     changes = change_queries.read_changes(entries)
     for entry in entries:
         entry.changes = changes[entry.pk]

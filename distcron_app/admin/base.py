@@ -1,7 +1,7 @@
-"""Base classes of the admin, taken from the theme if it requires that.
+"""The admin's base classes, which come from django-unfold if it is installed.
 
 django-unfold styles only subclasses of its own classes; with Django's, text inputs are invisible.
-Other themes work with Django's.
+Other themes work with Django's classes.
 """
 
 from __future__ import annotations
@@ -42,7 +42,8 @@ else:
 
 # Django 6.1 made the breadcrumbs of the admin a list.
 BREADCRUMBS_TAG = "ol" if django.VERSION >= (6, 1) else "div"
-_INPUTS_PER_ROW = 4  # at least: two values, the id and the parent
+# A formset row posts at least this many inputs: two values, its id and its parent's id.
+_INPUTS_PER_ROW = 4
 
 _options: Any = import_module(
     "unfold.admin" if apps.is_installed("unfold") else "django.contrib.admin"
@@ -51,7 +52,7 @@ _NO_VALIDATION = re.compile(rb'(<form\s[^<>]*\bid="\w+_form"[^<>]*)\snovalidate\
 
 
 class _CompleteInputMixin(_AnyAdmin):
-    """Has the browser refuse a half-typed date, time or number, which it would post as blank."""
+    """Makes the browser reject a half-typed date, time or number instead of posting it as blank."""
 
     def render_change_form(
         self, request: HttpRequest, context: Any, *args: Any, **options: Any
@@ -65,7 +66,8 @@ class _CompleteInputMixin(_AnyAdmin):
 
 
 def _enable_validation(response: HttpResponse) -> None:
-    # For browsers without JavaScript. Django's template has no block around the attribute.
+    # Remove the form's novalidate attribute, so that browsers without JavaScript validate too. The
+    # HTML is edited because Django's template has no block around the attribute.
     response.content = _NO_VALIDATION.sub(rb"\1 data-distcron-validated", response.content, 1)
 
 
@@ -91,7 +93,7 @@ def _reporting_errors(view: Callable[..., Any]) -> Callable[..., Any]:
     return wrapper
 
 
-# An en dash, as in the custom columns, instead of Django's hyphen.
+# Empty values are shown as an en dash, as in the custom columns, instead of Django's hyphen.
 ModelAdmin: Any = type(
     "ModelAdmin",
     (

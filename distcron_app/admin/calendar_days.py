@@ -24,12 +24,13 @@ else:
     _EntryInline = base.TabularInline
 
 
-# Each row is six inputs, and Django accepts 1,000 inputs per form by default.
+# Keep a page well below Django's default limit of 1,000 inputs per form. Each row has six inputs.
 PAGE_SIZE = 40
 _OFFSET = "days"
 _NUMBER = re.compile(r"[0-9]{1,18}")
 _ID_FIELD = re.compile(r"entries-[0-9]+-id")
-_ORDER = ("last", "first", "pk")  # by the end, so that a range in progress counts as upcoming
+# Order by the last day, so that a range in progress counts as upcoming.
+_ORDER = ("last", "first", "pk")
 
 
 class EntryInline(_EntryInline):
@@ -98,7 +99,10 @@ class DayPage:
 
 
 def entries_of_request(request: HttpRequest, calendar: Calendar) -> QuerySet[CalendarEntry]:
-    """Return the entries to display, or those that were posted: the page may have shifted since."""
+    """Return the entries of the requested page, or the posted entries for a POST.
+
+    A POST is not paged again, because the page may have shifted since the form was shown.
+    """
     entries = calendar.entries.order_by(*_ORDER)
     if request.method == "POST":
         posted = (str(value) for name, value in request.POST.items() if _ID_FIELD.fullmatch(name))

@@ -58,7 +58,10 @@ class PendingImport:
 
     @classmethod
     def load(cls, token: str, calendar: Calendar, user_id: object) -> PendingImport:
-        """Return what ``dump`` signed for this calendar and user. Raise BadSignature."""
+        """Return the import that ``dump()`` signed for this calendar and user.
+
+        Raise BadSignature if the token is invalid or has expired.
+        """
         rows, notes, is_new = signing.loads(token, salt=_salt(calendar, user_id), max_age=_MAX_AGE)
         day = date.fromordinal
         choices = [

@@ -49,7 +49,7 @@ else:
     _CalendarAdmin = base.ModelAdmin
 
 
-_MAX_AUDITED = 50  # entries in each half of an audit entry
+_MAX_AUDITED = 50  # An audit entry lists at most this many removed days, and as many added days.
 _MAX_LISTED = 200
 _LISTING = "distcron_listing"  # the request attribute that carries an import to the response
 
@@ -125,7 +125,7 @@ class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, _Ca
     ) -> HttpResponse:
         context["has_upload"] = bool(request.FILES)
         if calendar := context["original"]:
-            # For used_shown(), which does not receive the request.
+            # Pass the visible schedules to used_shown(), which does not receive the request.
             calendar.visible_schedules = visible_rows(self.admin_site, request, Schedule)
             context["day_page"] = DayPage.of(request, calendar)
             context["expiry_warning"] = calendar.expiry_warning(utc_now())
@@ -345,7 +345,10 @@ def _imported(count: int) -> str:
 def _differences(
     before: dict[str, Any], after: dict[str, Any]
 ) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return the changed values as (before, after). For entries: those removed and added."""
+    """Return the changed values as (before, after).
+
+    Under "entries", ``before`` has the removed calendar entries and ``after`` the added ones.
+    """
     names = [name for name in calendar_forms.COLUMNS if before.get(name) != after.get(name)]
     old = {name: before[name] for name in names if name in before}
     new = {name: after[name] for name in names if name in after}

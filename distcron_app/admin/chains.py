@@ -42,7 +42,7 @@ else:
     _LinkFormSet = forms.BaseInlineFormSet
     _Inline = base.TabularInline
 
-# Stands for the key of a new schedule until it is saved.
+# A placeholder for the key of a new schedule until it is saved.
 _UNSAVED = ""
 
 
@@ -97,7 +97,7 @@ class LinkForm(_LinkForm):
             self.initial["follower"] = self.instance.follower
 
     def clean_follower(self) -> Any:
-        """Subclasses extend this. The formset checks the link."""
+        """Return the follower unchanged, as a hook for subclasses. The formset checks the link."""
         return self.cleaned_data["follower"]
 
 
@@ -110,17 +110,18 @@ class LinkFormSet(base.LabelledFormSet, _LinkFormSet):
     cleared: Sequence[ChainLink] = ()
 
     def __init__(self, *args: Any, **options: Any) -> None:
-        """Leave out links to hidden schedules. Saving does not touch them."""
+        """Omit links to schedules that the user cannot see, so that saving leaves them as is."""
         super().__init__(*args, **options)
         links: Any = self.queryset
         self._visible = getattr(self.form, "visible_schedules", Schedule.objects.all())
         self.queryset = _with_visible(links, "follower", self._visible)
-        # Validation changes the instance.
+        # Remember the stored key now, because validation overwrites the instance's key.
         self._key = _stored_key(self.instance)
-        # A project's inline may list the parents instead.
+        # A project's own inline may list the links to this schedule instead of those from it.
         self._is_incoming = self.fk.name == "follower"
         if self.request is not None and not self._is_incoming:
-            # For check_incoming(), because one save can change the links in both directions.
+            # Make the formset available to check_incoming(). One save can change the links in both
+            # directions, so they must be checked together.
             self.request.distcron_links = self
 
     def add_fields(self, form: Any, index: int | None) -> None:
@@ -142,7 +143,7 @@ class LinkFormSet(base.LabelledFormSet, _LinkFormSet):
 
     @property
     def saves_itself(self) -> bool:
-        """Return whether a project has customized the saving, so that Django has to do it."""
+        """Return whether Django must save this formset, because a project has customized it."""
         hooks = [name for name in dir(_LinkFormSet) if name.startswith(("save", "delete_"))]
         has_hook = any(getattr(type(self), name) != getattr(LinkFormSet, name) for name in hooks)
         return has_hook or self.form.save is not LinkForm.save or self._is_incoming
@@ -187,7 +188,7 @@ class LinkFormSet(base.LabelledFormSet, _LinkFormSet):
 
     @functools.cached_property
     def _fixed(self) -> set[Link]:
-        """Return the links that would remain if the user removed all that they can."""
+        """Return the links that would remain if the user removed every removable outgoing link."""
         return link_plans.plan_links(
             link_plans.LinkRequest(removes=lambda link: link.parent == self._key)
         ).final
@@ -207,18 +208,19 @@ class LinkInline(_Inline):
     fk_name = "schedule"
     form = LinkForm
     formset = LinkFormSet
-    extra = 1  # so that one can be added without JavaScript
-    verbose_name = gettext_lazy("schedule")  # for "Add another schedule"
+    extra = 1  # Show an empty row, so that a link can be added without JavaScript.
+    # Django uses this name in the link "Add another schedule".
+    verbose_name = gettext_lazy("schedule")
     verbose_name_plural = gettext_lazy("Chained schedules that run after this one")
 
     def get_formset(self, request: HttpRequest, obj: Schedule | None = None, **options: Any) -> Any:
-        # Django creates the inline for each request.
+        # Setting an attribute is safe, because Django creates a new inline for each request.
         self.classes = () if obj and obj.links.exists() else ("collapse",)
         formset = super().get_formset(request, obj, **options)
         if not issubclass(formset, LinkFormSet):  # A project's own formset needs the checks too.
             formset = type(formset.__name__, (LinkFormSet, formset), {})
         form = cast("type[LinkForm]", formset.form)
-        # Django builds this class for each request.
+        # Setting class attributes is safe, because Django builds new classes for each request.
         cast("type[LinkFormSet]", formset).request = request
         form.user = request.user
         form.visible_schedules = visible_rows(self.admin_site, request, self.parent_model)
@@ -271,8 +273,8 @@ def check_incoming(
 ) -> None:
     """Raise ValidationError if the user may not make these changes to "Runs after".
 
-    The rules are those of the parents' inlines. A parent in code has no editable inline, so the
-    follower's own stands in for it.
+    The user needs the same permissions as for changing each link in its parent's inline. A parent
+    that is defined in code has no editable inline, so the follower's inline is checked instead.
     """
     added, removed = ({link.schedule_id for link in each} for each in (edit.added, edit.removed))
     if not (added or removed):
@@ -316,7 +318,10 @@ def link_request(
 def _refusals(
     key: str, request: LinkRequest, user: Any, visible: QuerySet[Schedule]
 ) -> Iterator[tuple[Link, str]]:
-    """Yield the errors of a request. The graph stays locked, so that saving finds no others."""
+    """Yield each link of the request that is refused, with its error message.
+
+    The chain graph stays locked until the commit, so no new conflict can arise before the save.
+    """
     if request.wanted or request.removes:
         ChainGraph.lock()
     for link, refusal in link_plans.plan_links(request, user).refused.items():
@@ -330,7 +335,7 @@ def _refusals(
 
 
 def _cycle_error(key: str, cycle: Sequence[str], visible: QuerySet[Schedule]) -> str:
-    """Describe a cycle from the edited schedule on, without the keys of hidden ones."""
+    """Describe a cycle, starting at the edited schedule and masking hidden schedules' keys."""
     keys = visible.filter(key__in=cycle).values_list("key", flat=True)
     shown = {each: each for each in keys} | {_UNSAVED: _("this schedule")}
     path = cycle if cycle[0] == key else [*cycle[1:], cycle[1]]
@@ -354,7 +359,7 @@ def _incoming(key: str, link: ChainLink) -> Link:
 
 
 def renamed_parent_warning(schedule: Schedule) -> str:
-    """Return a warning if an ``after()`` still has the key that the schedule had before."""
+    """Return a warning if an ``after()`` in code still uses the schedule's old key."""
     link = schedule.links.filter(made_by_code=True).select_related("follower").first()
     if link is None or not link.follower.is_in_code:
         return ""
@@ -369,7 +374,7 @@ def incoming_links(schedule: Schedule, visible: QuerySet[Schedule]) -> QuerySet[
 
 
 def started_by_text(links: QuerySet[ChainLink], site: str) -> SafeString | str:
-    """Render the schedules at which these links start."""
+    """Render the parent schedules of these links, each with its triggering outcome."""
     if not links:
         return "–"
     rows = (
@@ -383,6 +388,7 @@ def started_by_text(links: QuerySet[ChainLink], site: str) -> SafeString | str:
 def _with_visible(
     links: QuerySet[ChainLink], end: str, visible: QuerySet[Schedule]
 ) -> QuerySet[ChainLink]:
-    # Not a subquery, in which a project's raw SQL would no longer find the table by its name.
+    # Fetch the ids instead of using a subquery. Django aliases the table in a subquery, which
+    # breaks any raw SQL in a project's get_queryset() that refers to the table by name.
     ids = list(visible.filter(pk__in=links.values(end)).values_list("pk", flat=True))
     return links.filter(**{f"{end}__in": ids})

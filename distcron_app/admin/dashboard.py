@@ -26,7 +26,8 @@ class DashboardAdmin(PublicSchemaMixin, _DashboardAdmin):
     def get_urls(self) -> list[URLPattern | URLResolver]:  # type: ignore[override]
         """Return the dashboard's URLs, and the changelist name that the admin index links to."""
         name = f"{self.opts.app_label}_{self.opts.model_name}_changelist"
-        # The included overview matches first. This pattern only provides the name.
+        # This pattern never matches, because the included overview comes first. It only provides
+        # the URL name for the admin index.
         overview = route("", "overview.OverviewPage", name=name)
         routes: list[Any] = path("", include("distcron_app.urls")).url_patterns
         mount = functools.partial(in_admin, site=self.admin_site)

@@ -46,7 +46,7 @@ def instant(value: datetime | None, tz: tzinfo | None = None, *, has_zone: bool 
         '<span class="distcron-relative">{}</span>',
         value.astimezone(UTC).isoformat(),
         local_time(value, UTC),
-        # Keeps the zone on the same line as the time.
+        # A no-break space keeps the zone on the same line as the time.
         f"{clock}\N{NO-BREAK SPACE}{zone}" if has_zone else clock,
         relative_text(value),
     )
@@ -92,7 +92,10 @@ def state(obj: models.Model) -> SafeString:
 
 
 def lost_parent() -> SafeString:
-    """Render the state of a follower that nothing starts. Its parent may be a hidden schedule."""
+    """Render the state of a follower that has lost its parent.
+
+    The parent is not named, because it may be hidden from the user.
+    """
     return named_state("blocked", pgettext("state", "lost its parent"))
 
 

@@ -28,10 +28,12 @@ from distcron_app.forms.repeat.layout import Layout
 from distcron_app.models import DEFINED_FIELDS, OVERRIDABLE_FIELDS, Notification, Schedule
 from distcron_app.queries.run_explanations.retries import describe_retries
 
-# The template puts the preview after the first, and groups the second under "Advanced".
+# The template puts the preview after the timing fieldset, and groups the advanced fieldsets under
+# "Advanced".
 _TIMING_CLASS = "distcron-when"
 _ADVANCED_CLASS = "distcron-advanced"
-# Collapsed only when the page is rendered, because a subclass may drop the "collapse" sections.
+# Marks a fieldset that fold() collapses when the page is rendered. It does not get the "collapse"
+# class earlier, because a subclass may drop the fieldsets that have that class.
 _OPTIONAL_CLASS = "distcron-optional"
 
 _HIDDEN = ("seen_version", "idempotency_key")
@@ -117,7 +119,7 @@ _ADVANCED = (
         ),
     ),
 )
-_MAX_VALUE_LENGTH = 40  # characters in a heading
+_MAX_VALUE_LENGTH = 40  # The maximum length of a value in a fieldset's heading.
 # The read-only fields that the override form replaces with inputs.
 _REPLACED_BY_INPUTS = ("arguments_shown", "notes")
 
@@ -174,7 +176,10 @@ def summary(schedule: Schedule | None, names: Collection[str] | None = None) -> 
 def displayable(
     fieldsets: Sequence[Any], excluded: Collection[str], read_only: Collection[str], admin: object
 ) -> list[Any]:
-    """Keep those ``excluded`` fields that have a value to read, and mask the arguments."""
+    """Drop the ``excluded`` fields from the fieldsets, except those that can be shown read-only.
+
+    Excluded arguments are replaced by their masked display.
+    """
     declared = ScheduleForm.declared_fields.keys() - DEFINED_FIELDS
     inputs_only = {name for name in declared if not hasattr(admin, name)}
 
@@ -191,8 +196,8 @@ def displayable(
 def without_repeats(fieldsets: Sequence[Any], inputs: Collection[str]) -> list[Any]:
     """Show each of the ``inputs`` once, preferably in a section where the project has put it.
 
-    A subclass may add a field that a later release moves into a section that it keeps. The browser
-    would then post both inputs, and the last one would win.
+    A subclass may add a field to its own section, and a later release may add the same field to a
+    built-in section. The browser would then post both inputs, and the last one would win.
     """
     homes = {name: str(title) for title, each in editable(None) for name in _names(each["fields"])}
     seen: set[str] = set()
@@ -218,7 +223,8 @@ def missing_inputs(form: forms.BaseForm, layout: Layout) -> list[str]:
     """Return the hidden inputs that the page needs although its fieldsets do not list them."""
     inputs = [str(form[name]) for name in _HIDDEN if name in form.fields and name not in layout]
     if "kind" in form.fields and "kind" not in layout:
-        # The style sheet shows the rows of the checked choice.
+        # Add a hidden radio button, because the style sheet shows only the rows of the checked
+        # kind.
         radio = '<span hidden><input type="radio" name="kind" value="{}" checked></span>'
         inputs.append(format_html(radio, form["kind"].value()))
     return inputs
@@ -230,7 +236,7 @@ def fold(fieldsets: Sequence[Any], form: forms.BaseForm) -> list[Any]:
 
 
 def timing_before_job(fieldsets: Sequence[Any]) -> list[Any]:
-    """Move the timing up to the status, unless a subclass has its own order."""
+    """Put the timing fieldset right after the status, unless a subclass has its own order."""
     if [str(title) for title, _options in fieldsets[:2]] != [_("Status"), _("Job")]:
         return list(fieldsets)
     status, *rest = fieldsets
@@ -260,7 +266,9 @@ def _map_rows(fieldsets: Sequence[Any], change: Callable[[Any, list[str]], list[
 
 def _classes(options: dict[str, Any], form: forms.BaseForm) -> list[str]:
     names, classes = _names(options["fields"]), [*options.get("classes", ())]
-    if form.errors.keys() & names:  # Django misses fields that share a row.
+    # Expand a fieldset with errors here, because Django overlooks errors in fields that share a
+    # row.
+    if form.errors.keys() & names:
         return [each for each in classes if each != "collapse"]
     if _OPTIONAL_CLASS in classes and all(_has_default(form, name) for name in names):
         return [*classes, "collapse"]

@@ -39,7 +39,8 @@ _MAX_TAG_ROWS = 1000
 
 class _Filter(admin.SimpleListFilter):
     def has_output(self) -> bool:
-        # Django does not apply a hidden filter, so an action would get every schedule.
+        # Always show a filter that has a value. Django does not apply a hidden filter, so an action
+        # on the list would affect every schedule.
         return bool(self.value()) or super().has_output()
 
 
@@ -63,7 +64,8 @@ class _MappedFilter(_Filter):
 def _overdue(schedules: ScheduleQuerySet) -> ScheduleQuerySet:
     if not Schedule.objects.due().exists():
         return schedules.none()
-    # The admin has no filter for blocked schedules, so this one includes those that are late.
+    # Include late schedules even if they are blocked, because the admin has no separate filter for
+    # blocked schedules.
     verdicts = stalls.classify_schedules(nodes.read_membership())
     return schedules.filter(pk__in=inline_ids(verdicts.late_ids(stalls.Lateness.STALLED)))
 
@@ -71,7 +73,8 @@ def _overdue(schedules: ScheduleQuerySet) -> ScheduleQuerySet:
 class DistinctValuesFilter(admin.AllValuesFieldListFilter):
     """Filters by a field's values. Hidden if all rows have the same value."""
 
-    # The labels are the values, with markup for line breaks.
+    # Tell active_filters() to show the raw values, because the labels contain markup for line
+    # breaks.
     shows_values = True
 
     def has_output(self) -> bool:
@@ -185,7 +188,7 @@ class OwnerFilter(_Filter):
 
 
 class TagFilter(_Filter):
-    """Filters by tag. Of many tags it offers the most used; the search leads to the others."""
+    """Filters by tag. Only the most used tags are offered; a search finds the other tags."""
 
     title = gettext_lazy("tag")
     parameter_name = "tag"

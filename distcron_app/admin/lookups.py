@@ -28,7 +28,8 @@ class OfferedChangeList(ChangeList):
     """Ignores ``?o=`` for columns outside ``sortable_by``, for which Django only hides the link."""
 
     def __init__(self, request: HttpRequest, *args: Any, **kwargs: Any) -> None:
-        # Each search word adds conditions, and each link on the page repeats the query.
+        # Reject very long parameters. Each search word adds conditions to the SQL, and each link on
+        # the page repeats the query string.
         if any(len("".join(values)) > _MAX_VALUE_LENGTH for _name, values in request.GET.lists()):
             raise BadRequest(f"A query parameter is longer than {_MAX_VALUE_LENGTH} characters.")
         super().__init__(request, *args, **kwargs)
@@ -56,7 +57,7 @@ class OfferedLookupsMixin(_AnyAdmin):
     def _filter_parameters(self, lookup: str, request: HttpRequest) -> Iterator[str | None]:
         """Yield the parameters of the filters that may handle ``lookup``.
 
-        The others are not instantiated, because a filter may query for its choices.
+        Filters on other fields are not instantiated, because a filter may query for its choices.
         """
         if self.date_hierarchy:
             yield from (f"{self.date_hierarchy}__{part}" for part in ("year", "month", "day"))

@@ -19,7 +19,8 @@ if TYPE_CHECKING:
 else:
     _AnyAdmin = object
 
-# Django refuses to redirect to very long URLs, which would roll the save back.
+# A longer ?next= is ignored. Django refuses to redirect to a very long URL, and that error would
+# roll back the save.
 _MAX_URL_LENGTH = 2048
 
 
@@ -91,7 +92,10 @@ class DashboardLinksMixin(_AnyAdmin):
 
 
 def _dashboard_namespace(url: str) -> str:
-    """Return the namespace of a dashboard URL, which may be mounted twice, or "" for others."""
+    """Return the namespace of a dashboard URL, or "" for any other URL.
+
+    The namespace can vary, because the dashboard may be mounted twice.
+    """
     try:
         match = resolve("/" + urlsplit(url).path.removeprefix(get_script_prefix()))
     except Resolver404:

@@ -32,7 +32,7 @@ else:
     node_states = deferred("distcron_app.lifecycle.nodes")
     _NodeAdmin = base.ModelAdmin
 
-# Reported by the heartbeat, so meaningless for a node that is gone.
+# The heartbeat reports these fields, so they are hidden for a node that is no longer alive.
 _HEARTBEAT_FIELDS = (
     *("load_shown", "claimed_last_hour", "memory_mb"),
     *("tick_lag_ms", "clock_offset_ms", "alert"),

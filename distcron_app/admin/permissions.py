@@ -16,9 +16,10 @@ if TYPE_CHECKING:
 def permission_test(
     model_admin: ModelAdmin[Any], request: HttpRequest, verb: str
 ) -> Callable[[Any], bool]:
-    """Return a function that asks ``has_<verb>_permission()`` about an object.
+    """Return a function that calls the admin's ``has_<verb>_permission()`` for an object.
 
-    As in Django, the method for adding gets no object, and a custom one need not take it.
+    As in Django, ``has_add_permission()`` is called without the object. So is a custom method that
+    does not accept one.
     """
     method = getattr(model_admin, f"has_{verb}_permission")
     if verb != "add" and _takes_object(method):

@@ -63,13 +63,14 @@ _COUNT = 10
 _SAMPLE_SIZE = 50
 _TEMPLATE = "admin/distcron/schedule/_preview.html"
 _FRAGMENTS_TEMPLATE = "admin/distcron/schedule/_answer.html"
-# The browser's time zone.
+# The POST parameter that carries the browser's time zone.
 _VIEWER_ZONE = "_viewer_zone"
 # Inputs that the response may overwrite, because they are derived from others.
 _DERIVED_INPUTS = ("cron", "arguments")
 _MAX_ZONE_LENGTH = 64  # bounds the cost of fuzzy matching
 _YEAR_SECONDS = 366 * 86_400
-# The script debounces for 300 ms, so one form sends at most 200 requests a minute.
+# The limit is above normal use: the script debounces for 300 ms, so one form sends at most 200
+# requests a minute.
 MAX_PER_MINUTE = 300
 
 
@@ -156,7 +157,8 @@ def build_preview(
             errors=[(_("Runs after"), text) for text in error.messages], notes=[], rows=[]
         )
     if stored and resumes_at(stored, now) and replanning.changed_fields(stored, edited):
-        # Saving may drop the times that were missed so far.
+        # Saving may drop the scheduled times that were missed so far, so the preview drops them
+        # too.
         history = replanning.History([stored])
         edited.planned_from = replanning.settle_due(stored, edited, now, history)
     return _describe(edited, form.data, now, layout, planned)
@@ -190,7 +192,7 @@ def _describe(
     try:
         schedule.timetable()
         times = list(itertools.islice(Prediction(schedule, now, from_now=True), _COUNT))
-    except TimetableError as error:  # in a stored value
+    except TimetableError as error:  # The form is valid, so the error is in a stored value.
         return Preview(errors=[("", str(error))], notes=[], rows=[])
     rows = _rows(schedule, times, second_zone, layout)
     return Preview(
@@ -233,7 +235,8 @@ def render_fragments(
     content = build_preview(data, instance, layout=layout, visible=visible)
     derived = [name for name in _DERIVED_INPUTS if name in layout]
     if content.rule and data.get("kind") != Schedule.Kind.CRON:
-        data["cron"] = content.rule  # in case the user switches to the cron expression
+        # Fill in the cron input, in case the user switches to a cron expression.
+        data["cron"] = content.rule
     context: dict[str, Any] = {
         "preview": content,
         "panel": build_panel(data),
@@ -388,7 +391,7 @@ def _dst_note(schedule: Schedule, now: datetime) -> str:
     """Describe the next DST change, if the schedule follows the local clock."""
     if schedule.kind not in (Schedule.Kind.CRON, Schedule.Kind.CALENDAR):
         return ""
-    # The same arguments as the timetable uses, so that the result is cached.
+    # Pass the same arguments as the timetable does, so that its cached result is reused.
     start = int(now.timestamp())
     found = changes_around(schedule.timezone, start, start).at
     change = next((at for at in found if start < at <= start + _YEAR_SECONDS), None)
@@ -480,7 +483,7 @@ def _has_own_delays(schedule: Schedule) -> bool:
 
 
 def _is_keyed(schedule: Schedule) -> bool:
-    # Without a key, the delay is derived from the id, which a new schedule does not have yet.
+    # The delay can be computed only from a jitter key or the id, and a new schedule has no id yet.
     return bool(schedule.pk is not None or schedule.spread_key)
 
 

@@ -23,7 +23,7 @@ else:
     _Options = object
     _Paginator = Paginator
 
-# Counting a million rows takes longer than loading the page.
+# Lists count at most this many rows, because counting a million takes longer than loading the page.
 COUNT_LIMIT = 10_000
 
 
@@ -67,7 +67,8 @@ class CappedChangeList(OfferedChangeList):
         if not self.multi_page:
             self.result_list = self.paginator.get_page(1).object_list
         for row in self.result_list:
-            row.listed_with = self.result_list  # for columns that depend on the other rows
+            # Give each row its page, for columns that depend on the other rows.
+            row.listed_with = self.result_list
 
 
 class ReadOnlyMixin(_Options):
@@ -93,7 +94,7 @@ class LargeTableMixin(ReadOnlyMixin, _AnyAdmin):
     show_facets = admin.ShowFacets.NEVER
     paginator = CappedPaginator
     list_per_page = 50
-    # Any other order would sort the whole table.
+    # Disable sorting, because any order but the default would sort the whole table.
     sortable_by = ()
     view_on_site = False
 

@@ -61,7 +61,7 @@ _TEXTS = ("output", "traceback", "first_logged_error")
 
 
 class StateFilter(admin.ChoicesFieldListFilter):
-    """Filters by state, without sorting all runs for the most common one."""
+    """Filters by state with ``in_states()``, which avoids sorting all successful runs."""
 
     def queryset(self, request: HttpRequest, queryset: Any) -> Any:
         if self.used_parameters.keys() == {self.lookup_kwarg}:
@@ -84,7 +84,8 @@ class ReasonFilter(admin.ChoicesFieldListFilter):
 
     def queryset(self, request: HttpRequest, queryset: Any) -> Any:
         rows: Any = super().queryset(request, queryset)
-        # SQLite uses the index of reasons only if the query repeats its condition.
+        # Add a redundant condition, because SQLite uses the partial index on the reason only if the
+        # query repeats the index's condition.
         return rows.exclude(reason="") if self.lookup_val and all(self.lookup_val) else rows
 
 
@@ -133,7 +134,7 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
     )
     list_display_links = ("number_shown", "state_shown")
     list_filter = (("state", StateFilter), "trigger", ("reason", ReasonFilter))
-    # The schedule list links to a schedule's failures.
+    # Allow the lookups with which the schedule list links to a schedule's failures.
     linked_lookups = ("schedule__id__exact", "state__in")
     # Only enables the search box; get_search_results() does the search.
     search_fields = ("schedule_name__exact",)
@@ -263,7 +264,8 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
 
     @admin.display(description=gettext_lazy("duration"))
     def duration_shown(self, run: Run) -> str:
-        # A lost run's end time is when it was marked, not when it stopped.
+        # Show no duration for a lost run: its end time is when it was marked lost, not when it
+        # stopped.
         return "–" if run.state == Run.State.LOST else format_duration(run.duration_seconds)
 
     @admin.display(description=gettext_lazy("reason"))

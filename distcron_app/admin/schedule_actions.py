@@ -50,7 +50,7 @@ from distcron_app.views.actions.results import (
     run_schedules,
 )
 
-# Counting a million runs would make the confirmation page slow.
+# Count at most this many runs, because counting a million would slow the confirmation page.
 _MAX_COUNTED_RUNS = 10_000
 
 
@@ -84,11 +84,12 @@ class AdminAction:
 
     action: ClassVar[actions.Action[..., Any]]
     name: ClassVar[str]
-    verb: ClassVar[str]  # as in the admin's has_<verb>_permission()
-    icon: ClassVar[str]  # SVG path data, stroked, 16 by 16; without it, the label is shown
-    # True if it does not apply to schedules defined in code.
+    verb: ClassVar[str]  # The verb in the ModelAdmin's has_<verb>_permission() method.
+    # The path data of a stroked 16 by 16 SVG icon. If it is empty, the label is shown.
+    icon: ClassVar[str]
+    # Whether the action changes the definition, and so does not apply to schedules defined in code.
     changes_definition: ClassVar[bool] = False
-    # Set for actions with a preview, which must fit in one request.
+    # The maximum number of schedules for an action with a preview, which must fit in one request.
     preview_limit: ClassVar[int | None] = None
 
     @property
@@ -167,7 +168,7 @@ class Resume(AdminAction):
     action = actions.RESUME
     name = "resume"
     verb = "pause"
-    icon = ""  # a triangle would be taken for "Run now"
+    icon = ""  # Show the label, because a "play" triangle would be mistaken for "Run now".
 
     def description(self, schedule_ids: Sequence[int]) -> str:
         warning = describe_dropped_one_offs(schedule_ids)
@@ -197,7 +198,8 @@ class StartBackfill(AdminAction):
     action = actions.BACKFILL
     name = verb = "backfill"
     icon = "M3.5 9a4.7 4.7 0 1 0 1.4-4.3L3 6.4M3 3v3.4h3.4"
-    preview_limit = 50  # each schedule can have thousands of scheduled times
+    # The limit is low, because each schedule can have thousands of scheduled times.
+    preview_limit = 50
 
     def preview(self, schedules: Sequence[Schedule], options: Mapping[str, Any]) -> ActionPreview:
         request, zone = options["request"], common_zone(schedules)
@@ -258,7 +260,8 @@ class MoveToZone(AdminAction):
     verb = "change"
     icon = "M8 2.5a5.5 5.5 0 1 0 .01 0M8 5v3l2 1.5"
     changes_definition = True
-    preview_limit = 1000  # a few milliseconds each, so the request does not time out
+    # Each schedule takes a few milliseconds, so the request does not time out.
+    preview_limit = 1000
 
     def preview(self, schedules: Sequence[Schedule], options: Mapping[str, Any]) -> ActionPreview:
         zone, now = options["timezone"], database_now()
@@ -306,7 +309,7 @@ class Delete(AdminAction):
     ) -> dict[int, str]:
         refusals = protections(each for each in schedules if not each.is_in_code)
         related = deleted_with_each(each.pk for each in schedules)
-        # As on Django's confirmation page, the admin of each related object has a say.
+        # As on Django's delete page, the ModelAdmin of each related object must allow its deletion.
         rows = load(row for each in related.values() for row in each if site.is_registered(row[0]))
         kept = {
             row

@@ -217,7 +217,8 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        # A subclass may link columns that were once shown by default.
+        # Restore any former default column that a subclass names in list_display_links. A subclass
+        # written for an earlier release may rely on it.
         columns = list(self.list_display)
         for position, name in enumerate(_FIRST_COLUMNS):
             if name in (self.list_display_links or ()) and name not in (*columns, *_COLUMNS):
@@ -232,7 +233,7 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
     ) -> tuple[QuerySet[Schedule], bool]:
         if tuple(self.get_search_fields(request)) == SEARCHED_FIELDS:
             return queryset.filter(schedule_search.search_condition(search_term)), False
-        # A subclass has chosen its own fields.
+        # A subclass has set its own search fields, so use Django's search.
         found, may_repeat = super().get_search_results(request, queryset, search_term)
         if search_term.strip():
             found |= queryset.filter(command_search.mentions_command(search_term))
@@ -358,7 +359,8 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
         content = self._buttons(schedule, primary)
         return format_html('<div class="distcron-row-actions">{}{}</div>', content, menu)
 
-    verbs_listed = actions_listed  # its name in the first release
+    # Subclasses may still use the column's name from the first release.
+    verbs_listed = actions_listed
 
     def _buttons(
         self, schedule: Schedule, available: Sequence[schedule_actions.AdminAction]

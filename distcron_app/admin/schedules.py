@@ -88,7 +88,8 @@ else:
 
 _PREVIEW_COUNT = 3
 
-# Django appends a number to a default prefix that is already taken.
+# Matches a formset's TOTAL_FORMS input. The optional number is what Django appends to a default
+# prefix that is already taken.
 _FORMSET_TOTAL = re.compile(r"(?P<prefix>.*?)(-\d+)?-TOTAL_FORMS")
 
 
@@ -115,7 +116,7 @@ class ScheduleAdmin(ScheduleListAdmin):
         "rule_shown",
     )
     save_as = True
-    # The default in Django 6. Django 5.2 warns without it.
+    # This scheme is the default in Django 6. Django 5.2 warns unless it is given.
     formfield_overrides = {models.URLField: {"assume_scheme": "https"}}
 
     class Media:
@@ -124,7 +125,7 @@ class ScheduleAdmin(ScheduleListAdmin):
     # --- display ---
 
     def get_queryset(self, request: HttpRequest) -> models.QuerySet[Schedule]:
-        # For the display methods, which do not receive the request.
+        # Annotate the permission for the display methods, which do not receive the request.
         may_view_runs = models.Value(request.user.has_perm("distcron.view_run"))
         return Schedule.objects.with_last_run().annotate(may_view_runs=may_view_runs)
 
@@ -135,7 +136,8 @@ class ScheduleAdmin(ScheduleListAdmin):
         if self._may_override(request, obj):
             rest = fieldsets.overridable
         status = ["state_shown", "last_run_shown"]
-        if rest is not fieldsets.editable:  # whose preview lists the next runs
+        # The editable form already lists the next runs in its preview.
+        if rest is not fieldsets.editable:
             status.insert(1, "upcoming_shown")
         if incoming_links(obj, self.get_queryset(request)).exists():
             status.append("started_by_shown")
@@ -174,7 +176,8 @@ class ScheduleAdmin(ScheduleListAdmin):
             return
         matches = filter(None, map(_FORMSET_TOTAL.fullmatch, request.POST))
         posted = {match["prefix"] for match in matches}
-        # A subclass can choose any prefix in get_formset_kwargs(), so it may be any formset's.
+        # A subclass can set any prefix in get_formset_kwargs(). An unknown posted prefix could
+        # belong to any formset, so keep them all in that case.
         has_custom = bool(posted - {formset.get_default_prefix() for formset, _inline in found})
         for formset, inline in found:
             if has_custom or formset.get_default_prefix() in posted:
@@ -191,26 +194,28 @@ class ScheduleAdmin(ScheduleListAdmin):
             options["form"] = forms.OverrideForm
         source = self._copied(request)
         if obj is None and source is not None and self._may_edit(request, source):
-            # The post comes from the original's page, which may have fewer inputs.
+            # "Save as new" posts the original's page, which may have fewer inputs than the add
+            # form. Exclude the fields that it could not post.
             unposted = self._inputs(request, None) - self._inputs(request, source)
             if own := unposted & forms.ScheduleForm.base_fields.keys() - {"name", "key"}:
                 usual = super().get_form(request, obj, change, **options)._meta.exclude
                 options["exclude"] = [*(usual or ()), *own]
         form = cast("type[forms.ScheduleForm]", super().get_form(request, obj, change, **options))
-        # Django builds this class for each request.
+        # Setting class attributes is safe, because Django builds a new class for each request.
         form.source = source
         form.user = cast("AbstractUser", request.user)
         form.visible_schedules = self.get_queryset(request)
         form.visible_parents = self._visible_parents(request)
         form.check_links = staticmethod(functools.partial(check_incoming, self, request))
         form.is_preview = _is_preview(request)
-        # The fields are those of the fieldsets, unless the caller asks for all.
+        # The form has the fields of the fieldsets, unless the caller passed fields=None to get all.
         names = form.base_fields if options.get("fields", ()) is None else form._meta.fields or ()
         if picker.RUNS_AFTER in names and not any(inline_rights(self, request, obj)):
             form._meta.exclude = [*(form._meta.exclude or ()), picker.RUNS_AFTER]
         form.page_layout = layouts.Layout(frozenset(names).difference(form._meta.exclude or ()))
         if "calendar" in form.base_fields:
-            # Only two of the four related-object buttons fit.
+            # Hide the view and delete buttons, because only two of the four related-object buttons
+            # fit.
             calendar: Any = form.base_fields["calendar"].widget
             calendar.can_delete_related = calendar.can_view_related = False
         return form
@@ -331,7 +336,7 @@ class ScheduleAdmin(ScheduleListAdmin):
         self, request: HttpRequest, object_id: str, from_field: str | None = None
     ) -> Schedule | None:
         if request.method == "POST":
-            # Held until the commit, so that the version check and the write are atomic.
+            # Lock the row until the commit, so that the version check and the write are atomic.
             schedule = super().get_object(request, object_id, from_field)
             if schedule is not None:
                 list(Schedule.objects.select_for_update().filter(pk=schedule.pk).values("pk"))
@@ -344,7 +349,8 @@ class ScheduleAdmin(ScheduleListAdmin):
         form_url: str = "",
         extra_context: dict[str, Any] | None = None,
     ) -> HttpResponse:
-        # A posted job means the full form, opened before the schedule was defined in code.
+        # Only the full form posts a job. If the schedule is now defined in code, the form was
+        # opened before that, and must not be saved.
         if request.method == "POST" and object_id is not None and "job" in request.POST:
             schedule = super().get_object(request, object_id)
             if schedule is not None and schedule.is_in_code:
@@ -355,7 +361,8 @@ class ScheduleAdmin(ScheduleListAdmin):
                 request, object_id, form_url, extra_context
             )
         except IntegrityError:
-            # A concurrent double click: the other request saved first.
+            # After a double click, the concurrent request may have saved first with the same
+            # idempotency key.
             duplicate = self._duplicate_response(request)
             if duplicate is None:
                 raise
@@ -407,7 +414,7 @@ class ScheduleAdmin(ScheduleListAdmin):
             obj,
             form.before if change else None,
             author,
-            trusted=True,  # A ModelAdmin decides who may add and change.
+            trusted=True,  # The ModelAdmin has already checked the add or change permission.
             exclude=DEFINED_FIELDS - form.fields.keys(),
             idempotency_key=_save_key(request),
             skip_unchanged=not _may_reactivate(obj),
@@ -435,7 +442,9 @@ class ScheduleAdmin(ScheduleListAdmin):
 
     def save_formset(self, request: HttpRequest, form: Any, formset: Any, change: bool) -> None:
         if isinstance(formset, LinkFormSet) and not formset.saves_itself:
-            formset.save(commit=False)  # Lists the objects for Django's change message.
+            # Save nothing yet, but let the formset list its changed objects for Django's change
+            # message.
+            formset.save(commit=False)
             self._save_links(request, form, formset, change)
             formset.load_ids()
         else:
@@ -463,7 +472,8 @@ class ScheduleAdmin(ScheduleListAdmin):
         form.has_saved_links = True
         if plan.changed:
             form.audited_links = operations.links_text(schedule)
-        # The form has checked the links, but not with those that after() adds for a new key.
+        # The form has validated the links, but they can still conflict with links that an after()
+        # in code adds for a new key.
         if plan.refused:
             text = _("The links were not saved, because they conflict with others. Check them.")
             self.message_user(request, text, messages.ERROR)
@@ -480,7 +490,8 @@ class ScheduleAdmin(ScheduleListAdmin):
         response = super().response_add(request, obj, post_url_continue)
         opens_copy = "_saveasnew" in request.POST and self.save_as_continue
         if opens_copy and self.return_url(request) and "Location" in response:
-            # Django would keep ?next=, which leads to the original.
+            # Redirect to the copy with a new ?next=. Django would keep the old value, which leads
+            # back to the original.
             response["Location"] = self.url_of_new(request, obj) or response["Location"]
         return response
 
@@ -574,7 +585,8 @@ class ScheduleAdmin(ScheduleListAdmin):
         response = super().render_change_form(request, context, *args, **options)
         rendered = getattr(response, "context_data", None)
         if rendered is not None and self._may_override(request, schedule):
-            # The override form lacks most fields. The Duplicate action makes a full copy.
+            # Hide "Save as new", because the override form lacks most fields. The Duplicate action
+            # makes a full copy.
             rendered["save_as"] = False
         return response
 
@@ -638,7 +650,7 @@ def _author(request: HttpRequest) -> actors.Actor:
 def _save_key(request: HttpRequest) -> str | None:
     """Return the idempotency key of this submission.
 
-    It covers the posted values, so going back and changing them saves again.
+    The key depends on the posted values, so a user who goes back and changes them can save again.
     """
     if not request.POST.get("idempotency_key") or _is_preview(request):
         return None

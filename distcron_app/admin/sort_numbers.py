@@ -14,7 +14,10 @@ from distcron_app.admin.lookups import OfferedChangeList
 
 
 class StableSortChangeList(OfferedChangeList):
-    """Counts ``numbered_columns`` in ``?o=`` where the list shows ``default_columns``."""
+    """A change list whose ``?o=`` numbers refer to an earlier set of columns.
+
+    If the list shows ``default_columns``, the numbers are positions in ``numbered_columns``.
+    """
 
     default_columns: ClassVar[tuple[str, ...]]
     numbered_columns: ClassVar[tuple[str, ...]]
@@ -24,7 +27,8 @@ class StableSortChangeList(OfferedChangeList):
         shown = list(self.list_display)
         start = int(shown[:1] == ["action_checkbox"])
         end = start + len(self.default_columns)
-        if tuple(shown[start:end]) != self.default_columns:  # a subclass's own layout
+        # A subclass has its own columns, so the numbers refer to those.
+        if tuple(shown[start:end]) != self.default_columns:
             return shown
         return [*shown[:start], *self.numbered_columns, *shown[end:]]
 
@@ -36,7 +40,8 @@ class StableSortChangeList(OfferedChangeList):
             self.list_display = shown
 
     def get_ordering_field(self, field_name: Any) -> Any:
-        # By default, only the columns that are shown can be sorted by.
+        # By default, Django sorts only by the columns that are shown. Also allow the dropped
+        # columns, unless a subclass has set sortable_by.
         if field_name in self.numbered_columns and self.model_admin.sortable_by is None:
             return getattr(getattr(self.model_admin, field_name), "admin_order_field", None)
         return super().get_ordering_field(field_name)
@@ -50,7 +55,8 @@ class StableSortChangeList(OfferedChangeList):
 
     def get_query_string(self, new_params: Any = None, remove: Any = None) -> str:
         if new_params and (order := new_params.get(ORDER_VAR)):
-            # The column headers count the columns that are shown.
+            # The column headers pass positions among the shown columns. Convert these to the stable
+            # numbers.
             numbers = _positions(self.list_display, self._numbered)
             parts = (part.rpartition("-") for part in order.split("."))
             order = ".".join(f"{sign}{numbers[int(shown)]}" for _none, sign, shown in parts)

@@ -20,18 +20,19 @@ else:
 
 
 class PublicSchemaMixin(_AnyAdmin):
-    """Refuses a tenant's users, for whom ``has_perm()`` may well be true."""
+    """Denies access to a tenant's users, even if ``has_perm()`` is true for them."""
 
     @property
     def urls(self) -> list[Any]:
         """Guard every view, including those that a subclass adds in ``get_urls()``."""
-        # The dashboard's included views check for themselves.
+        # Included URLconfs need no guard: the dashboard's views refuse tenant users themselves.
         return [
             decorated(each, _guarded) if isinstance(each, URLPattern) else each
             for each in super().urls
         ]
 
-    # The site's own views ask these: the index, autocomplete, and other models' pages.
+    # The admin site's own views (the index, autocomplete and other models' pages) bypass the guard
+    # above, and call these methods instead.
 
     def has_module_permission(self, request: HttpRequest) -> bool:
         return _is_admitted(request) and super().has_module_permission(request)
@@ -59,7 +60,8 @@ def _guarded(view: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _is_admitted(request: HttpRequest) -> bool:
-    # Every admin page asks once per model, and in a tenant the answer takes a query.
+    # Cache the result on the request. Every admin page checks once per model, and in a tenant each
+    # check takes a query.
     cache = vars(request)
     if "distcron_is_admitted" not in cache:
         cache["distcron_is_admitted"] = not has_tenant_permissions()

@@ -38,9 +38,9 @@ else:
 
 
 class TokenAdmin(ProtectionMixin, AuditHistoryMixin, _TokenAdmin):
-    """Users manage their own tokens, and only superusers those of others.
+    """Users manage their own tokens. Only superusers can manage other users' tokens.
 
-    Otherwise the permission to add tokens would allow privilege escalation.
+    Without that restriction, the permission to add tokens would allow privilege escalation.
     """
 
     form = deferred("distcron_app.forms.tokens:TokenForm")
@@ -48,7 +48,7 @@ class TokenAdmin(ProtectionMixin, AuditHistoryMixin, _TokenAdmin):
     search_fields = ("name",)
     when_empty = gettext_lazy("No API tokens yet. Add one to use the HTTP API.")
     list_select_related = ("user",)
-    # A select would load every user.
+    # Use a raw id input, because a select would load every user.
     raw_id_fields = ("user",)
     view_on_site = False
 
@@ -65,7 +65,8 @@ class TokenAdmin(ProtectionMixin, AuditHistoryMixin, _TokenAdmin):
         return () if other_user_alias() else super().get_list_select_related(request)
 
     def get_sortable_by(self, request: HttpRequest) -> Any:
-        # The user model's own ordering would need a join.
+        # If users are in another database, the list cannot be sorted by user: the user model's
+        # ordering would need a join.
         names = super().get_sortable_by(request)
         return [name for name in names if name != "user"] if other_user_alias() else names
 
@@ -90,7 +91,8 @@ class TokenAdmin(ProtectionMixin, AuditHistoryMixin, _TokenAdmin):
         return found, False
 
     def formfield_for_foreignkey(self, db_field: Any, request: HttpRequest, **options: Any) -> Any:
-        # A router may refuse to relate a new token to a user who was read from a replica.
+        # Read the user from the primary database. A router may refuse to relate a new token to a
+        # user who was read from a replica.
         options.setdefault("using", router.db_for_write(db_field.related_model))
         return super().formfield_for_foreignkey(db_field, request, **options)
 
@@ -134,7 +136,7 @@ class TokenAdmin(ProtectionMixin, AuditHistoryMixin, _TokenAdmin):
     def response_add(
         self, request: HttpRequest, obj: ApiToken, post_url_continue: str | None = None
     ) -> HttpResponse:
-        """Render the token directly, since a message for the next page could go into a cookie."""
+        """Show the token in this response, because a message could be stored in a cookie."""
         secret: str = request.distcron_token  # type: ignore[attr-defined]
         context = {
             **self.admin_site.each_context(request),
@@ -203,7 +205,10 @@ def _username_field() -> str | None:
 
 
 def _is_superuser(request: HttpRequest) -> bool:
-    """The attribute comes with PermissionsMixin, which the admin does not require."""
+    """Return whether the user is a superuser.
+
+    The attribute may be missing: it comes from PermissionsMixin, which the admin does not require.
+    """
     return bool(getattr(request.user, "is_superuser", False))
 
 

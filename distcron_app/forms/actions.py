@@ -50,7 +50,7 @@ class ActionForm(forms.Form):
         max_length=64, min_length=8, initial=lambda: uuid.uuid4().hex, widget=forms.HiddenInput
     )
 
-    # The pages fold these fields.
+    # The names of rarely used fields, which the pages show in a collapsed section.
     rare: tuple[str, ...] = ()
 
     def __init__(
@@ -85,9 +85,10 @@ class ActionForm(forms.Form):
 
 
 class RunNowForm(ActionForm):
-    """Arguments and a scheduled time can only be given for a single schedule.
+    """The options of a manual run.
 
-    ``arguments`` and ``scheduled_time`` fill the form in from an earlier run.
+    Arguments and a scheduled time can only be given for a single schedule. ``arguments`` and
+    ``scheduled_time`` prefill the form from an earlier run.
     """
 
     arguments = ArgumentsField()
@@ -116,7 +117,7 @@ class RunNowForm(ActionForm):
         fields["nominal_at"].set_zone(self.zone, note)
         if self._scheduled_time:
             local = self._scheduled_time.astimezone(self.zone)
-            # A time that DST repeats needs its offset.
+            # Omit the UTC offset, unless the time is ambiguous because DST repeats it.
             if local.replace(fold=0).utcoffset() == local.replace(fold=1).utcoffset():
                 local = local.replace(tzinfo=None)
             fields["nominal_at"].initial = local.isoformat(timespec="seconds")
@@ -135,11 +136,13 @@ class RunNowForm(ActionForm):
     def _add_argument_inputs(self, field: ArgumentsField) -> None:
         job = commands.choice_for(field.schedule.job, field.stored)
         shown: Any = {"job": job, "arguments": field.initial}
-        # The API, and a script that posts only the JSON, have no inputs to merge.
+        # Merge the per-argument inputs into the JSON. The API and scripts that post only the JSON
+        # have no such inputs.
         if isinstance(self.data, QueryDict):
             shown = self.data = self.data.copy()
             shown["job"] = job
-            # Blank JSON stands for the usual arguments, so it does not remove any.
+            # Blank JSON means "use the usual arguments", so merge the inputs into those instead of
+            # into an empty object.
             is_blank = "arguments" in shown and not shown["arguments"].strip()
             if is_blank:
                 shown["arguments"] = field.initial
@@ -153,9 +156,11 @@ class RunNowForm(ActionForm):
 
 
 class RetryForm(ActionForm):
-    """A retry can use the current job and arguments of ``changed``, the run's edited schedule.
+    """The options of a retry.
 
-    That choice carries the version that the user saw, so that a later edit is not run unseen.
+    ``changed`` is the run's schedule if it has been edited since. The user can then choose its
+    current job and arguments. ``use_current`` posts the version that the user saw, so that a later
+    edit is not run unseen.
     """
 
     use_current = forms.IntegerField(required=False)
@@ -165,7 +170,7 @@ class RetryForm(ActionForm):
         super().__init__(*args, **kwargs)
 
     def visible_fields(self) -> list[forms.BoundField]:
-        """Leave out the choice, which the page draws together with the arguments."""
+        """Omit ``use_current``, which the page renders together with the arguments."""
         return [self["reason"]]
 
     def clean(self) -> None:

@@ -1,4 +1,4 @@
-"""Fold an admin list's lesser filters away, and name those that are set."""
+"""Collapse an admin list's secondary filters, and describe the active filters."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from distcron_app.language import gettext as _
 
 
 class _MoreFilters:
-    """Stands in for several filters, so that the theme's own template places them."""
+    """A placeholder filter that holds the collapsed ones, for the theme's template to place."""
 
     title = gettext_lazy("More filters")
     template = "admin/distcron/more_filters.html"
@@ -36,13 +36,14 @@ class _MoreFilters:
 
     def rendered(self) -> Iterator[SafeString]:
         render: Any = admin_list_filter
-        if apps.is_installed("jazzmin"):  # Its filter template works only with its own tag.
+        # Jazzmin's filter template works only with Jazzmin's own template tag.
+        if apps.is_installed("jazzmin"):
             render = import_module("jazzmin.templatetags.jazzmin").jazzmin_list_filter
         return (render(self._changelist, spec) for spec in self._specs)
 
 
 def with_folded_filters(changelist: Any) -> Any:
-    """Return a copy of the change list in which only the main and the set filters are unfolded."""
+    """Return a copy of the change list that collapses all but the main and the active filters."""
     count = getattr(changelist.model_admin, "main_filter_count", 1)
     folded = [spec for spec in changelist.filter_specs[count:] if not _set_names(changelist, spec)]
     if len(folded) < 2:
@@ -54,13 +55,13 @@ def with_folded_filters(changelist: Any) -> Any:
 
 
 def active_filters(changelist: Any) -> list[ActiveFilter]:
-    """Return the search and each filter that is set, including those that only links set."""
+    """Return the search and each active filter, including lookups that only links can set."""
     given = changelist.get_filters_params()
     found = [(_("Search"), changelist.query, [SEARCH_VAR])] if changelist.query else []
     for spec in changelist.filter_specs:
         if names := _set_names(changelist, spec):
             values = [value for name in names for value in given.pop(name, ())]
-            # The first choice is "All", which some filters select for an unknown value.
+            # Skip the first choice, "All", which some filters select for an unknown value.
             choices = list(spec.choices(changelist))[1:]
             labels = [str(each["display"]) for each in choices if each.get("selected")]
             is_named = len(labels) == len(values) and not getattr(spec, "shows_values", False)
@@ -86,7 +87,8 @@ def _describe(changelist: Any, lookup: str, values: Sequence[str]) -> tuple[str,
     except FieldDoesNotExist:
         return lookup, ", ".join(values)
     if lookup == "schedule__id__exact" and len(values) == 1:
-        # From a listed run, so that it reveals no other schedule and outlives a deletion.
+        # Take the name from a listed run instead of the schedule. This reveals no schedule that the
+        # list does not show, and works after the schedule is deleted.
         run = next(iter(changelist.result_list), None)
         if name := getattr(run, "schedule_name", ""):
             return field.verbose_name, name

@@ -47,12 +47,15 @@ from distcron_app.parsing.instants import read_instant
 from distcron_app.parsing.numbers import AmbiguousNumber
 
 _BUILT_FOR, _DISPLAYED, _KEPT = "arguments_of", "arguments_shown", "arguments_kept"
-_CHECKED = "arguments_checked"  # sent after a save attempt, to report missing values
-_REFUSAL = "arguments_refusal"  # why merge_inputs() left the JSON as it was; never rendered
+# The form posts this input after a save attempt, so that missing values are reported.
+_CHECKED = "arguments_checked"
+# merge_inputs() stores under this key why it left the JSON unchanged. It is never rendered.
+_REFUSAL = "arguments_refusal"
 _INPUT_PREFIX = "argument."  # followed by the parameter name
 _COMMAND_LINE = f"{_INPUT_PREFIX}args"
 _YES = "true"
-_MAX_ITEMS = SIZE_LIMIT_BYTES // 2  # each takes at least a digit and a comma
+# No valid list has more items, because each takes at least a digit and a comma.
+_MAX_ITEMS = SIZE_LIMIT_BYTES // 2
 # Longer JSON is not copied into the inputs. The largest valid arguments fit, with indentation.
 _MAX_DISPLAYED_LENGTH = 30 * SIZE_LIMIT_BYTES
 _KINDS = {
@@ -112,7 +115,7 @@ def merge_inputs(data: QueryDict, zone: tzinfo) -> None:
     """Write the values of the argument inputs into ``data["arguments"]``.
 
     If the JSON was edited too, both edits apply; see ``refuse_conflicts()``. If another job was
-    selected, it gets the arguments that it accepts, and the rest are kept in a hidden input.
+    selected, that job gets the arguments that it accepts, and the rest are kept in a hidden input.
     """
     edited = _parse_object(data.get("arguments") or "{}")
     shown = _parse_object(data.get(_DISPLAYED, ""))
@@ -149,7 +152,7 @@ def refuse_conflicts(data: Mapping[str, Any]) -> None:
 def options_warning(data: Mapping[str, Any]) -> str:
     """Return a warning if the posted options of a command have shell syntax.
 
-    Stored options give none, because their input shows them in single quotes.
+    Stored options cause no warning, because their input shows them in single quotes.
     """
     choice = data.get(_BUILT_FOR, "")
     is_in_use = commands.command_name(choice) and data.get("job", choice) == choice
@@ -159,8 +162,8 @@ def options_warning(data: Mapping[str, Any]) -> str:
 def build_panel(data: Mapping[str, Any], *, is_checked: bool = False) -> ArgumentsPanel:
     """Return the inputs for the selected job, filled from the JSON in ``data``.
 
-    While the JSON is invalid or cannot take their values, they keep what was typed. Missing
-    arguments are reported only after a save attempt.
+    If the JSON is invalid, or the inputs could not be merged into it, the inputs keep what was
+    typed. Missing arguments are reported only after a save attempt.
     """
     text = data.get("arguments") or "{}"
     entered = None if _REFUSAL in data else _parse_object(text)
@@ -176,7 +179,8 @@ def build_panel(data: Mapping[str, Any], *, is_checked: bool = False) -> Argumen
         summary, usage = describe_command(command)
         inputs = [_command_line_input(arguments.get("args"), usage)]
     else:
-        # The project's own catalogue may translate the summary.
+        # Look up the job's summary in the translations, because the project's catalogue may have
+        # it.
         summary = _(job.summary) if job and job.summary else ""
         inputs = [*_inputs(job.parameters, arguments, is_checked)] if job else []
     is_oversized = len(data.get("arguments") or "") > _MAX_DISPLAYED_LENGTH
@@ -200,7 +204,9 @@ def _merge_with_json(
 ) -> None:
     panel = build_panel({"job": data[_BUILT_FOR], "arguments": data[_DISPLAYED]})
     if any(each.name not in data for each in panel.inputs if each.control != "check"):
-        return  # A program has posted only the JSON, so a missing checkbox was not cleared.
+        # A script has posted only the JSON. Skip the merge, which would read a missing checkbox as
+        # unchecked.
+        return
     rendered = {each.name: each.text for each in panel.inputs}
     posted = {each.name: _posted_text(each, data) for each in panel.inputs}
     untouched = _read_panel(shown, panel.hidden | rendered, zone)
@@ -216,7 +222,7 @@ def _merge_with_json(
 
 
 def _posted_text(shown: ArgumentInput, data: Mapping[str, Any]) -> str:
-    # A browser omits only unchecked boxes.
+    # A missing checkbox is unchecked. Any other missing input keeps its displayed value.
     return str(data.get(shown.name, "false" if shown.control == "check" else shown.text))
 
 
@@ -314,7 +320,10 @@ def _read_inputs(
 
 
 def _refuse_ambiguous(name: str, type_: ValueType, entered: str, shown: str) -> None:
-    """Raise AmbiguousNumber for a newly typed line. A displayed one has a decimal point."""
+    """Raise AmbiguousNumber if a newly typed line has a number with two readings.
+
+    Lines that the form displayed are exempt, because their point is always a decimal point.
+    """
     kind = (type_.item or ValueType()).kind if type_.kind == "list" else type_.kind
     displayed = set(shown.splitlines())
     for line in entered.splitlines()[:_MAX_ITEMS]:
@@ -329,7 +338,7 @@ def _is_unset_checkbox(parameter: Parameter, arguments: Mapping[str, Any]) -> bo
 
 
 def _fields(parameter: Parameter, arguments: Mapping[str, Any]) -> Iterator[Parameter]:
-    """Yield the fields of a record. None is required while an optional record is empty."""
+    """Yield the fields of a record, all optional while an optional record is empty."""
     is_present = parameter.is_required or bool(arguments.get(parameter.name))
     for field in parameter.type.fields:
         yield replace(field, is_required=field.is_required and is_present)
@@ -390,9 +399,10 @@ def _problem(parameter: Parameter, arguments: Mapping[str, Any], is_checked: boo
 
 
 def _control(parameter: Parameter, arguments: Mapping[str, Any]) -> str:
-    """Return a control that can display the value, since a browser drops invalid ones.
+    """Return a control that can display the value.
 
-    A "record" has one control per field.
+    A browser drops a value that does not fit its control, so such a value gets a text input. A
+    "record" has one control per field.
     """
     kind, value = parameter.type.kind, arguments.get(parameter.name)
     if kind == "record" and _shows_fields(parameter, arguments):

@@ -50,7 +50,8 @@ class PartialModelForm(_ModelForm):
         super().add_error(field, error)
 
     def _update_errors(self, errors: ValidationError) -> None:
-        # Only this hook tells the model's errors from those of a subclass's clean().
+        # Override this private hook, because it alone receives the model's errors apart from those
+        # of a subclass's clean().
         self._filter_model_errors(getattr(errors, "error_dict", {}))
         super()._update_errors(errors)  # type: ignore[misc]
 
@@ -61,7 +62,8 @@ class PartialModelForm(_ModelForm):
 class BaseScheduleForm(_ModelForm):
     """A form with a schedule's arguments and its version check."""
 
-    # For permission checks. The admin sets these on the class that it builds for each request.
+    # The user whose permissions are checked. The admin sets this and the next two attributes on the
+    # class that it builds for each request.
     user: AbstractUser | None = None
     # A preview redisplays the input and is never saved.
     is_preview = False
@@ -74,7 +76,7 @@ class BaseScheduleForm(_ModelForm):
         widget=ArgumentsInput(),
     )
     seen_version = forms.IntegerField(label="", required=False, widget=forms.HiddenInput)
-    # New each time the form is opened, so that a double click saves once.
+    # The key is new each time the form is opened. A double click posts it twice, and so saves once.
     idempotency_key = forms.CharField(
         label="",
         required=False,
@@ -88,7 +90,7 @@ class BaseScheduleForm(_ModelForm):
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        # Taken before validation writes the submitted values into the instance.
+        # Take the snapshot now, before validation writes the submitted values into the instance.
         self.before = audit.snapshot(self.instance) if self.instance.pk else {}
         stored = self.source or self.instance
         self._stored_job, self._stored_arguments = stored.job, stored.arguments
@@ -121,7 +123,8 @@ class BaseScheduleForm(_ModelForm):
     def clean(self) -> dict[str, Any]:
         cleaned: dict[str, Any] = super().clean() or self.cleaned_data
         if (self.instance.pk or self.instance.arguments) and "arguments" not in cleaned:
-            # Another job must not validate the stored arguments: its errors could quote them.
+            # The submitted arguments are invalid, so the instance keeps the stored ones. Keep the
+            # stored job too, because another job's validation errors could quote those arguments.
             cleaned.pop("job", None)
         if self.instance.pk:
             seen = cleaned.get("seen_version")
@@ -130,7 +133,7 @@ class BaseScheduleForm(_ModelForm):
         return cleaned
 
     def check_job(self, name: str) -> None:
-        """Raise ValidationError if the user lacks the permission of the job or the stored one."""
+        """Raise ValidationError unless the user may schedule both this job and the stored one."""
         message = _("You need the permission %(permission)s to schedule the job “%(job)s”.")
         for job in (name, self._stored_job):
             permission = job_permission(job)
@@ -139,7 +142,8 @@ class BaseScheduleForm(_ModelForm):
 
     def _prepare_arguments(self) -> None:
         value = self.initial.get("arguments", {})
-        # Text is JSON from the query string, unless the ORM stored it.
+        # A string is JSON from the query string, and is shown as is. The exception is a string that
+        # was stored as the arguments through the ORM, which must be masked.
         if not isinstance(value, str) or value == self.instance.arguments:
             masked = registry.masked_value(value, self.initial.get("job") or self.instance.job)
             self.initial["arguments"] = masked if isinstance(masked, str) else format_json(masked)

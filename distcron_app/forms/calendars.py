@@ -86,8 +86,9 @@ class CalendarForm(_CalendarForm):
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        # Django adds a hidden initial value for a callable default; the row has its own.
-        if "timezone" in self.fields:  # a viewer's form has no model fields
+        # Django adds a hidden initial input for a field with a callable default. It is not needed
+        # here, because the instance supplies the initial value.
+        if "timezone" in self.fields:  # A view-only form has no model fields.
             self.fields["timezone"].show_hidden_initial = False
         if "country" in self.fields and not sources.has_countries():
             self.fields["country"].disabled = self.fields["years"].disabled = True
@@ -140,7 +141,8 @@ class EntryForm(_EntryForm):
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        # Left empty for a single day, so that moving the day does not turn it into a range.
+        # Leave the last day blank for a single day, so that moving the day does not turn it into a
+        # range.
         is_single_day = self.initial.get("last") == self.initial.get("first")
         if is_single_day and not self.data.get(self.add_prefix("last")):
             self.initial["last"] = None

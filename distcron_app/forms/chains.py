@@ -33,10 +33,11 @@ else:
 RUNS_AFTER = "runs_after"
 # Limits the suggestions only; any name or key can be entered.
 MAX_SUGGESTIONS = 100
-# Further links are left alone, and can be edited from their parents.
+# The field shows at most this many links. Further links are kept, and can be edited from their
+# parents.
 _MAX_SHOWN = 20
-_MAX_NAMED = 5  # in an error message
-_MAX_TEXT_LENGTH = 310  # of a name with its key
+_MAX_NAMED = 5  # The most schedules that an error message names.
+_MAX_TEXT_LENGTH = 310  # The maximum length of a label, which is a name with its key.
 _MAX_SEARCH_WORDS = 8
 
 
@@ -57,7 +58,7 @@ class Entered:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class LinkEdit:
-    """The links that start a schedule, by what saving does with them."""
+    """The links that start a schedule, grouped by whether saving keeps, adds or removes them."""
 
     kept: Sequence[ChainLink] = ()
     added: Sequence[ChainLink] = ()
@@ -68,7 +69,7 @@ class RunsAfterInput(forms.Widget):
     """A name and an outcome for each link, and a blank pair to add one."""
 
     template_name = "admin/distcron/widgets/runs_after.html"
-    # The form sets this, so that the query runs only if the widget is rendered.
+    # The form sets this function, so that suggestions are queried only if the widget is rendered.
     suggest: Callable[[Entered], list[str]] | None = None
 
     def get_context(self, name: str, value: Any, attrs: dict[str, Any] | None) -> dict[str, Any]:
@@ -91,7 +92,7 @@ class RunsAfterInput(forms.Widget):
 
 
 class RunsAfterField(forms.Field):
-    """Holds an ``Entered``. The form compares it with the stored links."""
+    """A field whose value is an ``Entered``, which the form compares with the stored links."""
 
     widget = RunsAfterInput
 
@@ -118,7 +119,8 @@ def read_edit(
 ) -> LinkEdit:
     """Compare the input with the schedule's stored links. Raise ValidationError if it is invalid.
 
-    As in ``schedule.css``, the input applies to "Manual or chained", or if it opened with links.
+    The input applies only when ``schedule.css`` shows it: if "Manual or chained" is selected, or if
+    the page opened with links.
     """
     stored = parents.links_to([schedule.pk]) if schedule.pk else []
     if not entered.shown and (kind != Schedule.Kind.MANUAL or not entered.rows):
@@ -137,7 +139,8 @@ def read_edit(
         wanted[_token(link)] = link
     cleared = set(entered.shown).difference(wanted)
     removed = [link for link in editable if _token(link) in cleared]
-    # An untouched row does not bring back a link that another user has removed.
+    # Treat the links that the page showed as existing, so that an untouched row does not restore a
+    # link that another user has removed since.
     existing = {*map(_token, stored), *entered.shown} if schedule.pk else set()
     return LinkEdit(
         kept=[link for link in stored if link not in removed],

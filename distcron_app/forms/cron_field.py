@@ -23,7 +23,7 @@ else:
 
 
 class TextInput(forms.TextInput):
-    """Becomes a text area for a value of several lines, which an input would join."""
+    """A text input that becomes a text area for a multi-line value, to keep its line breaks."""
 
     def render(self, name: str, value: Any, attrs: Any = None, renderer: Any = None) -> SafeString:
         if isinstance(value, str) and len(value.strip()[:MAX_CRON_INPUT].splitlines()) > 1:
@@ -67,7 +67,9 @@ class CronField(forms.CharField):
         if not value:
             return
         errors = self._length_errors(value)
-        # Text that no schedule could hold is invalid too, which is as cheap to find out.
+        # Skip the syntax check for text that is too long, unless the limit is the default. Text
+        # over that limit fits no schedule, so it is also reported as invalid, which is a cheap
+        # check.
         if not errors or self.max_length == MAX_CRON_TEXT:
             errors += self._expression_errors(value)
         if errors:
@@ -89,7 +91,8 @@ class CronField(forms.CharField):
         try:
             MaxLengthValidator(int(self.max_length), self.error_messages.get("max_length"))(value)
         except ValidationError as error:
-            return [error.with_traceback(None)]  # its frames would keep the text
+            # Drop the traceback, whose frames would keep the oversized text in memory.
+            return [error.with_traceback(None)]
         return []
 
     def _expression_errors(self, value: str) -> list[ValidationError]:

@@ -27,17 +27,17 @@ class FailureKeyForm(forms.Form):
 
 
 class JobFailureFilters(FailureKeyForm, FailureFilters):
-    """One group in a period."""
+    """Filters that select one group of failures and a period."""
 
 
 class FailurePageFilters(FailureFilters):
-    """One page of groups. ``before`` is the pagination cursor, a run id."""
+    """Filters for one page of failure groups. ``before`` is the pagination cursor, a run id."""
 
     before = forms.IntegerField(required=False, min_value=1, max_value=2**63 - 1)
 
 
 class FailureListFilters(FailureKeyForm, FailurePageFilters):
-    """One page of all groups, or of the schedules in one group."""
+    """Filters for one page of all failure groups, or of the schedules in one group."""
 
     def __init__(self, data: Any) -> None:
         super().__init__(data)

@@ -122,7 +122,7 @@ class ArgumentsField(forms.CharField):
             arguments = registry.get(self.schedule.job).parse(text, self.stored)
             check_run_arguments(self.schedule, arguments)
         except UnknownJob:
-            return None  # the action reports the unknown job
+            return None  # The action will report the unknown job.
         except InvalidArguments as error:
             raise ValidationError(
                 [

@@ -65,7 +65,7 @@ class SharedFilters(ListFilters):
         return {name: self.cleaned_data[name] for name in SHARED_FILTERS}
 
     def applied(self) -> list[tuple[str, str]]:
-        """Return the label and the value of each filter that is set, with times as understood."""
+        """Return the label and the value of each filter that is set, with times as parsed."""
         return [
             self._describe(field.name)
             for field in self
@@ -77,8 +77,8 @@ class SharedFilters(ListFilters):
     ) -> list[tuple[str, str]]:
         """Return the name and problem of each parameter that prevents acting on the matches.
 
-        A list ignores unknown, blank and repeated filters. For an action, that would select more
-        than the user meant.
+        A list page ignores unknown, blank and repeated filters. An action must reject them, because
+        ignoring a filter would select more than the user meant.
         """
         errors = [(name, str(error)) for name, each in self.errors.items() for error in each]
         for name in self.data:
@@ -116,7 +116,7 @@ class _ScheduleInput(forms.TextInput):
     schedule_name = ""
 
     def get_context(self, name: str, value: Any, attrs: dict[str, Any] | None) -> dict[str, Any]:
-        # A name can be longer than the field allows a key to be.
+        # Remove maxlength, because a name can be longer than the field's limit for a key.
         own = {"list": "dc-schedule-keys", "placeholder": _("Name or key"), "maxlength": False}
         return super().get_context(name, self.schedule_name or value, own | (attrs or {}))
 
@@ -264,7 +264,10 @@ class RunFilters(OneScheduleFilters, SharedFilters):
     def selection_errors(
         self, also_allowed: Collection[str] = (), *, is_filter_required: bool = False
     ) -> list[tuple[str, str]]:
-        """Also refuse a number that is one schedule's id and another's key. A list takes the id."""
+        """Also reject a number that is one schedule's id and another's key.
+
+        A list page treats such a number as the id, but an action must not guess.
+        """
         errors = super().selection_errors(also_allowed, is_filter_required=is_filter_required)
         value = self.data.get("schedule", "").strip()
         if not errors and value and id_of_key(value) not in (None, self._schedule_id):
@@ -276,7 +279,10 @@ class RunFilters(OneScheduleFilters, SharedFilters):
         return errors
 
     def clean_node(self) -> list[UUID] | None:
-        """Resolve an id, a name or a label to ids. A restarted node has its name but a new id."""
+        """Resolve a node's id, name or label to a list of ids.
+
+        A name can match several ids, because a restarted node keeps its name but gets a new id.
+        """
         value = self.cleaned_data["node"]
         if not value:
             return None
@@ -318,7 +324,11 @@ class RunFilters(OneScheduleFilters, SharedFilters):
         return self.search().matching()
 
     def runs_to_cancel(self) -> RunQuerySet:
-        """Like ``runs()``, but a clean-up spares the runs that are only *for* an old time."""
+        """Return the matching runs for a bulk cancellation.
+
+        A filter with ``until`` but no ``since`` is meant to clear out old runs. It therefore spares
+        runs that have an old scheduled time but became due later, such as new manual runs.
+        """
         search = self.search()
         is_clean_up = search.until is not None and search.since is None
         return self.runs().filter(due_at__lte=search.until) if is_clean_up else self.runs()
@@ -392,7 +402,7 @@ class ScheduleFilters(SharedFilters):
         ("never", _("never ran")),
     )
     VERDICT_STATES: tuple[str, ...] = (Incident.Problem.BLOCKED,)
-    # A page sets those that its rows show.
+    # A page sets the verdicts that its rows show, so that the filter agrees with the rows.
     verdicts: Verdicts | None = None
     EXACT_FIELDS = ("exact_job", "schedule_id", "schedule_key")
     LINKED_FIELDS = EXACT_FIELDS
@@ -604,7 +614,8 @@ class NotificationFilters(OneScheduleFilters, PagedFilters):
         data = self.cleaned_data
         notifications = Notification.objects.order_by("-pk")
         if data["schedule"] is not None:
-            # Compare the column, because notifications outlive their schedule.
+            # Filter on the id column instead of the relation, because notifications outlive their
+            # schedule.
             notifications = notifications.filter(Exact(F("schedule_id"), data["schedule"]))
         if data["run"] is not None:
             notifications = notifications.filter(facts__run=data["run"])
@@ -616,7 +627,10 @@ class NotificationFilters(OneScheduleFilters, PagedFilters):
 
 
 def _find_id(value: str) -> int | None:
-    """Resolve a schedule id or key. The id comes first, even that of a deleted schedule."""
+    """Return the id of the schedule with this id or key, or None.
+
+    A number is read as an id in preference to a key, even if that schedule has been deleted.
+    """
     by_key = id_of_key(value)
     if not (value.isascii() and value.isdigit()):
         return by_key

@@ -23,7 +23,7 @@ from distcron_app.parsing.text import clean_value
 from distcron_app.timetable.forecast import MAX_HOURS
 from distcron_app.timetable.kinds import MICROSECOND
 
-# Each page costs as much as all those before it.
+# Limit the page number, because computing a page also computes all pages before it.
 MAX_PAGE = 200
 _DAY = timedelta(days=1)
 
@@ -106,7 +106,8 @@ class ForecastFilters(forms.Form):
         local = at.astimezone(self.zone)
         is_unique = local.replace(fold=1 - local.fold).utcoffset() == local.utcoffset()
         if read_datetime(text).tzinfo and is_unique:
-            # Links have UTC times. The field shows the local time, unless DST repeats it.
+            # Links pass UTC times. Show the local time in the field instead, unless DST makes it
+            # ambiguous.
             precision = "auto" if at.second or at.microsecond else "minutes"
             self.data[name] = local.replace(tzinfo=None).isoformat(" ", precision)  # type: ignore[index]
         return at

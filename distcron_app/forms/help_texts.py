@@ -21,7 +21,7 @@ SHORT_HELP = {
     "fail_on_logged_error": _("For jobs that catch and log their exceptions."),
 }
 
-# By field and value.
+# The help texts of individual choices, by field name and value.
 CHOICE_HELP: dict[str, dict[str, str | Promise]] = {
     "overlap": {
         "": _("The new run is skipped, but a one-off waits."),

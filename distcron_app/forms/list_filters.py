@@ -1,4 +1,4 @@
-"""The layout of a list's filters: the main ones, the folded ones, and those that are set."""
+"""The layout of a list's filters: the main ones, the collapsed ones and the active ones."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class ListFilters(forms.Form):
     VIEW_FIELDS = ("sort", "page", "limit", "before", "after", "top")
     # The fields that are always visible. The others are folded away.
     MAIN_FIELDS: ClassVar[tuple[str, ...]] = ("q", "state")
-    # Links and programs use these. A page shows them only while they are set.
+    # The fields that only links and scripts use. A page shows them only while they are set.
     LINKED_FIELDS: ClassVar[tuple[str, ...]] = ()
 
     def main_fields(self) -> list[forms.BoundField]:
@@ -43,7 +43,7 @@ class ListFilters(forms.Form):
 
     @property
     def is_unfolded(self) -> bool:
-        """Return whether a folded field needs correcting."""
+        """Return whether "More filters" must be expanded, because a field there has an error."""
         return any(field.errors for field in self.folded_fields())
 
     @property

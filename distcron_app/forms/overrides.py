@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 else:
     audit = deferred("distcron_app.lifecycle.audit")
 
-# Followed by a field name: the checkbox that resets the field to its value in code.
+# This prefix plus a field name names the checkbox that resets the field to its value in code.
 RESET_PREFIX = "as_in_code_"
-_MAX_VALUE_LENGTH = 200  # characters in a checkbox label
+_MAX_VALUE_LENGTH = 200  # The maximum length of a value in a checkbox label.
 
 
 class OverrideForm(BaseScheduleForm, PartialModelForm):
@@ -58,7 +58,7 @@ class OverrideForm(BaseScheduleForm, PartialModelForm):
         self.check_job(self.instance.job)
         for name in OVERRIDABLE_FIELDS:
             if cleaned.get(RESET_PREFIX + name):
-                # The submitted value is discarded, and so are its errors.
+                # The field is being reset, so discard the submitted value and its errors.
                 self.errors.pop(name, None)
                 cleaned[name] = self._code_values[name]
         return cleaned
@@ -70,7 +70,8 @@ class OverrideForm(BaseScheduleForm, PartialModelForm):
 
     def _filter_model_errors(self, by_field: dict[str, list[ValidationError]]) -> None:
         if "concurrency_key" in by_field:
-            # The key is valid for the code's arguments, so the override is at fault.
+            # Report the error on the arguments. The concurrency key is valid for the arguments in
+            # code, so the override must have broken it.
             by_field.setdefault("arguments", by_field["concurrency_key"])
         for name in by_field.keys() - {*self.fields, NON_FIELD_ERRORS}:
             del by_field[name]

@@ -15,7 +15,7 @@ from distcron_app.parsing import fields as parsed
 from distcron_app.parsing.instants import read_end, read_instant
 from distcron_app.timetable.text.phrases import DAY_END
 
-# The only formats that the browser's inputs accept.
+# Matches the only date and time formats that the browser's pickers accept.
 _PARTS = re.compile(r"(\d{4}-\d\d-\d\d)?(?:T(\d\d:\d\d(?::\d\d)?))?", re.ASCII)
 _ZERO_SECONDS = re.compile(r"(?<=:\d\d):00$")
 
@@ -33,10 +33,11 @@ class _TimeAlone(str):
 
 
 class DateTimePicker(forms.DateTimeInput):
-    """The inputs ``NAME_date`` and ``NAME_time``. A value that is posted as ``NAME`` replaces both.
+    """A date input and a time input, named ``NAME_date`` and ``NAME_time``.
 
-    ``implied`` is for a field that usually holds whole days: that time is shown blank. The
-    browser asks for seconds only if the value has them.
+    A value that is posted as ``NAME`` replaces both. For a field that usually holds whole days,
+    ``implied`` is the time that is shown as blank. The browser asks for seconds only if the value
+    has them.
     """
 
     template_name = "admin/distcron/widgets/date_time.html"

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from django.db import models
 
 
-_KEY_LENGTH = 90  # for generated keys; leaves room for a numeric suffix
+_KEY_LENGTH = 90  # The length of a generated key, which leaves room for a numeric suffix.
 _LEVEL_LABELS = {
     "standard": gettext_lazy("standard: falls back to the database if the lock is unavailable"),
     "quorum": gettext_lazy("quorum: requires a majority of the Redis instances"),
@@ -68,9 +68,11 @@ def _uses(schedules: models.QuerySet[Schedule] | None = None) -> dict[str, int]:
 class ScheduleForm(BaseScheduleForm, TimingForm):
     """Add or change a schedule."""
 
-    # The admin sets this on the class that it builds for each request. None means all.
+    # The schedules that the user may see, or None for all. The admin sets this on the class that it
+    # builds for each request.
     visible_schedules: models.QuerySet[Schedule] | None = None
-    # The admin also sets these, and saves ``link_edit``. Without them there is no "Runs after".
+    # The admin also sets the next two attributes, and saves ``link_edit``. Without them, the form
+    # has no "Runs after" field.
     visible_parents: models.QuerySet[Schedule] | None = None
     check_links: Callable[[Schedule, chains.LinkEdit], None] | None = None
     link_edit = chains.LinkEdit()
@@ -117,7 +119,7 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         }
         help_texts = TimingForm.Meta.help_texts | {
             **SHORT_HELP,
-            # These have a help text per choice.
+            # These fields have a help text per choice instead.
             "overlap": "",
             "delivery": "",
         }
@@ -132,7 +134,8 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
 
     def __init__(self, *args: Any, **options: Any) -> None:
         if self.source is not None and options.get("instance") is None:
-            # A copy keeps the values that the page has no input for, or only a disabled one.
+            # For "Save as new", copy the original's values for the fields that have no input on the
+            # page, or only a disabled one.
             names = [name for name in DEFINED_FIELDS if name != "key"]
             kept = (name for name in names if name not in self.page_layout)
             options["instance"] = Schedule(**{name: getattr(self.source, name) for name in kept})
@@ -158,7 +161,8 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         return data
 
     def clean(self) -> dict[str, Any]:
-        # As submitted, before a blank policy becomes the default.
+        # Read the overlap policy as submitted, before super().clean() replaces a blank with the
+        # default.
         given = {"overlap": self.cleaned_data.get("overlap")} if "overlap" in self.data else {}
         cleaned = super().clean()
         if cleaned.keys() >= {*one_off_skips.FIELDS}:
@@ -199,7 +203,7 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         return name
 
     def _is_omitted(self, name: str) -> bool:
-        """Return whether a program has left a field out of its post.
+        """Return whether a script has left a field out of its POST data.
 
         A browser omits an unchecked box too, but it then posts the field's hidden initial value.
         """
@@ -257,7 +261,8 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         if key := cast("forms.CharField | None", self.fields.get("key")):
             key.required = False
             if self.instance.pk and self.data.get(self.add_prefix("key")) == self.instance.key:
-                # Application code may have stored a key that is not a slug.
+                # Do not validate an unchanged key, because application code may have stored one
+                # that is not a slug.
                 key.validators, key.strip = [], False
         for name in ("job", "lock_level", "notify_on"):
             model_field = cast("models.Field[Any, Any]", Schedule._meta.get_field(name))
@@ -284,7 +289,8 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         current = self.initial["job"] = commands.choice_for(
             self.initial.get("job", ""), self.instance.arguments
         )
-        # Listed even if they are not on offer, so that validation can say what is wrong.
+        # Also list the stored job and the submitted one if they are not offered, so that validation
+        # can say what is wrong with them.
         others = {
             name: self._label_of_other(name) for name in (current, self.data.get("job")) if name
         }
@@ -299,7 +305,10 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         ]
 
     def _offer_default_overlap(self) -> None:
-        """Give the default its own choice, because a one-off treats a chosen "skip" differently."""
+        """Offer "default" as a separate overlap choice.
+
+        For a one-off schedule, an explicit "skip" behaves differently from the default.
+        """
         if field := cast("forms.ChoiceField | None", self.fields.get("overlap")):
             field.choices = [("", _("default")), *Schedule.Overlap.choices]
             row = self.instance
@@ -367,5 +376,5 @@ def _unique_key(base: str) -> str:
 
 
 def _label(job: registry.Job) -> str:
-    # The project's own catalogue may translate the summary.
+    # Look up the job's summary in the translations, because the project's catalogue may have it.
     return f"{job.name} — {_(job.summary)}" if job.summary else job.name

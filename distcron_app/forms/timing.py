@@ -67,7 +67,7 @@ _NUMBER_FIELDS = [f.name for f in Schedule._meta.fields if isinstance(f, models.
 _DURATION_FIELDS = [name for name in _NUMBER_FIELDS if name.endswith("_seconds")]
 # The data key for the command of a pasted crontab line, which the preview displays.
 CRONTAB_COMMAND = "_command"
-# If blank, these take the model's default. If omitted, they keep the stored value.
+# These fields take the model's default if blank, and keep the stored value if omitted.
 _DEFAULTED = [
     field.name
     for field in Schedule._meta.fields
@@ -130,20 +130,24 @@ class TimingForm(EndingRepeatForm):
             data = self.complete_data(data, options.get("instance"), self.page_layout)
             data = self.normalize_data(data)
         super().__init__(data, *args, **options)
-        # The admin removes read-only fields, but these are needed to clean the others.
+        # Restore the declared fields that the admin removed as read-only, because cleaning the
+        # other fields needs them.
         for name, field in self._own_fields().items():
             if name not in self.fields:
                 self.fields[name] = copy.deepcopy(field)
         for name in ("kind", "job", "arguments", "timezone"):
             if name not in self.page_layout:
                 self.initial[name] = getattr(self.instance, name)
-        # A view-only form has no inputs.
+        # Skip the preparation for a view-only form, which has no inputs.
         if any(name in self.page_layout for name in self.fields):
             self._prepare()
 
     @classmethod
     def complete_data(cls, data: QueryDict, stored: Schedule | None, layout: Layout) -> QueryDict:
-        """Return a copy of the POST data in which inputs that the page lacks change nothing."""
+        """Return a copy of the POST data in which inputs that the page lacks change nothing.
+
+        Their posted values are dropped, or replaced by the stored ones.
+        """
         data = data.copy()
         for name in controls.CONTROLS:
             if name not in layout:
@@ -157,7 +161,8 @@ class TimingForm(EndingRepeatForm):
     def normalize_data(cls, data: QueryDict) -> QueryDict:
         """Return a copy of the POST data with the pressed button and derived values applied."""
         data = data.copy()
-        # QueryDict applies the project's limit on the number of fields.
+        # Parse the button's value with QueryDict, which enforces the project's limit on the number
+        # of fields.
         for name, values in QueryDict(data.get(SET_BUTTON, ""), encoding="utf-8").lists():
             data.setlist(name, [value for value in values if value])
         rule, command = split_typed(data.get("cron", ""))
@@ -185,7 +190,8 @@ class TimingForm(EndingRepeatForm):
             if name in cleaned and cleaned[name] in (None, ""):
                 cleaned[name] = self._default(name)
         for name in cleaned.keys() & _FREE_TEXT:
-            # Browsers change line breaks, and Django strips spaces. Neither is an edit.
+            # Browsers change line breaks, and Django strips spaces. Keep the stored text if nothing
+            # else differs, so that this does not count as an edit.
             stored = getattr(self.instance, name)
             if cleaned[name].replace("\r\n", "\n") == stored.replace("\r\n", "\n").strip():
                 cleaned[name] = stored

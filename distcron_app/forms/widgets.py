@@ -74,7 +74,8 @@ class TimesInput(TimeOfDayInput):
     template_name = "admin/distcron/widgets/times.html"
 
     def get_context(self, name: str, value: Any, attrs: dict[str, Any] | None) -> dict[str, Any]:
-        values = value.split(",") if isinstance(value, str) else value  # text is from the URL
+        # An initial value from the URL is a comma-separated string.
+        values = value.split(",") if isinstance(value, str) else value
         times = [*map(self.format_value, filter(None, values or ())), ""]
         return super().get_context(name, None, attrs) | {"times": times}
 
@@ -213,7 +214,7 @@ class ArgumentsInput(forms.Textarea):
     """The inputs for the selected job's arguments, with their JSON in a collapsed section."""
 
     template_name = "admin/distcron/widgets/arguments.html"
-    # Returns the ArgumentsPanel; set by each form.
+    # A function that returns the ArgumentsPanel. Each form sets it.
     panel: Callable[[], Any]
     # If the form has a job picker, a button loads the inputs when JavaScript is off.
     has_job_choice = True

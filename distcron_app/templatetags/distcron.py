@@ -66,9 +66,10 @@ register.tag("translate", i18n.do_translate)
 register.tag("blocktranslate", i18n.do_block_translate)
 
 _MINUTE = 60
-# A finer step for relative times would change the ETag on every poll.
+# Relative times are rounded to this step, because a finer one would change the ETag on every poll.
 _STEP_SECONDS = 10
-# A page reads its rows after ``now``, so a time this far ahead may belong to a past event.
+# A time less than this far ahead is shown as "now". A page reads its rows after it reads ``now``,
+# so such a time may belong to an event that has already happened.
 _READ_SECONDS = 3
 _LINE_LENGTH = 88
 _PART_ENDS = re.compile(r"(?<=[._/])(?=\w)")
@@ -99,10 +100,11 @@ def instant(
     brief: bool = False,
     age: bool = True,
 ) -> str:
-    """Render a time in ``zone`` (default: the project's), and its ``age``. None is a dash.
+    """Render a time in ``zone`` (default: the project's), or a dash for None.
 
-    A display zone that the user has selected moves ``zone`` to the tooltip, which also has UTC.
-    ``full`` writes out that second zone, or else UTC. ``brief`` renders only the relative time.
+    If the user has selected a display zone, the time is shown in that zone, and the time in
+    ``zone`` moves to the tooltip, which also has UTC. ``full`` shows that second time, or else UTC,
+    in the text. ``age`` adds the relative time, and ``brief`` renders only that.
     """
     if at is None:
         return format_html('<span class="dc-none">{}</span>', "–")
@@ -356,7 +358,7 @@ def admin_form_url(context: Mapping[str, Any], name: str, *args: Any) -> str:
 
 @register.simple_tag
 def explain_url(run: Run) -> str:
-    """Return the URL that explains a run. Select the related schedule to avoid a query."""
+    """Return the URL that explains a run. Use ``select_related("schedule")`` to avoid a query."""
     at = run.scheduled_time.astimezone(UTC).isoformat().replace("+00:00", "Z")
     key = run.schedule.key if run.schedule else ""
     return f"{page_url('explain')}?{urlencode({'schedule': key, 'at': at})}"
@@ -414,7 +416,7 @@ def job_name(row: Any) -> str:
 
 @register.filter
 def takes_arguments(schedule: Any) -> bool:
-    """Return whether a schedule's job has parameters. One that is unknown here may have some."""
+    """Return whether a schedule's job has parameters, assuming so if it is not registered here."""
     try:
         job = registry.get(schedule.job)
     except UnknownJob:
@@ -495,7 +497,8 @@ def _format_local(at: datetime, tz: tzinfo, now: datetime, *, has_day: bool = Tr
     time = f"{of_day} {_abbreviation(local, tz)}"
     if not has_day:
         return time
-    # With a margin, because a page reads its rows after ``now``.
+    # Show the weekday only for future times. The margin excludes events that happened between
+    # reading ``now`` and reading the page's rows.
     weekday = "D " if (at - now).total_seconds() > _STEP_SECONDS else ""
     year = "" if now.astimezone(tz).year == local.year else " Y"
     return f"{format_day(local.date(), f'{weekday}j M{year}')} {time}"
@@ -504,6 +507,6 @@ def _format_local(at: datetime, tz: tzinfo, now: datetime, *, has_day: bool = Tr
 def _abbreviation(local: datetime, tz: tzinfo) -> str:
     name = local.tzname() or ""
     if name[:1] in "+-":
-        # Zones without an abbreviation, such as America/Sao_Paulo.
+        # Some zones, such as America/Sao_Paulo, have only an offset as their abbreviation.
         return f"UTC{name}"
     return name if isinstance(tz, ZoneInfo) or tz is UTC else f"{local:%z}"

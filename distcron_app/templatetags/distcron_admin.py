@@ -29,7 +29,7 @@ register = template.Library()
 
 @register.filter
 def with_folded_filters(changelist: Any) -> Any:
-    """Return the change list with its lesser filters under "More filters"."""
+    """Return the change list with its secondary filters under "More filters"."""
     return admin_filters.with_folded_filters(changelist)
 
 

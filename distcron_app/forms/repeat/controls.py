@@ -12,7 +12,7 @@ from django.utils.translation import gettext_lazy as _
 
 from distcron_app.models import Schedule
 
-# These are also the calendar units, except for YEARS.
+# Except for YEARS, these choices are also the values of ``Schedule.CalendarUnit``.
 DAYS, WEEKS, MONTHS, YEARS = "days", "weeks", "months", "years"
 INTERVAL, ONCE = Schedule.Kind.INTERVAL.value, Schedule.Kind.ONCE.value
 CRON, MANUAL = Schedule.Kind.CRON.value, Schedule.Kind.MANUAL.value
@@ -26,7 +26,8 @@ KINDS = [
     (CRON, _("Cron expression")),
     (MANUAL, _("Manual or chained")),
 ]
-# Programs post these, and a page with the fields of 0.2.0 lists them.
+# The full form does not list these two choices. They remain for scripts that post them, and for a
+# project's page that has only the fields of 0.2.0.
 DAILY, CALENDAR = "daily", Schedule.Kind.CALENDAR.value
 UNLISTED_KINDS = [
     (DAILY, _("Daily, weekly or monthly")),
@@ -39,14 +40,14 @@ QUARTERS = {"quarter1": (1, 4, 7, 10), "quarter2": (2, 5, 8, 11), "quarter3": (3
 ON_DAYS, ON_WEEKDAY, BEFORE_END = "days", "weekday", "before_end"
 FIRST_WORKING_DAY, LAST_WORKING_DAY = "first_working", "last_working"
 
-# The select that divides a choice further.
+# The name of the frequency select that belongs to each choice.
 _FREQUENCIES = {
     INTERVAL: "interval_frequency",
     DAYS: "days_frequency",
     WEEKS: "weeks_frequency",
     MONTHS: "months_frequency",
 }
-# The selects that decide which other controls apply, each with a choice that has it.
+# The selects that decide which other controls apply, each mapped to a choice that shows it.
 CHOICES = {name: kind for kind, name in _FREQUENCIES.items()} | {"plain_on": MONTHS}
 _PERIOD = ("period_from", "period_until", "period_weekdays")
 _CYCLE = ("calendar_every", "calendar_date")
@@ -67,7 +68,7 @@ _BY_DAY_OF_MONTH = {
     BEFORE_END: ("plain_before_end",),
 }
 
-# In the order of the form; a tuple is one row.
+# The controls in the order of the form. A tuple is one row.
 ROWS = (
     "plain_at",
     "plain_also_at",

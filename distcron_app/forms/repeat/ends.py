@@ -1,6 +1,7 @@
 """The choice under "Ends", which decides whether the end date and the run limit apply.
 
-It governs the page's own inputs. A program's value under the model field's name always applies.
+The choice affects only the page's own inputs. A value that a script posts under the model field's
+name always applies.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from distcron_app.forms.repeat.form import RepeatForm
 
 _MISSING = {"ends_at": _("Enter a date."), "max_runs": _("Enter a number of runs.")}
 END_FIELDS = tuple(_MISSING)
-# The fields that each choice sets. It clears the others.
+# The fields that each choice sets. The remaining end fields are cleared.
 _FIELDS = {"never": (), "date": ("ends_at",), "runs": ("max_runs",), "either": END_FIELDS}
 
 
@@ -36,7 +37,7 @@ class RunLimitInput(forms.NumberInput):
 
 
 class EndingRepeatForm(RepeatForm):
-    """Adds "Ends". On a page without it, both fields apply as they are."""
+    """A form that adds the "Ends" choice. If a page omits it, both end fields always apply."""
 
     ends = forms.ChoiceField(
         label=pgettext_lazy("a schedule", "Ends"),
@@ -50,7 +51,10 @@ class EndingRepeatForm(RepeatForm):
     )
 
     def open_controls(self) -> None:
-        """Also prepare "Ends". It is lazy, because a subclass changes the fields after this."""
+        """Also prepare the "Ends" select.
+
+        Its choices and initial value are callables, because a subclass may change the fields later.
+        """
         super().open_controls()
         select: Any = self.fields["ends"]
         select.choices = functools.partial(self._possible_ends, list(select.choices))
@@ -66,7 +70,7 @@ class EndingRepeatForm(RepeatForm):
             for name in self._governed_fields() - {*_FIELDS.get(select.value(), END_FIELDS)}:
                 self._clear_inputs(name)
         super().full_clean()
-        # In case the page is displayed again.
+        # Update the select to match the remaining values, in case the page is displayed again.
         shown = _choice_for(name for name in END_FIELDS if self._is_entered_or_invalid(name))
         self.data[select.html_name] = shown  # type: ignore[index]
 

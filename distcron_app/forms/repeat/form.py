@@ -203,33 +203,37 @@ class RepeatForm(PartialModelForm):
             columns = self._columns(cleaned, names)
             cleaned |= {name: value for name, value in columns.items() if name in self.fields}
             if "cron" in columns and not self.errors.keys() & set(names):
-                # In case the user switches to the cron expression.
+                # Fill in the cron input, in case the page is shown again and the user switches to
+                # it.
                 self.data["cron"] = columns["cron"]  # type: ignore[index]
         return cleaned
 
     def _unrendered(self, cleaned: dict[str, Any]) -> dict[str, Any]:
-        """Return the opened values of the controls that a project's template has left out.
+        """Return the initial values of the controls that a project's template has left out.
 
-        A browser posts every select. Unchecked boxes are told from missing ones by their select.
+        A browser omits unchecked boxes, but posts every select. A missing checkbox therefore counts
+        as left out only if a select of its choice is missing too.
         """
         if not self.instance.pk or cleaned.get("kind") != self.initial.get("kind"):
             return {}
         if cleaned.get("kind") == controls.INTERVAL and "interval_seconds" in self.changed_data:
-            return {}  # this is how a program replaces a cron expression with an interval
+            # A script replaces a cron expression with an interval by posting only the seconds.
+            return {}
         names = controls.controls_of(self.initial)
         omitted = {name for name in names if self._is_omitted(name)}
         if not any(name in self.page_layout for name in omitted & controls.CHOICES.keys()):
             omitted &= {"plain_before_end", "plain_also_at"}
         is_new_time = cleaned.get("plain_at") != self.initial.get("plain_at")
         if is_new_time and not self.data.get("cron"):
-            omitted.discard("plain_also_at")  # a program's time replaces all times
+            # A script that posts a new time means it to replace all the times of day.
+            omitted.discard("plain_also_at")
         return {name: self.initial[name] for name in omitted & self.initial.keys()}
 
     def _is_omitted(self, name: str) -> bool:
         return not any(self.add_prefix(name) + part in self.data for part in ("", "_date"))
 
     def _columns(self, cleaned: dict[str, Any], names: list[str]) -> dict[str, Any]:
-        """Return the model values to store. With an error, the stored ones stand in for them."""
+        """Return the model values to store. If a control has an error, keep the stored values."""
         stored = {name: getattr(self.instance, name) for name in ("kind", *_COLUMNS)}
         if self.errors.keys() & set(names):
             return {} if cleaned["kind"] in Schedule.Kind.values else stored
@@ -257,7 +261,10 @@ class RepeatForm(PartialModelForm):
         raise ValidationError({"kind": message})
 
     def _is_untouched(self, cleaned: dict[str, Any], names: list[str]) -> bool:
-        """Return whether the controls are as the stored schedule opened them in a simpler form."""
+        """Return whether the user left unchanged the controls that the schedule opened with.
+
+        This applies only if the form showed the schedule as a simpler choice than its stored kind.
+        """
         if not self.instance.pk or cleaned["kind"] == self.instance.kind:
             return False
         others = _WORKING_DAY_FIELDS if "plain_on" in names else ()
@@ -267,7 +274,8 @@ class RepeatForm(PartialModelForm):
         )
 
     def _means_stored_cron(self, text: str) -> bool:
-        # DAILY once stored a day with weekdays as alternatives, and may post that back unchanged.
+        # Also compare the rule without AND. Earlier releases stored DAILY's day and weekdays as
+        # alternatives, and posting such a schedule back unchanged must not alter it.
         spellings = {text, text.replace(AND, "")}
         return any(have_same_times(self.instance.cron, each) for each in spellings)
 

@@ -11,7 +11,8 @@ from typing import Any
 
 from distcron_app.forms.repeat import controls
 
-# Without any of these, the page has only the controls of DAILY and CALENDAR, often in shared rows.
+# The controls that later releases added. A page without any of them has only the controls of DAILY
+# and CALENDAR, often in shared rows.
 _RECENT = ("days_frequency", "weeks_frequency", "months_frequency", "plain_on", "plain_months")
 _UNITS = (controls.DAYS, controls.WEEKS, controls.MONTHS)
 _OPTIONAL = {
@@ -19,7 +20,7 @@ _OPTIONAL = {
     controls.INTERVAL: ("interval_anchor",),
     controls.CALENDAR: ("calendar_unit", "calendar_time"),
 }
-# The values that a missing control stands for.
+# A control with one of these values has no effect, so the page does not need to have it.
 _NEUTRAL: tuple[Any, ...] = (None, [], controls.ALWAYS, controls.EACH, controls.ON_DAYS)
 
 
@@ -47,7 +48,7 @@ class Layout:
         return self._is_recent or kind not in _UNITS
 
     def fit(self, values: Mapping[str, Any]) -> dict[str, Any]:
-        """Return these controls in a form that the page shows in full, or none."""
+        """Return these control values, adapted to the page, or {} if it cannot show them all."""
         if not values:
             return {}
         kind, names = values["kind"], controls.controls_of(values)

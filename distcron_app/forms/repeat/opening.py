@@ -14,11 +14,11 @@ from distcron_app.timetable.repeats import LAST, WEEK, Repeat, read_repeat
 
 _HOUR, _DAY = 60, 1440  # in minutes
 _SHORTEST_MONTH, _LONGEST_MONTH = 28, 31
-_LAST_WEEK = 4  # the last one that every month has
+_LAST_WEEK = 4  # Every month has at least four of each weekday.
 
 
 def stored_controls(schedule: Schedule) -> dict[str, Any]:
-    """Return the controls for a stored schedule. They are empty if its own fields are simplest."""
+    """Return the simplest control values for a stored schedule, or {} to use its own fields."""
     if schedule.kind == controls.CALENDAR:
         return _cycle(schedule)
     repeat = read_repeat(schedule.cron) if schedule.kind == controls.CRON else None
@@ -30,7 +30,7 @@ def stored_controls(schedule: Schedule) -> dict[str, Any]:
 
 
 def repeat_controls(repeat: Repeat, working_day: str = "") -> dict[str, Any]:
-    """Return the controls for a rule, or none if it needs a cron expression."""
+    """Return the control values for a rule, or {} if it needs a cron expression."""
     if repeat.until is not None:
         return _period(repeat)
     at = {"plain_at": repeat.at, "plain_also_at": list(repeat.also_at)}
@@ -47,7 +47,7 @@ def repeat_controls(repeat: Repeat, working_day: str = "") -> dict[str, Any]:
 
 def _period(repeat: Repeat) -> dict[str, Any]:
     if repeat.length == repeat.step > _HOUR and repeat.step % _HOUR:
-        return {}  # any two times would qualify
+        return {}  # Do not show just two times as an interval, because any pair would qualify.
     return {
         "kind": controls.INTERVAL,
         "interval_frequency": controls.PERIOD,
@@ -59,7 +59,10 @@ def _period(repeat: Repeat) -> dict[str, Any]:
 
 
 def _continuous(repeat: Repeat, schedule: Schedule) -> dict[str, Any]:
-    """Return an interval for a rule that is the same in every hour, so that DST has no effect."""
+    """Return interval controls for a rule that is the same in every hour, or else {}.
+
+    Only such a rule is unaffected by DST, and so equivalent to an interval.
+    """
     if repeat.length + repeat.step != _DAY or repeat.weekdays != WEEK or _HOUR % repeat.step:
         return {}
     created = schedule.created_at.astimezone(zone_or_default(schedule.timezone))
@@ -105,7 +108,10 @@ def _cycle(schedule: Schedule) -> dict[str, Any]:
 
 
 def _as_repeat(every: int, unit: str, first: date, at: time) -> Repeat | None:
-    """Return the rule with the same times after ``first``, if there is one without counting."""
+    """Return a cron-like rule with the same times from ``first`` on, or None.
+
+    There is no such rule if the periods must be counted from ``first``, as for every two weeks.
+    """
     if unit != controls.MONTHS:
         weekdays = (first.isoweekday(),) if unit == controls.WEEKS else ()
         return Repeat(at=at, weekdays=weekdays) if every == 1 else None

@@ -32,7 +32,7 @@ _MISSING = {
 
 
 def to_columns(values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the model values that differ from the cleaned values of the same name.
+    """Convert the controls to model values, omitting fields whose cleaned value needs no change.
 
     Raise ValidationError, by control, if the combination is incomplete or cannot be stored.
     """

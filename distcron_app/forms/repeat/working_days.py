@@ -58,5 +58,5 @@ def working_day_of(repeat: Repeat, schedule: Schedule) -> str:
 def _days_off(calendar: Calendar) -> frozenset[int]:
     try:
         return calendar.weekday_numbers()
-    except ValueError:  # stored without validation
+    except ValueError:  # The weekdays were stored without validation, and are invalid.
         return frozenset()

@@ -25,7 +25,7 @@ function isInUse(element) {
   return element.querySelector("details[open], :checked") !== null;
 }
 
-// A tapped time shows its tooltip by taking the focus, which must not hold the region for good.
+// A tapped time takes the focus to show its tooltip. Blur it later, so that polling resumes.
 document.addEventListener("focusin", ({ target }) => {
   if (target.matches("time")) setTimeout(() => target.blur(), TOOLTIP_MS);
 });

@@ -42,7 +42,7 @@ function mark(chart, at, text) {
   chart.over.append(line);
 }
 
-// Returns the size and the formatter of the largest unit that the number fills twice.
+// Returns the size and formatter of the largest unit in which the number is at least 2.
 function unitFor(units, number) {
   const [size, text] = units.find(([each]) => number >= 2 * each) ?? units.at(-1);
   return [size, (count) => text.replace("%s", format(count))];

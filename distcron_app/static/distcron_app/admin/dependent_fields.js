@@ -49,7 +49,7 @@ function update() {
 
 if (form) {
   form.addEventListener("input", update);
-  // Admin popups and Select2 trigger the event through jQuery, which calls only this property.
+  // Use onchange: admin popups and Select2 trigger "change" through jQuery, which skips native listeners.
   form.onchange = update;
   update();
 }

@@ -12,7 +12,7 @@ document.addEventListener("submit", (event) => {
   event.preventDefault();
   for (const section of document.querySelectorAll("details")) section.open ||= section.contains(input);
   input.reportValidity();
-  // The browser cannot point to an input on another tab of a theme.
+  // Fall back to an alert if the browser could not focus the input, as on a theme's inactive tab.
   if (document.activeElement !== input) {
     alert(`${input.labels[0]?.textContent.trim() ?? input.ariaLabel} ${input.validationMessage}`);
   }

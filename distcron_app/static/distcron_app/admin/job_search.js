@@ -70,7 +70,7 @@ function addCombobox(select) {
   input.addEventListener("focus", () => input.select());
   input.addEventListener("click", () => filterOptions(""));
   input.addEventListener("input", (event) => {
-    event.stopPropagation(); // nothing is selected yet
+    event.stopPropagation(); // Typing selects no job yet, so the form must not react.
     filterOptions(input.value.trim());
   });
   input.addEventListener("keydown", (event) => {
@@ -84,7 +84,7 @@ function addCombobox(select) {
       event.preventDefault();
       choose(highlighted()?.dataset.value ?? select.value);
     } else if (event.key === "Enter" && note.textContent) {
-      event.preventDefault(); // would save the previous job
+      event.preventDefault(); // Nothing matches, so Enter would save the previous job.
     } else if (event.key === "Escape") {
       show();
     }

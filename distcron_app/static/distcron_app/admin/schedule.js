@@ -6,7 +6,7 @@ const TIMEOUT_MS = 10000;
 
 const region = document.querySelector("[data-distcron-preview]");
 const form = region?.closest("form");
-// The hidden last entry under "Also at", of which the others are copies.
+// The hidden last entry under "Also at", which is the template for new entries.
 const blankTime = form?.querySelector(".dc-times > span:last-of-type");
 let timer = 0;
 let pending = null;
@@ -36,7 +36,7 @@ async function refresh() {
 }
 
 function scheduleRefresh() {
-  // A response to older input would overwrite the current input.
+  // Abort the pending request, whose response would overwrite the newer input.
   pending?.abort();
   clearTimeout(timer);
   timer = setTimeout(refresh, DELAY_MS);
@@ -52,10 +52,12 @@ function applyFragments(html) {
   for (const [name, value] of Object.entries(JSON.parse(values))) form.elements[name].value = value;
 }
 
-// A half-typed date was posted as blank, so only the browser has it.
+// An input is in use if it has the focus or a half-typed date. Such a date is posted as blank, so
+// replacing the input would lose it.
 const isInUse = (element) => element === document.activeElement || element.validity?.badInput;
 
-// Leaves elements in use alone, and unchanged ones, so screen readers do not repeat them.
+// Updates an element from its fresh copy. Elements in use are kept. So are unchanged ones, which
+// screen readers would otherwise announce again.
 function morph(old, fresh) {
   if ((isInUse(old) && old.name === fresh.name) || old.isEqualNode(fresh)) return;
   const [oldChildren, newChildren] = [[...old.children], [...fresh.children]];
@@ -86,7 +88,7 @@ function applyButton(event) {
       input.dispatchEvent(new Event("change", { bubbles: true }));
     }
   }
-  // The next refresh may remove the button.
+  // Move the focus to the preview, because the next refresh may remove the button.
   if (region.contains(button)) region.focus();
   form.dispatchEvent(new Event("change"));
 }
@@ -117,11 +119,12 @@ if (form) {
   document.querySelectorAll("[data-dc-plain]").forEach((element) => element.remove());
   form.addEventListener("input", scheduleRefresh);
   form.addEventListener("change", scheduleRefresh);
-  // Admin popups and Select2 trigger the event through jQuery, which calls only this property.
+  // Use onchange: admin popups and Select2 trigger "change" through jQuery, which skips native listeners.
   for (const select of form.querySelectorAll("select")) select.onchange ??= scheduleRefresh;
   form.addEventListener("click", applyButton);
   if (blankTime) {
-    // Going back in the browser's history may fill in any input, so the hidden one posts a constant.
+    // Disable the hidden input and post a blank value instead, because the browser may fill in any
+    // input when the user goes back in the history.
     blankTime.hidden = blankTime.querySelector("input").disabled = true;
     form.addEventListener("formdata", (event) => event.formData.append("plain_also_at", ""));
     blankTime.nextElementSibling?.setAttribute("type", "button"); // so that Enter never presses it

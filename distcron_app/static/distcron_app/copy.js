@@ -1,4 +1,4 @@
-// Copy buttons: copy the preceding element and show a brief confirmation.
+// A copy button copies the element before it.
 
 document.addEventListener("click", async ({ target }) => {
   const button = target.closest("[data-dc-copy]");

@@ -42,7 +42,6 @@ class Region {
     this.setAge(this.data.dcAge ?? 0);
   }
 
-  // Records the age of the content in seconds and schedules the next poll.
   setAge(age) {
     this.freshAt = performance.now() - age * 1000;
     this.schedulePoll(age > 0);
@@ -71,7 +70,6 @@ class Region {
     try {
       this.setAge(await this.refresh());
     } catch {
-      // Show the stale label and retry with backoff.
       this.schedulePoll(true);
     }
   }

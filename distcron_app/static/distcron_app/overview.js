@@ -21,7 +21,6 @@ const SERIES_STYLES = {
 };
 let charts = [];
 
-// Returns the row timestamps and the columns by series name.
 function read(table) {
   const rows = [...table.tBodies[0].rows];
   const columns = { at: rows.map((row) => Number(row.dataset.at)) };
@@ -32,7 +31,7 @@ function read(table) {
   return columns;
 }
 
-// Marks a deployment. The label may be truncated; the table has the full release name.
+// Marks a deployment. If the label is cut off, the table has it in full.
 function mark(chart, at, text) {
   const line = document.createElement("span");
   const x = chart.valToPos(at, "x");
@@ -48,7 +47,7 @@ function unitFor(units, number) {
   return [size, (count) => text.replace("%s", format(count))];
 }
 
-// Returns how to scale the values, and how to write them on the axis and in the legend.
+// Returns the unit size, and formatters for the axis and legend.
 function scaleOf(element, highest) {
   if (!element.dataset.dcUnits) return { size: 1, tick: compactFormat.format, exact: format };
   const units = JSON.parse(element.dataset.dcUnits);

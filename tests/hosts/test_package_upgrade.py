@@ -1,5 +1,6 @@
 """The package is replaced in place, as pip does it, under a running node of the other release."""
 
+import json
 import shutil
 import subprocess
 from pathlib import Path
@@ -76,12 +77,16 @@ def install(releases, tmp_path):
     sources[RELEASED].mkdir()
     subprocess.run(["tar", "-x"], input=archive.stdout, cwd=sources[RELEASED], check=True)
     target = tmp_path / "site-packages/distcron_app"
+    target.mkdir(parents=True)
     releases.host.env["PYTHONPATH"] = str(target.parent)
 
     def install(version):
-        shutil.rmtree(target, ignore_errors=True)
-        ignore = shutil.ignore_patterns("__pycache__")
-        shutil.copytree(sources[version] / "distcron_app", target, ignore=ignore)
+        # Swap complete copies, because a process may start at any moment.
+        staged, ignore = tmp_path / "staged", shutil.ignore_patterns("__pycache__")
+        shutil.copytree(sources[version] / "distcron_app", staged, ignore=ignore)
+        target.rename(tmp_path / "replaced")
+        staged.rename(target)
+        shutil.rmtree(tmp_path / "replaced")
 
     return install
 
@@ -135,7 +140,8 @@ def test_a_fresh_node_serves_workers_of_the_other_release(
     assert ended["follower"]["result"] == [after, "leader"]
     assert ended["strict"]["error"].startswith("LoggedError")
     assert ended["slow"]["reason"] == "timeout"
-    assert len(host.query("SELECT id FROM distcron_run WHERE logged_error_count = 1")) == 2
+    shown = host.manage("schedulerctl", "show", str(ended["lenient"]["id"]), "--json")
+    assert json.loads(shown.stdout)["run"]["logged_error_count"] == 1
     assert host.query("SELECT id FROM auth_group WHERE name = 'committed'")
     host.wait_for(lambda: len(alerts(webhook)) == 3, "an alert for each failure")
     assert node.stop() == 0

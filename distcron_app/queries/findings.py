@@ -39,9 +39,9 @@ _SYSTEM_CHECKS = "distcron"
 class Finding:
     """One health check result. ``subject`` names a cache alias, node or schedule, if needed.
 
-    ``code`` is stable and identifies the check at any level. ``consequence`` and ``fix`` are empty
-    if it passed. ``is_outage`` marks an unreachable database or lock backend. ``is_advice``
-    marks a warning that does not fail ``--strict``.
+    ``code`` is stable and identifies the check, whatever the ``level``. ``consequence`` and ``fix``
+    are empty if the check passed. ``is_outage`` marks an unreachable database or lock backend.
+    ``is_advice`` marks a warning that does not fail ``--strict``.
     """
 
     code: str

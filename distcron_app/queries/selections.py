@@ -11,10 +11,10 @@ from distcron_app.models.job_targets import job_name
 from distcron_app.queries.json_schema import COUNT, STRING, array, record
 
 REASON_COUNTS = array(record(reason=STRING, count=COUNT))
-# The JSON of a batch.
+# The JSON schema of the result of a batch action.
 BATCH = record(total=COUNT, remaining=COUNT, changed=COUNT, unchanged=COUNT, skipped=REASON_COUNTS)
 
-# The values are counted in Python, because GROUP BY ignores case on MySQL.
+# The functions below count in Python, because GROUP BY ignores case on MySQL.
 Counts = list[tuple[str, int]]
 
 

@@ -1,7 +1,7 @@
-"""Chained runs that were skipped for overlap or a full queue, although no policy asked for it.
+"""Find runs of followers that were skipped for overlap or a full queue, against their policy.
 
-Each has its own parent, so a later run does not do its work. They are recognized by their rows,
-whichever step has skipped them.
+Each such run has its own parent run, so a later run does not do its work. The runs are recognized
+by their stored fields, whichever step skipped them.
 """
 
 from __future__ import annotations
@@ -20,8 +20,9 @@ from distcron_app.models import ChainLink, Run, Schedule
 from distcron_app.models.runs import unindexed
 from distcron_app.queries.history.reruns import TAKEN_STATES
 
-# A run is dropped if its schedule meets the first condition, and the run the second. The first is
-# needed because older nodes do not record the policy in the run.
+# A run counts as dropped if its schedule matches WANTS_EVERY_CHILD and the run matches
+# IS_OVERLAPPED_CHILD. The schedule must be checked because older nodes do not record the policy in
+# the run.
 WANTS_EVERY_CHILD = ~Q(overlap__in=[Schedule.Overlap.QUEUE_ONE, Schedule.Overlap.REPLACE])
 IS_OVERLAPPED_CHILD = Q(
     unindexed(Q(trigger=Run.Trigger.CHAIN, reason=Run.Reason.OVERLAP)),
@@ -32,14 +33,15 @@ DROPPED_ADVICE = gettext_lazy(
     "Chained runs were dropped because the schedule was busy. To run after every parent, set "
     'overlap="queue_all" and a large enough max_queued.'
 )
-# As long as the overview counts failures.
+# A dropped run is shown for the same period in which the overview counts failures.
 _SHOWN_FOR = timedelta(hours=24)
 
 
 def find_dropped(schedule_ids: Collection[int] | None = None) -> dict[int, int]:
-    """Return the id of each schedule's latest dropped run that needs attention. One query.
+    """Return the id of each schedule's latest dropped run that needs attention, in one query.
 
-    It does for a day, unless a run makes up for it, or a pause acknowledges it.
+    A dropped run needs attention for a day, unless another run makes up for it or a pause of the
+    schedule acknowledges it.
     """
     if schedule_ids is not None and not schedule_ids:
         return {}

@@ -1,7 +1,7 @@
-"""Followers that nothing starts any more, because their parents are gone.
+"""Find followers that can no longer start because their parents are gone.
 
 A parent is gone if it was deleted or removed from the code, or if its link was removed by accident
-or could not be made. A pause, or a link that a user has removed, is no fault.
+or could not be created. A paused parent, or a link that a user has removed, is not reported.
 """
 
 from __future__ import annotations
@@ -38,13 +38,13 @@ class LostParent(NamedTuple):
 
 def without_parent(schedules: ScheduleQuerySet) -> ScheduleQuerySet:
     """Return the active schedules that have no times, and have lost their last parent."""
-    # Every parent but those that are inactive and have ``waits_for_code``.
+    # A parent counts as present unless it is inactive and its ``waits_for_code`` is true.
     is_present = (
         Q(schedule__left_code_at=None)
         | Q(schedule__state=Schedule.State.ACTIVE)
         | Q(schedule__state_at__gt=F("schedule__left_code_at"))
     )
-    # With next_run_at, an index finds them among many timed schedules.
+    # Filtering on next_run_at lets an index find the manual schedules among many timed ones.
     manual = schedules.filter(
         state=Schedule.State.ACTIVE, next_run_at=None, kind=Schedule.Kind.MANUAL
     )
@@ -53,7 +53,7 @@ def without_parent(schedules: ScheduleQuerySet) -> ScheduleQuerySet:
 
 
 def lost_parents(schedule_ids: Collection[int]) -> dict[int, LostParent]:
-    """Return the lost parent of each of these schedules that has one here. At most one query."""
+    """Return the lost parents of these schedules in this environment, in at most one query."""
     if not schedule_ids:
         return {}
     found = without_parent(Schedule.objects.here().filter(pk__in=inline_ids(schedule_ids)))
@@ -70,7 +70,7 @@ def lost_parents_of(schedules: Iterable[Schedule]) -> dict[int, LostParent]:
 def follower_keys(
     parent_ids: Collection[int], visible: QuerySet[Schedule] | None = None
 ) -> list[str]:
-    """Return the ``visible`` schedules that would lose a parent if these were deleted."""
+    """Return the keys of ``visible`` schedules that would lose a parent if these were deleted."""
     links = ChainLink.objects.filter(schedule__in=inline_ids(parent_ids)).order_by()
     ids = set(links.values_list("follower", flat=True)).difference(parent_ids)
     rows = Schedule.objects.all() if visible is None else visible

@@ -35,7 +35,7 @@ def links_to(schedule_ids: Collection[int]) -> list[ChainLink]:
 
 
 def hidden_parents(links: Iterable[ChainLink], visible: QuerySet[Schedule] | None) -> set[int]:
-    """Return the ids of the links' parents that are not ``visible``. None means that all are."""
+    """Return the ids of the parents that are not in ``visible``, or no ids if it is None."""
     ids = {link.schedule_id for link in links}
     if visible is None or not ids:
         return set()

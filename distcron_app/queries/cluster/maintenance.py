@@ -12,7 +12,10 @@ _VERBS = (AuditEntry.Verb.MAINTENANCE_ON, AuditEntry.Verb.MAINTENANCE_OFF)
 
 
 def current_period(mode: Maintenance | None) -> MaintenancePeriod | None:
-    """Describe ``Membership.maintenance``. Its user and reason are on every page."""
+    """Return the current maintenance period, or None if maintenance mode is off.
+
+    The user and reason are always included, because every page already shows them.
+    """
     if mode is None:
         return None
     return MaintenancePeriod(since=mode.at, until=mode.until, by=mode.by, reason=mode.reason)

@@ -11,7 +11,8 @@ from distcron_app.models.node_pauses import NodePause
 from distcron_app.models.nodes import merge_queues
 from distcron_app.queries.cluster.nodes import Membership
 
-# As in a node's label. A shorter prefix could be a mistyped name, such as "db".
+# A node's label shows this many characters of its id. A shorter prefix is not accepted, because it
+# could be a mistyped name, such as "db".
 _MIN_ID_LENGTH = 8
 
 
@@ -28,7 +29,7 @@ def find_named(text: str) -> Node | None:
 
 
 def find_pause(text: str) -> NodePause | None:
-    """Return the pause for a name or id. It is unsaved for a node that has none."""
+    """Return the pause for a node name or id, or an unsaved pause if the node is not paused."""
     pauses = NodePause.objects.all()
     if pause := pauses.filter(name=text, environment=current_environment().stamp).first():
         return pause
@@ -67,7 +68,7 @@ def describe_unserved(queues: list[str]) -> str:
 
 
 def active_runs(node: Node) -> QuerySet[Run]:
-    """Return the active runs of the node and of its namesakes, such as a retired predecessor."""
+    """Return the active runs of all nodes with this name, such as a retired predecessor."""
     nodes = Node.objects.scheduling().filter(name=node.name, environment=node.environment)
     return Run.objects.filter(state__in=Run.ACTIVE_STATES, node__in=nodes)
 

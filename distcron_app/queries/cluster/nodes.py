@@ -31,9 +31,9 @@ from distcron_app.models.wakeups import delayed_until
 from distcron_app.queries.history.run_search import PAGE_SIZE
 
 _MAX_DEPLOYMENTS = 500
-# A node that was woken has loaded its project by then.
+# The time that a woken node is given to load its project.
 _WAKING_TIME = timedelta(seconds=15)
-# A rolling update starts a container within this time of stopping its predecessor.
+# A rolling update starts a new container within this time of stopping the old one.
 _HANDOVER_TIME = timedelta(minutes=2)
 
 
@@ -48,9 +48,10 @@ class Membership:
     recently stopped or dead nodes, if requested. ``maintenance`` is None unless maintenance mode is
     on. ``changed`` is the id of the latest audit entry, for invalidating caches.
 
-    With TRIGGER_INTERVAL_SECONDS, ``waiting`` has the nodes that no longer claim, but were seen
-    since the last trigger. They count as schedulers until a trigger is missed. It also has the
-    ``sleeping`` nodes. One that has overslept, or was killed on this host, is silent.
+    With TRIGGER_INTERVAL_SECONDS, ``waiting`` has the nodes that no longer claim runs, but were
+    seen since the last trigger. They count as schedulers until a trigger is missed. ``waiting``
+    also includes the ``sleeping`` nodes. A sleeping node that has not woken in time, or was killed
+    on this host, is ``silent`` instead.
     """
 
     now: datetime
@@ -109,7 +110,7 @@ class Membership:
 
     @property
     def alive_count(self) -> int:
-        """Count the nodes that are awake or asleep. A retired one only finishes its runs."""
+        """Count the nodes that are awake or asleep, except retired ones, which take no new runs."""
         return sum(not node.retired_at for node in self.live)
 
     @property
@@ -128,7 +129,7 @@ class Membership:
         return delayed_until(self.live) is not None
 
     def delayed_start(self, run: Run) -> datetime | None:
-        """Return when a run will start that has failed to wake its node, or else None."""
+        """Return when a sleeping node will start a due run that has not woken it, or None."""
         if run.state != Run.State.QUEUED or run.due_at > self.now or self.maintenance:
             return None
         if any(node.serves(run.queue) for node in self.alive if node.pk not in self.paused):
@@ -156,7 +157,7 @@ class Membership:
 
     @property
     def assigned(self) -> frozenset[str] | None:
-        """Like ``served``, with the queues of paused nodes, which lack a node only for a while."""
+        """Like ``served``, but including the queues of paused nodes, since a pause is temporary."""
         return served_queues(self.alive, self.waiting) if self.has_scheduler else None
 
     @property
@@ -166,7 +167,7 @@ class Membership:
 
     @property
     def slots(self) -> int:
-        """Return the live nodes' capacity. A draining or paused node only counts its jobs."""
+        """Return the live nodes' capacity. For a draining or paused node, only busy slots count."""
         return sum(
             node.busy_slots
             if node.state == Node.State.DRAINING or node.pk in self.paused
@@ -178,13 +179,15 @@ class Membership:
 def read_membership(*, include_stopped: bool = False) -> Membership:
     """Return the registered nodes and, with ``include_stopped``, one page of stopped ones.
 
-    Every page calls this, so it normally takes one query. Each of these adds one: no nodes,
-    maintenance mode, an empty audit log. Paused nodes add two.
+    Every page calls this function, so it normally takes one query. It takes one more for each of
+    these cases: there are no nodes, maintenance mode is on, or the audit log is empty. It takes two
+    more if nodes are paused.
     """
     config = get_valid_config()
     rows = list(_nodes(include_stopped, config))
     nodes = [Node.from_db(None, _NODE_COLUMNS, row[4:]) for row in rows]
-    # Without nodes, select the cluster state alongside a row of another table.
+    # The cluster state is selected as extra columns of the node rows. If there are no nodes, select
+    # it with an audit entry instead.
     rows = rows or list(_with_cluster_state(AuditEntry.objects.order_by(), ())[:1])
     state = rows[0][:4] if rows else (database_now(), True, 0, False)
     now, check_maintenance, changed, has_pauses = state
@@ -212,7 +215,10 @@ def read_membership(*, include_stopped: bool = False) -> Membership:
 
 
 def _by_node(pauses: Iterable[NodePause]) -> dict[UUID, NodePause]:
-    """Let the database match the names, as it does for claims. Its collation may ignore case."""
+    """Map the id of each paused node to its pause.
+
+    The database matches the names, as it does for claims, because its collation may ignore case.
+    """
     by_id = {pause.pk: pause for pause in pauses}
     pause_id = Subquery(NodePause.objects.of_outer_node().values("pk"))
     rows = Node.objects.paused().values_list("pk", pause_id)
@@ -264,11 +270,12 @@ def node_status(node: Node, now: datetime, *, is_paused: bool) -> tuple[str, str
 def cleanly_replaced(members: Membership) -> list[Node]:
     """Return the stopped nodes that have a successor and have lost no run.
 
-    A successor has started later. It has the same name or, since a new container has a new name,
-    began to serve the same queues at about the time when the node stopped.
+    A successor is a node that started later and has the same name. A new container has a new name,
+    so a node also counts if it began to serve the same queues at about the time of the stop.
     """
     nodes = (*members.live, *members.gone)
-    # Otherwise, the restart of one host would hide another that has not come back.
+    # Only the first start under each name can be a takeover. If later starts counted, the restart
+    # of one host would hide another host that has not come back.
     newest_first = sorted(nodes, key=lambda node: node.started_at, reverse=True)
     first_of_name = {node.name: node for node in newest_first}
 
@@ -301,7 +308,7 @@ def deployments_since(members: Membership, since: datetime) -> list[Deployment]:
         return []
     changes = Deployment.objects.filter(at__gt=since).exclude(before="").order_by("-at", "-pk")
     oldest_first = list(changes[:_MAX_DEPLOYMENTS])[::-1]
-    # Nodes that start together may each record the same deployment.
+    # Nodes that start together may each record the same deployment, so keep only the first entry.
     by_release = itertools.groupby(oldest_first, key=lambda deployment: deployment.release)
     return [next(same) for _release, same in by_release]
 

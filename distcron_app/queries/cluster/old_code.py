@@ -1,4 +1,4 @@
-"""The nodes that have not been restarted since a deploy. No health verdict depends on this."""
+"""Find the nodes that were not restarted after a deploy. They do not affect the health status."""
 
 from __future__ import annotations
 
@@ -19,9 +19,10 @@ _RESTART = "python manage.py schedulerctl restart"
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class OldCode:
-    """Nodes with the same cause and remedy.
+    """A group of outdated nodes with the same cause and remedy.
 
-    Their ``release`` differs from the ``expected`` one. Both are empty if their files have changed.
+    The nodes' ``release`` differs from the ``expected`` one. Both fields are empty if the cause is
+    that the nodes' files have changed.
     """
 
     names: tuple[str, ...]
@@ -61,7 +62,7 @@ class OldCode:
 
 
 def find_old_code(members: Membership) -> list[OldCode]:
-    """Return the outdated ones among live nodes, without a query.
+    """Return the outdated live nodes, grouped by cause and remedy, without a query.
 
     The expected release is this process's, or else that of the node that started last.
     """
@@ -88,14 +89,17 @@ def find_old_code(members: Membership) -> list[OldCode]:
 
 
 def _lacks_jobs(node: Node) -> bool:
-    """Return whether a job is new to the node. Even a fresh one claims only those that it knows."""
+    """Return whether this process has a job that the node does not know.
+
+    Even a node that loads fresh code for each run only claims the jobs that it knows.
+    """
     if node.jobs is None or node.wakes_at or is_foreign(node):
         return False
     return not {*registry.names()} <= {*node.jobs}
 
 
 def _has_new_code(node: Node) -> bool:
-    """Return whether its runs load their code from a host that the deploy has reached."""
+    """Return whether the node loads code for each run, on a host that the deploy has reached."""
     return node.follows_code and bool(node.code_changed_at or node.host == socket.gethostname())
 
 

@@ -1,4 +1,4 @@
-"""The progress of hot restarts, as their caller sees it."""
+"""Track hot restarts on behalf of the command that requested them."""
 
 from __future__ import annotations
 
@@ -15,13 +15,14 @@ from distcron_app.models import Node, NodeRestart
 from distcron_app.queries.cluster.old_code import is_foreign
 from distcron_app.queries.cluster.retired_nodes import FinishingRun, finishing_runs
 
-# After a crash or an outage, a parent needs some time to have a live node again.
+# After a crash or an outage, a parent process needs some time to start a new node. A restart is
+# only reported as failed once the parent has had no claiming node for this long.
 _MISSING_SECONDS = 30
 
 
 @dataclasses.dataclass(slots=True, kw_only=True)
 class RestartProgress:
-    """``outcome`` is None until the restart of ``node`` has ended."""
+    """The progress of one node's restart. ``outcome`` is None until the restart has ended."""
 
     node: Node
     request_id: int | None = None
@@ -33,7 +34,7 @@ class RestartProgress:
 
 
 def left_behind(restarts: Sequence[RestartProgress]) -> list[RestartProgress]:
-    """Return the replaced nodes that have loaded the same directory again, if others have moved.
+    """Return the restarts that reloaded the old directory while other nodes moved to a new one.
 
     A node of another codebase is not expected to move.
     """
@@ -51,7 +52,7 @@ def left_behind(restarts: Sequence[RestartProgress]) -> list[RestartProgress]:
 
 
 def update_progress(restarts: Sequence[RestartProgress], now: float) -> None:
-    """Set the outcome of those that have ended. ``now`` is a monotonic time."""
+    """Set the outcome of the restarts that have ended. ``now`` is a monotonic time."""
     requests = NodeRestart.objects.filter(pk__in=[each.request_id for each in restarts])
     errors = dict(requests.exclude(ended_at=None).values_list("pk", "error"))
     alive = list(Node.objects.alive().exclude(parent_id=None).defer("jobs"))
@@ -77,9 +78,11 @@ def _update(restart: RestartProgress, error: str | None, alive: list[Node], now:
 
 
 def _other_release(old: Node, new: Node, alive: list[Node]) -> str:
-    """Detect a pinned command that the parent cannot detect, because it has found no link.
+    """Return an error if the node's command line is pinned to an old release directory, or "".
 
-    That is a node on this host that stays in a directory beside the caller's, which no node uses.
+    The parent process cannot detect this when it finds no symbolic link. The sign is a node on this
+    host that has stayed in its directory, while the caller runs from a sibling directory that no
+    node uses.
     """
     own = project_directory()
     if new.host != gethostname() or new.directory != old.directory:

@@ -17,7 +17,7 @@ class FinishingRun(NamedTuple):
 
 
 def finishing_runs(node: Node) -> list[FinishingRun]:
-    """Return the active runs of a retired node, oldest first. Any other node takes no query."""
+    """Return a retired node's active runs, oldest first. For other nodes, no query is made."""
     if not (node.retired_at and node.is_registered):
         return []
     active = Run.objects.filter(state__in=Run.ACTIVE_STATES, node=node.pk).order_by()
@@ -26,9 +26,10 @@ def finishing_runs(node: Node) -> list[FinishingRun]:
 
 
 def finishing_locks() -> set[str]:
-    """Name the exclusive locks that retired and paused nodes may hold.
+    """Return the names of the exclusive locks that retired and paused nodes may hold.
 
-    An ordinary drain is left out: a due run waits for its end, instead of being skipped.
+    Nodes in an ordinary drain are left out, because a due run waits for the drain to end instead of
+    being skipped.
     """
     live = Node.objects.leased().scheduling()
     nodes = live.exclude(retired_at=None) | live.paused()

@@ -28,7 +28,7 @@ class VersionGroup:
 
     @property
     def label(self) -> str:
-        """Return the version in a form that differs for each release."""
+        """Return the version, marked "first" or "second" if two releases share it."""
         if self.version != _REUSED_VERSION:
             return self.version
         return (_("first %s") if self.is_first_release else _("second %s")) % self.version
@@ -76,7 +76,7 @@ def old_node_warning(schedule: Schedule) -> str:
     try:
         if not any(fields(line).before_last for line in lines if line.strip()):
             return ""
-    except TimetableError:  # no version reads it
+    except TimetableError:  # No version can read an invalid expression.
         return ""
     groups = group_by_version(Node.objects.alive().scheduling())
     old = [group for group in groups if _release_order(group)[0] < _READS_BEFORE_LAST]

@@ -59,6 +59,7 @@ def masked_backfill_arguments(backfill: Backfill) -> dict[str, Any] | None:
     """Return a backfill's own arguments for display, or None if it uses the schedule's."""
     if backfill.arguments is None:
         return None
-    # A backfill does not store its job, and the schedule's may have changed since.
+    # A backfill does not store its job, and the schedule's job may have changed since. So first
+    # mask the arguments without assuming a job, and then for the current job.
     for_any_job = masked_arguments(backfill.arguments)
     return masked_arguments(for_any_job, backfill.schedule.job if backfill.schedule else None)

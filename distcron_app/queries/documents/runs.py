@@ -36,7 +36,7 @@ class RunDetails:
 
     run: Run
     attempts: Sequence[Attempt]
-    text: RunOutput | None  # the output column is deferred
+    text: RunOutput | None  # Its ``output`` field is deferred.
     explanation: Explanation
 
     @property
@@ -94,7 +94,7 @@ RUN_DETAILS = Document[RunDetails](
     traceback=(STRING, lambda details: details.text.traceback if details.text else ""),
     first_logged_error=(STRING, lambda details: details.first_logged_error),
 )
-# These keys of a run's details and of its attempts are null without the permission to view output.
+# In a run's details and attempts, these keys are null if the user may not view output.
 OUTPUT_KEYS = ("traceback", "first_logged_error")
 
 
@@ -123,7 +123,7 @@ def serialize_run_details(details: RunDetails, *, with_traceback: bool = True) -
 
 
 def _node_name(run: Run) -> str | None:
-    # Without a join, query for the node: following the relation would raise if it was deleted.
+    # If the node was not joined, query for it, because ``run.node`` raises for a deleted node.
     is_joined = Run._meta.get_field("node").is_cached(run)
     node = run.node if is_joined else Node.objects.filter(runs=run.pk).first()
     return node.name if node else None

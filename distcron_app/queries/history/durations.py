@@ -1,4 +1,4 @@
-"""The data of a schedule's duration charts. Its cost does not grow with the history."""
+"""Read the data for a schedule's duration charts, at a cost that does not grow with history."""
 
 from __future__ import annotations
 
@@ -37,13 +37,14 @@ def timed_runs(schedule_id: int) -> list[Run]:
 
 
 def period_medians(schedule_id: int) -> list[PeriodMedian]:
-    """Sample the kept successful runs in equal periods, oldest first. Two queries."""
+    """Return median durations of successful runs in equal periods, oldest first, in two queries."""
     runs = _ended(schedule_id, Run.State.SUCCEEDED)
     ends = (ByIndex(each.values("finished_at")[:1], _INDEX) for each in (runs.reverse(), runs))
     first, last = Schedule.objects.filter(pk=schedule_id).values_list(*ends).first() or (None, None)
     if first is None or last is None or first == last:
         return []
-    # Whole days are all sampled at the same time of day, so a daily peak is not taken for a drift.
+    # Use whole days for a long history. Each period is then sampled at the same time of day, so a
+    # daily peak does not look like a trend.
     unit = timedelta(days=1) if last - first > timedelta(days=3) else timedelta(minutes=1)
     step = unit * math.ceil((last - first) / unit / _MAX_PERIODS)
     periods = (
@@ -63,7 +64,7 @@ def period_medians(schedule_id: int) -> list[PeriodMedian]:
 
 
 def with_longest_recent(schedules: QuerySet[Schedule]) -> QuerySet[Any, Any]:
-    """Annotate ``longest``, the most seconds that one of the last few successes took, or 0."""
+    """Annotate ``longest``, the maximum duration in seconds of the last few successes, or 0."""
     runs = _ended(OuterRef("pk"), Run.State.SUCCEEDED)
     seconds = runs.values_list(SecondsBetween("started_at", "finished_at"))
     recent = (ByIndex(seconds[ago : ago + 1], _INDEX) for ago in range(_LAST_SUCCESSES))
@@ -76,6 +77,6 @@ def _ended(schedule_id: int | OuterRef, state: str) -> RunQuerySet:
 
 
 def _first_of_each(ranges: Iterable[RunQuerySet], count: int) -> RunQuerySet:
-    """Return the started runs among the first ``count`` of each range of the index."""
+    """Return the runs that have started among the first ``count`` rows of each queryset."""
     ids = UnionOfSlices((each.values("pk")[:count] for each in ranges), _INDEX)
     return Run.objects.filter(pk__in=ids, started_at__isnull=False).order_by()

@@ -119,7 +119,7 @@ def job_failures(error: FailureKey, since: datetime) -> RunQuerySet:
 
 
 def error_of(run: Run) -> FailureKey:
-    """Return the group of a failed or lost run. One query."""
+    """Return the key of the failure group that a failed or lost run belongs to, in one query."""
     target = Run.objects.filter(pk=run.pk).values_list(job_target(), flat=True).first()
     return FailureKey(run.job, target or "", run.fingerprint or "")
 
@@ -170,7 +170,7 @@ def _groups(
 
 
 def job_silences() -> dict[FailureKey, JobSilence]:
-    """Return the current silences of whole jobs, the first to end first."""
+    """Return the current silences of whole jobs, ordered by their end time."""
     current = JobSilence.objects.filter(until__gt=DatabaseNow()).order_by("until")
     return {silence.error: silence for silence in current}
 
@@ -180,7 +180,7 @@ def with_silences(
 ) -> list[FailureGroup]:
     """Attach the longest silence that covers each whole group, and move those groups to the end.
 
-    ``by_job`` is read unless the caller has the ``job_silences()``.
+    Pass the result of ``job_silences()`` as ``by_job`` to save a query.
     """
     jobs = job_silences() if by_job is None else by_job
     schedules = {
@@ -212,7 +212,8 @@ def matching_failures(
 def failure_recurrence(run: Run) -> tuple[int, datetime] | None:
     """Return the number of failures like this run's and the time of the first, or None.
 
-    None means that there is no other. Only the newest ``MAX_RECURRENCES`` are counted.
+    None means that the failure has occurred only once. Only the newest ``MAX_RECURRENCES`` are
+    counted.
     """
     if run.state not in Run.BROKEN_STATES or not run.fingerprint or run.schedule_id is None:
         return None

@@ -22,7 +22,7 @@ class LastOutcomes:
 
     @property
     def is_success_of_older_run(self) -> bool:
-        """Return whether a run succeeded after the failure, but is too old to end it."""
+        """Return whether a success came after the failure, but from a run too old to clear it."""
         failed_at = self.failure and self.failure.finished_at
         succeeded_at = self.success and self.success.finished_at
         return bool(self.is_failing and failed_at and succeeded_at and succeeded_at > failed_at)

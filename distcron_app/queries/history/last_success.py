@@ -32,7 +32,8 @@ def last_success_at(context: JobContext) -> datetime | None:
     earlier = successes.filter(scheduled_at__lt=before).order_by("-scheduled_at")
     scheduled = earlier.values_list("scheduled_at", flat=True).first()
     chained = _last_chained(successes, before, after=scheduled)
-    # Last, so that a run that is pruned meanwhile is found either above or here.
+    # Read the daily totals last. A run that is pruned in the meantime is then found either by the
+    # queries above or in the totals.
     days = RunDay.objects.filter(schedule=context.schedule_id, last_success_at__lt=before)
     pruned = days.aggregate(at=Max("last_success_at"))["at"]
     return max(filter(None, (scheduled, chained, pruned)), default=None)
@@ -41,8 +42,13 @@ def last_success_at(context: JobContext) -> datetime | None:
 def _last_chained(
     successes: RunQuerySet, before: datetime, *, after: datetime | None
 ) -> datetime | None:
-    """Return the latest inherited time. It has no index, but is never after the finish time."""
-    # A manual run of the parent can pass on a future time, for which nothing was processed.
+    """Return the latest scheduled time that a successful run inherited from its parent.
+
+    The inherited time has no index. It is never after the run's finish time, so the queries narrow
+    the search by ``finished_at``.
+    """
+    # A manual run of the parent can pass on a future time, for which nothing was processed. Ignore
+    # runs whose inherited time is after their finish time.
     chained = successes.filter(
         scheduled_at=None,
         nominal_at=None,
@@ -55,7 +61,8 @@ def _last_chained(
     newest = chained.order_by("-finished_at").values_list(_INHERITED, flat=True).first()
     if newest is None:
         return None
-    # The run that finished last may follow a backfill, and so stand for an old time.
+    # The run that finished last may have inherited an old time from a backfill of its parent. Look
+    # for a later time among all runs that finished since that time.
     later = chained.filter(finished_at__gte=newest)
     latest: datetime | None = later.aggregate(at=Max(_INHERITED))["at"]
     return latest or newest

@@ -1,4 +1,4 @@
-"""Repeat an earlier run: the other runs for its scheduled time, and what has changed since."""
+"""Queries for reruns: other runs for the same scheduled time, and changes since the first."""
 
 from __future__ import annotations
 
@@ -21,13 +21,15 @@ _MAX_RERUNS = 200
 def find_repeated(schedule: Schedule, at: datetime, like: Run | None) -> Run | None:
     """Return the run whose parent a manual run for ``at`` inherits, if there is one.
 
-    That is ``like`` if it has that time. Otherwise it is an unsuccessful chained run: the oldest
-    that no run has made up for, or else the newest. A whole second matches any fraction of it.
+    The result is ``like`` if its scheduled time is ``at``. If not, the result is an unsuccessful
+    chained run: the oldest that no run has made up for, or else the newest. If ``at`` is a whole
+    second, it matches any time within that second.
     """
     at = at.astimezone(UTC)
     if like is not None and (like.schedule_id, like.scheduled_time) == (schedule.pk, at):
         return like if like.has_parent else None
-    # The time of one of its own scheduled runs stands for that run.
+    # If the schedule has a scheduled run at that time, the manual run repeats that run, and so
+    # inherits no parent.
     if Run.objects.filter(schedule=schedule.pk, scheduled_at=at).exists():
         return None
     last_at = at if at.microsecond else at.replace(microsecond=999_999)
@@ -47,7 +49,7 @@ def find_repeated(schedule: Schedule, at: datetime, like: Run | None) -> Run | N
 
 
 def is_time_taken(run: Run, at: datetime) -> bool:
-    """Return whether ``run``, or another of its schedule for ``at``, has succeeded or still may.
+    """Return whether ``run``, or another run of its schedule for ``at``, succeeded or is open.
 
     A new run for that time would get the same idempotency key.
     """
@@ -57,10 +59,10 @@ def is_time_taken(run: Run, at: datetime) -> bool:
 
 
 def find_rerun(run: Run) -> Run | None:
-    """Return the run that made up for an unsuccessful one, or else one that still may.
+    """Return the rerun that made up for an unsuccessful run, or else a rerun that is still open.
 
-    It has the same scheduled time and parent. If it has other arguments and was due before ``run``
-    ended, it is separate work, such as the same report for another customer.
+    A rerun has the same scheduled time and parent. A run with other arguments that was due before
+    ``run`` ended is separate work, such as the same report for another customer.
     """
     if not (run.state in Run.RETRYABLE_STATES or run.is_skipped_child) or run.schedule_id is None:
         return None
@@ -78,7 +80,10 @@ def find_rerun(run: Run) -> Run | None:
 
 
 def count_made_up(run_ids: Collection[int]) -> int:
-    """Count these runs for whose time and parent a later manual run has succeeded. One query."""
+    """Count the runs that a later manual run with the same time and parent made up for.
+
+    The later run must have succeeded. Takes one query.
+    """
     parent = Coalesce("parent_id", 0, output_field=BigIntegerField())
     later = Run.objects.alias(after=parent).filter(
         unindexed(Q(state=Run.State.SUCCEEDED, due_at__gte=OuterRef("finished_at"))),
@@ -103,17 +108,19 @@ def changed_arguments(run: Run, schedule: Schedule) -> list[str]:
         return []
     names = []
     for name in sorted(own | current):
-        # In lists, the values are compared as JSON.
+        # Wrap the values in lists so that same_value() compares them as JSON, where 1, 1.0 and true
+        # are different values.
         if name not in own or name not in current or not same_value([own[name]], [current[name]]):
             names.append(name)
     return names
 
 
 def _runs_for(run: Run, at: datetime, *columns: str) -> RunQuerySet:
-    """Return the runs of the same schedule and parent for a time. One may be returned twice."""
+    """Return the runs with the same schedule and parent for a time, possibly with duplicates."""
     runs = Run.objects.filter(schedule=run.schedule_id, parent=run.parent_id)
     runs = runs.only(*columns).order_by()
-    # One part for each index. A condition on the state would invite a scan of all successes.
+    # Each part of the union uses its own index. The state is not filtered here, because the
+    # database might then scan all successful runs.
     return runs.filter(scheduled_at=at).union(
         runs.filter(nominal_at=at), runs.filter(effective_at=at), all=True
     )

@@ -32,7 +32,8 @@ MAX_SCANNED_RUNS = 250_000
 MAX_SEARCHED_RUNS = 25_000
 
 _BY_DUE = ("-due_at", "-id")
-# The same order, which keeps the database from choosing the index on due_at for a rare condition.
+# The same order as _BY_DUE, written so that the database does not choose the index on due_at when
+# it searches for a rare condition.
 _BY_DUE_UNINDEXED = (Coalesce("due_at", "scheduled_at").desc(), "-id")
 _RUN_ID = re.compile(r"#?[0-9]{1,18}")
 # The states in the partial index distcron_run_trouble.
@@ -157,7 +158,8 @@ class RunSearch:
     def count_newer(self, top: int) -> int:
         """Count the matching runs newer than ``top``, up to one more than a page."""
         runs = self._unbounded()
-        # ``top`` is 0 for a page without rows; each of its polls would scan the whole table.
+        # Apply the scan limit. ``top`` is 0 for a page without rows, so each poll of that page
+        # would otherwise scan the whole table.
         if last_scanned := self._last_scanned():
             runs = runs.filter(_position(runs, "gte", last_scanned))
         runs = self._in_period(runs, PAGE_SIZE + 1, after=top)
@@ -180,7 +182,8 @@ class RunSearch:
             exact |= Q(schedule__in=schedule_ids)
         if not exact:
             return recent, True
-        # A separate query: combined with OR, the text condition would scan the whole table.
+        # Find the text matches in a separate query. If the text condition were combined with the
+        # exact one by OR, the database would scan the whole table.
         other_ids = list(recent.exclude(exact).values_list("pk", flat=True)[:limit])
         return runs.filter(exact | Q(pk__in=other_ids)), True
 
@@ -189,7 +192,7 @@ class RunSearch:
         return run_page(self._in_period(runs, count, **cursor), size=size, **cursor)
 
     def _periods(self) -> list[Q]:
-        """Return the period's alternative conditions, due time first. Each has an index."""
+        """Return the alternative conditions for the period, due time first. Each has an index."""
 
         def within(column: str) -> Q:
             bounds = {f"{column}__gte": self.since, f"{column}__lte": self.until}
@@ -207,7 +210,8 @@ class RunSearch:
     def _in_period(self, runs: RunQuerySet, count: int, **cursor: Any) -> RunQuerySet:
         """Return runs in the period, including the first ``count`` beyond the cursor.
 
-        With the alternatives in one query, the database would read every newer run.
+        Each condition of ``_periods()`` gets its own query. If they were combined with OR, the
+        database would read every newer run.
         """
         is_due, *others = self._periods()
         ids = [
@@ -228,7 +232,8 @@ class RunSearch:
         if self.schedule_id is not None:
             runs = runs.of_schedule(self.schedule_id)
         if self.since or self.until:
-            # In id order, every newer run would be read before the requested period.
+            # Sort by due time. In id order, the database would read every newer run before it
+            # reached the requested period.
             runs = runs.order_by(*_BY_DUE)
         return runs if self.backfill_id is None else runs.filter(backfill=self.backfill_id)
 
@@ -253,7 +258,8 @@ class RunSearch:
         ids = _from_cursor(runs, **cursor).values_list("id", flat=True)
         if self.text:
             beyond = ids[limit - 1 :]
-        # Counting rows would cost as much as the other filters do, so they scan a range of ids.
+        # The other filters scan a range of ids instead of a number of rows, because counting the
+        # rows would cost as much as applying those filters.
         elif cursor.get("after") is not None or cursor.get("is_last"):
             beyond = ids.filter(id__gte=(ids.first() or 0) + (limit - 1))
         else:
@@ -283,7 +289,7 @@ def run_page(
     """
     size = size or PAGE_SIZE
     ordered = _from_cursor(runs, before=before, after=after, top=top, is_last=is_last)
-    # The ids come first, because MySQL would join and sort all runs before it applies the limit.
+    # Select the ids in a subquery, because MySQL would join and sort all runs before the limit.
     listed = Run.objects.filter(pk__in=Derived(ordered.values("pk")[: size + 1]))
     listed = listed.order_by(*runs.query.order_by or ["-id"])
     is_upward = after is not None or is_last
@@ -330,7 +336,7 @@ def _position(runs: RunQuerySet, lookup: Literal["lt", "lte", "gt", "gte"], pk: 
         return by_id
     due_at = Subquery(Run.objects.filter(pk=pk).values("due_at"))
     strict = lookup.removesuffix("e")
-    # The range stands alone because no database uses the index for the OR.
+    # Keep the range on due_at outside the OR, because no database uses the index for the OR.
     return Q((f"due_at__{strict}e", due_at)) & (Q((f"due_at__{strict}", due_at)) | by_id)
 
 

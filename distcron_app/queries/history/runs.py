@@ -34,7 +34,7 @@ _MAX_RELEASE_ENTRIES = 50
 
 
 class BriefRun(NamedTuple):
-    """The few columns of a run that a schedule list needs, as it reads thousands."""
+    """The few columns of a run that a schedule list needs, since a list reads thousands of runs."""
 
     pk: int
     state: str
@@ -126,7 +126,7 @@ def newest_runs(schedule_ids: Sequence[int], count: int = 40) -> dict[int, list[
     in_range = Run.objects.begun_or_due().filter(_InIdRanges(list(starts)))
     duration = SecondsBetween("started_at", "finished_at")
     runs = in_range.order_by().values_list("pk", "state", duration, "schedule")
-    # Sort here: there are few rows, and no database merges many ranges cheaply.
+    # Sort in Python, because there are few rows and no database merges many index ranges cheaply.
     for pk, state, seconds, schedule_id in sorted(runs, reverse=True):
         run = BriefRun(pk=pk, state=state, duration_seconds=seconds)
         by_schedule.setdefault(schedule_id, []).append(run)
@@ -136,7 +136,8 @@ def newest_runs(schedule_ids: Sequence[int], count: int = 40) -> dict[int, list[
 def last_outcome_id(runs: Sequence[BriefRun], dropped_id: int | None = None) -> int:
     """Return the id of the newest run that ended and was not skipped, or else the newest run.
 
-    Only a failure hides ``dropped_id``, a dropped run that needs attention.
+    If ``dropped_id`` names a dropped run that needs attention, return that id instead, unless the
+    last outcome is a failure.
     """
     ignored = {*Run.OPEN_STATES, Run.State.SKIPPED}
     last = next((run for run in runs if run.state not in ignored), runs[0])
@@ -151,7 +152,7 @@ def runs_by_id(run_ids: Iterable[int]) -> dict[int, Run]:
 
 
 def recent_runs(schedule_id: int, states: Collection[str]) -> RunQuerySet:
-    """Return a schedule's runs or, given states, those in them among its newest 10,000.
+    """Return a schedule's runs. If ``states`` are given, search only its newest 10,000 runs.
 
     Without the limit, a rare state would scan the schedule's whole history.
     """
@@ -164,7 +165,7 @@ def recent_runs(schedule_id: int, states: Collection[str]) -> RunQuerySet:
 def count_queued(schedule_id: int, limit: int) -> int:
     """Count a schedule's queued runs, but no more than ``limit``."""
     queued = Run.objects.filter(IndexCondition(F("state"), Run.OPEN_STATES), state=Run.State.QUEUED)
-    # In the order of the index of open runs, so that the history is not read.
+    # Sort in the order of the index of open runs, so that the database does not read finished runs.
     own = queued.filter(SortedExact(F("schedule_id"), schedule_id)).order_by("schedule_id")
     return len(own.values_list("pk")[:limit])
 
@@ -172,8 +173,8 @@ def count_queued(schedule_id: int, limit: int) -> int:
 class _InIdRanges(Lookup):
     """Match runs against (schedule id, minimum run id) pairs.
 
-    Building a Q object per pair would take longer than the query. On MySQL, Django compares any
-    condition but a lookup with true, which hides it from the index.
+    Building a Q object per pair would take longer than the query. This class is a Lookup because,
+    on MySQL, Django compares any other condition with true, which prevents the use of the index.
     """
 
     def __init__(self, starts: Iterable[tuple[int, int | None]]) -> None:

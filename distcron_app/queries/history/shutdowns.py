@@ -8,7 +8,7 @@ from django.utils.translation import gettext_noop
 from distcron_app.models import Run
 from distcron_app.models.nodes import KILLED_IN_DRAIN
 
-# The stored errors. They are always English and must not change.
+# These errors are stored in runs. They are always in English and must not change.
 _AFTER_DRAIN = gettext_noop("killed at the end of the drain period")
 _KILLED = (_AFTER_DRAIN, gettext_noop("killed after a second stop signal"))
 _CELERY_STOPPED = gettext_noop("Celery stopped")
@@ -20,7 +20,7 @@ def was_killed(run: Run) -> bool:
 
 
 def translate_error(error: str) -> str:
-    """Translate an error that a stopping node has stored. Return any other unchanged."""
+    """Translate an error that a stopping node has stored. Return any other error unchanged."""
     return _(error) if error in (*_KILLED, _CELERY_STOPPED, KILLED_IN_DRAIN) else error
 
 

@@ -160,12 +160,12 @@ def schedule_timeline(time_range: TimeRange, page: int = 1) -> Timeline:
 def _bars(runs: RunQuerySet, time_range: TimeRange) -> list[Bar] | None:
     """Return the bars ordered by start time, or None if there are too many.
 
-    Active runs are not restricted to ``runs``: there are few, and a further condition would make
-    SQLite scan the table.
+    All active runs are read, even those outside ``runs``. There are few of them, and a further
+    condition would make SQLite scan the table.
     """
     ended = runs.filter(state__in=_ENDED, finished_at__gt=time_range.start)
     if ended.filter(started_at__lt=time_range.end)[MAX_BARS:].exists():
-        return None  # this check costs a tenth of reading the rows
+        return None  # The check above costs a tenth as much as reading the rows.
     active = Run.objects.filter(state__in=Run.ACTIVE_STATES).order_by()
     bars: list[Bar] = []
     for queryset in (active, ended):
@@ -230,7 +230,7 @@ def _nodes(ids: Collection[UUID]) -> dict[UUID, str]:
 
 
 def _counted_nodes(time_range: TimeRange) -> Timeline:
-    """Return counts per node from the hourly totals or, for short ranges, those by minute."""
+    """Return counts per node from the hourly totals, or the per-minute totals for short ranges."""
     length = time_range.end - time_range.start
     is_long = length > timedelta(hours=6)
     unit = RunTotal.Period.HOUR if is_long else RunTotal.Period.MINUTE

@@ -1,7 +1,8 @@
-"""Find foreign locks: those that another database's nodes hold under the same names.
+"""Find foreign locks, which the nodes of another database hold under the same lock names.
 
-Lock names cannot identify the database. A restored copy has the ids of its original, and one
-database has several addresses. The holder's owner token can: every run stores its own.
+A lock name cannot identify the database, because a restored copy has the ids of its original, and
+one database can have several addresses. Locks are therefore matched by the holder's owner token,
+which every run stores.
 """
 
 from __future__ import annotations
@@ -15,13 +16,15 @@ from distcron_app.locks import LockBackend, LockInfo, get_level
 from distcron_app.locks.base import run_lock_name
 from distcron_app.models import Run, Schedule, is_exclusive
 
-# A node of this database holds a lock without a run only while it claims or finishes one.
+# A node of this database holds a lock without an active run only briefly, while it claims or
+# finishes the run. A lock must be at least this old to count as foreign.
 CERTAIN_MS = 2000
 
 
 def without_run(infos: Iterable[LockInfo]) -> dict[str, LockInfo]:
     """Return, by name, the locks that a node took and no active run of this database holds."""
-    # A database lock cannot be shared, and no node sets a key without a TTL.
+    # Consider only locks with a TTL. A database lock, which has none, cannot be shared with another
+    # database, and nodes never set a key without a TTL.
     taken = [info for info in infos if info.owner_token and info.ttl_ms is not None]
     tokens = [info.owner_token for info in taken]
     runs = Run.objects.filter(state__in=Run.ACTIVE_STATES, owner_token__in=tokens).order_by()
@@ -35,9 +38,10 @@ def is_in_use(info: LockInfo) -> bool:
 
 
 def foreign_locks(backend: LockBackend, names: Collection[str]) -> list[LockInfo]:
-    """Return those of the locks that are foreign. Raise LockUnavailable."""
+    """Return the foreign locks among ``names``. Raise LockUnavailable if the backend is down."""
     suspects = without_run(filter(is_in_use, backend.inspect(names).values()))
-    # Again, because a run may have ended and released its lock between the two reads.
+    # Inspect the locks again, because a run may have ended and released its lock between the first
+    # inspection and the query for active runs.
     held = backend.inspect(suspects).values() if suspects else ()
     return [info for info in held if info.owner_token == suspects[info.name].owner_token]
 

@@ -74,7 +74,8 @@ class LockOwners:
         keys = {name: holders[-1].concurrency_key for name, holders in runs.items()}
         unknown = {name for name in names if is_scope_lock(name)} - keys.keys()
         if unknown:
-            # The name contains only a hash of the key, so compare it with every schedule's.
+            # A lock name contains only a hash of the concurrency key, so find the key by computing
+            # the lock name of every schedule that has one.
             for schedule in Schedule.objects.exclude(concurrency_key="")[:_MAX_IDS]:
                 name = scope_lock_name(schedule.scope())
                 if name in unknown:
@@ -84,7 +85,8 @@ class LockOwners:
             info.note
             for part in parts.values()
             for name, info in part.locks.items()
-            # For other locks, the run identifies the node.
+            # Look up a node by name only if no active run holds the lock. A run already identifies
+            # its node.
             if not any(_is_held_by(run, info) for run in runs.get(name, ()))
         }
         return cls(
@@ -117,7 +119,8 @@ class LockOwners:
             node_state=computed_state(node, self.now) if node else "",
             in_session=not SESSION_BACKENDS.isdisjoint(infos),
         )
-        # Only once renewed: this report reads the runs before the locks, and does not read twice.
+        # Only a lock that has been renewed can count as foreign. This report reads the runs before
+        # the locks, and only once, so a newer lock may belong to a run that it has not seen.
         is_foreign = (
             is_run_lock(name)
             and bool(info.renewals)

@@ -87,7 +87,8 @@ def _read_backends(
     for part, backend in _distinct_backends(levels):
         names = set(_expected_locks(part, levels, active))
         if part in SESSION_BACKENDS:
-            # The database stores a hash, which maps to a name only once that was inspected.
+            # The database stores only a hash of each lock name, and can map it back only after that
+            # name was inspected. So also inspect the names that the other backends have listed.
             names.update(*(snapshot.locks for snapshot in parts.values()))
         parts[part] = _snapshot_all(backend, sorted(names))
     return levels, parts
@@ -190,7 +191,7 @@ def _level_backends(name: str) -> _LevelBackends:
 
 
 def _distinct_backends(levels: Iterable[_LevelBackends]) -> Iterable[tuple[str, LockBackend]]:
-    """Return each backend once. Those that cannot list all names come last."""
+    """Return each backend once, with the backends that cannot list all lock names last."""
     backends = {part: backend for level in levels for part, backend in level.backends.items()}
     return sorted(backends.items(), key=lambda item: item[0] in SESSION_BACKENDS)
 
@@ -198,7 +199,7 @@ def _distinct_backends(levels: Iterable[_LevelBackends]) -> Iterable[tuple[str, 
 def _expected_locks(
     part: str, levels: Iterable[_LevelBackends], active: Iterable[Run]
 ) -> Iterable[str]:
-    """Return the locks that active runs hold at levels with ``part``."""
+    """Return the names of the locks that active runs hold at levels with the backend ``part``."""
     names = {level.name for level in levels if part in level.backends}
     return [
         lock_name_for_run(run)
@@ -316,7 +317,7 @@ def _active_runs(runs: QuerySet[Run]) -> list[Run]:
     active = runs.filter(state__in=Run.ACTIVE_STATES).select_related("schedule", "node")
     # A run waiting for a Celery worker acquires its lock only when it starts.
     active = active.exclude(state=Run.State.CLAIMED, node=None)
-    # Neither does a run that waits for a task's outcome.
+    # A run that waits for a task's outcome holds no lock either.
     active = active.exclude(node=None, result__isnull=False)
     return sorted(active.defer("checkpoint").order_by(), key=lambda run: run.pk)
 

@@ -82,7 +82,8 @@ class HeldLock:
     verdict: str = ""
     why: str = ""
     in_session: bool = False
-    # Set for the lock of a concurrency key. ``schedule`` is then one of those that share it.
+    # Set if this is the lock of a concurrency key. ``schedule`` is then one of the schedules that
+    # share the key.
     concurrency_key: str = ""
 
     @property

@@ -24,7 +24,8 @@ from distcron_app.queries.history.statistics import count_consecutive_failures
 _RUNS_READ = 20
 _FEED_RUNS = 50
 _MAX_LINE_OCTETS = 70  # iCalendar allows 75 per line; this leaves room for folding
-_GREEN, _RED, _AMBER, _GREY = "#1a7a41", "#c02a25", "#955800", "#596170"  # 4.5:1 with white
+# Each color has a contrast ratio of at least 4.5:1 with white text.
+_GREEN, _RED, _AMBER, _GREY = "#1a7a41", "#c02a25", "#955800", "#596170"
 _MAX_NAME_LENGTH = 40
 _HEIGHT, _PADDING = 20, 6
 # Approximate character widths in an 11 px sans serif; textLength fits the text to their sum.

@@ -22,7 +22,7 @@ from distcron_app.queries.history.statistics import RECENT_PERIOD
 from distcron_app.queries.locks import STUCK, LockReport, held_locks
 from distcron_app.queries.monitoring.stalls import Verdicts, classify_schedules
 
-# Bounds the search for undelivered notifications.
+# Only this many of the newest notifications are searched for undelivered ones.
 _NOTIFICATIONS_READ = 10_000
 _RECENT = timedelta(hours=24)
 _MESSAGES = {
@@ -47,7 +47,7 @@ class Health:
     # The number of problems that each check found, the most serious check first.
     checks: Mapping[str, int]
     verdicts: Verdicts = dataclasses.field(default_factory=Verdicts)
-    # Schedule id to the id of its latest run.
+    # The id of each failing schedule's latest run, by schedule id.
     failing: Mapping[int, int] = dataclasses.field(default_factory=dict)
 
     @property
@@ -68,9 +68,9 @@ def read_health(
     *,
     failing: Mapping[int, int] | None = None,
 ) -> Health:
-    """Run the health checks. Problems that are over do not count.
+    """Run the health checks. Problems that have ended do not count.
 
-    ``locks`` and ``failing`` are read unless the caller has them.
+    Pass ``locks`` and ``failing`` to avoid reading them again.
     """
     locks = locks or held_locks(members.now)
     verdicts = classify_schedules(members)
@@ -89,7 +89,7 @@ def read_health(
 
 
 def read_scheduler_health(health: Health, *, locks_answer: bool, lost: int) -> Health:
-    """Run the checks of the scheduler alone, which no job's failure affects.
+    """Run only the checks of the scheduler itself, which a failing job does not affect.
 
     The arguments come from ``read_health()``, ``ping_locks()`` and ``count_recent_failures()``.
     """
@@ -128,10 +128,10 @@ def failing_outcomes() -> Any:
 
 
 def _latest_failures() -> Any:
-    """Return latest outcomes of schedules, among which are all the failed and lost ones."""
+    """Return runs that are their schedule's latest outcome, including all failed and lost ones."""
     failures = Run.objects.filter(state__in=Run.BROKEN_STATES).order_by()
     if connections[failures.db].vendor == "postgresql":
-        # A partial index holds just the failures, so healthy schedules cost nothing.
+        # Start from the failures. They have a partial index, so healthy schedules cost nothing.
         latest = failures.values("schedule").annotate(latest=Max("pk")).values("latest")
         later = outcomes(Run).filter(schedule=OuterRef("schedule"), pk__gt=OuterRef("pk"))
         return failures.filter(~Exists(later), pk__in=latest)
@@ -142,7 +142,8 @@ def _latest_failures() -> Any:
 def _undelivered() -> Any:
     newest = Notification.objects.order_by("-id").values("id")[:1]
     recent: Any = Notification.objects.here().filter(id__gt=Subquery(newest) - _NOTIFICATIONS_READ)
-    # A notification that was given up counts for a day; its recipient may have been removed.
+    # A notification that is no longer retried counts for only a day, because its recipient may have
+    # been removed.
     yesterday = DatabaseNow(-RECENT_PERIOD)
     current = Q(due_at__isnull=False) | Q(planned_at__gte=yesterday) | Q(sent_at__gte=yesterday)
     return recent.filter(current).unreached().values_list("recipient", "untold")

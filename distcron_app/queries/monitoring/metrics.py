@@ -41,8 +41,9 @@ _VERDICTS = (locks.HEALTHY, locks.EXPIRES, locks.STUCK)
 # Beyond this limit, the lowest-priority and newest active schedules are ignored.
 _MAX_SCHEDULES = 2_000
 _BATCH_SIZE = 400  # schedules per query for their newest runs
-_MAX_STREAK = 20  # longer failure streaks are reported as this
-_MAX_EXCLUDED_TIMES = 400  # consecutive scheduled times on holidays
+_MAX_STREAK = 20  # Longer failure streaks are reported as this number.
+# The maximum number of consecutive scheduled times to search past holidays.
+_MAX_EXCLUDED_TIMES = 400
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -108,8 +109,8 @@ def counter_families(max_schedules: int) -> Iterator[Family]:
     one scraped, which Prometheus treats as a reset.
     """
     lags = [f"lag_{number}" for number in range(LAG_BUCKETS)]
-    # Daily totals are never pruned, so their sum never decreases. One statement, because rows may
-    # be merged concurrently.
+    # Daily totals are never pruned, so their sum never decreases. Read all sums in one statement,
+    # because another process may be merging rows.
     days = RunTotal.objects.filter(period=RunTotal.Period.DAY)
     sums = days.aggregate(**{f"{name}_sum": Sum(name) for name in (*OUTCOMES, *lags)})
     counts = {name: sums[f"{name}_sum"] or 0 for name in (*OUTCOMES, *lags)}
@@ -276,7 +277,7 @@ def _schedules(now: datetime) -> Iterator[Family]:
 
 
 def _per_schedule(now: datetime, limit: int) -> Iterator[Family]:
-    """Yield per-schedule gauges. Those beyond ``limit`` share one series with the worst value."""
+    """Yield per-schedule gauges. Schedules beyond ``limit`` share a series with the worst value."""
     succeeded = Run.objects.filter(schedule=OuterRef("pk"), state=Run.State.SUCCEEDED)
     active = Schedule.objects.here().filter(state=Schedule.State.ACTIVE).select_related("calendar")
     rows = active.annotate(
@@ -327,8 +328,8 @@ def _earliest(times: Iterable[tuple[str, datetime | None]]) -> dict[str, float]:
 def _silent_from(schedule: Schedule, succeeded_at: datetime | None) -> datetime | None:
     """Return the second scheduled time after the last success, or None if there is none.
 
-    By then the first one should have succeeded. Counting restarts when the schedule is edited or
-    resumed, and leaves out holidays.
+    By that time, the run for the first scheduled time should have succeeded. Counting restarts when
+    the schedule is edited or resumed, and leaves out holidays.
     """
     since = (succeeded_at, schedule.created_at, schedule.planned_from, schedule.state_at)
     start = max(at for at in since if at is not None)
@@ -356,7 +357,8 @@ def _streaks(outcomes: Iterable[int | None]) -> Iterator[tuple[int, int]]:
     for first in range(0, len(failing), _BATCH_SIZE):
         by_schedule = newest_runs(failing[first : first + _BATCH_SIZE], _MAX_STREAK)
         for pk, runs in by_schedule.items():
-            # Skipped runs may have pushed the failure out of those that were read.
+            # Report at least 1, because newer skipped runs may have pushed the failure out of the
+            # runs that were read.
             yield pk, max(1, count_consecutive_failures(runs))
 
 

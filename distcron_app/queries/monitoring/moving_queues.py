@@ -1,7 +1,7 @@
-"""Tell late work that only waits for its turn from work that is stalled.
+"""Distinguish late work that is only waiting in a busy queue from work that is stalled.
 
-Work waits for its turn if a node that can run it has, within the grace period, started or finished
-a run that was due no later. Claims do not count, because a claimed run may never start.
+Work is waiting for its turn if a node that can run it has, within the grace period, started or
+finished a run that was due no later. Claims do not count, because a claimed run may never start.
 """
 
 from __future__ import annotations
@@ -24,10 +24,12 @@ from distcron_app.models import Incident, Node, ParallelIncident, Run, Schedule
 from distcron_app.models.environments import is_own_alert
 from distcron_app.queries.cluster.nodes import Membership
 
-# In grace periods: the time over which a backlog must shrink, and the longest wait in any queue.
+# Both are measured in grace periods. A backlog must shrink within the trend period, and work that
+# has waited beyond the longest wait is stalled in any queue.
 _TREND_PERIODS = 10
 _LONGEST_WAIT_PERIODS = 120
-# After the trend period, a schedule is starved if this many later times have passed.
+# A schedule that has waited longer than the trend period counts as starved once this many of its
+# later scheduled times have passed.
 _STARVED_TIMES = 3
 
 
@@ -39,20 +41,21 @@ class _Waiting(NamedTuple):
     queue: str
     job: str
     due_at: datetime
-    # The wait has already made the schedule's own options skip this time, or several.
+    # True if the wait is so long that the schedule's options skip this scheduled time, or several.
     is_lost: bool = False
 
 
 def awaiting_turn(
     schedule_ids: Collection[int], run_ids: Collection[int], members: Membership, config: Config
 ) -> set[tuple[int, int]]:
-    """Of late schedules and runs, return (schedule id, run id or 0) for those not stalled."""
+    """Return (schedule id, run id or 0) for the late schedules and runs that are not stalled."""
     nodes = members.claiming
     if members.maintenance or not (nodes and (schedule_ids or run_ids)):
         return set()
     now, grace = members.now, timedelta(seconds=config.allowed_delay_seconds())
     oldest = now - _LONGEST_WAIT_PERIODS * grace
-    # Nodes send these to the broker without needing a slot.
+    # Leave out Celery queues. Nodes send their runs to the broker without a free slot, so those
+    # runs never wait for a turn.
     waiting = [
         each
         for each in _read_waiting(schedule_ids, run_ids, now, config)
@@ -83,7 +86,10 @@ def awaiting_turn(
 
 
 def _alerted() -> set[int]:
-    """Return the schedules with an open alert, which must not flap as a queue stops and moves."""
+    """Return the ids of the schedules with an open alert.
+
+    These schedules stay stalled, so that their alerts do not flap as a queue stops and moves again.
+    """
     is_open = Q(is_own_alert(), alerted_at__isnull=False, cleared_at=None)
     first = Incident.objects.filter(is_open).values_list("schedule", flat=True)
     return set(first.union(ParallelIncident.objects.filter(is_open).values("schedule")))
@@ -118,7 +124,10 @@ def _read_waiting(
 def _count_times(
     after: datetime, until: datetime, kind: str, interval_seconds: int | None, cron: str, zone: str
 ) -> float:
-    """Estimate the number of scheduled times. Other kinds are at least a day apart."""
+    """Estimate how many scheduled times an interval or cron schedule has in a period.
+
+    Other kinds of schedule count as 0, because their times are at least a day apart.
+    """
     if kind == Schedule.Kind.INTERVAL and interval_seconds:
         return (until - after).total_seconds() / interval_seconds
     try:
@@ -147,7 +156,8 @@ def _falling_behind(
 ) -> set[str]:
     """Return the queues that had overdue work throughout the trend period, and keep getting more.
 
-    New work has then taken at least half of the places that became free. After a burst, it has not.
+    A queue keeps getting more if new work has taken at least half of the places that became free.
+    This excludes a queue that is only working through a single burst.
     """
     start = now - _TREND_PERIODS * grace
     moments = [start + count * grace for count in range(_TREND_PERIODS)]
@@ -162,7 +172,7 @@ def _falling_behind(
         for at in moments
     )
     runs = Run.objects.filter(due_at__gte=oldest, due_at__lt=now - grace, backfill=None).order_by()
-    # For each moment, the schedules whose work was overdue then and has since left the queue.
+    # For each moment, count the schedules whose work was overdue then and has since left the queue.
     rows = runs.values_list("queue").annotate(**{f"at_{n}": each for n, each in enumerate(counts)})
     served = {queue: values for queue, *values in rows}
     first_due: dict[str, datetime] = {}

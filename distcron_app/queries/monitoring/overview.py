@@ -33,10 +33,10 @@ from distcron_app.queries.monitoring.schedule_summary import (
 )
 from distcron_app.queries.monitoring.stalls import Cause, Lateness
 
-# Each list links to a page with the rest.
+# Limits for the overview's lists. Each list links to a page with the remaining rows.
 _MAX_ROWS = 10
 _MAX_OVERDUE_ROWS = 3
-# Few enough to leave room for the upcoming runs on the first screen.
+# Show few running jobs, to leave room for the upcoming runs on the first screen.
 _MAX_RUNNING_ROWS = 4
 _MAX_UPCOMING_ROWS = 7
 _MAX_PAUSED_NAMES = 3
@@ -60,9 +60,9 @@ class ScheduleFailure:
     """A job's failed runs, or its lost runs, with one error.
 
     ``count`` covers the last day and the older runs that still make a schedule failing. ``run`` is
-    the latest, of a failing schedule if there is one. If a later run of its schedule succeeded,
-    ``consecutive`` is 0 and ``recovery_run_id`` is the first success. ``is_open`` means that its
-    schedule counts as failing.
+    the latest run, preferring those of failing schedules. If that run's schedule has succeeded
+    since, ``consecutive`` is 0 and ``recovery_run_id`` is the first success. ``is_open`` means that
+    the schedule counts as failing.
     """
 
     run: Run
@@ -113,10 +113,10 @@ class Overview:
     numbers: Mapping[str, int]
     active: Sequence[RunProgress]
     upcoming: Sequence[UpcomingTime]
-    # Each is the latest outcome of its schedule.
+    # Successful runs that are the latest outcome of their schedule.
     successes: Sequence[Run]
     failures: Sequence[ScheduleFailure]
-    # The runs of the last day that succeeded, and those that failed or were lost.
+    # The numbers of runs in the last day that succeeded, and that failed or were lost.
     success_count: int
     problem_count: int
     # Overdue, invalid and automatically paused schedules.
@@ -132,7 +132,8 @@ class Overview:
     unserved: Sequence[tuple[str, int]] = ()
     # The number of recipients with undelivered alerts.
     unreached: int = 0
-    # Runs that an outage dropped, each with its last time, of schedules that have not run since.
+    # Runs that were missed in an outage, for schedules that have not run since. Each is paired with
+    # the last scheduled time that it covers.
     missed: Sequence[tuple[Run, datetime]] = ()
     has_more_missed: bool = False
     # The latest chained run that each schedule has dropped.
@@ -159,7 +160,7 @@ class Overview:
 
     @property
     def has_problem_rows(self) -> bool:
-        """Return whether the list of what needs attention has a row."""
+        """Return whether the "Needs attention" list has any rows."""
         of_schedules = (self.failing, self.broken, self.blocked, self.missed, self.many_overdue)
         of_nodes = (self.unserved, self.unreached, self.health.checks["cannot_alert"])
         return any(of_schedules) or any(of_nodes) or bool(self.dropped)
@@ -188,7 +189,8 @@ def overview(
     running = claimed[:_MAX_RUNNING_ROWS]
     ids = {run.schedule_id for run in (*running, *failed_runs.values())}
     newest = newest_runs([pk for pk in ids if pk is not None], _RUNS_READ)
-    # Many overdue schedules usually share one cause, and would hide the other problems.
+    # If many schedules are overdue, show only their number. They usually share one cause, and
+    # listing them would hide the other problems.
     is_many = health.checks["overdue"] > _MAX_OVERDUE_ROWS
     overdue_ids = [] if is_many else health.verdicts.ids(Incident.Problem.OVERDUE)
     overdue = Schedule.objects.filter(pk__in=overdue_ids).order_by("next_run_at", "pk")
@@ -226,12 +228,16 @@ def overview(
 def _group_by_error(
     recent: Sequence[ScheduleFailures], failing: Sequence[ScheduleFailures], now: datetime
 ) -> dict[int, list[ScheduleFailures]]:
-    """Return the latest groups and those with failing schedules, by the run that shows each."""
+    """Group failures by error, keyed by the id of the run that represents each group.
+
+    Only the latest groups and groups with failing schedules are returned.
+    """
     since = now - RECENT_PERIOD
     older = [each for each in failing if each.first_at is None or each.first_at < since]
     groups = defaultdict[object, list[ScheduleFailures]](list)
     for each in sorted([*recent, *older], key=lambda each: -each.latest_run_id):
-        # Without a fingerprint, nothing shows that two schedules have the same error.
+        # Failures without a fingerprint are grouped by schedule, because nothing shows that two
+        # schedules have the same error.
         groups[each.state, each.error, each.error.fingerprint or each.schedule_id].append(each)
     failing_ids = {each.latest_run_id for each in failing}
     listed, room = {}, _MAX_ROWS
@@ -257,9 +263,10 @@ def _dropped() -> list[Run]:
 
 
 def _runs(ended_ids: Sequence[int]) -> tuple[list[Run], dict[int, Run], list[Run]]:
-    """Return all active runs, oldest first, and of the given runs the failures and the successes.
+    """Return all active runs, and the failures and the successes among ``ended_ids``.
 
-    The failures are by id, and the success that finished last comes first.
+    The active runs are oldest first, the failures are keyed by id, and the successes are ordered by
+    finish time, newest first.
     """
     active = Run.objects.filter(state__in=Run.ACTIVE_STATES).order_by()
     others = Run.objects.filter(pk__in=ended_ids).exclude(state__in=Run.OPEN_STATES).order_by()
@@ -273,7 +280,7 @@ def _runs(ended_ids: Sequence[int]) -> tuple[list[Run], dict[int, Run], list[Run
 
 
 def _with_columns(runs: RunQuerySet) -> RunQuerySet:
-    """Select only the displayed columns; a run joined with its schedule has 130."""
+    """Select only the displayed columns, since a run joined with its schedule has 130 columns."""
     return runs.select_related("schedule", "node").only(*_COLUMNS)
 
 
@@ -293,7 +300,7 @@ def _failures(
     failing: Container[int | None],
     now: datetime,
 ) -> list[ScheduleFailure]:
-    """Return the unresolved failures first, and of those the ones with the most schedules."""
+    """Return the failures, unresolved ones first, and then by descending number of schedules."""
     failures = [
         _failure(runs[pk], parts, newest.get(runs[pk].schedule_id or 0, ()), failing, now)
         for pk, parts in groups.items()

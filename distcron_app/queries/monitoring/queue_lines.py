@@ -20,18 +20,19 @@ from distcron_app.database.instants import DatabaseNow
 from distcron_app.models import Run
 from distcron_app.models.runs import QUEUE_INDEX, unindexed
 
-# A line is long from this many runs.
+# A line counts as long if it has at least this many runs.
 LONG_LINE = 16
-# Each one adds ranges to the query. Any further lines are read with the rest of the queue.
+# Each long line adds ranges to the query, so their number is limited. Any further lines are read
+# with the rest of the queue.
 MAX_LONG_LINES = 16
 # The most runs that are read from each range between the long lines.
 SAMPLE_SIZE = 256
-# The runs of a long line that ``leading_run_ids`` includes.
+# The number of runs from each long line that ``leading_run_ids()`` includes.
 LEADING_COUNT = 64
 
 
 class Line(NamedTuple):
-    """The fields are in the order of the index."""
+    """The key of a line. The fields are in the same order as the columns of the index."""
 
     attempt: int
     trigger: str
@@ -70,15 +71,15 @@ def read_sample(head_sizes: Mapping[Line, int], within_seconds: float) -> Sample
 
 
 def long_lines(lines: Iterable[Line], *, known_count: int) -> list[Line]:
-    """Take the line of each run outside the known long lines, and return the new long ones."""
+    """Return the newly found long lines, given the line of each run outside the known ones."""
     counts = Counter(lines).most_common(MAX_LONG_LINES - known_count)
     return [line for line, count in counts if count >= LONG_LINE]
 
 
 def leading_run_ids() -> list[int] | None:
-    """Return the open runs except those far back in a long line, or None to leave out no run.
+    """Return the ids of the open runs, except those far back in a long line.
 
-    Takes one query unless hundreds of runs are queued.
+    Return None if no run is left out. Takes one query unless hundreds of runs are queued.
     """
     sizes: dict[Line, int] = {}
     sample = read_sample(sizes, 0.0)
@@ -97,7 +98,8 @@ def leading_run_ids() -> list[int] | None:
 
 @compiled
 def _entries(part: Q, within_seconds: float) -> QuerySet[Any, Any]:
-    # A column and not a condition, or the database could pass any number of runs to find one.
+    # Select this as a column instead of filtering on it. With a filter, the database might have to
+    # scan any number of runs to find a match.
     is_near = unindexed(Q(due_at__lte=DatabaseNow(timedelta(seconds=within_seconds))))
     runs = Run.objects.in_lines().filter(part, schedule__isnull=False)
     return runs.values_list("pk", *Line._fields, is_near)

@@ -7,8 +7,9 @@ depends only on the runs that ended since the last count.
 An outcome can be stored long after its ``finished_at``, for example while the table is locked. So
 the row also remembers which runs were still active or lost, and the highest id that it has seen.
 
-The remainder is computed from the previous count's totals. The per-schedule counters are always
-ahead of those, so their runs never leak into the remainder, which could not decrease again.
+The remainder covers all other schedules. It is the previous count's totals minus the per-schedule
+counters. Those counters are always ahead of the previous totals, so their runs are never counted in
+the remainder. Such a mistake would be permanent, because a counter must not decrease.
 """
 
 from __future__ import annotations
@@ -96,7 +97,7 @@ def _update_counts(totals: Counts, limit: int) -> ScheduleCounts:
             pk=ScheduleCounts.ONLY, defaults={"until": until}
         )
         if row.until > database_now():
-            row.until = until  # the clock was set back
+            row.until = until  # The database clock was set back.
         elif row.counts and until - row.until < _COUNT_EVERY:
             return row
         row.counts = _accumulate(row, until, totals, limit)
@@ -107,14 +108,17 @@ def _update_counts(totals: Counts, limit: int) -> ScheduleCounts:
 
 def _accumulate(row: ScheduleCounts, until: datetime, totals: Counts, limit: int) -> dict[str, Any]:
     known: Mapping[str, Counts] = row.counts.get("schedules", {})
-    # A schedule that loses its series is counted one last time; it may have just failed.
+    # A schedule that loses its own series is counted one last time, because it may have just
+    # failed.
     keys = _ranked(limit)
     names = dict(Schedule.objects.filter(key__in={*keys, *known}).values_list("pk", "key"))
     runs = Run.objects.filter(schedule__in=list(names)).order_by()
-    # Read first and left out of this count, so that a run ending meanwhile is counted once.
+    # Read the highest id and the active runs first, and leave active and newer runs to the next
+    # count. A run that ends in the meantime is then counted exactly once.
     last_id = Run.objects.aggregate(last=Max("pk"))["last"] or 0
     active = list(runs.filter(state__in=Run.ACTIVE_STATES).values_list("pk", flat=True))
-    # Given a range of ids, SQLite may read each schedule's whole history.
+    # Keep the id conditions from using an index. Given a range of ids, SQLite may read each
+    # schedule's whole history.
     was_ended = unindexed(Q(pk__lte=last_id) & ~Q(pk__in=active))
     is_ended = Q(was_ended, schedule__in=list(names), state__in=OUTCOMES)
     fresh, new_durations = _tally(names, _uncounted(is_ended, row, until))
@@ -146,7 +150,7 @@ def _accumulate(row: ScheduleCounts, until: datetime, totals: Counts, limit: int
 
 
 def _uncounted(is_ended: Q, row: ScheduleCounts, until: datetime) -> Iterator[RunQuerySet]:
-    """Yield the runs that ended since the last count, then earlier ones stored since then."""
+    """Yield the runs that ended since the last count, then older outcomes stored late."""
     runs = Run.objects.order_by()
     yield runs.filter(is_ended, finished_at__gt=row.until, finished_at__lte=until)
     if "last_id" in row.counts:

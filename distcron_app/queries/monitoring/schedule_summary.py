@@ -20,12 +20,12 @@ from distcron_app.queries.history.statistics import RECENT_PERIOD
 from distcron_app.queries.scheduling.schedules import next_effective_run
 
 _DUE_SOON = timedelta(hours=1)
-# Bound the work of replacing upcoming times that a holiday calendar skips.
+# These limits bound the work of replacing upcoming times that a holiday calendar skips.
 _MAX_UPCOMING_GROUPS = 200
 _MAX_SKIPPING_SCHEDULES = 200
-# Bound the work of finding the runs after timed pauses.
+# At most this many schedules with a timed pause are searched for their next run.
 _MAX_RESUMING_SCHEDULES = 2000
-# Bound the search for recent successes, which costs three index lookups for each schedule.
+# The search for recent successes is limited, because it costs three index lookups per schedule.
 _MAX_SEARCHED_SCHEDULES = 200
 
 
@@ -46,7 +46,7 @@ class UpcomingTime:
 
     @property
     def until(self) -> datetime:
-        """Return the end of the minute in which the last of them is due."""
+        """Return the end of the minute in which the last of these schedules is due."""
         last = self.at + timedelta(seconds=self.spread_seconds)
         return last.replace(second=0, microsecond=0) + timedelta(minutes=1)
 
@@ -69,9 +69,10 @@ class ScheduleFailures(NamedTuple):
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class ScheduleSummary:
-    """``counts`` has the keys "schedules", "paused", "auto_paused", "invalid" and "soon".
+    """Counts and short lists of schedules, by status.
 
-    ``paused`` schedules were paused on purpose, and ``auto_paused`` ones after repeated failures.
+    ``counts`` has the keys "schedules", "paused", "auto_paused", "invalid" and "soon". ``paused``
+    schedules were paused on purpose, and ``auto_paused`` ones after repeated failures.
     """
 
     counts: Mapping[str, int]
@@ -125,10 +126,10 @@ def summarize_schedules(now: datetime, limit: int) -> ScheduleSummary:
 
 
 def recent_success_ids(schedule_count: int, limit: int) -> list[int]:
-    """Return the newest successful runs that are their schedule's latest outcome.
+    """Return the ids of the newest successful runs that are their schedule's latest outcome.
 
-    A frequent job takes one place, so it does not hide the nightly ones. Of many schedules, only
-    those with one of the newest runs are searched.
+    Each schedule appears once, so a frequent job does not hide the nightly ones. If there are many
+    schedules, only the schedules of the newest runs are searched.
     """
     if schedule_count > _MAX_SEARCHED_SCHEDULES:
         newest = Run.objects.order_by("-id").values_list("schedule", flat=True)
@@ -214,7 +215,7 @@ def _is_excluded(at: datetime, calendar_id: int, revision: UUID) -> bool:
     try:
         return bool(exclusions_of(calendar_id, revision).excluded(at))
     except TimetableError:
-        return False  # The next sweep marks the calendar's schedules invalid.
+        return False  # The calendar is invalid. The next sweep marks its schedules as invalid.
 
 
 def _next_runs(schedules: ScheduleQuerySet, limit: int) -> Iterator[UpcomingTime]:

@@ -1,4 +1,4 @@
-"""Stalled schedules: invalid, overdue or blocked, so that no failed run reveals the problem.
+"""Find stalled schedules: invalid, overdue or blocked ones, which have no failed run to show it.
 
 Every page, command, metric and alert takes its verdict from ``classify_schedules()``.
 """
@@ -42,10 +42,11 @@ Problem = Incident.Problem
 
 # A timestamp further ahead than this means that the database clock was set back.
 CLOCK_TOLERANCE = timedelta(minutes=1)
-# A claimed run waits in a Celery queue that other tasks share, or for its worker to load.
+# A claimed run is allowed this many grace periods to start, because it may be waiting in a Celery
+# queue that other tasks share, or for its worker to load.
 _CLAIMED_GRACE_PERIODS = 10
 _LOCK_WAIT_SECONDS = 2
-# The last run of a finished schedule can still be open.
+# Finished schedules are watched too, because their last run can still be open.
 _WATCHED_STATES = (Schedule.State.ACTIVE, Schedule.State.EXHAUSTED)
 
 
@@ -110,7 +111,7 @@ class Stall(NamedTuple):
     schedule_id: int
     cause: Cause
     run_id: int | None
-    # The name and the alert of the node on which the schedule is still running, if it has one.
+    # The name and alert of the node that is still running the schedule, if that node has an alert.
     node_alert: tuple[str, str] | None = None
     # The schedule's run that waits for a sent task, if it has one.
     waiting_run_id: int | None = None
@@ -119,10 +120,11 @@ class Stall(NamedTuple):
     # The schedule's oldest run that a node is executing, if later runs cannot start.
     running_run_id: int | None = None
     lost_parent: LostParent | None = None
-    # The job of a run that has not started. The schedule may have another one by now.
+    # The job of the run that has not started. The schedule's job may have changed since.
     job: str = ""
     paused_nodes: tuple[Node, ...] = ()
-    # The schedule, if it is not synced. It may have no row.
+    # The schedule, if it is not synced. This is an unsaved instance if the database does not have
+    # it.
     unsynced: Schedule | None = None
 
     @property
@@ -176,7 +178,7 @@ class Verdicts(NamedTuple):
         return [pk for pk, stall in self.stalls.items() if stall.cause in causes]
 
     def schedules(self, ids: Collection[int]) -> list[Schedule]:
-        """Return these stalled schedules, including those that have no row. One query."""
+        """Return these stalled schedules, including unsaved ones, in one query."""
         unsaved = [self.stalls[pk].unsynced for pk in ids if pk < 0]
         return [*filter(None, unsaved), *Schedule.objects.filter(pk__in=ids)]
 
@@ -218,8 +220,9 @@ def classify_schedules(members: Membership, config: Config | None = None) -> Ver
 def _excuse_deploys(
     candidates: dict[int, list[tuple[int, int]]], members: Membership, config: Config
 ) -> None:
-    """Remove the late work that old nodes may be leaving to the new code of a deploy."""
-    # A run that waits for a new Celery worker makes the schedule skip its next ones.
+    """Drop late work from ``candidates`` if old nodes may be leaving it to newly deployed code."""
+    # With Celery, also excuse skipped runs. While a run waits for a Celery worker with the new
+    # code, its schedule skips the following runs.
     causes = (*_WAITING, Cause.SKIPPED) if config.celery_queues else _WAITING
     ids = {pk for cause in causes for pk, _run in candidates[cause]}
     if not (ids and members.claiming):
@@ -281,11 +284,13 @@ def _confirm(
 
 
 def may_have_stalls(now: datetime, config: Config) -> bool:
-    """Return False only if no schedule is stalled. It needs no ``Membership``.
+    """Return False only if no schedule is stalled, without reading a ``Membership``.
 
-    Only for nodes, whose connections have JIT compilation off.
+    Only nodes may call this function, because it relies on their connections having JIT compilation
+    off.
     """
-    # Nodes that wait for a trigger are left out, which can only add suspects.
+    # Nodes that wait for a trigger are left out. This is safe, because it can only cause false
+    # positives.
     rows = _served_queues().rows()
     if not rows or any(unsynced for _queues, unsynced in rows):
         return True
@@ -298,7 +303,11 @@ def _served_queues() -> QuerySet[Any]:
 
 
 def _add_node_alerts(stalls: dict[int, Stall], members: Membership) -> None:
-    """Add what may keep a run from ending, such as another schedule that blocks its event loop."""
+    """Attach the alerts of the nodes on which the stalled schedules are still running.
+
+    An alert may explain why a run does not end, for example because another schedule blocks its
+    event loop.
+    """
     alerts = {node.pk: (node.name, node.alert) for node in members.alive if node.alert}
     held = {pk for pk, stall in stalls.items() if stall.cause in (Cause.TIMEOUT, Cause.SKIPPED)}
     if alerts and held:
@@ -342,14 +351,16 @@ def _add_unstarted_runs(stalls: dict[int, Stall]) -> None:
 def _limits(now: datetime, config: Config) -> dict[str, Any]:
     """Return the parameters of ``_candidates()``.
 
-    They are plain values, so that the planner can estimate how few rows they select.
+    They are plain values rather than SQL expressions, so that the query planner can estimate how
+    few rows they select.
     """
     claimed_seconds = _CLAIMED_GRACE_PERIODS * config.misfire_grace_seconds
     return {
         "late": now - timedelta(seconds=config.allowed_delay_seconds()),
         "very_late": now - timedelta(seconds=config.allowed_delay_seconds(claimed_seconds)),
         "ahead": now + CLOCK_TOLERANCE,
-        # A wait for a foreign lock has no grace period, because it lasts as long as the other job.
+        # A wait for a foreign lock is reported without the usual grace period, because the wait
+        # lasts as long as the other database's job.
         "locked_out": now - timedelta(seconds=config.allowed_delay_seconds(_LOCK_WAIT_SECONDS)),
     }
 
@@ -358,7 +369,7 @@ def _read_candidates(
     served: frozenset[str] | None, now: datetime, config: Config
 ) -> list[tuple[Any, ...]]:
     """Return rows of (cause, schedule id, run id or 0)."""
-    # If any run of a backlog is stalled, its first ones are.
+    # Check only the first runs of a long backlog. If any of its runs is stalled, those are too.
     ids = leading_run_ids()
     levels, environment = tuple(config.strict_levels), current_environment()
     if ids is None:
@@ -381,7 +392,10 @@ def _candidates(
     environment: Environment,
     leading: RunQuerySet,
 ) -> Any:
-    """``levels`` are the strict lock levels, and ``leading`` has the open runs to look at."""
+    """Return a query for the schedules and runs that may be stalled.
+
+    ``levels`` are the strict lock levels, and ``leading`` has the open runs to check.
+    """
     late = Placeholder("late", InstantField())
     very_late = Placeholder("very_late", InstantField())
     ahead = Placeholder("ahead", InstantField())
@@ -394,7 +408,8 @@ def _candidates(
         Q(node=None) | Q(claimed_at__lt=very_late), state=Run.State.CLAIMED, due_at__lt=very_late
     )
     future = Run.objects.filter(due_at__gt=ahead, scheduled_at__gt=ahead)
-    # Only these can be held up; reading the history of every schedule would be slow.
+    # Only a schedule with an active run, a concurrency key or a start deadline can have its runs
+    # held up. Check only those, because reading the history of every schedule would be slow.
     busy = here.filter(pk__in=leading.active().values("schedule"))
     constrained = active.filter(~Q(concurrency_key="") | Q(start_deadline_seconds__isnull=False))
     strict = active.filter(lock_level__in=levels, next_run_at__lt=locked_out)
@@ -439,11 +454,13 @@ def _rows(cause: Cause, queryset: Any, run: str = "") -> Any:
 
 def _unclaimed(runs: Any, late: Placeholder) -> Any:
     """Return queued runs that are overdue although no other run is in their way."""
-    # A run that waited for its predecessor or in a pause gets the grace period from its end.
+    # If a run waited for an earlier run or during a pause, its grace period starts when that wait
+    # ended.
     overdue = runs.filter(state=Run.State.QUEUED, due_at__lt=late).begun_or_due()
     overdue = overdue.exclude(schedule__state_at__gt=late)
     own = Run.objects.filter(schedule=OuterRef("schedule"))
-    # One lookup for each state. For NOT EXISTS, MySQL may read the whole table.
+    # Use one index lookup for each state instead of NOT EXISTS, for which MySQL may read the whole
+    # table.
     for state in (Run.State.SUCCEEDED, Run.State.CANCELLED, *Run.BROKEN_STATES):
         ended_at = Coalesce(own.filter(state=state).last_finished("finished_at"), "due_at")
         overdue = overdue.alias(**{f"{state}_at": ended_at}).filter(**{f"{state}_at__lt": late})
@@ -459,7 +476,8 @@ def _history() -> Any:
 
 
 def _last_held_up(queryset: Any) -> Any:
-    # The search would pass over every run of a schedule that has only manual ones.
+    # Leave out schedules that have only manual runs, because the search for an automatic run would
+    # scan their whole history.
     is_follower = Exists(ChainLink.objects.filter(follower=OuterRef("pk")).order_by())
     is_automatic = ~Q(kind=Schedule.Kind.MANUAL) | Q(runs_planned__gt=0) | Q(is_follower)
     last_attempt = Case(When(is_automatic, then=_history().newest("attempt")))
@@ -484,7 +502,7 @@ def _skipping(suspects: Collection[int], limit: int, since: datetime) -> dict[in
             by_age=runs.filter(due_at__lt=since).newest(),
         )
         .annotate(first=Least("by_count", "by_age"))
-        # Not NOT EXISTS, which PostgreSQL turns into a scan of all runs.
+        # Avoid NOT EXISTS here, because PostgreSQL turns it into a scan of all runs.
         .alias(started=runs.filter(attempt__gt=0, id__gte=OuterRef("first")).newest())
         .filter(by_count__isnull=False, by_age__isnull=False, started__isnull=True)
         .order_by("pk")
@@ -507,7 +525,7 @@ def _within_timeout(ids: Collection[int], since: datetime) -> set[int]:
 
 
 def _delayed(ids: Collection[int], now: datetime) -> set[int]:
-    """Return those schedules whose next run is later than their timetable says."""
+    """Return the ids of the schedules whose ``next_run_at`` is later than it should be."""
     schedules = Schedule.objects.select_related("calendar").in_bulk(ids)
     return {pk for pk, schedule in schedules.items() if _is_delayed(schedule, now)}
 

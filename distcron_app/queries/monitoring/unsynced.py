@@ -1,4 +1,4 @@
-"""Schedules that the running code defines, but that no sync has stored as it defines them."""
+"""Find schedules whose definition in the running code has not been synced to the database."""
 
 from __future__ import annotations
 
@@ -15,10 +15,11 @@ from distcron_app.queries.cluster.nodes import Membership
 
 
 def unsynced_schedules(members: Membership, config: Config) -> list[Schedule]:
-    """Return those for which the deploy allowance is over. No query unless a node reports one.
+    """Return the unsynced schedules whose deploy allowance has ended.
 
-    A schedule without a row is an unsaved stand-in, with a negative id that follows from its key.
-    Its alert can then be stored like any other.
+    No query is made unless a node reports an unsynced schedule. A schedule that is not in the
+    database is returned as an unsaved instance, with a negative id derived from its key, so that
+    its alert can be stored like any other.
     """
     entries = {
         key: entry for key, entry, stalls_at in _agreed(members, config) if stalls_at <= members.now
@@ -42,7 +43,9 @@ def _agreed(members: Membership, config: Config) -> Iterator[tuple[str, Entry, d
     running = (node for node in members.alive if node.takes_runs)
     nodes = [node for node in (*running, *members.waiting) if node.is_here]
     if any(node.unsynced is None for node in nodes):
-        return  # A node of an earlier release would close the alert of a schedule without a row.
+        # Report nothing while a node of an earlier release is running, because that node would
+        # close the alert of a schedule that is not in the database.
+        return
     reports = {node: _report(node) for node in nodes}
     reported = {key: entry for report in reports.values() for key, entry in report.items()}
     allowance = timedelta(seconds=config.deploy_allowance_seconds)
@@ -53,7 +56,11 @@ def _agreed(members: Membership, config: Config) -> Iterator[tuple[str, Entry, d
 
 
 def _report(node: Node) -> dict[str, Entry]:
-    """Return the node's entries, without those that the newer code on its host may explain."""
+    """Return the unsynced schedules that the node reports.
+
+    If the node's host has newer code, that code may explain a difference, so only schedules that
+    are missing from the database are returned.
+    """
     entries: dict[str, Entry] = node.unsynced or {}
     if node.code_changed_at is None:
         return entries

@@ -1,4 +1,4 @@
-"""Load the circumstances of a run and explain it, so that every interface gives one answer."""
+"""Load the data that is needed to explain a run, so that all interfaces explain it alike."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A schedule's retries in words, with the waits that a node would choose."""
+"""Describe a schedule's retries, with the delays that a node would use."""
 
 from __future__ import annotations
 
@@ -44,7 +44,8 @@ def describe_waits(schedule: Schedule) -> str:
     policy, count = retry_policy(schedule), schedule.max_attempts - 1
     if count < 1:
         return ""
-    # There may be thousands, but those after the list of delays only stay or grow.
+    # There may be thousands of retries, so compute only the first waits and the last. After the
+    # listed delays, the waits only stay the same or grow.
     known = min(count, len(policy.delays) + _MAX_LISTED_WAITS)
     waits = [_describe_wait(policy, attempt) for attempt in (*range(1, known), count)]
     if count == 1:

@@ -90,7 +90,7 @@ def explain_run(
 
 
 def without_repeated_error(run: Run, why: str) -> tuple[str, str]:
-    """Return an explanation's ``why`` and the run's error, so that together they name it once."""
+    """Return an explanation's ``why`` and the run's error, so that the error appears only once."""
     error = escape_control_characters(translate_error(run.error))
     if not error or run.reason == Run.Reason.CANCELLED:
         return why, ""
@@ -216,7 +216,7 @@ def node_name(run: Any) -> str:
 
 
 def node_name_among(run: Any, rows: Iterable[Any]) -> str:
-    """Return the node's name, with its id if ``rows`` have a namesake that ran at the same time.
+    """Return the node's name, with its id if ``rows`` have a concurrent node of the same name.
 
     A restart gives a node a new id, but does not make its name ambiguous.
     """
@@ -232,7 +232,7 @@ def node_name_among(run: Any, rows: Iterable[Any]) -> str:
 
 
 def node_label(run: Any) -> str:
-    """Return the name and short id of the node, for people. Nodes on one host share a name."""
+    """Return the node's name for display, with a short id because nodes on a host share a name."""
     if run.node_id is None:
         return ""
     return Node.label_of(run.node.name if run.node else "", run.node_id)

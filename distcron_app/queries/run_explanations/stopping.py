@@ -12,11 +12,11 @@ from distcron_app.models import Node, Run
 from distcron_app.queries.cluster.versions import version_numbers
 from distcron_app.queries.run_explanations.output import escape_control_characters
 
-_FORCES_STOPS = [0, 5]  # the first version whose nodes do
+_FORCES_STOPS = [0, 5]  # The first version whose nodes can force a job to stop.
 
 
 def kill_grace_seconds(run: Run) -> int | None:
-    """Return how long after a cancellation the job is killed, or None if it may not be."""
+    """Return the seconds from a cancellation until the job is killed, or None if it cannot be."""
     if placement := placement_of(run):
         is_killable = placement.kind == "process"
     else:

@@ -13,7 +13,7 @@ from distcron_app.queries.scheduling.planned_runs import PlannedRuns
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Entry:
-    """One run or a group of runs. ``at`` is the first due time, and ``schedules`` has ids."""
+    """One run or a group of runs. ``at`` is the first due time; ``schedules`` has schedule ids."""
 
     at: datetime
     job: str
@@ -38,7 +38,7 @@ class Agenda:
         return len(self._counted)
 
     def by_run(self) -> Iterator[Entry]:
-        """Yield each run. The work depends on how many are taken, not on how many there are."""
+        """Yield an entry for each run, lazily, so the cost depends only on how many are read."""
         streams = (
             zip(runs.due_times(*self._period), itertools.repeat((runs.pk, runs.job)))
             for runs, _count in self._counted

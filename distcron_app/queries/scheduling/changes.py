@@ -1,4 +1,4 @@
-"""Changes as people read them: a timing as a sentence, and only the arguments that differ."""
+"""Describe schedule changes for users: the timing as a sentence, and only changed arguments."""
 
 from __future__ import annotations
 
@@ -17,7 +17,8 @@ from distcron_app.models import TIMETABLE_FIELDS, AuditEntry, Schedule
 from distcron_app.queries.run_explanations import escape_control_characters
 
 _SENTENCE_INPUTS = (*TIMETABLE_FIELDS, "ends_at", "max_runs")
-# The fields that a sentence states in full, so that it can replace them.
+# The timing fields that the sentence describes in full. They get no rows of their own if the
+# sentence is shown.
 _STATED = frozenset(TIMETABLE_FIELDS) - {"timezone", "interval_anchor", "gap", "fold"}
 _MAX_LATER_EDITS = 2000
 
@@ -52,9 +53,10 @@ def read_changes(entries: Iterable[AuditEntry]) -> dict[int, Changes]:
 def describe_changes(
     before: Mapping[str, Any], after: Mapping[str, Any], unchanged: Mapping[str, Any]
 ) -> Changes:
-    """Describe the result of ``audit.changes()``. ``unchanged`` completes the timing.
+    """Describe the result of ``audit.changes()``. ``unchanged`` has the other timing fields.
 
-    A timing keeps its stored values if it is invalid or unknown, or if its sentence is the same.
+    The timing is shown as raw field values instead of a sentence if it is invalid or unknown, or if
+    the sentence is the same before and after.
     """
     sides = before, after = audit.masked(before), audit.masked(after)
     rows: list[audit.Difference] = []
@@ -69,7 +71,8 @@ def describe_changes(
         rows += [*_argument_rows(before["arguments"], after["arguments"])] or [secret]
         described.add("arguments")
         if "overridden" in after:
-            # Its values would repeat all the arguments.
+            # Show only the names of the overridden fields. Their values would repeat all the
+            # arguments.
             for side in sides:
                 side["overridden"] = ", ".join(sorted(side.get("overridden") or ()))
     rest = ({name: side[name] for name in side if name not in described} for side in sides)
@@ -79,7 +82,8 @@ def describe_changes(
 def _timings_before(edits: Sequence[AuditEntry]) -> dict[int, dict[str, Any]]:
     """Return what is known of the schedule's timing before each edit, by entry id.
 
-    An entry has only the changed fields. The others come from undoing the edits since then.
+    An audit entry has only the changed fields. The other fields are reconstructed from the current
+    schedule by undoing all later edits.
     """
     ids = {each.object_id for each in edits if each.object_id.isdecimal()}
     since = AuditEntry.objects.filter(
@@ -118,7 +122,8 @@ def _argument_rows(
         if isinstance(old, dict) and isinstance(new, dict):
             yield from _argument_rows(old, new, f"{prefix}{name}.")
         elif (name in before) != (name in after) or not same_value([old], [new]):
-            # As JSON, so that 5 and "5" differ, and so do an empty value and a missing one.
+            # Show the values as JSON, so that 5 and "5" look different, as do an empty value and a
+            # missing one.
             texts = (
                 json.dumps(side[name], ensure_ascii=False) if name in side else ""
                 for side in (before, after)

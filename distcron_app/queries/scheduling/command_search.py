@@ -1,8 +1,8 @@
 """Conditions that find the schedules or runs of a management command by its ``manage.py`` name.
 
-Options are compared as whole words, exactly, from the first. Whether a word is secret depends only
-on it and on the words before it. So if the typed words contain no secret, neither do the stored
-words that they match, and a result reveals nothing that is masked.
+Options are compared exactly, as whole words, starting from the first. Whether a word is secret
+depends only on that word and the words before it. So if the typed words contain no secret, neither
+do the stored words that they match, and a result reveals nothing that is masked.
 """
 
 from __future__ import annotations
@@ -17,14 +17,15 @@ from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.jobs.commands.command_names import is_command, split_args, without_prefix
 from distcron_app.jobs.secrets.masking import MASK, list_secrets
 
-# Each word is one condition, and SQLite limits the depth of an expression.
+# The number of words is limited because each word becomes one condition, and SQLite limits the
+# depth of an expression.
 _MAX_WORDS = 200
 _NOTHING = Q(pk__in=())
 _ANY_COMMAND = Q(job=MANAGEMENT_COMMAND)
 
 
 def is_job(name: str) -> Q:
-    """Return the condition for the runs of a job, or of a command whose options start so."""
+    """Return the condition for a job name, or for a command name with its leading options."""
     if not is_command(name):
         return Q(job=name)
     words = _words(name)
@@ -34,8 +35,8 @@ def is_job(name: str) -> Q:
 def job_contains(text: str) -> Q:
     """Return the condition for the schedules whose job name contains ``text``.
 
-    A command matches only with ``manage.py``. This filter also selects for bulk actions, where a
-    name that is meant for other jobs must not pull in commands.
+    A management command matches only if ``text`` includes ``manage.py``. Bulk actions also use this
+    filter, so a name that is meant for other jobs must not select commands too.
     """
     if not is_command(text):
         return Q(job__icontains=text)
@@ -44,7 +45,7 @@ def job_contains(text: str) -> Q:
 
 
 def mentions_command(text: str) -> Q:
-    """Return the condition for a text search. Options count up to the first secret."""
+    """Return the condition for a text search. Options from the first secret on are ignored."""
     words = _words(text)
     if words is None:
         return _NOTHING
@@ -77,7 +78,7 @@ def _starts_with(words: list[str]) -> Q:
 
 
 def _count_public(command: str, *args: str) -> int:
-    """Return the number of words before the first that is, or would be, masked."""
+    """Return the number of arguments before the first one that is, or would be, masked."""
     pairs = enumerate(zip(args, list_secrets(list(args), command), strict=True))
     return next((index for index, (arg, spans) in pairs if spans or MASK in arg), len(args))
 

@@ -25,7 +25,8 @@ from distcron_app.timetable.walk import DAY_MINUTES
 
 _MAX_COUNT = 1000
 _END_OF_TIME = datetime.max.replace(tzinfo=UTC)
-# Days since 1970. Dates and weekdays repeat after 28 years; one more shows the turn of that year.
+# Day numbers since 1970. Dates and weekdays repeat after 28 years. The 29th year is included to
+# cover the gap across the end of the cycle.
 _CALENDAR_CYCLE = range(29 * 366)
 
 
@@ -34,9 +35,9 @@ class Preview:
     """What a cron expression means. The texts are in the active language."""
 
     description: str
-    # In the expression's time zone.
+    # The next scheduled times, in the expression's time zone.
     times: tuple[datetime, ...]
-    # Ways in which it may not do what its author expects.
+    # Ways in which the expression may not do what its author expects.
     warnings: tuple[str, ...]
 
 
@@ -59,7 +60,8 @@ def preview(
     start = after or utc_now()
     start = (start if django_timezone.is_aware(start) else start.replace(tzinfo=tz)).astimezone(UTC)
     timetable = schedule.timetable()
-    # Merged, because the timetable would search every line again for each time.
+    # Merge the times of the individual lines here, because the combined timetable would search
+    # every line again for each time.
     merged = heapq.merge(*(rule.between(start, _END_OF_TIME) for rule in parts(timetable)))
     times = [at for at, _equal in itertools.islice(itertools.groupby(merged), count)]
     general = [*spelling_warnings(expression), *timetable_warnings(timetable, after=start)]
@@ -95,7 +97,7 @@ def unsaved_schedule(expression: str, timezone: str | tzinfo | None = None) -> S
 def has_shorter_gap(schedule: Schedule, limit: timedelta) -> bool:
     """Return whether two times of a cron schedule are ever less than ``limit`` apart.
 
-    The times are those of all its lines together, on the wall clock.
+    The times of all its cron lines are compared together, as local wall-clock times.
     """
     rules = [part.rule for part in parts(schedule.timetable()) if isinstance(part, Cron)]
     minutes = -(-limit // timedelta(minutes=1))

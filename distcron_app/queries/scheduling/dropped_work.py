@@ -50,7 +50,7 @@ def _is_too_late(row: Any) -> bool:
     try:
         return bool(SchedulePlanner(row.pk, rules, once, None, grace).step(once.at, row.now).skips)
     except TimetableError:
-        return False  # the resume marks it invalid
+        return False  # The resume marks the schedule as invalid.
 
 
 def describe_dropped_one_offs(ids: Collection[int], missed: str = "") -> str:

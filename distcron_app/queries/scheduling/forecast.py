@@ -37,10 +37,10 @@ class Peak:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Load:
-    """The runs in five minutes: their number, and the ``most`` in one of the minutes.
+    """The load in five minutes. ``count`` is the number of runs.
 
-    ``together`` is the most schedules that start in one minute. The first and last periods of a
-    forecast may be shorter.
+    ``most`` is the highest number of runs in one minute, and ``together`` is the highest number of
+    schedules that start in one minute. The first and last periods of a forecast may be shorter.
     """
 
     start: datetime
@@ -106,7 +106,8 @@ class Forecast:
     def frequent(self) -> list[tuple[int, int]]:
         """Return (schedule id, runs) for schedules that run every few minutes, busiest first.
 
-        They would be part of every peak without being its cause.
+        ``peaks()`` ignores these schedules, which would be part of every peak without being its
+        cause.
         """
         threshold = len(self.counts) // _FREQUENT_MINUTES
         totals = [

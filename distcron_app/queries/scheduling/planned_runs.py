@@ -1,4 +1,4 @@
-"""The runs that each schedule will start in a period, without listing them where possible."""
+"""Compute the runs that each schedule will start in a period, counting them cheaply if possible."""
 
 from __future__ import annotations
 
@@ -39,15 +39,16 @@ class PlannedRuns:
     job: str
     timezone: str
     timetable: Timetable
-    # The days on which it skips its runs.
+    # The days on which the schedule skips its runs.
     exclusions: Exclusions | None
-    # The scheduled times in (after, until] run, but no more than runs_left of them.
+    # The scheduled times in the range (after, until] get runs, up to a maximum of runs_left.
     after: datetime
     until: datetime | None
     runs_left: int | None
     # The due times of the missed runs that start at the end of a pause.
     catch_up: Sequence[datetime]
-    # The start jitter: the same delay for each run, or the limit and the options of a random one.
+    # The start jitter. ``delay`` is a fixed delay for every run. For random jitter, the other two
+    # fields have its maximum and the options to compute it from.
     delay: timedelta
     random_seconds: int
     random_options: Any
@@ -60,7 +61,8 @@ class PlannedRuns:
 
     def count(self, start: datetime, end: datetime) -> int:
         """Count the runs that are due in the period."""
-        # Random jitter can move only the runs near its edges into or out of the period.
+        # Random jitter can only move runs near the edges of the period into or out of it. Count the
+        # inner runs in bulk, and check the runs at the edges one by one.
         inner_end = max(start, end - timedelta(seconds=self.random_seconds))
         count = sum(stretch.size for stretch in self._stretches(start, inner_end))
         if self.random_seconds:
@@ -85,7 +87,8 @@ class PlannedRuns:
     def _spread_times(self, start: datetime, end: datetime) -> Iterator[datetime]:
         waiting: list[datetime] = []
         for at in self._times(start - timedelta(seconds=self.random_seconds), end):
-            # No later run can be due before this scheduled time.
+            # Jitter only delays runs, so no later run can be due before this scheduled time. Yield
+            # the due times up to that point.
             while waiting and waiting[0] <= at:
                 yield heapq.heappop(waiting)
             if start <= (due_at := self._spread(at)) < end:
@@ -121,7 +124,8 @@ def read_planned_runs(now: datetime) -> list[PlannedRuns]:
     schedules = Schedule.objects.here().exclude(kind=Schedule.Kind.MANUAL).order_by("pk")
     annotated = schedules.filter(Q(state=Schedule.State.ACTIVE) | _TIMED_PAUSE).annotate(
         target=job_target("name"),
-        # Parsing these two datetimes dominates the cost, and most schedules need neither.
+        # Select these two datetimes only for the few schedules that need them, because parsing them
+        # dominates the cost.
         limited_from=Case(When(max_runs__isnull=False, then=F("next_run_at"))),
         recent_plan=Case(
             When(~Q(spread_seconds=0) | Q(planned_from__gte=start), then=F("planned_from"))
@@ -143,7 +147,7 @@ def read_planned_runs(now: datetime) -> list[PlannedRuns]:
                 runs.catch_up = sorted(predicted.catch_up.values())
                 runs.runs_left = predicted.runs_left
         except TimetableError:
-            continue  # the sweep marks it invalid
+            continue  # The next sweep marks the schedule as invalid.
         if runs.runs_left == 0:
             runs.until = runs.after
         planned.append(runs)
@@ -154,7 +158,8 @@ def _planned(row: Any, start: datetime) -> PlannedRuns:
     calendar = None if row.calendar_id is None else (row.calendar_id, row.calendar__revision)
     is_random = row.spread_seconds and row.spread_by == Schedule.Spread.RANDOM
     delay = with_jitter(row, row.pk, EPOCH) - EPOCH if row.spread_seconds else timedelta()
-    # The times before next_run_at are already in runs_planned.
+    # With a run limit, start at next_run_at (``limited_from``), because the earlier times are
+    # already counted in runs_planned.
     firsts = (start - timedelta(seconds=row.spread_seconds), row.starts_at, row.limited_from)
     after = max(filter(None, firsts)) - MICROSECOND
     return PlannedRuns(

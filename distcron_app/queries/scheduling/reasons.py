@@ -33,7 +33,7 @@ _RELEASED_MESSAGES = (
 
 
 def translate_reason(reason: str) -> str:
-    """Return a built-in reason in the active language, and any other unchanged."""
+    """Return a built-in reason in the active language, and any other reason unchanged."""
     for key, pattern in _patterns():
         if match := pattern.fullmatch(reason):
             return _render(key, match.groupdict())

@@ -1,4 +1,4 @@
-"""Describe the project's rows that a deletion would remove, or that forbid it."""
+"""Describe the project's objects that a deletion would remove, or that protect against it."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from distcron_app.models import Schedule
 from distcron_app.models.relations import Model, Row, ignoring_receivers, related_rows
 from distcron_app.timetable.text.phrases import group_digits
 
-_MAX_NAMED = 10  # rows of each model
+_MAX_NAMED = 10  # The number of objects that are named for each model.
 _MAX_NAME_LENGTH = 60
 
 
 class Protected(models.ProtectedError, models.RestrictedError, ValidationError):
-    """A refused deletion: an input error that is also what ``Model.delete()`` would raise."""
+    """A refused deletion: both a ValidationError and the errors that ``Model.delete()`` raises."""
 
     def __init__(self, message: str, objects: set[models.Model]) -> None:
         ValidationError.__init__(self, {"key": ValidationError(message, code="protected")})
@@ -29,14 +29,14 @@ class Protected(models.ProtectedError, models.RestrictedError, ValidationError):
 
 
 def protecting_objects(row: models.Model) -> set[models.Model]:
-    """Return the objects for which the deletion of the row was refused."""
+    """Return the objects that protect ``row`` from being deleted."""
     with ignoring_receivers():
         related = related_rows(type(row), [row.pk]).get(row.pk)
     return set(load(related.protecting if related else ()).values())
 
 
 def deleted_with(schedule_ids: Iterable[int]) -> set[Row]:
-    """Return the rows that would be deleted with those of the schedules that can be deleted."""
+    """Return the rows that would be deleted with these schedules, except undeletable ones."""
     return {row for rows in deleted_with_each(schedule_ids).values() for row in rows}
 
 
@@ -51,7 +51,7 @@ def deleted_with_each(schedule_ids: Iterable[int]) -> dict[int, frozenset[Row]]:
 
 
 def protections(rows: Iterable[models.Model]) -> dict[int, str]:
-    """Return a message for each of these rows of one model that cannot be deleted, by id."""
+    """Return a message for each object that cannot be deleted, by id. All must be of one model."""
     by_id = {row.pk: row for row in rows}
     if not by_id:
         return {}
@@ -83,7 +83,7 @@ def _delete_permission(model: Model) -> str | None:
 
 
 def describe_rows(rows: Iterable[Row]) -> list[str]:
-    """Return a line for each model, with the number of its rows and the names of the first."""
+    """Return a line for each model, with the number of its rows and the names of the first few."""
     rows = list(rows)
     return _describe(rows, _names([rows]))
 

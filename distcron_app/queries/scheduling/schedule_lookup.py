@@ -1,4 +1,4 @@
-"""Read one schedule by its key. Compiling the query would take most of the time of a request."""
+"""Read a schedule by key with a precompiled query. Compiling would dominate the request time."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _COLUMNS = [field.attname for field in Schedule._meta.concrete_fields]
 
 
 def find_schedule(key: str) -> Schedule | None:
-    """Return the schedule whose key the database considers equal, or None."""
+    """Return the schedule with this key, as the database's collation compares it, or None."""
     alias = Schedule.objects.db
     rows = _by_key(alias).rows(key=key)
     return Schedule.from_db(alias, _COLUMNS, rows[0]) if rows else None

@@ -8,12 +8,13 @@ from distcron_app.models import Run, Schedule
 from distcron_app.queries.scheduling.schedules import schedules_matching
 
 _ID_SUFFIX = re.compile(r"\(ID ([1-9][0-9]{0,18})\)$")
-# Longer than any name. SQLite refuses a LIKE pattern of more than 50,000 bytes.
+# Longer text cannot be a name and is not looked up, because SQLite rejects a LIKE pattern of more
+# than 50,000 bytes.
 _MAX_LENGTH = 1000
 
 
 def with_id(name: str, schedule_id: int) -> str:
-    """Return a name that identifies the schedule even if it has a namesake or was deleted."""
+    """Return a name that identifies the schedule even if the name is shared or it was deleted."""
     return f"{name} (ID {schedule_id})".lstrip()
 
 
@@ -23,9 +24,9 @@ def looks_like_id(name: str) -> bool:
 
 
 def id_of_name(text: str) -> int | None:
-    """Resolve a unique name, in any case, or a result of ``with_id()``.
+    """Return the id for a unique name, ignoring case, or for a result of ``with_id()``.
 
-    Return None for an id or a key, which take precedence over names.
+    Return None if the text is an id or a key, which take precedence over names.
     """
     if match := _ID_SUFFIX.search(text):
         return int(match[1])
@@ -40,7 +41,7 @@ def id_of_key(key: str) -> int | None:
 
 
 def unambiguous_name(name: str, schedule_id: int) -> str:
-    """Return the name for a text input, with the id unless it leads back to the schedule."""
+    """Return the name for a text input, adding the id unless the name identifies the schedule."""
     name = " ".join(name.split())
     if name and not looks_like_id(name) and (id_of_name(name) or id_of_key(name)) == schedule_id:
         return name

@@ -1,4 +1,4 @@
-"""The search of schedules on pages, in the admin and the dashboard alike.
+"""The schedule search that the admin and the dashboard share.
 
 ``schedulerctl`` and the HTTP API match a phrase instead; see ``schedules_matching()``.
 """

@@ -91,7 +91,8 @@ def schedules_matching(
     if schedule_key:
         schedules = schedules.filter(_equals("key", schedule_key), key=schedule_key)
     if key_prefix:
-        # LIKE ignores case on SQLite.
+        # Compare the prefix exactly instead of using startswith, because LIKE ignores case on
+        # SQLite.
         schedules = schedules.filter(_equals(Left("key", len(key_prefix)), key_prefix))
     if pause_reason:
         paused = schedules.filter(state=Schedule.State.PAUSED)
@@ -131,9 +132,9 @@ def next_effective_run(schedule: Schedule) -> datetime | None:
 
 
 def no_run_warning(schedule: Schedule, *, is_new: bool = False) -> str:
-    """Return a warning if a schedule that a user has just saved has no run to come, or "".
+    """Return a warning if a schedule that a user has just saved has no upcoming run, or "".
 
-    A manual schedule gets none, and neither does one that was added as paused.
+    There is no warning for a manual schedule, or for a schedule that was added as paused.
     """
     if not schedule.has_timetable or next_effective_run(schedule):
         return ""
@@ -163,7 +164,8 @@ def _skip_holidays(schedule: Schedule, at: datetime | None) -> datetime | None:
     for _day in range(_MAX_SKIPPED_DAYS):
         if at is None or not schedule.excluded(at):
             return at
-        # Calendars exclude whole days, and one day can have 86,400 scheduled times.
+        # Skip ahead to the next day. Calendars exclude whole days, and one day can have 86,400
+        # scheduled times.
         next_day = at.astimezone(calendar_zone).date() + timedelta(days=1)
         midnight = datetime.combine(next_day, time(), calendar_zone).astimezone(UTC)
         at = schedule.first_after(max(at, midnight - timedelta(microseconds=1)))
@@ -207,13 +209,13 @@ def schedule_warnings(
 def interval_warning(schedule: Schedule) -> str:
     """Return a warning if DST will move the runs of an interval schedule, or ""."""
     if schedule.kind == Schedule.Kind.INTERVAL:
-        with contextlib.suppress(TimetableError):  # The schedule is reported as invalid.
+        with contextlib.suppress(TimetableError):  # An invalid schedule is reported separately.
             return drift_warning(schedule.timetable(), schedule.timezone, utc_now())
     return ""
 
 
 def calendar_warnings(schedule: Schedule, now: datetime) -> list[TimetableWarning]:
-    """Warn if the holiday calendar is running out, or has another date at the next run."""
+    """Warn if the holiday calendar is running out, or its time zone changes the next run's date."""
     if schedule.calendar is None:
         return []
     at = schedule.first_after(now)

@@ -25,7 +25,8 @@ from distcron_app.timetable.calendars import Excluding
 
 MICROSECOND = timedelta(microseconds=1)
 SECOND = timedelta(seconds=1)
-# Enough for the shifted times around a DST gap, which is shorter than three hours.
+# The maximum number of scheduled times to search around a DST gap. This is enough for the shifted
+# times, because a gap is shorter than three hours.
 _MAX_GAP_TIMES = 400
 _RULE_FIELDS = frozenset(
     {*TIMETABLE_FIELDS, "starts_at", "ends_at", "max_runs", "calendar", "calendar_action"}
@@ -78,7 +79,7 @@ class Inquiry:
             within("effective_at") & Q(unindexed(own)),
             Q(pk=Subquery(started.values("pk")[:1])),
         )
-        # With OR, the database would read all runs of the schedule.
+        # Use a union, because with OR the database would read all runs of the schedule.
         first, *others = (Run.objects.filter(each).order_by().values("pk") for each in conditions)
         runs = Run.objects.filter(pk__in=Derived(first.union(*others, all=True).order_by()))
         return list(runs.select_related("node", "schedule").order_by("-id"))

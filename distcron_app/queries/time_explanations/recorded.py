@@ -29,11 +29,11 @@ from distcron_app.queries.time_explanations.types import (
     maintenance_details,
 )
 
-# A run that covers several scheduled times is normally the nearest earlier one, but runs from an
-# older rule may lie in between.
+# The skipped run that covers a scheduled time is normally the nearest earlier one. Several are
+# searched, because runs from an older timing may lie in between.
 _MAX_RANGES_SEARCHED = 20
-# Stopped nodes are deleted a day after their last heartbeat. One hour less, because a lease
-# outlasts the heartbeat.
+# How far back the node table proves that no node was alive. Stopped nodes are deleted a day after
+# their last heartbeat. This is one hour less, because a lease outlasts the heartbeat.
 _NODE_RETENTION = timedelta(hours=23)
 
 
@@ -52,7 +52,7 @@ def find_run(inquiry: Inquiry) -> Run | None:
     if exact is None or exact.state == Run.State.SKIPPED:
         exact = next((run for run in inquiry.runs if run.nominal_at), exact)
     if exact is None:
-        exact = next(iter(inquiry.runs), None)  # a chained run
+        exact = next(iter(inquiry.runs), None)  # Any remaining run is a chained run.
     is_known = inquiry.at >= inquiry.schedule.created_at and inquiry.rule.matches(inquiry.at)
     if exact is not None or not is_known or inquiry.rule_edit is not None:
         return exact
@@ -95,7 +95,8 @@ def explain_recorded_run(inquiry: Inquiry, run: Run) -> TimeExplanation:
     other, maintenance = explanation.blocking_schedule, explanation.maintenance
     sentence, code = explanation.why, _run_code(run)
     if run.reason == Run.Reason.CALENDAR and inquiry.at != run.scheduled_at:
-        # The run stores the reason for its first date, which may be a different holiday.
+        # Use a general sentence, because the run only stores the reason for its first date, which
+        # may be a different holiday.
         sentence = _("Skipped: the date is excluded by the holiday calendar.")
     gap = _node_gap(inquiry) if run.reason in (Run.Reason.MISFIRE, Run.Reason.COALESCED) else ()
     if gap and run.reason == Run.Reason.MISFIRE and maintenance is None:

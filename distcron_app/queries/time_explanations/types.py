@@ -69,7 +69,7 @@ class TimeExplanation:
 
 
 def maintenance_details(period: MaintenancePeriod | None) -> list[Detail]:
-    """Return the known ends of a period of maintenance mode."""
+    """Return the start and the end of a maintenance period, as far as they are known."""
     if period is None:
         return []
     ends = (

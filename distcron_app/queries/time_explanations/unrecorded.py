@@ -72,7 +72,8 @@ def explain_pause(inquiry: Inquiry) -> TimeExplanation | None:
     entry = earlier[-1]
     until = next((each.at for each in changes if each.at > inquiry.at), None)
     if until is not None and (planned := (entry.after or {}).get("paused_until")):
-        # The entry of the resume has the time at which a node noticed the end.
+        # Prefer the planned end if it is earlier, because the audit entry of the resume has the
+        # time at which a node noticed that the pause had ended.
         until = min(until, datetime.fromisoformat(planned))
         if until < inquiry.at:
             return None
@@ -111,7 +112,7 @@ def _paused(
 
 
 def explain_environment(inquiry: Inquiry) -> TimeExplanation | None:
-    """Explain a time that is not decided yet and that no node here will claim, or return None."""
+    """Explain a pending time that no node in this environment will claim, or return None."""
     schedule = inquiry.schedule
     if schedule.runs_here or inquiry.at < (schedule.next_run_at or inquiry.now):
         return None
@@ -250,7 +251,7 @@ def _is_strict(level: str) -> bool:
     try:
         return get_level(level).is_strict
     except ConfigurationError:
-        return True  # runs wait until the level is usable
+        return True  # As at a strict level, runs wait until the level is usable.
 
 
 def explain_future(inquiry: Inquiry) -> TimeExplanation:

@@ -1,8 +1,8 @@
 """Create, update and remove many schedules by key in one transaction, for the Python API.
 
-All entries are first checked without locks. Only the schedules that change are then locked, so an
-unchanged schedule never delays its runs. Calls that rely on rows which they do not lock take turns,
-and check again those that were edited in between.
+All entries are first checked without locks. Only the schedules that change are then locked, so the
+runs of an unchanged schedule are never delayed. Calls that rely on schedules which they do not lock
+are serialized, and recheck any of those schedules that were edited in the meantime.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class Changes:
     updated: tuple[str, ...] = ()
     unchanged: tuple[str, ...] = ()
     removed: tuple[str, ...] = ()
-    # Those that were not removed, because the project's rows protect them.
+    # Schedules that were not removed, because the project's objects protect them.
     protected: tuple[str, ...] = ()
 
 
@@ -66,12 +66,12 @@ class InvalidEntries(ValidationError):
     def __init__(self, by_key: Mapping[str, ValidationError]) -> None:
         super().__init__({key: list(_with_field_names(error)) for key, error in by_key.items()})
         self.by_key = dict(by_key)
-        self.args = (self.by_key,)  # for pickling
+        self.args = (self.by_key,)  # Pickle recreates the exception from ``args``.
 
 
 @dataclasses.dataclass(slots=True)
 class _Plan:
-    """The outcome of each entry, and what it rests on."""
+    """The outcome of each entry, and the stored schedules that the outcomes depend on."""
 
     outcomes: dict[str, Outcome] = dataclasses.field(default_factory=dict)
     pending: list[ImportEntry] = dataclasses.field(default_factory=list)
@@ -90,14 +90,15 @@ def apply_entries(
 ) -> Changes:
     """Save the entries, and delete the other schedules whose keys start with ``prefix``.
 
-    ``given`` yields each key with its entry, or with the error in reading it. Raise InvalidEntries
-    or MissingPermission, and change nothing.
+    ``given`` yields each key with its entry, or with the error in reading it. If InvalidEntries or
+    MissingPermission is raised, nothing is changed.
     """
     if prefix is not None:
         actions.DELETE.check(author.user)
     if not dry_run:
         reserve_write()
-    # Before the entries are read, since they cannot know of a later schedule.
+    # Read the existing schedules before consuming ``given``. The entries cannot account for a
+    # schedule that is created later, so that schedule must not be deleted as missing from them.
     earlier = {row.pk: row for row in _with_prefix(prefix)}
     given = list(given)
     errors = {key: each for key, each in given if isinstance(each, ValidationError)}
@@ -126,7 +127,7 @@ def apply_entries(
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class _Call:
-    """One call. ``earlier`` has the ids of the schedules with the prefix when it began."""
+    """One ``apply()`` call. ``earlier`` has the ids of the prefix's schedules at its start."""
 
     entries: Mapping[str, ImportEntry]
     author: Actor
@@ -142,10 +143,11 @@ class _Call:
             if plan.outcomes[key] == "unchanged":
                 plan.unchanged[key] = (row.pk, row.version) if row else None
             else:
-                # The entry as it was given, since admission depends on the stored row.
+                # Keep the entry as it was given. The admitted entry depends on the stored row, so
+                # it is admitted again for the write.
                 plan.pending.append(dataclasses.replace(self.entries[key], checked=result.checked))
                 plan.ids += [row.pk] if row else []
-        # In one order, so that two calls that create the same keys cannot deadlock.
+        # Write in a fixed order, so that two calls that create the same keys cannot deadlock.
         plan.pending.sort(key=lambda each: each.key.upper())
         return plan
 
@@ -163,13 +165,15 @@ class _Call:
         outcomes, unchanged = dict(plan.outcomes), dict(plan.unchanged)
         others = [row.pk for row in self._others()]
         while plan.pending or others:
-            # All at once and by id, since the batches of the write follow their keys.
+            # Lock all rows at once and in id order. The batches below would lock them in key order
+            # instead.
             lock_rows(Schedule, ["id"], [*plan.ids, *others])
             for result in self._results(plan.pending, {}, dry_run=False):
                 upserts.log_job_warning(result)
                 outcomes[result.wanted.key] = result.outcome
                 unchanged.pop(result.wanted.key, None)
-            # Last, because each statement above may have waited for another writer to commit.
+            # Recheck the unchanged schedules last, because each statement above may have waited for
+            # another writer to commit.
             plan, others = self.plan(_edited(unchanged), {}), []
             unchanged |= plan.unchanged
         created = {key for key, outcome in outcomes.items() if outcome == "created"}
@@ -179,7 +183,7 @@ class _Call:
     def _results(
         self, entries: Iterable[ImportEntry], errors: dict[str, ValidationError], *, dry_run: bool
     ) -> Iterator[ImportResult]:
-        """Yield the accepted entries. Then raise InvalidEntries for ``errors``, old or new."""
+        """Yield the accepted entries, then raise InvalidEntries for any given or new errors."""
         check = upserts.admission(self.author)
 
         def admit(entry: ImportEntry, stored: Schedule | None) -> ImportEntry:
@@ -202,9 +206,10 @@ class _Call:
             raise InvalidEntries(errors)
 
     def _others(self) -> list[Schedule]:
-        """Return the schedules to delete. A later one stays, unless it is a rival call's.
+        """Return the schedules to delete: those with the prefix that are not among the entries.
 
-        A rival replaces all schedules with this prefix too, so the two sets must not be mixed.
+        A schedule that was created after this call began is kept, unless a rival call created it. A
+        rival also replaces all schedules with this prefix, so the two sets must not be mixed.
         """
 
         def is_of_rival(row: Schedule) -> bool:
@@ -216,7 +221,8 @@ class _Call:
 
     def _remove(self, *, has_written: bool) -> _Removal:
         others, author = self._others(), self.author
-        # With nothing of its own left to do, this call counts as the earlier one.
+        # If this call wrote nothing and only a rival's schedules remain, treat it as having run
+        # before the rival, and remove nothing.
         if not (self.prefix and any(has_written or row.pk in self.earlier for row in others)):
             return [], {}
         reason = _("No longer among the schedules with the prefix %s") % self.prefix[:100]
@@ -256,13 +262,16 @@ def _with_prefix(prefix: str | None) -> list[Schedule]:
     return [
         row
         for row in rows.only("key", "defined_in", "left_code_at", "imported_from")
-        # SQLite's LIKE ignores case.
+        # Check the prefix again, because SQLite's LIKE ignores case.
         if row.key.startswith(prefix) and not row.is_in_code
     ]
 
 
 def _take_turn(keys: Iterable[str]) -> None:
-    """Wait for the calls that may overlap: a key and its prefixes have the same first letter."""
+    """Wait for concurrent calls that may affect the same schedules.
+
+    There is one lock per first letter, which a key has in common with all its prefixes.
+    """
     lock_numbers(ChainGraph, {ChainGraph.ONLY + ord(key.lower()[0]) for key in keys if key})
 
 

@@ -18,18 +18,19 @@ R = TypeVar("R")
 
 
 def read_by_key(keys: Collection[str], *, lock: bool) -> dict[str, Schedule]:
-    """Return the row that the database finds for each key of a batch. MySQL ignores case."""
+    """Return the schedule for each key, as the database matches keys. MySQL ignores case."""
     found = Schedule.objects.filter(key__in=keys).order_by()
     if lock:
-        # By primary key: on MySQL, the losers of a race to insert share a lock on the key's index
-        # entry, and would deadlock if they upgraded it.
+        # Lock by primary key. On MySQL, transactions that lose a race to insert a key hold a shared
+        # lock on its index entry, and would deadlock if they upgraded that lock.
         rows = lock_schedules(found.values_list("pk", flat=True))
     else:
         rows = list(found)
         load_calendars(rows)
     by_key = {comparable(row.key): row for row in rows}
     matched = {key: by_key[name] for key in keys if (name := comparable(key)) in by_key}
-    # A collation may also ignore accents and trailing spaces.
+    # A collation may also ignore accents and trailing spaces. If some rows are still unmatched, ask
+    # the database which key each belongs to.
     if others := {row.pk: row for row in set(rows).difference(matched.values())}:
         for key in set(keys).difference(matched):
             if row := others.get(found.filter(key=key).values_list("pk", flat=True).first() or 0):
@@ -46,7 +47,7 @@ def write_in_parts(
 ) -> list[R]:
     """Call ``write`` in a transaction, or on ever smaller parts if an item is rejected.
 
-    An item that the database or a project's signal receiver rejects by itself goes to ``refuse``.
+    A single item that the database or a project's signal receiver rejects is passed to ``refuse``.
     ``write`` must reread its rows, since another transaction may have just created one of them.
     """
     try:

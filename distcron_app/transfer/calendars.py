@@ -22,7 +22,7 @@ _MAX_REPORTED_DAYS = 10
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class CalendarPlan:
-    """A calendar of a document, and how it differs from a stored one, which is never changed."""
+    """A calendar in a document, and its differences from the stored one, which is not changed."""
 
     calendar: Calendar
     events: Sequence[Event]
@@ -57,7 +57,9 @@ def create_calendars(plans: Sequence[CalendarPlan]) -> None:
     with atomic():
         for plan in plans:
             if plan.is_new:
-                calendar = copy.copy(plan.calendar)  # The plan is used again after a deadlock.
+                # Save a copy, because the plan is used again if the transaction is retried after a
+                # deadlock.
+                calendar = copy.copy(plan.calendar)
                 calendar.save()
                 calendar.replace_entries(plan.events)
 

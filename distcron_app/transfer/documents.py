@@ -33,15 +33,17 @@ from distcron_app.transfer.loading import MAX_SCHEDULES, Switch, parse_document
 from distcron_app.transfer.values import as_text, unknown_keys
 
 VERSION = 1
-# Always written, because their defaults are project-specific or meaningless.
+# These fields are always exported, because their defaults are project-specific or meaningless.
 _ALWAYS = ("name", "job", "timezone")
-# With more malformed entries than this, it is the wrong file, and listing them does not help.
+# A document with more malformed entries than this is probably the wrong file. Only its first error
+# is reported, because listing them all would not help.
 _MAX_MALFORMED = 100
 _LISTS = ("schedules", "calendars")
 _TOP_LEVEL_KEYS = ("version", "verb", *_LISTS)
-# At the top level, these fields describe the file. Any other would be meant as a default.
+# At the top level, these fields are taken to describe the file, and are ignored. Any other schedule
+# field there would be meant as a default, and is rejected.
 _DESCRIPTIVE_FIELDS = ("name", "kind", "notes", "owner", "tags", "runbook_url", "environments")
-_MAX_IGNORED_KEYS = 10  # named in the warning
+_MAX_IGNORED_KEYS = 10  # The number of ignored keys that the warning names.
 # The kind of schedule that reads each timing column.
 KIND_BY_FIELD = {
     "cron": "cron",
@@ -57,7 +59,7 @@ def export_document(
     """Return the schedules and the calendars that they use, as JSON values.
 
     A link from a parent that the export leaves out, such as one in code, is listed under its
-    follower's ``after``, unless that parent is not ``visible``. So is a lost parent.
+    follower's ``after``, unless that parent is not ``visible``. A lost parent is listed there too.
     """
     ids = {schedule.pk for schedule in schedules}
     chains = read_chains(list(ids))
@@ -96,7 +98,7 @@ def _export_schedule(schedule: Schedule, *, with_secrets: bool) -> dict[str, Any
         if name in _ALWAYS or values[name] != audit.json_value(column.get_default())
     }
     if schedule.state == Schedule.State.PAUSED:
-        # A reason such as "off" would be read as "not paused".
+        # A reason such as "off" would be imported as "not paused", so write "paused" instead.
         row["paused"] = schedule.state_reason if pause_reason(schedule.state_reason) else "paused"
     return row
 
@@ -112,7 +114,7 @@ def editable_text(schedule: Schedule) -> str:
         in_code = audit.masked(schedule.overridden or {}, schedule.job)
         return _commented(audit.masked(values, schedule.job), in_code)
     (row,) = export_document([schedule], with_secrets=False)["schedules"]
-    # These cannot be changed here.
+    # Leave out the keys that cannot be changed in the editor.
     row = {name: value for name, value in row.items() if name not in ("key", "paused", "after")}
     defaults = {name: column.get_default() for name, column in COLUMNS.items() if name not in row}
     return _commented(row, defaults)
@@ -141,7 +143,8 @@ def parse_edited(schedule: Schedule, text: str) -> ImportEntry:
     if not isinstance(row, Mapping):
         raise ValueError(_("write one field per line, for example: cron: 30 2 * * *"))
     entry = _read_entry(1, {"key": schedule.key, **row})
-    # Unlike a file, the text began with the stored links, so each removal is deliberate.
+    # Unlike an imported file, the edited text started out with the stored links, so every missing
+    # link was removed on purpose.
     return dataclasses.replace(entry, key=schedule.key, version=schedule.version, link_keys=None)
 
 
@@ -165,7 +168,8 @@ def to_yaml(document: Mapping[str, Any], *, unicode: bool = True) -> str:
         """A subclass, so that the representer does not affect the project's own YAML."""
 
     def represent_text(dumper: Dumper, text: str) -> yaml.ScalarNode:
-        # Unless they are escaped, these line breaks are folded into spaces when read.
+        # Use double quotes, which escape these line breaks. Unescaped, they would be folded into
+        # spaces when the YAML is read.
         style = '"' if any(each in text for each in "\x85\u2028\u2029") else None
         return dumper.represent_scalar("tag:yaml.org,2002:str", text, style)
 
@@ -197,7 +201,8 @@ def read_document(document: Any) -> list[ImportEntry]:
     if len(rows or ()) > MAX_SCHEDULES:
         raise ValueError(_("The document has more than %d schedules. Split it.") % MAX_SCHEDULES)
     entries, malformed = [], []
-    warnings = functools.cache(cron_warnings)  # for this document, which has one language
+    # Cache the warnings for this document only, because they are in the active language.
+    warnings = functools.cache(cron_warnings)
     for number, row in enumerate(rows or (), 1):
         entry = _read_entry(number, row, warnings)
         if not entry.problem and _is_exported(document, row):
@@ -216,7 +221,10 @@ def _is_exported(document: Mapping[str, Any], row: Mapping[str, Any]) -> bool:
 
 
 def _as_exported(entry: ImportEntry, row: Mapping[str, Any]) -> ImportEntry:
-    """Keep the stored text that would be tidied or read as a boolean in a handwritten file."""
+    """Keep an exported entry's text verbatim.
+
+    In a handwritten file, the same text would be trimmed, or read as a boolean.
+    """
     paused, notes, reason = entry.paused, entry.notes, row.get("paused")
     is_text = isinstance(reason, str) and not isinstance(reason, Switch)
     if is_text and str(reason).strip().lower() not in ("", "false"):

@@ -36,7 +36,7 @@ def comment_out(path: Path, data: bytes, numbers: Collection[int]) -> Path:
     while backup.exists():
         count += 1
         backup = path.with_name(f"{path.name}.before-distcron-{count}")
-    # The crontab may contain secrets.
+    # Create the backup without read access for others, because the crontab may contain secrets.
     backup.touch(mode=0o600, exist_ok=False)
     backup.write_bytes(data)
     backup.chmod(path.stat().st_mode)
@@ -46,6 +46,6 @@ def comment_out(path: Path, data: bytes, numbers: Collection[int]) -> Path:
     text = data.decode(encoding, "surrogateescape")
     mark = "\ufeff" if text.startswith("\ufeff") else ""
     edited = mark + disabled_lines(text.removeprefix(mark), numbers)
-    # Written in place, because cron checks the file's owner.
+    # Write in place instead of replacing the file, because cron checks the file's owner.
     path.write_bytes(edited.encode(encoding, "surrogateescape"))
     return backup

@@ -74,7 +74,8 @@ class FieldError:
     message: str
 
     def __str__(self) -> str:
-        # The message for an unknown field names it already, escaped and truncated.
+        # Do not prefix the message for an unknown field, which already has the field's name,
+        # escaped and truncated.
         is_whole = self.code == "unknown_field" or self.field == NON_FIELD_ERRORS
         return self.message if is_whole else field_error(Schedule, self.field, self.message)
 
@@ -85,19 +86,21 @@ class ImportEntry:
     """One schedule read from an import source.
 
     ``columns`` holds JSON values by field name, with ``calendar`` given by name. Omitted fields are
-    kept, or reset to their defaults if ``is_replacement``. ``origin`` locates the entry in the
-    source, ``problem`` prevents its import, and ``notes`` describe differences from the source.
-    ``paused`` is the pause reason for a new schedule. ``starts`` holds (event, key) chain links;
-    None keeps the stored ones. ``after`` holds (event, key) links from other schedules, which are
-    added if they are missing. If ``version`` is set, the stored schedule must still have it.
-
-    ``imported_from`` lets a later import find the schedule again. Entries of one ``group`` are
-    imported together or not at all. ``not_allowed`` holds missing (setting, entry) pairs.
-    ``is_exported`` marks an entry of an export, whose key need not be a slug. ``checked``
-    holds its values if a dry run has validated them. ``is_unneeded`` marks a harmless skip. With
+    kept, or reset to their defaults if ``is_replacement``. ``paused`` is the pause reason for a new
+    schedule. If ``version`` is set, the stored schedule must still have that version. With
     ``if_missing``, a stored schedule stays as it is, and gains only its links with new schedules.
-    For an entry of a file, ``link_keys`` holds those of "starts" and "after" that it spells out.
-    If ``starts_among`` is set, ``starts`` replaces only the links to those keys.
+
+    ``origin`` locates the entry in the source, ``problem`` prevents its import, and ``notes``
+    describe differences from the source. ``is_unneeded`` means that skipping the entry is harmless.
+    ``not_allowed`` holds the (setting, entry) pairs that the allowlists lack. Entries of one
+    ``group`` are imported together or not at all. ``imported_from`` lets a later import find the
+    schedule again. ``is_exported`` marks an entry of an export, whose key need not be a slug.
+    ``checked`` holds the entry's values if a dry run has validated them.
+
+    ``starts`` holds (event, key) chain links; None keeps the stored ones. If ``starts_among`` is
+    set, ``starts`` replaces only the links to those keys. ``after`` holds (event, key) links from
+    other schedules, which are added if they are missing. For an entry of a file, ``link_keys`` says
+    which of the keys "starts" and "after" the entry contains.
     """
 
     key: str
@@ -127,8 +130,8 @@ class ImportResult:
     """The outcome for one entry, with the schedule ``before`` and ``after`` the import.
 
     ``changed`` lists the changed fields. ``words`` describes the timing in the active language.
-    ``errors`` holds those ``problems`` that concern one field. ``links`` reports on the chain
-    links that the entry changes, or does not get as it lists them.
+    ``errors`` holds the ``problems`` that concern a single field. ``links`` reports the chain links
+    that the entry changes, and any that end up different from what it lists.
     """
 
     wanted: ImportEntry
@@ -143,7 +146,6 @@ class ImportResult:
 
     @property
     def is_accepted(self) -> bool:
-        """Return whether the entry was accepted."""
         return self.outcome != "refused"
 
     @property
@@ -180,7 +182,7 @@ class _Lookups:
         return database_now()
 
     def _calendar(self, name: str) -> tuple[str, Calendar | None]:
-        """Return the calendar's name as it is spelled there, and the calendar if it exists."""
+        """Return the calendar's name with its spelling corrected, and the calendar if it exists."""
         calendar = Calendar.objects.filter(name=name).first()
         if calendar is None and name not in self.coming_calendars:
             name = _calendar_name(name, self.coming_calendars)
@@ -216,7 +218,7 @@ def import_rows(
     *,
     dry_run: bool,
 ) -> list[ImportResult]:
-    """Do as ``import_schedules()``, but leave the links alone."""
+    """Like ``import_schedules()``, but without changing any chain links."""
     results: list[ImportResult] = []
     seen: set[str] = set()
     batch: list[ImportEntry] = []
@@ -313,7 +315,8 @@ def _refused(
     entry: ImportEntry, stored: Schedule | None, errors: tuple[FieldError, ...]
 ) -> ImportResult:
     if is_command(entry.columns.get("job")) and "arguments" not in entry.columns:
-        # The arguments were written in the job's name.
+        # The arguments were given as part of the job's name, so report their errors on the job
+        # field.
         hint = shell_warning(str(entry.columns["job"]))
         errors = tuple(
             dataclasses.replace(each, field="job", message=f"{each.message} {hint}".rstrip())
@@ -362,7 +365,9 @@ def _prepare(
             None if stored is None else audit.snapshot(stored),
             author,
             stored=stored,
-            trusted=True,  # The shell may save any job, and the APIs check in ``admit``.
+            # Skip the permission checks. The command line may save any job, and the APIs check
+            # permissions in ``admit``.
+            trusted=True,
             exclude=_ALL_FIELDS if checked else set(_verbatim_fields(row, entry, stored)),
             skip_unchanged=True,
         )
@@ -374,7 +379,8 @@ def _prepare(
 def _accepted(entry: ImportEntry, write: Write, words: str) -> ImportResult:
     row, stored, changed = write.schedule, write.stored, set(write.changed)
     if row.calendar is None and field_value(COLUMNS["calendar"], entry.columns.get("calendar")):
-        # A row cannot refer to one of the ``coming_calendars`` yet, but that is a change too.
+        # The calendar is one of the ``coming_calendars``, which the row cannot refer to yet. Report
+        # it as a change anyway.
         changed.add("calendar")
     columns = tuple(name for name in COLUMNS if name in changed)
     return ImportResult(
@@ -488,7 +494,8 @@ def _convert_values(entry: ImportEntry, row: Schedule) -> tuple[dict[str, Any], 
     ]
     values: dict[str, Any] = {}
     schedule_zone: tzinfo = UTC
-    with contextlib.suppress(ValueError, TimetableError):  # Reported with the column.
+    # An invalid time zone is reported below, when its column is converted.
+    with contextlib.suppress(ValueError, TimetableError):
         default = COLUMNS["timezone"].get_default() if entry.is_replacement else row.timezone
         given = entry.columns.get("timezone", default)
         schedule_zone = zone(field_value(COLUMNS["timezone"], given))
@@ -512,12 +519,14 @@ def _convert_values(entry: ImportEntry, row: Schedule) -> tuple[dict[str, Any], 
 
 
 def _verbatim_fields(row: Schedule, entry: ImportEntry, stored: Schedule | None) -> Iterator[str]:
-    # Validation fills an empty anchor, which would move the runs of an existing schedule.
+    # Do not validate an empty anchor. Validation would fill it in, which would move the runs of an
+    # existing schedule.
     is_interval = stored is not None and stored.kind == Schedule.Kind.INTERVAL
     is_kept = is_interval and "interval_anchor" not in entry.columns
     if row.interval_anchor is None and (is_kept or entry.is_exported):
         yield "interval_anchor"
-    # Application code can store any key that fits the column, and omit the name.
+    # Application code can store any key that fits the column, and can omit the name. Do not
+    # validate either in an exported entry, so that such a schedule can be imported again.
     if entry.is_exported and len(row.key) <= (Schedule._meta.get_field("key").max_length or 0):
         yield "key"
     if entry.is_exported and not row.name:

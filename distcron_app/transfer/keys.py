@@ -24,7 +24,7 @@ class KeyAllocator:
     """Hand out keys that no stored schedule has."""
 
     def __init__(self) -> None:
-        # MySQL compares keys without regard to case.
+        # Compare in lower case, because MySQL ignores the case of keys.
         self._taken = {key.lower() for key in Schedule.objects.values_list("key", flat=True)}
         self._counts: Counter[str] = Counter()
 

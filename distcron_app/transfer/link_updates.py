@@ -15,8 +15,8 @@ from distcron_app.operations.permissions import require
 if TYPE_CHECKING:
     from distcron_app.transfer.importer import ImportResult
 
-_MAX_PROBLEMS = 50  # for each entry
-# The index of an entry, and its field: "starts", "after", or "" if no field of it changes.
+_MAX_PROBLEMS = 50  # The number of problems that are reported for each entry.
+# The index of an entry, and the field that changes: "starts", "after", or "" for neither.
 _Place = tuple[int, str]
 
 
@@ -25,8 +25,8 @@ def update_links(
 ) -> list[ImportResult]:
     """Change the links, and add the changes to the results. Pass the unchanged entries too.
 
-    An entry with a refused link gets a problem, and changes no link. Unless ``trusted``, raise
-    MissingPermission.
+    An entry with a refused link gets a problem, and none of its links are changed. Unless
+    ``trusted`` is set, raise MissingPermission if the user lacks a permission for a link.
     """
     problems: dict[int, list[str]] = {}
     while True:
@@ -48,7 +48,7 @@ def update_links(
 
 
 class _Listing:
-    """The links that the entries list, and those that they remove by not listing them."""
+    """The links that the entries list, and the stored links that they remove by omission."""
 
     def __init__(self, results: Sequence[ImportResult], refused: Collection[int]) -> None:
         self._entries = [each.wanted for each in results]
@@ -58,7 +58,8 @@ class _Listing:
         self._created = {e.wanted.key: i for i, e in enumerate(results) if e.outcome == "created"}
         self.wanted: dict[Link, list[_Place]] = defaultdict(list)
         self._optional: set[Link] = set()
-        # By key, the entries that give all of a schedule's followers, or all of its fields.
+        # Entry indexes by key. The entries in _replacing list all of a schedule's followers. Those
+        # in _complete also give all of its fields.
         self._replacing: dict[str, int] = {}
         self._complete: dict[str, int] = {}
         # The ``after`` of each skipped entry, by key.
@@ -80,7 +81,7 @@ class _Listing:
         )
 
     def report(self, plan: LinkPlan) -> Iterator[tuple[_Place, LinkChange]]:
-        """Yield each change, and each link that stays against the input, with its entry."""
+        """Yield each link change, and each link that differs from the input, with its entry."""
         for change in describe_changes(plan):
             link = change.link
             if change.outcome == "removed":
@@ -107,7 +108,8 @@ class _Listing:
             if not is_kept or name in self._created:
                 link = Link(self._keys.get(name, name), event, key)
                 self.wanted[link].append((index, "after"))
-                # Another project may not have the parents that an export leaves out.
+                # The link is optional if an export leaves out its parent, because the importing
+                # project may not have that parent.
                 if entry.is_exported and name not in self._keys:
                     self._optional.add(link)
         if entry.starts is not None and not is_kept:
@@ -121,7 +123,8 @@ class _Listing:
         among = self._entries[self._replacing[link.parent]].starts_among
         if among is not None and link.follower not in among:
             return False
-        # A skipped entry may list the link, even if its ``after`` could not be read.
+        # If the follower's entry was skipped, keep a link that the entry may list, even if its
+        # ``after`` could not be read.
         after = self._skipped.get(link.follower)
         return after is None or not (self._omits_starts(link) or (link.event, link.parent) in after)
 

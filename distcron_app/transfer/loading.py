@@ -20,12 +20,13 @@ MAX_ITEMS = 2_000_000
 MAX_ENTRIES = 600_000
 MAX_SCHEDULES = 200_000
 MAX_ANCHORS = 10_000
-MAX_KEYS = 20_000  # of one object
+MAX_KEYS = 20_000  # The maximum number of keys in one object.
 # The maximum size that aliases may add, counting each value as its length plus _VALUE_SIZE.
 MAX_ALIAS_BYTES = 32 * 1024 * 1024
 _VALUE_SIZE = 16
 
-# JSON's numbers only: 18:30 and 010 are text. So is 1e3, which earlier exports left unquoted.
+# Only JSON's number syntax is accepted, so 18:30 and 010 are text. 1e3 is also text, because
+# earlier exports wrote such strings without quotes.
 NUMBER = re.compile(r"-?(?:0|[1-9][0-9]{0,4000})(\.[0-9]+(?:[eE][-+][0-9]+)?)?$")
 _CONSTANTS = {"": None, "~": None, "null": None, "true": True, "false": False}
 _TAGS = {
@@ -35,7 +36,7 @@ _TAGS = {
 
 
 class Fraction(float):
-    """A number that remembers its spelling: ``3.600`` may be a version or three thousand."""
+    """A float that keeps its source text, since ``3.600`` may mean a version or 3,600."""
 
     __slots__ = ("text",)
 

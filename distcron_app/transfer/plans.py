@@ -21,9 +21,10 @@ def plan_import(
     *,
     if_missing: bool = False,
 ) -> list[ImportResult]:
-    """Return the outcome of each entry.
+    """Return the outcome of each entry, without writing anything.
 
-    An entry with a problem takes its group with it and, if it is new, every entry that links to it.
+    If an entry has a problem, the other entries of its group are refused too. If that entry is new,
+    so is every entry that links to it.
     """
     if if_missing:
         entries = [dataclasses.replace(each, if_missing=True) for each in entries]
@@ -32,7 +33,8 @@ def plan_import(
         _refuse_dependents(rows)
         plan = update_links(rows, author, dry_run=True)
         _refuse_groups(plan)
-        # Without these entries, the others may lead to another graph.
+        # Plan again without the newly refused entries, because the remaining links may form a
+        # different graph.
         refused = [i for i, each in enumerate(plan) if each.problems and rows[i].is_accepted]
         if not refused:
             return plan
@@ -43,7 +45,7 @@ def plan_import(
 def apply_plan(
     plan: Sequence[ImportResult], author: Actor, should_continue: Callable[[int], bool]
 ) -> list[ImportResult]:
-    """Write the planned entries. If ``should_continue`` stops that, return the earlier ones."""
+    """Write the planned entries. If ``should_continue`` stops early, return the results so far."""
     pending = [index for index, each in enumerate(plan) if _needs_write(each)]
     entries = [dataclasses.replace(plan[i].wanted, checked=plan[i].checked) for i in pending]
     written = import_rows(
@@ -56,7 +58,7 @@ def apply_plan(
 
 
 def _refuse_dependents(rows: list[ImportResult]) -> None:
-    """Refuse the entries that link to a schedule that will not be created, and so on."""
+    """Refuse, transitively, the entries that link to a schedule that will not be created."""
     linking: dict[str, list[int]] = defaultdict(list)
     for index, each in enumerate(rows):
         if not (each.wanted.if_missing and each.before):
@@ -78,7 +80,8 @@ def _refuse_dependents(rows: list[ImportResult]) -> None:
 
 def _refuse_groups(plan: list[ImportResult]) -> None:
     """Refuse the changes in each group that has a problem."""
-    # The first entry with an error in its own fields, or else the first with any problem.
+    # As the cause for each group, choose the first entry with an error in its own fields, or else
+    # the first entry with any problem.
     faulty = sorted((each for each in plan if each.problems), key=lambda each: bool(each.after))
     causes = {each.wanted.group: each.wanted for each in reversed(faulty)}
     for index, each in enumerate(plan):

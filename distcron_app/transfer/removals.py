@@ -10,9 +10,9 @@ from distcron_app.models import Schedule
 
 
 def removed_schedules(unmatched: Iterable[Schedule]) -> tuple[Schedule, ...]:
-    """Return those of a source's unmatched schedules that an import reports, by key.
+    """Return the unmatched schedules that an import reports as removed, sorted by key.
 
-    A finished one is left out: schedulers delete a one-off entry after its run.
+    Finished schedules are left out, because schedulers delete a one-off entry after its run.
     """
     rows = (row for row in unmatched if row.state != Schedule.State.EXHAUSTED)
     return tuple(sorted(rows, key=lambda row: row.key))

@@ -132,7 +132,8 @@ def _save(entry: ImportEntry, author: Actor, admit: Admit) -> SaveResult:
             for problem in result.problems
         )
     if result.changed == ("starts",):
-        # A new version, so that concurrent edits of the links conflict too.
+        # Only the links have changed. Save a new version anyway, so that concurrent edits of the
+        # links conflict too.
         schedule.save(update_fields=["version"])
     log_job_warning(result)
     is_new = result.before is None
@@ -140,7 +141,11 @@ def _save(entry: ImportEntry, author: Actor, admit: Admit) -> SaveResult:
 
 
 def log_job_warning(result: ImportResult) -> None:
-    """Log it, because ``warnings.warn()`` would raise in a project that makes warnings errors."""
+    """Log the result's warning about shell syntax in the job name, if it has one.
+
+    ``warnings.warn()`` is not used, because it would raise in a project that treats warnings as
+    errors.
+    """
     if warning := result.job_warning:
         logger.warning("shell_syntax key=%s warning=%s", result.wanted.key, warning)
 
@@ -152,7 +157,10 @@ def _refuse(entry: ImportEntry, error: DatabaseError | ValidationError) -> Impor
 
 
 def admission(author: Actor, mode: Mode = "upsert", version: int | None = None) -> Admit:
-    """Return the checks that precede validation, whose errors other users must not see."""
+    """Return a function that checks an entry's permissions, key and version.
+
+    These checks run before validation, so that users without permission do not see its errors.
+    """
     granted: set[str] = set()
     by_key = {} if author.user is None else permissions.key_permissions()
 
@@ -173,7 +181,8 @@ def admission(author: Actor, mode: Mode = "upsert", version: int | None = None) 
 
 def _check_key(entry: ImportEntry, stored: Schedule | None, mode: Mode) -> None:
     """Raise Schedule.DoesNotExist or ValidationError unless the mode allows writing this key."""
-    # MySQL also finds a key that differs in case, which may be another customer's schedule.
+    # Require an exact match. MySQL also finds a key that differs in case, which may be another
+    # customer's schedule.
     is_match = stored is not None and stored.key == entry.key
     if mode == "update" and not is_match:
         raise Schedule.DoesNotExist(_("Schedule %r does not exist.") % entry.key)
@@ -188,6 +197,6 @@ def _required_permissions(
     """Return the permissions to save a schedule, and those of its job before and after."""
     jobs = [stored.job] if stored and not is_new else []
     if "job" in entry.columns:
-        with contextlib.suppress(ValueError):  # Reported with the field.
+        with contextlib.suppress(ValueError):  # Validation reports an invalid job name later.
             jobs.append(stored_job(field_value(COLUMNS["job"], entry.columns["job"])))
     return save_permissions(jobs, is_new=is_new)

@@ -27,7 +27,8 @@ class Checked:
         cls, columns: Mapping[str, Any], before: Schedule | None, after: Schedule, words: str
     ) -> Checked | None:
         """Return the values of ``after``, or None if they depend on the time of the write."""
-        # Validation starts a new interval now.
+        # Validation anchors a new interval at the current time, so a dry run's anchor cannot be
+        # reused.
         is_kept = before is not None and before.interval_anchor == after.interval_anchor
         if after.kind == Schedule.Kind.INTERVAL and not (is_kept or columns.get("interval_anchor")):
             return None

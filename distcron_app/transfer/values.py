@@ -30,7 +30,8 @@ _SEPARATORS = {
     "weekdays": ",",
 }
 _UNIT_SECONDS = {"seconds": 1, "minutes": 60, "days": 86_400}
-# SQLite stores larger numbers, but they overflow as durations.
+# Larger integers go through the duration parser's checks. SQLite could store them, but they
+# overflow as durations.
 _MAX_INTEGER = 2**32
 _MAX_REPORTED_KEYS = 10
 
@@ -54,14 +55,15 @@ def field_value(field: models.Field[Any, Any], value: Any, zone: tzinfo = UTC) -
         return _text_value(field, value)
     if isinstance(field, InstantField):
         instant = parsing.parse_instant(value, zone)
-        # The first and last day cannot be converted to every zone.
+        # Reject the first and last possible dates, which cannot be converted to every time zone.
         if field.name == "run_at" and instant.date() in (date.min, date.max):
             raise ValueError(_("%r is out of range. Check the year.") % instant.isoformat())
         return instant
     if isinstance(field, models.DateField):
         return parsing.parse_date(value)
     if isinstance(field, models.TimeField):
-        # In a time column, "09" and "2030" cannot be an amount or a year.
+        # Read bare digits such as "09" and "2030" as a time, since in a time field they cannot be
+        # an amount or a year.
         is_basic = isinstance(value, str) and re.fullmatch(r"(?:[0-5][0-9]){1,3}", value)
         return parsing.parse_time(f"T{value}" if is_basic and value < "24" else value)
     if isinstance(field, models.BooleanField):
@@ -80,12 +82,12 @@ def as_text(value: object) -> str:
 
 
 def comparable(name: str) -> str:
-    """Return a unique name as the database compares it: MySQL's default ignores case."""
+    """Return a unique name as the database compares it. MySQL ignores case by default."""
     return name.casefold() if connection.vendor == "mysql" else name
 
 
 def unknown_keys(given: Collection[str], known: Collection[str]) -> list[str]:
-    """Return a message for each of the first unknown keys."""
+    """Return a message for each unknown key, up to a limit."""
     messages = []
     for key in [key for key in given if key not in known][:_MAX_REPORTED_KEYS]:
         name = key[:60] if key.isprintable() and key == key.strip() else ascii(key[:60])
@@ -98,7 +100,7 @@ def unknown_keys(given: Collection[str], known: Collection[str]) -> list[str]:
 
 
 def job_arguments(job: str, arguments: Any) -> Any:
-    """Resolve ambiguous scalars by the job's signature. Raise ValueError if it does not decide."""
+    """Resolve ambiguous scalars by the job's signature. Raise ValueError if one stays ambiguous."""
     parameters = registry.get(job).parameters if job in registry.names() else ()
     return _resolve(arguments, ValueType(fields=parameters))
 

@@ -46,9 +46,9 @@ _MAX_WORDS = 500
 _MAX_LENGTH = 2 * MAX_WORD_LENGTH
 _MAX_STEPS = 20
 _MAX_WRAPPERS = 40
-# These configure cron, not the command.
+# These variables configure cron, not the command.
 _CRON_VARIABLES = frozenset({"SHELL", "MAILTO", "MAILFROM", "CRON_TZ", "RANDOM_DELAY"})
-# These find and start the project, which a node has already done.
+# These variables only serve to find and start the project, which a node has already done.
 _STARTUP_VARIABLES = frozenset({"PATH", "HOME", "VIRTUAL_ENV", "PYTHONUNBUFFERED"})
 _LOG_FILTERS = frozenset({"logger", "tee", "ts", "cat", "systemd-cat", "cronolog", "rotatelogs"})
 _LOG_FILE = re.compile(r"^/dev/|^/proc/|(?<![a-z])log|\.(out|err)$", re.IGNORECASE)
@@ -81,9 +81,10 @@ class Translation:
 
 
 def as_management_commands(line: CrontabLine) -> Translation | None:
-    """Return the ``manage.py`` calls of a line, or None if it does not start with one.
+    """Return the ``manage.py`` calls of a line, or None if the line does not start with one.
 
-    Raise NeedsShell if it does, but dropping the shell would change what the line does.
+    Raise NeedsShell if the line starts with such a call, but would behave differently without a
+    shell.
     """
     reader = _ManagementReader(line)
     try:
@@ -199,7 +200,7 @@ class _ShellState:
 
 
 class _ManagementReader:
-    """Collect the management commands of a line, and everything that is left behind."""
+    """Collect the management commands of a line, and notes about the parts that are dropped."""
 
     def __init__(self, line: CrontabLine) -> None:
         self.steps: list[Step] = []
@@ -259,7 +260,8 @@ class _ManagementReader:
         elif name in ("source", ".", "workon") or (name == "conda" and "activate" in words):
             self._has_sourced = self._has_sourced or "activate" not in " ".join(words)
         elif name in ("sleep", "set", "exit"):
-            # Between two steps, or as "set -e" before them, these decide when the next one runs.
+            # Between two steps, or as "set -e" before them, these commands decide when the next
+            # step runs. Record them, so that _add() can require a shell.
             if name != "set" or any(re.match(r"-\w*e|errexit", word) for word in words[1:]):
                 self._skipped.add(name)
             if name == "exit" and not self.steps and command.operator != "||":
@@ -352,12 +354,13 @@ class _ManagementReader:
         name = posixpath.basename(words[0]) if words else ""
         if not self.steps or name not in _LOG_FILTERS or any(map(_DATA_FILE.search, words)):
             raise NeedsShell(f"| {name}")
-        # The exit status of a pipeline is that of its last command.
+        # The exit status of a pipeline is that of its last command, so the next step runs whatever
+        # the outcome of this one, as after ";".
         self._skipped.add(";")
         self._logs.append(name)
 
     def _drop_redirects(self, command: SimpleCommand, *, is_step: bool) -> None:
-        """Drop redirections to a log. A file that is the product of the command needs a shell."""
+        """Drop redirections to a log. Raise NeedsShell for input, or for output to a data file."""
         has_errors = any(
             operator[0] == "&" or operator in ("2>&", ">&") for operator, _word in command.redirects
         )

@@ -37,7 +37,7 @@ _COMMON_USERS = frozenset(
     {"root", "www-data", "www", "nobody", "daemon", "apache", "postgres", "ubuntu", "ec2-user"}
     | {"deploy", "app", "django", "web", "admin", "user", "pi", "vagrant"}
 )
-# Word processors and web pages substitute these for spaces, hyphens and quotes.
+# Word processors and web pages substitute these characters for spaces, hyphens and quotes.
 _TYPOGRAPHIC = re.compile(
     "^[^'\"]*?([\xa0\u200b\u202f]|(?:^|(?<==))[\u2018\u201c]|^[\u2013\u2014](?=.))"
 )
@@ -95,7 +95,7 @@ def not_allowed(translation: Translation) -> tuple[tuple[str, str], ...]:
 
 
 def _without_shell(line: CrontabLine) -> tuple[list[Translation], str]:
-    """Return the translations that need no shell, and the first obstacle to one."""
+    """Return the translations that need no shell, and the first reason why a shell is needed."""
     translations, obstacle = [], ""
     for translate in (as_management_commands, as_program):
         try:
@@ -177,7 +177,8 @@ def _checked_command(line: CrontabLine) -> CrontabLine:
             message = _("The command contains %r. Replace it with a plain space, hyphen or quote.")
             raise _InvalidLine(message % match[1])
     if tokens[-1].end < len(line.command):
-        return dataclasses.replace(line, given=None)  # Any percent sign is in the comment.
+        # The line has a shell comment, so any percent sign is part of that comment.
+        return dataclasses.replace(line, given=None)
     if line.given is not None and (tokens[-1].text.startswith("+") or "://" in tokens[-1].text):
         raise _InvalidLine(percent)
     return line

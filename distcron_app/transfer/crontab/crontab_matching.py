@@ -25,7 +25,8 @@ from distcron_app.transfer.keys import command_name
 from distcron_app.transfer.removals import removed_schedules
 
 PIPE = "-"
-# Schedules imported without a source record carry the crontab's variables in their script.
+# Schedules imported without a source record begin their script with exports of the crontab's
+# variables. These exports are ignored when commands are compared.
 _EXPORTS = re.compile(r"""^(?:export \w+=(?:'[^']*'|"'"|[^\s;'"])*; )*""")
 
 
@@ -48,7 +49,7 @@ def source_record(entry: Entry, source: str) -> dict[str, Any]:
 
 
 def keeps_positions(entry: Entry, stored: Mapping[int, Schedule]) -> bool:
-    """Return whether a line has at most gained commands at its end since it was imported.
+    """Return whether the line's commands are unchanged since the import, apart from appended ones.
 
     ``stored`` has the line's schedules by position.
     """
@@ -56,7 +57,8 @@ def keeps_positions(entry: Entry, stored: Mapping[int, Schedule]) -> bool:
     imported = (first.imported_from or {}).get("command") or _command_of_row(first)
     for count in range(len(steps), 0, -1):
         if _command(steps[:count]) == imported:
-            # The digest lacks the commands that --if-missing has appended.
+            # The digest does not cover commands that --if-missing has appended, so compare those
+            # separately.
             appended = stored.keys() & range(count, len(steps))
             return all(_words(stored[i].arguments) == _words(steps[i].arguments) for i in appended)
     return False
@@ -87,7 +89,8 @@ class Matches:
     def _load(self, source: str | None, file_name: str) -> Iterable[_Stored]:
         rows = Schedule.objects.filter(left_code_at=None).order_by("pk")
         built_in = rows.filter(job__in=(MANAGEMENT_COMMAND, SHELL_COMMAND))
-        # A duplicate has the notes of its original, but no line.
+        # Find the schedules that were copied from another. A copy has the notes of its original,
+        # but does not come from a crontab line.
         additions = AuditEntry.objects.filter(object_type="schedule", verb=AuditEntry.Verb.ADD)
         copies = set(additions.filter(after__has_key="copy_of").values_list("object_id", flat=True))
         for row in built_in | rows.filter(imported_from__isnull=False):
@@ -97,7 +100,8 @@ class Matches:
             elif "command" in record:
                 yield _Stored(row, record, record["source"] == source)
             elif isinstance(row.arguments, dict):
-                # Imports have always named the file in the notes.
+                # Without a source record, recognize the source by the notes, in which every import
+                # has named the file.
                 is_own = source is not None and f" {file_name}, " in row.notes
                 is_own = is_own and str(row.pk) not in copies
                 timing = _timing(row.cron, row.timezone)
@@ -136,7 +140,8 @@ class Matches:
             if candidates := next(filter(None, map(index.get, of_entry(entry))), None):
                 stored = candidates.pop()
                 matched[number] = stored.row
-                # A schedule with several expressions is exported as several lines.
+                # The schedule may be matched already, because a schedule with several expressions
+                # is exported as several lines.
                 self._free.pop(stored, None)
                 del self._open[number]
         return matched

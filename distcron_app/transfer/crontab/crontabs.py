@@ -36,11 +36,11 @@ _KEY_WORD = re.compile(r"-{0,2}[A-Za-z][A-Za-z_-]{1,24}")
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class ParsedCrontab:
-    """The schedules of a crontab, and in ``lines`` the line number of each.
+    """The schedules of a crontab. ``lines`` has the line number of each.
 
-    ``not_allowed`` lists programs that are missing from the settings, ``ignored`` variables that
-    have no effect, and ``warnings`` what else concerns the file as a whole. ``removed`` holds the
-    schedules whose lines are gone, or are among the ``unreadable`` ones.
+    ``not_allowed`` lists programs that are missing from the settings, ``ignored`` lists variables
+    that have no effect, and ``warnings`` has other problems of the file as a whole. ``removed``
+    holds the schedules whose lines are gone, or are among the ``unreadable`` ones.
     """
 
     wanted: tuple[ImportEntry, ...]
@@ -117,7 +117,7 @@ class _ScheduleBuilder:
         self._name, self._paused, self._is_named = name, paused, bool(source)
         self._path = PIPE if name == PIPE else os.path.abspath(name)
         self._source = source or (PIPE if name == PIPE else f"{socket.gethostname()}:{self._path}")
-        # Two pipes are not known to be the same crontab.
+        # Standard input has no path, so match it with an earlier import only through --source.
         identity = self._source if source or name != PIPE else None
         self.matches = Matches(entries, source=identity, file_name=name)
         self._keys = KeyAllocator()
@@ -144,7 +144,10 @@ class _ScheduleBuilder:
         return schedules
 
     def _ambiguity(self, entry: Entry) -> str:
-        """Refuse to guess whether another pipe, or this path on another host, is this crontab."""
+        """Return an error if an earlier import may or may not be of this crontab, or "".
+
+        This happens if both came from standard input, or from the same path on different hosts.
+        """
         row = self.matches.similar.get(entry.line.number)
         other = (row.imported_from or {}).get("source", "") if row else ""
         if row is None or self._is_named or other.split(":", 1)[-1] != self._path:
@@ -200,7 +203,10 @@ class _ScheduleBuilder:
     def _keep_line(
         self, entry: Entry, stored: dict[int, Schedule], origin: str
     ) -> list[ImportEntry]:
-        """Change nothing: a mix of old and new steps would repeat one command and lose another."""
+        """Return entries that leave the line's schedules unchanged, and add a warning.
+
+        A mix of old and new steps would repeat one command and lose another.
+        """
         message = _(
             "The commands of line %d have changed, but its schedules stay as they are. To update "
             "them, import without --if-missing."

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping
 
 from django.utils.translation import gettext as _
 
-# Stands for text that is only known at run time. A crontab cannot contain NUL.
+# A placeholder for text that is only known at run time. A crontab cannot contain NUL.
 UNKNOWN = "\0"
 MAX_WORD_LENGTH = 16_000
 
@@ -73,7 +73,7 @@ def tokenize(text: str) -> list[Token]:
 
 @functools.lru_cache(maxsize=4)
 def _cached_tokens(text: str) -> tuple[Token, ...]:
-    """Scan a line once, although it is tried as each kind of job."""
+    """Tokenize a line, with a cache because each line is tried as several kinds of job."""
     return tuple(_tokens(text))
 
 

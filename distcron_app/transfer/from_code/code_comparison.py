@@ -35,7 +35,7 @@ def compare(
         return "refused", ()
     if stored.left_code_at is not None:
         return "returned", changed
-    # The definition is valid, so replanning repairs an invalid schedule.
+    # Treat an invalid schedule as changed. Its definition is valid, so replanning repairs it.
     is_broken = stored.state == Schedule.State.INVALID and not _override_error(definition, stored)
     return ("changed" if changed or is_broken else "unchanged"), changed
 
@@ -48,7 +48,7 @@ def is_applied(outcome: SyncOutcome) -> bool:
 def sync_errors(
     definition: CodeSchedule, stored: Schedule | None, outcome: SyncOutcome
 ) -> tuple[str, ...]:
-    """Return what keeps the definition from taking effect."""
+    """Return the errors that prevent the definition from taking effect."""
     if outcome == "refused":
         return (_exposure(definition, stored) or _key_conflict_message(definition.key),)
     if error := _override_error(definition, stored):
@@ -93,7 +93,7 @@ def _override_error(definition: CodeSchedule, stored: Schedule | None) -> str:
 
 
 def _exposure(definition: CodeSchedule, stored: Schedule | None) -> str:
-    """Return an error if another job would unmask a secret in the overridden arguments, or ""."""
+    """Return an error if the new job would unmask a secret in the overridden arguments, or ""."""
     if stored is None or "arguments" not in overridden_fields(definition, stored):
         return ""
     try:

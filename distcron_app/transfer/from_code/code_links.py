@@ -12,7 +12,7 @@ from distcron_app.operations.link_plans import LinkPlan
 
 
 def after_problems(plan: LinkPlan) -> dict[str, str]:
-    """Return a message for each such schedule, by its key."""
+    """Return a message for each schedule whose ``after()`` has no effect, by its key."""
     problems, keys = {}, defined_keys()
     for link in plan.from_code:
         refusal, parent = plan.left_out.get(link), plan.schedules.get(link.parent)

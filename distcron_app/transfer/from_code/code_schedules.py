@@ -44,7 +44,10 @@ _KEY = "key"
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class CodeSchedule:
-    """A definition with its unsaved ``row``, or None and its (field, message) ``problems``."""
+    """A definition and its unsaved ``row``.
+
+    If the definition is invalid, ``row`` is None and ``problems`` has (field, message) pairs.
+    """
 
     key: str
     job: registry.Job
@@ -75,7 +78,8 @@ def code_schedules(
 def check_definitions(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> list[CheckMessage]:
     """Report invalid definitions, without querying the database."""
     if conf.setting_errors():
-        return []  # Reported by another check; validating lock levels needs valid settings.
+        # Validating lock levels needs valid settings. Another check reports the setting errors.
+        return []
     return [
         definition_problem(
             _("Schedule %(key)r: %(problem)s")
@@ -172,7 +176,8 @@ def _start_problems(columns: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
 def _serialize_arguments(columns: dict[str, Any], job: registry.Job) -> dict[str, object]:
     """Serialize the arguments in place and return any errors."""
     arguments = columns.get("arguments", {})
-    # Lazy text must not change with the language of whoever syncs. dump() reports a cycle.
+    # Resolve lazy text in the project's language, so that it does not depend on who syncs. A
+    # RecursionError means that the arguments are circular, which dump() reports below.
     with translation.override(settings.LANGUAGE_CODE), contextlib.suppress(RecursionError):
         arguments = to_json(arguments)
     try:
@@ -207,7 +212,7 @@ def _resolve_fields(
 def _row_problems(row: Schedule) -> dict[str, object]:
     """Validate and normalize the schedule, and return its errors by field."""
     try:
-        # Calendars were already looked up, in one query.
+        # Skip the calendar, because all calendars were already looked up in one query.
         validate_schedule(row, exclude={"calendar"})
     except ValidationError as error:
         return {field: " ".join(texts) for field, texts in error.message_dict.items()}

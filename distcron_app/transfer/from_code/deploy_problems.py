@@ -1,7 +1,8 @@
-"""Find the schedules that do not fit this process's code, before a run is missed.
+"""Find the schedules that do not match this process's code, before a run is missed.
 
-``migrate``, ``doctor``, the node's banner and the schedule's pages all report these. Nothing is
-written, and no alert is sent: during a rolling deploy, this code may be the older one.
+``migrate``, ``doctor``, the node's banner and the schedule's pages all report these problems.
+Nothing is written and no alert is sent, because during a rolling deploy this process may have the
+older code.
 """
 
 from __future__ import annotations
@@ -23,15 +24,16 @@ from distcron_app.transfer.from_code.code_comparison import compare, is_applied,
 from distcron_app.transfer.from_code.code_links import after_problems
 from distcron_app.transfer.from_code.code_schedules import CodeSchedule, code_schedules
 
-_MAX_KEYS = 3  # named for each unknown job
+_MAX_KEYS = 3  # The number of schedule keys that are named for each unknown job.
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class DeployProblem:
     """A problem of the schedules that ``subject`` names.
 
-    ``cause`` is "job" for an unknown job, "definition" for one that cannot be synced, and "sync"
-    if a sync is outstanding. ``is_fatal`` means that they cannot run, whichever release is newer.
+    ``cause`` is "job" for an unknown job, "definition" for a definition that cannot be synced, and
+    "sync" if a sync is outstanding. ``is_fatal`` means that the schedules cannot run, whichever
+    release is newer.
     """
 
     cause: Literal["job", "definition", "sync"]
@@ -63,7 +65,8 @@ def problems_of(schedule: Schedule) -> list[DeployProblem]:
     """Return one schedule's problems. Takes no query if a user created it and its job exists."""
     row = Schedule.objects.filter(pk=schedule.pk)
     problems: list[DeployProblem] = []
-    # An invalid schedule has its own reason, and a finished one needs no job.
+    # Check the job only if the schedule may run. An invalid schedule already shows its own reason,
+    # and a finished one needs no job.
     may_run = schedule.state in (Schedule.State.ACTIVE, Schedule.State.PAUSED)
     if may_run and schedule.runs_here and schedule.job not in registry.names():
         unknown = _unknown_jobs(row, _active_nodes())
@@ -74,7 +77,10 @@ def problems_of(schedule: Schedule) -> list[DeployProblem]:
 
 
 def _as_removed(problem: DeployProblem) -> DeployProblem:
-    """Reword an unknown job that has left the code with its schedule, and so is not misspelled."""
+    """Reword an unknown-job problem for a job that was removed from code with its schedule.
+
+    The usual message would suggest that the job's name is misspelled.
+    """
     return dataclasses.replace(
         problem,
         text=_("The schedule is no longer defined in code."),
@@ -91,7 +97,8 @@ def code_problems(key: str | None = None) -> list[DeployProblem]:
         problem for each in definitions for problem in _differences(each, stored.get(each.key))
     ]
     problems += _link_differences(definitions, stored)
-    # A schedule whose job is unknown here may be that of a newer release or of another project.
+    # Only report a schedule as removed if its job is registered here. If not, it may belong to a
+    # newer release or to another project.
     in_code = Schedule.objects.from_code().filter(left_code_at=None, job__in=registry.names())
     rows = in_code.order_by("key") if key is None else in_code.filter(key=key)
     text = _("The schedule is no longer defined in code.")
@@ -168,7 +175,8 @@ def _unknown_jobs(schedules: ScheduleQuerySet, nodes: Sequence[Node]) -> Iterato
             continue
         rows = list(unknown.filter(job=job, queue=queue).order_by("defined_in", "key")[:_MAX_KEYS])
         more = [_("%d more") % (count - len(rows))] if count > len(rows) else []
-        # A sync updates these, unless a newer release has just done so for its own job.
+        # Schedules defined in code are fixed by a sync, unless a newer release has just synced them
+        # to use a job of its own. So the problem is not fatal for them.
         in_code = all(row.is_in_code for row in rows)
         rename = _("Change the schedule's job, or restore the name with @job(name=...).")
         try:

@@ -33,7 +33,7 @@ class UnsupportedRow(Exception):
 
 @dataclasses.dataclass(slots=True, kw_only=True)
 class Draft:
-    """A row of another scheduler while it is translated."""
+    """A row of another scheduler that is being translated into a schedule."""
 
     pk: int
     name: str
@@ -52,7 +52,7 @@ class Draft:
     initial: dict[str, Any] = dataclasses.field(default_factory=dict)
     notes: list[str] = dataclasses.field(default_factory=list)
     problem: str = ""
-    # Whether the problem is only that the entry has no work to do.
+    # True if ``problem`` only says that the entry has no work to do, so skipping it is harmless.
     is_unneeded: bool = False
 
     @property
@@ -62,7 +62,7 @@ class Draft:
 
     @property
     def digest(self) -> str:
-        """Return a hash of the definition. Stored imports depend on this formula."""
+        """Return a hash of the definition. Imports store it, so keep the formula stable."""
         given = {name: value for name, value in self.definition.items() if value or value == 0}
         return hashlib.sha256(json.dumps(given, sort_keys=True).encode()).hexdigest()[:32]
 
@@ -99,7 +99,8 @@ def job_columns(
     positional = dict(zip(names, args, strict=False))
     if repeated := sorted(positional.keys() & kwargs.keys()):
         raise UnsupportedRow(_("%s is given in both args and kwargs.") % repeated[0])
-    # A function that received a UUID or a duration must not silently get text instead.
+    # Turn a UUID or a duration into text only if the job converts its arguments back. A function
+    # that used to receive such a value must not silently get text instead.
     arguments = to_json(positional | dict(kwargs), field_values=job.convert)
     if problem := json_problem(arguments):
         raise UnsupportedRow(f"arguments: {problem}")
@@ -113,9 +114,10 @@ def has_job(function: str, jobs: Mapping[str, str]) -> bool:
 
 
 def with_own_job(function: str, jobs: Mapping[str, str], task: object = None) -> Mapping[str, str]:
-    """Also map the function to the one job that calls it under another name.
+    """Return ``jobs``, plus a mapping to the only job that wraps the function under another name.
 
-    ``task`` is the Celery task of that name. Nothing is imported: a job's module is loaded already.
+    ``task`` is the Celery task with the function's name, if any. Nothing is imported, because the
+    module of a job is already loaded.
     """
     if has_job(function, jobs):
         return jobs
@@ -135,7 +137,7 @@ def _innermost(function: Any) -> object:
 
 def find_job(function: str, jobs: Mapping[str, str]) -> registry.Job:
     """Return the job that a function is mapped to or registered as. Raise UnsupportedRow."""
-    # Celery names a task after its module, tasks.py.
+    # A Celery task's name includes its module, tasks.py, so also try the name without that part.
     name = jobs.get(function, function)
     if function not in jobs and name not in registry.names():
         short_name = name.replace(".tasks.", ".")
@@ -202,10 +204,10 @@ def _actions(
     parser: argparse.ArgumentParser, words: Sequence[str]
 ) -> Iterator[tuple[argparse.Action, bool]]:
     """Yield each action, and whether it belongs to a subcommand named in ``words``."""
-    # argparse has no public list of actions; call_command() reads this attribute too.
+    # argparse has no public list of actions, so use the private attribute, as call_command() does.
     for action in parser._actions:
         if isinstance(action.type, argparse.FileType):
-            action.type = str  # Parsing would open the file, and could truncate it.
+            action.type = str  # With FileType, parsing would open the file, and could truncate it.
             action.default = None
         if action.nargs == argparse.PARSER and isinstance(action.choices, dict):
             for word in action.choices.keys() & set(words):

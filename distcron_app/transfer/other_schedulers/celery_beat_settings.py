@@ -81,7 +81,10 @@ def translate_entry(draft: Draft, row: Mapping[str, Any], jobs: Mapping[str, str
 
 
 def _add_advice(draft: Draft, jobs: Mapping[str, str]) -> str:
-    """Return the command that schedules the entry's task. Its arguments may be secret."""
+    """Return advice with the command that schedules the entry's task.
+
+    The task's arguments are left out, because they may be secret.
+    """
     app = project_app()
     jobs = with_own_job(draft.function, jobs, app and app.tasks.get(draft.function))
     try:
@@ -100,7 +103,7 @@ def _dump(field: str, value: object) -> str:
 
 
 def _timing(schedule: Any) -> dict[str, Any]:
-    # Subclasses are refused, since they can run at any time.
+    # Compare exact class names to reject subclasses, which could run at any time.
     kind = f"{type(schedule).__module__}.{type(schedule).__name__}"
     if kind == "celery.schedules.schedule":
         schedule = schedule.run_every

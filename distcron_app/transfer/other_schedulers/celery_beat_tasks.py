@@ -32,7 +32,7 @@ from distcron_app.transfer.other_schedulers.calls import (
 CRONTAB_FIELDS = ("minute", "hour", "day_of_month", "month_of_year", "day_of_week")
 ROUTING_FIELDS = ("queue", "exchange", "routing_key", "priority")
 BACKEND_CLEANUP = "celery.backend_cleanup"
-# These run whichever tasks their arguments name.
+# These built-in Celery tasks run whichever tasks their arguments name.
 _WORKFLOWS = frozenset(
     f"celery.{name}" for name in ("chain", "group", "chord", "chunks", "map", "starmap")
 )
@@ -87,7 +87,10 @@ def needs_backend_cleanup() -> bool:
 
 
 def _definition(task: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the same values for an entry in the settings and for the row that beat makes of it."""
+    """Return the values from which the task's digest is computed.
+
+    They are the same for an entry in the settings and for the row that beat creates from it.
+    """
     values = {name: task[name] for name in (*ROUTING_FIELDS, "expire_seconds", "description")}
     for name in ("args", "kwargs", "headers"):
         values[name] = task[name]
@@ -120,7 +123,7 @@ def _is_sent_to_celery(draft: Draft, jobs: Mapping[str, str]) -> bool:
 
 
 def _celery_hint() -> str:
-    """Return how a task that is neither a job nor known to Celery can be sent to Celery."""
+    """Return advice for sending a task to Celery if it is neither a job nor known to Celery."""
     if project_app() is None:
         return _("No Celery app was found. Import it in the project's __init__.py.")
     return _("If it is a Celery task of another service, add its name to CELERY_TASKS.")
@@ -128,7 +131,7 @@ def _celery_hint() -> str:
 
 def _send_to_celery(draft: Draft, task: Mapping[str, Any], args: Any, kwargs: Any) -> None:
     options = task.get("options", {})
-    # Beat sets these headers, and django-celery-results stores the name.
+    # Set the same headers as beat does. django-celery-results stores the periodic task's name.
     headers = {"periodic_task_name": draft.name, "celery_beat_task": True}
     given = {
         "task": draft.function,
@@ -144,7 +147,7 @@ def _send_to_celery(draft: Draft, task: Mapping[str, Any], args: Any, kwargs: An
     if problem := json_problem(arguments):
         raise UnsupportedRow(f"arguments: {problem}")
     draft.columns |= {"job": CELERY_TASK, "arguments": arguments}
-    # Beat does not wait for the previous task.
+    # Allow overlap, because beat does not wait for the previous task either.
     draft.initial["overlap"] = Schedule.Overlap.ALLOW.value
     draft.drop([f"options.{name}" for name in options if name not in EXTRA_OPTIONS])
 

@@ -33,12 +33,14 @@ _CALENDAR_TYPES = {
     "Q": (3, "months"),
     "Y": (12, "months"),
 }
-# async_task() keeps these keywords for itself, unless q_options has them too.
+# django-q's async_task() takes these keywords as its own options instead of passing them to the
+# function, unless q_options has them too.
 _TASK_OPTIONS = (
     *("hook", "group", "save", "sync", "cached", "ack_failure", "iter_count", "iter_cached"),
     *("chain", "broker", "cluster", "timeout", "task_name"),
 )
-# The scheduler puts these into q_options itself, so keywords of these names reach the function.
+# django-q's scheduler always puts these options into q_options, so keywords with these names do
+# reach the function.
 _SCHEDULER_OPTIONS = ("group", "cluster", "broker")
 
 
@@ -68,7 +70,7 @@ def _definition(row: Mapping[str, Any]) -> dict[str, Any]:
     values = {name: row[name] for name in names} | {"timezone": _zone_name()}
     kind, next_run = row["schedule_type"], row["next_run"]
     if next_run is not None and (kind == "O" or kind in _CALENDAR_TYPES):
-        # Only the parts of next_run that stay the same from run to run.
+        # Include only the parts of next_run that stay the same from run to run.
         unit = _CALENDAR_TYPES[kind][1] if kind in _CALENDAR_TYPES else ""
         day = {"days": "", "weeks": "%w", "months": "%d"}.get(unit, "%Y-%m-%d")
         values["next_run"] = _local(next_run).strftime(f"{day} %H:%M")
@@ -140,7 +142,7 @@ def _timing(draft: Draft, row: Mapping[str, Any]) -> dict[str, Any]:
     if next_run is None:
         if kind != "C":
             raise UnsupportedRow(_("next_run is empty, so the start time is unknown."))
-        draft.is_disabled = True  # django-q never runs such a row.
+        draft.is_disabled = True  # django-q never runs a row without next_run.
         return {"kind": Schedule.Kind.CRON, "cron": from_croniter(row["cron"] or "")}
     next_run = _local(next_run)
     if kind == "C":

@@ -11,8 +11,9 @@ from typing import Any
 from distcron_app.models import AuditEntry, Schedule
 from distcron_app.transfer.other_schedulers.calls import Draft
 
-# From the most to the least certain. An id alone is not enough, because a rebuilt table reuses
-# ids. The last four also find schedules that were imported without a source record.
+# The sets of traits on which rows are matched, from the most to the least certain. An id alone is
+# not enough, because a rebuilt table reuses ids. The last four sets also find schedules that were
+# imported without a source record.
 _PASSES = (
     ("name", "id", "function"),
     ("name", "function"),
@@ -38,7 +39,8 @@ def settings_id(name: object) -> int:
 def imported_schedules(source: str) -> list[Schedule]:
     """Return the schedules that were imported from a scheduler."""
     rows = Schedule.objects.filter(defined_in="")
-    # The first 0.1.0 named the source only in the default reason of the audit entry.
+    # The first release of 0.1.0 did not set imported_from. It named the source only in the default
+    # reason of the audit entry, so search those too.
     additions = AuditEntry.objects.filter(
         object_type="schedule", verb=AuditEntry.Verb.ADD, via="cli", reason__endswith=f" {source}"
     )

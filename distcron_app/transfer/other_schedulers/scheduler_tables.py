@@ -144,7 +144,8 @@ class SchedulerSource:
         self, drafts: Sequence[Draft], stored: Mapping[int, Schedule], paused: str = ""
     ) -> list[ImportEntry]:
         """Return the import entry of each draft. ``stored`` holds their schedules by id."""
-        # These tell an entry that is added later from one that this import skips.
+        # Record which entries this import has seen, so that an entry that is added later can be
+        # distinguished from one that this import skipped.
         seen = {
             "last_id": max([0, *(d.pk for d in drafts)]),
             "settings_ids": sorted(settings_id(d.name) for d in drafts if d.is_static),
@@ -157,7 +158,8 @@ class SchedulerSource:
     ) -> tuple[Schedule, ...]:
         """Return the imported schedules that are not in ``stored``.
 
-        A missing table or Celery app says nothing about the entries that it had.
+        If the table or the Celery app is missing, the entries that came from it do not count as
+        removed.
         """
         matched, has_settings = set(stored.values()), self.has_settings()
         return removed_schedules(
@@ -195,7 +197,7 @@ class SchedulerSource:
             )
         columns = {"name": title[:200], **({} if stored else draft.initial), **draft.columns}
         if stored is not None and stored.interval_anchor is not None:
-            # The source moves its anchor with every run.
+            # Keep the stored anchor, because the source moves its anchor with every run.
             columns.pop("interval_anchor", None)
         if stored is not None and draft.counts_down and "max_runs" in columns:
             columns["max_runs"] += stored.runs_planned
@@ -260,7 +262,7 @@ def _read_celery(jobs: Mapping[str, str]) -> list[Draft]:
     drafts, now = [], database_now()
     for pk, row in _with_static_entries(_rows(_PeriodicTask)).items():
         row.update({name: rows.get(row[f"{name}_id"]) for name, rows in related.items()})
-        # Beat only disables a one-off task at the tick after its run.
+        # Treat a one-off task that has run as disabled. Beat only disables it at the next tick.
         is_disabled = not row["enabled"] or bool(row["one_off"] and row["total_run_count"])
         draft = Draft(
             pk=pk, name=row["name"], function=row["task"], is_disabled=is_disabled, read_at=now
@@ -288,7 +290,7 @@ def _switch_off_celery(ids: Collection[int]) -> None:
     if not ids:
         return
     _PeriodicTask.objects.filter(pk__in=ids).update(enabled=False)
-    # This makes a running beat process reload its schedule.
+    # Updating this timestamp makes a running beat process reload its schedule.
     now = utc_now() if settings.USE_TZ else timezone.make_naive(utc_now())
     if not _Changes.objects.filter(pk=1).update(last_update=now):
         _Changes.objects.create(pk=1, last_update=now)

@@ -1,7 +1,7 @@
 """Find what has changed in celery beat or django-q since the last import.
 
 The source is compared with the record of the import, so an edit in distcron is not a change.
-Imports of 0.1.0 recorded less, and for those the audit log supplies the imported values.
+Version 0.1.0 recorded less, so for its imports the audit log supplies the imported values.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from distcron_app.transfer.other_schedulers.row_matching import (
 from distcron_app.transfer.other_schedulers.scheduler_tables import SchedulerSource
 from distcron_app.transfer.removals import unpaused
 
-# django-q moves these with every run.
+# django-q changes the values behind these fields with every run, so they are not compared.
 _MOVING_FIELDS = frozenset({"interval_anchor", "calendar_date", "max_runs", "starts_at"})
 
 
@@ -83,14 +83,15 @@ def _added(
     matched: Container[int],
     imported: Sequence[Schedule],
 ) -> list[Draft]:
-    """Return the enabled entries that no import has seen, and so neither created nor skipped."""
+    """Return the enabled entries that no earlier import has either created or skipped."""
     drafts = [draft for draft in drafts if not (draft.is_disabled or draft.pk in matched)]
     if records := [record for record in map(_record, imported) if "last_id" in record]:
         last_id = max(record["last_id"] for record in records)
         seen = {pk for record in records for pk in record["settings_ids"]}
         drafts = [draft for draft in drafts if settings_id(draft.name) not in seen]
         return [draft for draft in drafts if draft.is_static or draft.pk > last_id]
-    # An entry that can be imported was not skipped, but its schedule may have been deleted.
+    # Older imports did not record which entries they saw. An importable entry cannot have been
+    # skipped, so it is new, unless its schedule was imported and then deleted.
     deletions = AuditEntry.objects.filter(object_type="schedule", verb=AuditEntry.Verb.DELETE)
     deleted = set(deletions.values_list("object_label", flat=True)) if drafts else ()
     entries = zip(drafts, source.entries(drafts, {}), strict=True)
@@ -110,7 +111,8 @@ def _changed_by_history(
 ) -> Iterator[str]:
     """Yield the keys of the schedules to which an import would give a value they never had."""
     stored = {draft.pk: row for draft, row in pairs if not draft.is_disabled}
-    # Such an entry was imported with --job.
+    # An entry that has a schedule but cannot be translated was imported with --job. Repeat that
+    # mapping.
     jobs = {d.function: row.job for d, row in pairs if d.problem and row.job != CELERY_TASK}
     drafts = source.read(jobs) if jobs else [draft for draft, _row in pairs]
     drafts = [draft for draft in drafts if draft.pk in stored and not draft.problem]
@@ -122,7 +124,8 @@ def _changed_by_history(
             continue
         values, history = audit.masked(audit.snapshot(result.after)), _past_values(row)
         if values["job"] not in history["job"]:
-            names -= {"job", "arguments", "queue"}  # These follow from the choice of the job.
+            # These fields differ only because a different job was chosen.
+            names -= {"job", "arguments", "queue"}
         if any(_is_new(values[name], history[name]) for name in names):
             yield row.key
 

@@ -27,7 +27,8 @@ logger = logging.getLogger("distcron.sync")
 
 # The name recorded in the audit log and on pauses.
 _ACTOR = "migrate"
-_MAX_KEYS = 20  # for each kind of change, at the default verbosity
+# The number of keys that are listed for each kind of change, at the default verbosity.
+_MAX_KEYS = 20
 
 
 def sync_after_migrate(
@@ -49,7 +50,9 @@ def sync_after_migrate(
         )
         (stdout or sys.stdout).write(f"  {reminder}{database_option()}\n")
     if is_migrate:
-        wakeup_pipes.wake_host()  # Data migrations send no wake-ups, and the code may be new.
+        # Wake this host's nodes, because data migrations send no wake-up messages, and the code may
+        # be new.
+        wakeup_pipes.wake_host()
     if not (syncs or is_migrate) or router.db_for_write(Schedule) != using:
         return
     if not _is_up_to_date(using):
@@ -57,7 +60,8 @@ def sync_after_migrate(
     warnings: list[str] = []
     has_changes = bool(options.get("plan"))
     if syncs:
-        # A new or test database has no nodes, and so no reason to load redis-py and connect.
+        # Send no wake-up messages if there are no nodes, as in a new or test database. This avoids
+        # loading redis-py and connecting to Redis.
         muted = contextlib.nullcontext() if Node.objects.exists() else wakeup.muted()
         with muted, wakeups.reported_by_caller() as changes:
             report = sync(SyncActor(actor=actor))
@@ -66,11 +70,13 @@ def sync_after_migrate(
             message = _("Schedules in code: %s.") % report.in_words()
             changed = report.list_changes(_MAX_KEYS if verbosity == 1 else None)
             for line in (message, *(f"  {each}" for each in changed), *map(str, report.links)):
-                # Plain ASCII, because ``migrate`` must not fail on a stream with another encoding.
+                # Replace the arrow with ASCII, because ``migrate`` must not fail on a stream that
+                # cannot encode it.
                 (stdout or sys.stdout).write(f"  {line.replace('→', '->')}\n")
         warnings += report.problems
     if is_migrate:
-        # The test runner migrates an empty database, with verbosity 0.
+        # Do not compare with the code at verbosity 0, at which the test runner migrates an empty
+        # database.
         warnings += _deploy_warnings(compares=not syncs and verbosity >= 1)
     if has_changes and (until := wakeups.read_delay()):
         local = until.astimezone(timezone.get_current_timezone())
@@ -83,7 +89,8 @@ def _deploy_warnings(*, compares: bool) -> list[str]:
     try:
         problems = jobs_missing_after_deploy() + (code_problems() if compares else [])
     except Exception:
-        # Validators are the project's code, and a warning must not fail a deploy.
+        # The check runs the project's validators, which can raise anything. Only log the error,
+        # because a warning must not fail a deploy.
         logger.exception("deploy_check_failed")
         return []
     message = _("Schedule %(key)s: %(problem)s")

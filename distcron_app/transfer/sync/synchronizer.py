@@ -48,7 +48,7 @@ _Decision = tuple[SyncOutcome, tuple[str, ...]]
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class SyncActor:
-    """The audited author of a sync. ``user`` is None if they have no account."""
+    """The author of a sync, for the audit log. ``user`` is None if the author has no account."""
 
     actor: str
     user: AbstractBaseUser | None = None
@@ -144,7 +144,7 @@ def sync(author: SyncActor, *, adopt: Collection[str] = (), dry_run: bool = Fals
         decisions.update(write_in_parts(batch, synchronizer.write, _raise_with_key))
     entries = [_result(each, stored.get(each.key), *decisions[each.key]) for each in definitions]
     created = [entry.key for entry in entries if entry.outcome == "created"]
-    # After all writes, because a parent may be defined later than its follower.
+    # Update the links after all writes, because a parent may be defined later than its follower.
     wanted = {each.key: each.after for each in definitions if is_applied(decisions[each.key][0])}
     wanted |= {row.key: None for row in dropped}
     linker = Actor(author.actor, author.user, "code", "")
@@ -205,9 +205,10 @@ def _with_active_runs(schedules: Sequence[Schedule]) -> set[int | None]:
 
 
 def _left_result(snapshot: Schedule, created: Sequence[str], *, is_busy: bool) -> SyncResult:
-    """One of the ``created`` schedules may be the same one under a new key.
+    """Return the result for a schedule that was removed from code, with any warnings.
 
-    It then has neither the pause of this one, nor a lock in common with its running job.
+    One of the ``created`` schedules may be the same schedule under a new key. The new schedule then
+    does not inherit the old one's pause, and shares no lock with its running job.
     """
     problems = []
     if created and snapshot.state == Schedule.State.PAUSED:
@@ -235,7 +236,8 @@ class _Synchronizer:
 
     def write(self, definitions: Sequence[CodeSchedule]) -> list[tuple[str, _Decision]]:
         """Create or update schedules in the caller's transaction."""
-        # A missing row cannot be locked. The unique key decides who creates it.
+        # A missing row cannot be locked. If two syncs create it, the unique constraint on the key
+        # decides which one succeeds.
         rows = read_by_key([each.key for each in definitions], lock=True)
         decisions, writes = [], []
         for each in definitions:
@@ -253,7 +255,8 @@ class _Synchronizer:
         """Pause schedules that were removed from code. An existing pause is kept."""
         with atomic():
             keys = {row.pk: row.key for row in snapshots}
-            # A concurrent sync or edit may have come first.
+            # Check each row again under the lock, because a concurrent sync or edit may have come
+            # first.
             rows = [
                 row for row in lock_schedules(keys) if row.is_in_code and row.key == keys[row.pk]
             ]
@@ -266,7 +269,8 @@ class _Synchronizer:
                 else:
                     writes.append(prepare_pause(row, author, now))
             save_with_audit(writes)
-            # Matching timestamps identify a pause as the sync's if the definition returns.
+            # Use the same timestamp as for the pause. If the definition returns, the matching
+            # timestamps show that the sync paused the schedule.
             Schedule.objects.filter(pk__in=[row.pk for row in rows]).mark_removed_from_code(now)
             audit.record_all(drafts)
 
@@ -289,7 +293,8 @@ class _Synchronizer:
             stored=stored,
             trusted=True,
             fields=_FIELDS,
-            # The definition was validated when it was read. An invalid override must not block it.
+            # Skip validation. The definition was validated when it was read, and an invalid
+            # override must not block the sync.
             exclude=DEFINED_FIELDS,
         )
 

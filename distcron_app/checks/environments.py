@@ -1,4 +1,4 @@
-"""The system checks for restrictions to environments in a process that has no ENVIRONMENT."""
+"""System checks for schedules that are limited to environments while ENVIRONMENT is not set."""
 
 from __future__ import annotations
 
@@ -65,7 +65,10 @@ def _is_limit(value: object) -> bool:
 
 
 def _has_column() -> bool:
-    """Return False before the migration, without a failed query that would end a transaction."""
+    """Return whether the migration that adds the ``environments`` column has been applied.
+
+    This uses introspection, because a failed query would abort the current transaction.
+    """
     connection, table = connections[Schedule.objects.db], Schedule._meta.db_table
     try:
         with connection.cursor() as cursor:
@@ -73,5 +76,5 @@ def _has_column() -> bool:
                 return False
             columns = connection.introspection.get_table_description(cursor, table)
     except DatabaseFailure:
-        return False  # The command reports it when it needs the database.
+        return False  # The running command reports the error itself if it needs the database.
     return any(column.name == "environments" for column in columns)

@@ -56,7 +56,7 @@ LOCK_DATABASE_UNSUITABLE = "distcron.E025"
 SLOW_TIME_LIMIT = "distcron.W010"
 TTL_TOO_SHORT = "distcron.W013"
 ALIAS_IGNORED = "distcron.W015"
-# Retired, do not reuse: E012, E014, W011, W012 and W014.
+# These ids are retired and must not be reused: E012, E014, W011, W012 and W014.
 
 _REDIS_CACHE = "django_redis.cache.RedisCache"
 _CLUSTER_FACTORY = "distcron_app.locks.cluster.ClusterConnectionFactory"
@@ -64,7 +64,7 @@ _CLUSTER_FACTORY = "distcron_app.locks.cluster.ClusterConnectionFactory"
 _TIMEOUT_LIMIT_SECONDS = 1.0
 # A lease is renewed every third of its TTL.
 _RENEWALS_PER_TTL = 3
-# Two instances tolerate no failure, because the quorum needs both.
+# A quorum of two instances would need both, and so tolerate no failure.
 _MIN_INSTANCES = 3
 
 
@@ -90,7 +90,8 @@ def caches_sharing_database(source: str) -> list[str]:
     lock_databases = _databases(
         {"LOCATION": source} if is_url(source) else settings.CACHES.get(source, {})
     )
-    # Any other alias that is named for the locks is assumed to be dedicated to them.
+    # The alias that holds the locks counts only if Django also uses it as a cache. Any other alias
+    # that is configured for the locks is assumed to be dedicated to them.
     in_use = (DEFAULT_CACHE_ALIAS, settings.SESSION_CACHE_ALIAS, settings.CACHE_MIDDLEWARE_ALIAS)
     return [
         alias
@@ -157,7 +158,8 @@ def _check_lock_database(config: Config) -> Iterator[CheckMessage]:
 
 def _check_directory(config: Config) -> Iterator[CheckMessage]:
     if problem := directory_problem(config.lock_path):
-        # A directory that the project did not choose must not block its other commands.
+        # Only warn about the default directory. The project did not choose it, and an error would
+        # block the project's other commands.
         level = Error if config.lock_directory else Warning
         yield level(
             _("DISTCRON['LOCK_DIRECTORY']: %(problem)s. File locks will not work.")
@@ -246,7 +248,8 @@ def _duplicate_server(alias: str, other: str, server: str) -> CheckMessage:
 
 def _check_redis(source: str, *, setting: str = "REDIS_ALIAS") -> Iterator[CheckMessage]:
     if is_url(source):
-        # Without options, parsing the setting has said all there is to say, and without redis-py.
+        # A URL without options was fully validated with the settings, so avoid importing redis-py
+        # to build its pool.
         if urlsplit(source).query:
             yield from _check_pool(source)
     elif source not in settings.CACHES:
@@ -254,7 +257,8 @@ def _check_redis(source: str, *, setting: str = "REDIS_ALIAS") -> Iterator[Check
     elif not is_redis_cache(cache := settings.CACHES[source]):
         yield _backend_without_client(source, cache)
     else:
-        # An unsupported client class would only be reported again by the pool check.
+        # Skip the pool check if the client class is unsupported, as it would only repeat that
+        # error.
         yield from list(_check_client_class(source, cache)) or _check_pool(source)
 
 
@@ -439,7 +443,7 @@ def _parse_location(location: str) -> dict[str, Any]:
     try:
         return dict(redis_connection.parse_url(location))  # type: ignore[no-untyped-call]
     except ValueError:
-        # Reported when the pool is built; here only the host matters.
+        # The pool check reports an invalid URL. Only the host is needed here.
         return {"host": urlsplit(location).hostname or "localhost"}
 
 

@@ -23,7 +23,8 @@ def check_middleware(**kwargs: Any) -> list[CheckMessage]:
         return []
     config = conf.get_config()
     messages: list[CheckMessage] = []
-    # Includes base classes, so that a project can subclass Sentry's middleware.
+    # The loop adds each middleware's base classes, so that a subclass of Sentry's middleware
+    # counts.
     installed = set(config.job_middleware)
     for path in config.job_middleware:
         try:

@@ -1,8 +1,8 @@
 """System checks for project settings. None of them uses the network.
 
 Ids: E00x ``DISTCRON``, W00x other settings, E01x and W01x the lock alias, E02x lock levels, E03x
-schedules defined in code (in ``transfer.sync``), E040 transactional delivery, E060 and W060 job
-middleware, E07x environments.
+schedules defined in code (in ``transfer.from_code``), E040 transactional delivery, E041 relations
+across databases, W050, E051 and I052 task queues, E060 and W060 job middleware, E07x environments.
 """
 
 from __future__ import annotations
@@ -177,7 +177,10 @@ def check_content_security_policy(
 
 
 def _sufficient_sources(directive: str) -> set[str]:
-    """Return the sources that each allow the admin's files. Its tags have nonces since 6.1."""
+    """Return the CSP sources of which any one allows the admin's files.
+
+    A nonce is enough since Django 6.1, where the admin's script and style tags have nonces.
+    """
     has_nonces = django.VERSION >= (6, 1) and directive != "connect-src"
     return {"'self'", "*", "https:", *(["<CSP_NONCE_SENTINEL>"] if has_nonces else [])}
 
@@ -222,7 +225,7 @@ def check_notifications(
 ) -> list[CheckMessage]:
     """Warn if notifications would have no links, or a sender that mail servers reject."""
     if conf.setting_errors():
-        return []  # reported as E001
+        return []  # Invalid settings are reported as E001.
     config = conf.get_config()
     messages: list[CheckMessage] = []
     if (config.notify or config.notify_channels) and not config.site_url:

@@ -20,7 +20,7 @@ from distcron_app.jobs.tasks.sent_tasks import is_allowed
 def check_django_tasks(
     app_configs: Sequence[AppConfig] | None, **kwargs: Any
 ) -> list[CheckMessage]:
-    """Report entries that match no task."""
+    """Warn about entries of ``DJANGO_TASKS`` that match no task."""
     if conf.setting_errors():
         return []
     paths = [job.django_task.module_path for job in registry.all_jobs() if job.django_task]
@@ -37,7 +37,7 @@ def check_django_tasks(
 
 @register("distcron")
 def check_huey_tasks(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> list[CheckMessage]:
-    """Point out the jobs that are Huey tasks. It is no warning, because that may be intended."""
+    """Report jobs that are Huey tasks, as Info rather than Warning since that may be intended."""
     return [
         Info(
             _("Job %r is a Huey task, so its runs succeed once the task is enqueued.") % job.name,

@@ -28,5 +28,5 @@ __all__ = [
     "serialize_finding",
 ]
 
-# A node's banner uses only two of the checks.
+# Import these lazily, because a node's startup banner uses only two of the checks.
 lazy.exports(__name__, {"runner": ["diagnose"], "system_checks": ["run_deployment_checks"]})

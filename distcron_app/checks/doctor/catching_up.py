@@ -18,13 +18,17 @@ from distcron_app.queries.scheduling.dropped_work import (
 )
 
 _CODE = "schedules.catching_up"
-# The length of a catch-up is unknown. Only a policy with a real queue takes this many runs.
+# The length of a catch-up is unknown, so assume this many runs. Only an overlap policy that queues
+# several runs can take them all.
 _BURST = 10
 _WITHOUT_PERIODS = (Schedule.Kind.ONCE, Schedule.Kind.MANUAL)
 
 
 def check_catching_up(config: Config) -> list[Finding]:
-    """Warn if runs are expected back to back, and note the chains that only a backfill affects."""
+    """Warn about schedules that would skip runs when several arrive back to back.
+
+    Chains that only a future backfill would affect are reported as passing, with advice.
+    """
     live = Schedule.objects.here().exclude(state=Schedule.State.EXHAUSTED)
     parents = live.filter(pk__in=ChainLink.objects.values("schedule")).exclude(
         kind__in=_WITHOUT_PERIODS

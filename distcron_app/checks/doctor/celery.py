@@ -1,4 +1,4 @@
-"""The Celery app and broker that this process sends to."""
+"""The health check for the Celery app and broker that this process sends tasks to."""
 
 from __future__ import annotations
 

@@ -56,8 +56,9 @@ WHERE table_schema = DATABASE() AND table_name LIKE 'distcron\\_%'
 UNION SELECT @@character_set_client
 """
 _INDEX_NAME = re.compile(r'(?:INDEX|CONSTRAINT) "(\w+)"')
-# Not filtered by table: names are unique, and with partitioning some indexes are on the first
-# partition. An interrupted concurrent build leaves an invalid index.
+# The query does not filter by table, because index names are unique, and with partitioning some
+# indexes are on the first partition. It leaves out invalid indexes, which an interrupted concurrent
+# build leaves behind.
 _VALID_INDEXES = """
 SELECT relname FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid
 WHERE indisvalid AND relname LIKE 'distcron\\_%' AND pg_table_is_visible(indexrelid)
@@ -90,7 +91,8 @@ def check_database(
         if not pending:
             _run_node_queries(alias)
     except NotSupportedError as error:
-        # Without a driver's error behind it, Django itself refused a server that is too old.
+        # If no driver error caused this exception, Django itself has rejected the server as too
+        # old.
         return None, [_query_failed(error) if error.__cause__ else _too_old(str(error))]
     except (DatabaseError, InterfaceError) as error:
         return None, [_unreachable(str(error)) if is_outage(error) else _query_failed(error)]
@@ -117,7 +119,10 @@ def _read_info(alias: str, clock: Clock) -> DatabaseInfo:
 
 
 def _was_migrated_without_router(alias: str) -> bool:
-    """Return whether a separate database lacks the tables, or ties them to its own user table."""
+    """Return whether a separate database was migrated before the router was set up.
+
+    Such a database lacks distcron's tables, or has foreign keys to its own user table.
+    """
     if alias != db_alias() or not other_user_alias():
         return False
     introspection, table = connections[alias].introspection, ApiToken._meta.db_table
@@ -141,7 +146,7 @@ def _wrong_tables(alias: str) -> Finding:
 def _run_node_queries(alias: str) -> None:
     """Raise DatabaseError if the database rejects the queries by which nodes find work."""
     Schedule.objects.using(alias).due().first()
-    # No run has this id: the statement is checked without reading a long queue.
+    # No run has the id 0, so this checks the statement without reading a long queue.
     Run.objects.using(alias).queued_due().startable().filter(pk=0).first()
 
 
@@ -206,7 +211,8 @@ def _missing_indexes(alias: str) -> list[str]:
             cursor.execute(_VALID_INDEXES)
             existing = {name for (name,) in cursor.fetchall()}
         elif connection.vendor == "sqlite":
-            # Django's introspection would run one query per index.
+            # Read the schema directly, because Django's introspection would run one query per
+            # index.
             cursor.execute("SELECT sql FROM sqlite_master WHERE sql IS NOT NULL")
             existing = set(_INDEX_NAME.findall(" ".join(text for (text,) in cursor.fetchall())))
         else:

@@ -14,7 +14,8 @@ from distcron_app.timetable.text.phrases import group_digits
 
 SLOW_MS = 10.0
 _NEARLY_FULL = 0.9
-# The scheduler loop and the heartbeat thread. Jobs use one more connection per thread.
+# A node has one connection for the scheduler loop and one for the heartbeat thread. Jobs use one
+# more connection per thread.
 _CONNECTIONS_PER_NODE = 2
 
 
@@ -95,7 +96,7 @@ def evaluate_connections(
     """Warn if the nodes could exceed the connection limit. ``slots`` has one entry per node.
 
     Workers may keep ``idle_count`` more connections while all slots are busy, at most one per slot.
-    If it ``has_alerts`` to send, each node keeps one more.
+    With ``has_alerts``, each node keeps one more connection for sending alerts.
     """
     limit = info.number("max_connections") - info.number("superuser_reserved_connections")
     if limit <= 0:
@@ -172,7 +173,7 @@ def _mariadb_durability(info: DatabaseInfo) -> Iterator[Finding]:
 
 
 def _sqlite_durability(info: DatabaseInfo) -> Iterator[Finding]:
-    # 2 is FULL, 3 is EXTRA.
+    # In SQLite's "synchronous" setting, 2 is FULL and 3 is EXTRA.
     if info.number("synchronous") < 2:
         yield _not_durable(
             "database.durability",

@@ -11,7 +11,7 @@ _CODES = {"job": "schedules.job", "definition": "schedules.definition", "sync": 
 
 
 def check_deployed_code() -> list[Finding]:
-    """Report unknown jobs, and definitions that are not in the database as they are in code."""
+    """Report unknown jobs, and definitions in code that differ from the database."""
     return [
         Finding(
             code=_CODES[problem.cause],

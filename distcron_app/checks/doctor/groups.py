@@ -1,4 +1,4 @@
-"""Groups other than the default ones that hold their permissions."""
+"""The health check for other groups that have the permissions of the default groups."""
 
 from __future__ import annotations
 
@@ -15,9 +15,10 @@ from distcron_app.queries.findings import OK, WARNING, Finding
 
 
 def check_groups(config: Config) -> Iterator[Finding]:
-    """List each such group, with a warning if it appears to have replaced a default group.
+    """List the other groups with these permissions, and warn if one replaced a default group.
 
-    A fixture that reuses a default group's primary key renames it and keeps its permissions.
+    A fixture that reuses a default group's primary key renames that group and keeps its
+    permissions.
     """
     if not has_groups():
         return

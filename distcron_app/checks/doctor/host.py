@@ -17,9 +17,9 @@ from distcron_app.queries.findings import OK, WARNING, Finding
 from distcron_app.timetable.text.phrases import group_digits
 
 _MIN_FREE_BYTES = 100 * 1024 * 1024
-# The interpreter, libraries, logs, worker pipes and server connections.
+# A node's own open files: the interpreter, libraries, logs, worker pipes and server connections.
 _FILES_PER_NODE = 128
-# A job's connections and a few files.
+# The allowance for each job: its connections and a few files.
 _FILES_PER_JOB = 8
 
 
@@ -48,14 +48,15 @@ def check_disk(config: Config) -> list[Finding]:
     path = config.lock_path
     existing = next(part for part in (Path(path), *Path(path).parents) if os.path.exists(part))
     files = os.statvfs(existing)
-    # A file system without a fixed inode table reports 0 for both.
+    # A file system without a fixed inode table reports 0 total and 0 free inodes, which means no
+    # limit.
     free_files = files.f_favail if files.f_files else None
     return [evaluate_disk(path, shutil.disk_usage(existing).free, free_files)]
 
 
 def needed_files(config: Config) -> int:
     """Return how many files one process of a node may have open at once."""
-    # A lock file stays open while its lock is held, and a batch is claimed at once.
+    # Each held file lock keeps a file open, and a node takes a whole batch of locks at once.
     locks = config.batch_size if config.effective_lock_backend == "file" else 0
     return _FILES_PER_NODE + _FILES_PER_JOB * config.slots + locks
 
@@ -86,7 +87,8 @@ def evaluate_start_method(
 ) -> Finding:
     """Describe how workers start with ``WORKER_START_METHOD`` set to ``method``.
 
-    Spawning is slow but correct, so it passes, and ``--strict`` keeps its exit code.
+    Spawning is slow but correct, so it is reported as OK and does not change the exit code of
+    ``--strict``.
     """
     if method == "fork" or (method == "auto" and not hazards):
         return Finding(code="host.start_method", level=OK, text=_("workers are forked"))

@@ -12,7 +12,7 @@ from distcron_app.transfer import SchedulerSource, celery_beat, django_q
 from distcron_app.transfer.other_schedulers.source_changes import SourceChanges, find_changes
 
 _COMMANDS = {"import-celery-beat": celery_beat, "import-django-q": django_q}
-_MAX_LISTED = 5  # entries named in one finding
+_MAX_LISTED = 5  # The number of entries that one finding names.
 
 
 def check_imports() -> Iterator[Finding]:
@@ -22,7 +22,7 @@ def check_imports() -> Iterator[Finding]:
         try:
             changes = find_changes(source)
         except (DatabaseError, InterfaceError):
-            raise  # Reported as for the other areas.
+            raise  # The caller reports database errors, in the same way for every area.
         except Exception as error:  # noqa: BLE001 - importing the project's tasks can raise anything
             yield Finding(
                 code="imports.readable",

@@ -1,4 +1,4 @@
-"""Log handlers that would send an email for every failed attempt, besides the alerts."""
+"""The health check for log handlers that would send an email for every failed attempt."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ from distcron_app.queries.findings import WARNING, Finding
 
 
 def check_log_emails() -> list[Finding]:
-    """Report an inherited handler. One on the failure logger itself is meant to send them."""
+    """Warn if the failure logger inherits a handler that sends email.
+
+    A handler on the failure logger itself is not reported, because it was put there on purpose.
+    """
     logger = failure_logger()
     record = FailureRecord("example", 0, "example", 1, "failed", "error", "").record()
     if not (logger.isEnabledFor(record.levelno) and _passes(logger, record)):
@@ -43,7 +46,8 @@ def _inherited_handlers(logger: logging.Logger) -> Iterator[logging.Handler]:
 
 
 def _emails(handler: logging.Handler, record: logging.LogRecord) -> bool:
-    if listener := getattr(handler, "listener", None):  # a QueueHandler, since Python 3.12
+    # Since Python 3.12, a QueueHandler refers to its listener, which has the actual handlers.
+    if listener := getattr(handler, "listener", None):
         sends = any(_emails(each, record) for each in getattr(listener, "handlers", ()))
     elif isinstance(handler, AdminEmailHandler):
         sends = bool(settings.ADMINS)

@@ -23,7 +23,7 @@ def check_long_jobs(config: Config, alive: Sequence[Node]) -> list[Finding]:
         if node.is_here and node.takes_runs and not node.parent_id
         if node.drain_seconds is not None
     }
-    # A deploy does not restart the nodes of a trigger.
+    # Skip the check if a trigger starts the nodes, because a deploy does not restart those.
     if not periods or config.trigger_interval_seconds:
         return []
     tasks = [job.name for job in registry.all_jobs() if job.django_task]
@@ -52,7 +52,7 @@ def check_long_jobs(config: Config, alive: Sequence[Node]) -> list[Finding]:
 
 
 def check_killed_drains() -> list[Finding]:
-    """Name the nodes that were killed while they drained. Their rows are kept for a day."""
+    """Warn about nodes that were killed while draining, which are remembered for a day."""
     killed = Node.objects.killed_while_draining().here().order_by("name")
     names = list(killed.values_list("name", flat=True).distinct())
     finding = Finding(

@@ -61,7 +61,8 @@ def evaluate_trigger(members: Membership, config: Config) -> Finding:
 def _separate_hosts(alive: Sequence[Node], celery_workers: Sequence[Node]) -> set[str]:
     """Return the host names, or none if they are known to belong to containers of one machine.
 
-    Each node holds a pipe in its lock directory, and a pipe works only within one kernel.
+    Each node listens on a pipe in its lock directory, and a pipe works only within one kernel. So
+    if there is a listener for every node, all nodes are on this machine.
     """
     hosts = {node.host for node in alive}
     other_hosts = {worker.host for worker in celery_workers} - hosts
@@ -84,7 +85,8 @@ def evaluate_nodes(alive: Sequence[Node], *, suspect: Sequence[str] = ()) -> lis
                 level=PROBLEM,
                 text=_("no nodes are running"),
                 consequence=_("No jobs can run."),
-                # The parent of a retired node is already trying to start one.
+                # If only retired nodes are alive, their parent process is already trying to start a
+                # new node.
                 fix=_("Check the node's log.")
                 if alive
                 else _("Start a node: python manage.py runscheduler"),

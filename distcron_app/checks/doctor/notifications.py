@@ -31,7 +31,7 @@ def check_notifications(config: Config) -> list[Finding]:
 def check_alerting(config: Config) -> list[Finding]:
     """Report the active schedules whose failures would reach no recipient and no ping.
 
-    In a project without schedules, report that its first ones will have no recipient.
+    If the project has no schedules yet, warn anyway, because new ones would have no recipient.
     """
     if config.notify:
         return []

@@ -34,8 +34,8 @@ from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
 Progress = Callable[[str, float], None]
 
 _PINGS = 200
-_MAX_SAMPLE_SECONDS = 2.0  # caps the default sample if Redis is slow
-_PING_PAUSE_SECONDS = 0.01  # between the pings of a long sample
+_MAX_SAMPLE_SECONDS = 2.0  # Limits the default latency sample if Redis is slow.
+_PING_PAUSE_SECONDS = 0.01  # The wait between the pings of a long sample.
 _PROBE_TTL_MS = 1000
 _CONFIG_KEYS = (
     *("save", "stop-writes-on-bgsave-error", "min-replicas-to-write"),
@@ -98,7 +98,8 @@ class _Prober:
         except _UnusableAlias as error:
             findings.append(_unusable(source, error))
         except redis.ResponseError as error:
-            # With MISCONF, even the health check of a new connection is rejected.
+            # After a failed save, Redis replies with MISCONF even to the health check of a new
+            # connection, so the error can come before the test lock.
             self.reachable.pop(source, None)
             findings.append(_refused(source, str(error)))
         except (redis.RedisError, OSError, LockUnavailable) as error:
@@ -124,7 +125,8 @@ class _Prober:
         samples: list[float] = []
         while (elapsed := self.clock.monotonic() - started) < limit:
             sent_at = self.clock.monotonic()
-            # With MISCONF, PING is rejected too, but the error reply is a valid sample.
+            # After a failed save, Redis also rejects PING with MISCONF. The error reply is still a
+            # valid latency sample.
             _try_command(client.ping)
             samples.append((self.clock.monotonic() - sent_at) * 1000)
             if self.latency_seconds is not None:
@@ -232,7 +234,8 @@ def _has_password(
         return "nopass" not in flags or "off" in flags
     if settings is not None and "requirepass" in settings:
         return bool(settings["requirepass"])
-    # If this client authenticated, it is unknown how the server treats one that does not.
+    # If this client used a password, it is unknown whether the server also accepts clients without
+    # one.
     return None if has_credentials else False
 
 

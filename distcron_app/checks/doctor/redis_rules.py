@@ -89,7 +89,7 @@ def evaluate_version(server: RedisServer) -> list[Finding]:
     version = server.text("valkey_version") or server.text("redis_version")
     params = {"name": name, "version": version, "address": server.address}
     text = _("%(name)s %(version)s at %(address)s") % params
-    # Valkey reports the Redis version that it is compatible with.
+    # Valkey reports the Redis version that it is compatible with in redis_version, so compare that.
     compatible = tuple(int(part) for part in re.findall(r"\d+", server.text("redis_version"))[:2])
     if compatible >= _MIN_MAINTAINED_VERSION:
         return [Finding(code="redis.version", level=OK, subject=server.subject, text=text)]

@@ -117,7 +117,8 @@ def _check_live_nodes(config: Config, info: DatabaseInfo, offset_ms: int) -> lis
     members = read_membership()
     alive = members.live
     growth = take_growth_warnings(alive)
-    # While a separate process has a slot, a shared worker may still hold that slot's connection.
+    # Count extra idle connections. While a separate process uses a slot, a shared worker may still
+    # hold the connection that it opened for that slot.
     idle_count = count_in_separate_processes() if alive and config.connection_idle_seconds else 0
     slots = [node.busy_slots if node.retired_at else node.slots for node in alive]
     offsets = [(node.name, node.clock_offset_ms) for node in alive if not node.retired_at]

@@ -30,13 +30,14 @@ from distcron_app.queries.monitoring.stalls import Verdicts, classify_schedules
 from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.transfer.from_code.deploy_problems import sync_advice
 
-_MAX_RETENTION_CHECKS = 200  # schedules with unlimited retention; each costs an index scan
-_MAX_LISTED = 5  # findings per code, followed by a count of the rest
+# At most this many schedules with unlimited retention are checked, as each costs an index scan.
+_MAX_RETENTION_CHECKS = 200
+_MAX_LISTED = 5  # The findings listed per code; the rest are only counted.
 _RECENT = timedelta(hours=24)
 # Only the latest runs are searched, to bound the cost of the query.
 _RECENT_RUNS = 500_000
 _MAX_CELERY_WAIT = timedelta(minutes=5)
-_MANY_RUNS = 100_000  # above this, a schedule should have a retention limit
+_MANY_RUNS = 100_000  # A schedule with more runs should have a retention limit.
 _MANY_ONE_OFFS = 1000
 
 
@@ -70,7 +71,7 @@ def check_schedules(config: Config) -> list[Finding]:
         *_piled_up_one_offs(config),
         *check_calendars(),
     ]
-    # A schedule that is blocked because it is not synced has been reported above.
+    # Avoid duplicates: schedules that are blocked because they are not synced were reported above.
     reported = {("schedules.sync", key) for key in verdicts.unsynced_keys}
     others = [each for each in check_deployed_code() if (each.code, each.subject) not in reported]
     others += check_environment()

@@ -21,7 +21,7 @@ from distcron_app.queries.locks.types import SESSION_BACKENDS
 def check_shared_locks(config: Config, clock: Clock) -> Iterator[Finding]:
     """Yield a warning for each backend with a foreign lock. May block for two seconds each."""
     backends: dict[str, LockBackend] = {}
-    # Other checks report a backend that is misconfigured or unavailable.
+    # Ignore a backend that is misconfigured or unavailable, because other checks report it.
     for level in level_names(config):
         with contextlib.suppress(ConfigurationError):
             backends |= part_backends(level, config=config)

@@ -32,10 +32,10 @@ _SUPERVISOR_DEFAULT_SECONDS = 10.0
 _SYSTEMD_DEFAULT_SECONDS = 90.0
 _DRAIN_FLAG = re.compile(r"""--drain-seconds[= ]\s*("[^"]*"|'[^']*'|[\w.,:]+)""")
 _WITH_FLAG = re.compile(rf"{_COMMAND}\b.*\s--w(?:i|it|ith)?[=\s]", re.DOTALL)
-# gunicorn's and uvicorn's flags, and gunicorn's default.
+# The graceful shutdown flags of gunicorn and uvicorn, and gunicorn's default timeout.
 _GRACEFUL_FLAG = re.compile(r"--(?:graceful-timeout|timeout-graceful-shutdown)[=\s]+(\d+)")
 _SERVER_DEFAULT_SECONDS = 30.0
-# Both send TERM by default. INT also starts a drain.
+# The signals that start a drain. Supervisor and systemd both send TERM by default.
 _DRAINING_SIGNALS = ("TERM", "INT")
 _SPAN = re.compile(r"([\d.]+)\s*([a-zA-Z]*)")
 _UNITS = {
@@ -121,7 +121,8 @@ def evaluate_service(service: Service, drain_seconds: float) -> Finding:
             text=text,
             consequence=_("The server stops after the drain, so its requests can be cut off."),
             fix=fix,
-            is_advice=True,  # The server's time is an estimate.
+            # This is only advice, because the server's shutdown time is an estimate.
+            is_advice=True,
         )
     if service.stop_seconds > needed:
         return Finding(code="stopping.wait", level=OK, subject=service.name, text=text)
@@ -191,7 +192,8 @@ def _explicit_files(path: str) -> list[Path]:
     explicit = Path(path)
     if explicit.is_dir():
         return sorted([*explicit.rglob("*.conf"), *explicit.rglob("*.ini")])
-    explicit.read_bytes()  # an explicit file must be readable, unlike the default locations
+    # Raise OSError if the file is unreadable. Only files in the default locations may be skipped.
+    explicit.read_bytes()
     return [explicit]
 
 
@@ -200,11 +202,11 @@ def _find_supervisor_services(explicit: Iterable[Path]) -> Iterator[Service]:
         try:
             yield from supervisor_services(_read_text(path))
         except configparser.Error:
-            continue  # Supervisor would reject it too
+            continue  # Supervisor would reject this file too.
 
 
 def _find_systemd_services() -> Iterator[Service]:
-    # The first folder wins, as it does for systemd.
+    # If several directories have a unit of the same name, the first wins, as it does for systemd.
     units = {path.name: path for path in reversed(_files(_SYSTEMD_PATHS))}
     for name, path in units.items():
         drop_ins = sorted(

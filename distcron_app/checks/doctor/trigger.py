@@ -19,15 +19,16 @@ from distcron_app.models.timetables import timetable_of
 from distcron_app.queries.findings import OK, WARNING, Finding
 from distcron_app.queries.scheduling.dropped_work import list_keys
 
-# Enough scheduled times to pass from one hour's minutes to the next, or from a day's hours.
+# The number of scheduled times to compare. It is enough to include the gap from one hour's last
+# minute to the next hour, or from one day's last hour to the next day.
 _SAMPLE_SIZE = 62
-# Daylight saving time shortens a day by up to this.
+# Daylight saving time shortens a day by up to this many seconds.
 _DST_SECONDS = 3600
 _DAY_SECONDS = 86_400
 
 
 def check_trigger(config: Config) -> list[Finding]:
-    """Name the schedules that are more frequent than the trigger, or expire before it."""
+    """Warn about schedules that are more frequent than the trigger, or expire before it."""
     seconds = config.trigger_interval_seconds
     if not seconds:
         return []
@@ -53,7 +54,7 @@ def _is_frequent(seconds: int, now: datetime, columns: tuple[Any, ...]) -> bool:
     try:
         times = list(itertools.islice(_times(timetable_of(columns, None, ""), now), _SAMPLE_SIZE))
     except TimetableError:
-        return False  # reported as invalid
+        return False  # Another check reports the schedule as invalid.
     limit = min(seconds, _DAY_SECONDS - _DST_SECONDS)
     return any((b - a).total_seconds() < limit for a, b in itertools.pairwise(times))
 

@@ -1,4 +1,4 @@
-"""Wait for the nodes of a deploy, which a process manager reports as started while they load."""
+"""Wait for nodes to become ready. A process manager reports them as started while they load."""
 
 from __future__ import annotations
 
@@ -19,10 +19,11 @@ _POLL_SECONDS = 0.5
 
 
 def wait_for_nodes(seconds: float, clock: Clock, on_wait: Callable[[], None]) -> list[Finding]:
-    """Block until the nodes are at work, or for ``seconds``. ``on_wait`` is called at most once.
+    """Block until the nodes are ready, or for ``seconds``. ``on_wait`` is called at most once.
 
-    Return the problem that only a wait can show: all live nodes are stopping, or belong to other
-    environments. The other checks report the rest, including invalid settings and database errors.
+    Return a finding only for the problem that a wait can show: all live nodes are stopping, or
+    belong to other environments. The other checks report everything else, including invalid
+    settings and database errors.
     """
     if setting_errors():
         return []
@@ -56,7 +57,8 @@ def _has_node(members: Membership) -> bool:
 
 
 def _has_settled(members: Membership) -> bool:
-    # A paused node has started, so waiting would not help its queues.
+    # Count the queues of paused nodes as served. A paused node has already started, so waiting
+    # would not help.
     if not _has_node(members) or unserved_queues(members.assigned):
         return False
     if find_old_code(members):

@@ -12,7 +12,11 @@ from distcron_app.scheduler.workers.events import GROWTH_MARK
 
 
 def take_growth_warnings(alive: Iterable[Node]) -> list[Finding]:
-    """Move these reports out of the nodes' loaded alerts, whose other parts fail ``--strict``."""
+    """Return the nodes' memory growth reports as findings, and remove them from ``node.alert``.
+
+    The reports are only advice, whereas the rest of an alert fails ``--strict``. The nodes are
+    changed in memory only.
+    """
     findings = []
     for node in alive:
         others, mark, text = node.alert.partition(GROWTH_MARK)

@@ -261,7 +261,7 @@ def test_each_service_accepts_the_alert_and_the_recovery(make_cluster, stack):
 
 SCRAPE = """
 from datetime import timedelta
-from distcron_app.queries import metrics, run_counts
+from distcron_app.queries.monitoring import metrics, run_counts
 run_counts._COUNT_EVERY = run_counts._SETTLED_AFTER = timedelta()
 print(metrics.exposition(metrics.counter_families(10)), end="")
 """

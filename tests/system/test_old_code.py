@@ -14,7 +14,7 @@ INSTALLED_APPS += ["distcron_app", "shop"]
 DISTCRON = {"HEARTBEAT_SECONDS": 0.5}
 """
 JOBS = """
-from distcron_app.management.cli import code_watch
+from distcron_app.management.node import code_watch
 code_watch.SCAN_SECONDS = 0.1
 """
 

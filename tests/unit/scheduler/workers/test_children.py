@@ -8,7 +8,8 @@ from distcron_app.scheduler.workers import processes
 
 SCRIPT = """
 import os, sys
-from distcron_app.scheduler.workers import children, processes
+from distcron_app.scheduler.workers import processes
+from distcron_app.scheduler.workers.worker_side import children
 
 processes.adopt_orphans()
 if os.fork():

@@ -22,7 +22,7 @@ from benchmarks.peers.running import Peer
 from benchmarks.reporting import progress, read_options, report, show
 from benchmarks.servers import server_versions, until
 from benchmarks.workloads import ERRORS, combine
-from tests.services import RabbitServer
+from tests.services.rabbitmq import RabbitServer
 
 MINIMUM_RATIO = 1.25
 # Celery's default queue, which the benchmark settings list in CELERY_QUEUES.

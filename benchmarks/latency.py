@@ -20,7 +20,7 @@ from benchmarks.figures import machine, target
 from benchmarks.nodes import Nodes
 from benchmarks.reporting import progress, read_options, report, show
 from benchmarks.servers import RedisServer, server_versions
-from tests.services import tcp_proxy
+from tests.services.proxy import tcp_proxy
 
 INTERVALS = (5, 15)
 SCHEDULES_PER_INTERVAL = 5

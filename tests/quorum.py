@@ -10,7 +10,8 @@ import pytest
 
 from distcron_app.locks.redlock import RedlockBackend
 from project.service_urls import cache_settings
-from tests.services import ClockedValkey, TcpProxy, tcp_proxy
+from tests.services.proxy import TcpProxy, tcp_proxy
+from tests.services.redis import ClockedValkey
 
 LOCK_DATABASE = 9
 REJOIN_MS = 60_000

@@ -10,7 +10,7 @@ import redis
 from distcron_app.clock import Clock
 from distcron_app.locks.redis_connection import RedisConnection
 from tests.cost import HANG_SECONDS
-from tests.services import paused_ports
+from tests.services.base import paused_ports
 
 _POLL_SECONDS = 0.01
 

@@ -3,9 +3,9 @@
 from contextlib import ExitStack
 
 from tests.hosts.databases import query
-from tests.mysql import MySQLServer
-from tests.postgres_tools import PostgresReplica
-from tests.services import HOST, postgres_cluster, wait_for
+from tests.services import HOST, wait_for
+from tests.services.mysql import MySQLServer
+from tests.services.postgres import PostgresReplica, postgres_cluster
 
 
 class _Pair(ExitStack):

@@ -8,8 +8,11 @@ import os
 
 import pytest
 
-from tests.mysql import MySQLServer
-from tests.services import BUNDLED_ONLY, MariaServer, NotInstalled, PostgresCluster, RedisServer
+from tests.services import NotInstalled
+from tests.services.base import BUNDLED_ONLY
+from tests.services.mysql import MariaServer, MySQLServer
+from tests.services.postgres import PostgresCluster
+from tests.services.redis import RedisServer
 from tests.tiers import QUICK, selected_tiers
 
 DATABASE_SERVERS = {

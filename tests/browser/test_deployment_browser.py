@@ -11,7 +11,7 @@ from django.contrib.auth.models import User
 from playwright.sync_api import Page, expect
 
 from tests.browser.conftest import OpenContext
-from tests.services import redis_server
+from tests.services.redis import redis_server
 from tests.system.deployment import SERVER_NAME, Deployment
 
 ADD_USER = """

@@ -14,14 +14,9 @@ import pytest
 from playwright.sync_api import BrowserContext, Page
 
 from tests.browser.conftest import OpenContext
-from tests.services import (
-    PostgresCluster,
-    RedisServer,
-    free_port,
-    postgres_cluster,
-    redis_server,
-    wait_for,
-)
+from tests.services import free_port, wait_for
+from tests.services.postgres import PostgresCluster, postgres_cluster
+from tests.services.redis import RedisServer, redis_server
 
 ADD_ROWS = """
 from django.contrib.auth.models import User

@@ -15,19 +15,10 @@ from project.service_urls import cache_settings, database_settings
 from tests.clock import FrozenClock
 from tests.quorum import LOCK_DATABASE, farm, five_valkeys, make_farm
 from tests.redis_timeouts import redis_timeouts
-from tests.services import (
-    MariaServer,
-    PostgresCluster,
-    RedisCluster,
-    RedisServer,
-    SentinelTrio,
-    maria_server,
-    postgres_cluster,
-    redis_cluster,
-    redis_server,
-    sentinel_trio,
-    valkey_server,
-)
+from tests.services.mysql import MariaServer, maria_server
+from tests.services.postgres import PostgresCluster, postgres_cluster
+from tests.services.redis import RedisServer, redis_server, valkey_server
+from tests.services.redis_failover import RedisCluster, SentinelTrio, redis_cluster, sentinel_trio
 
 __all__ = ["LOCK_DATABASE", "farm", "five_valkeys", "make_farm", "redis_timeouts"]
 

@@ -18,7 +18,8 @@ from distcron_app.scheduler.liveness.leases import Grant
 from tests.contracts.conftest import lock_backend
 from tests.contracts.lock_contract import LONG, take
 from tests.quorum import patient, quorum_caches
-from tests.services import HOST, RedisPair, free_port, wait_for
+from tests.services import HOST, free_port, wait_for
+from tests.services.redis_failover import RedisPair
 
 KEY = "{test:lock}:a"
 

@@ -22,7 +22,10 @@ from project.service_urls import database_settings
 from tests.clock import ManualClock
 from tests.contracts.lock_contract import LONG, SHORT, LockContract, elapsed_ms, spawn_node, take
 from tests.cost import hang_guard
-from tests.services import maria_server, pgbouncer, postgres_cluster, tcp_proxy, wait_for
+from tests.services import wait_for
+from tests.services.mysql import maria_server
+from tests.services.postgres import pgbouncer, postgres_cluster
+from tests.services.proxy import tcp_proxy
 
 pytestmark = pytest.mark.tier("ci")
 

@@ -18,7 +18,8 @@ from tests.contracts.conftest import (
     sentinel_caches,
 )
 from tests.contracts.lock_contract import take
-from tests.services import FAILOVER_SECONDS, redis_cluster, wait_for
+from tests.services import wait_for
+from tests.services.redis_failover import FAILOVER_SECONDS, redis_cluster
 
 pytestmark = pytest.mark.tier("ci")
 

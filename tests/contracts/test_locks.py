@@ -25,7 +25,8 @@ from tests.contracts.lock_contract import (
     take,
 )
 from tests.quorum import Farm, patient, quorum_caches
-from tests.services import valkey_server, wait_for
+from tests.services import wait_for
+from tests.services.redis import valkey_server
 
 
 class RedisContract(LockContract):

@@ -28,7 +28,8 @@ from tests.contracts.named_holder import NAME, TTL, count_in_threads, renew_past
 from tests.cost import hang_guard
 from tests.messages import assert_mentions
 from tests.quorum import patient
-from tests.services import tcp_proxy, wait_for
+from tests.services import wait_for
+from tests.services.proxy import tcp_proxy
 from tests.sizes import size
 
 THREAD = "distcron-locks"

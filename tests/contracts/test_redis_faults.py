@@ -20,7 +20,9 @@ from distcron_app.locks.redis import RedisLockBackend
 from distcron_app.locks.redis_clients import get_client
 from tests.contracts.conftest import LOCK_DATABASE, documented_acl
 from tests.contracts.lock_contract import LONG, take
-from tests.services import redis_server, tcp_proxy, wait_for
+from tests.services import wait_for
+from tests.services.proxy import tcp_proxy
+from tests.services.redis import redis_server
 
 KEY = "{test:lock}:schedule:1"
 UNKNOWN = Lease(name="schedule:1", owner_token="f00d", expires_at=0.0)

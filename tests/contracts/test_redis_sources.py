@@ -14,7 +14,7 @@ from distcron_app.conf import get_config, setting_errors
 from distcron_app.errors import LockNotAcquired, LockUnavailable
 from distcron_app.locks import get_backend, lock, wakeup
 from distcron_app.locks.redis_clients import get_client, get_timeouts
-from tests.services import redis_server
+from tests.services.redis import redis_server
 
 pytestmark = pytest.mark.usefixtures("redis_timeouts")
 

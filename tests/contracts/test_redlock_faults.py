@@ -22,7 +22,8 @@ from tests.contracts.lock_contract import LONG, spawn_node, take
 from tests.cost import hang_guard
 from tests.quorum import LOCK_DATABASE, LONG_TIMEOUT_SECONDS, MARKER, patient, quorum_caches
 from tests.quorum_fuzz import Fuzz
-from tests.services import ClockedValkey, wait_for
+from tests.services import wait_for
+from tests.services.redis import ClockedValkey
 
 pytestmark = pytest.mark.tier("ci")
 

@@ -9,8 +9,10 @@ from tests.hosts.databases import database_url
 from tests.hosts.environments import STANDARD, Installer
 from tests.hosts.project import Host
 from tests.hosts.with_server import JOBS, SERVERS, URLS
-from tests.mysql import MySQLServer
-from tests.services import MariaServer, free_port, postgres_cluster, redis_server
+from tests.services import free_port
+from tests.services.mysql import MariaServer, MySQLServer
+from tests.services.postgres import postgres_cluster
+from tests.services.redis import redis_server
 
 
 @pytest.fixture(scope="session")

@@ -4,7 +4,7 @@ import ast
 import json
 from contextlib import ExitStack, contextmanager
 
-from tests.services import redis_server
+from tests.services.redis import redis_server
 
 SURVEY = """
     import importlib, pkgutil

@@ -12,7 +12,8 @@ import pytest
 
 from tests.docs import code_blocks, example
 from tests.hosts.environments import BEAT
-from tests.services import RabbitServer, redis_server
+from tests.services.rabbitmq import RabbitServer
+from tests.services.redis import redis_server
 
 PAGE = "docs/how-to/celery.md"
 SETTINGS = """

@@ -5,7 +5,8 @@ import uuid
 import pytest
 
 from tests.hosts.environments import BEAT
-from tests.services import RabbitServer, redis_server
+from tests.services.rabbitmq import RabbitServer
+from tests.services.redis import redis_server
 
 APP = """
 import os

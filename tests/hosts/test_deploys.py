@@ -10,7 +10,8 @@ from tests.docs import code_blocks, example
 from tests.hosts.releases import FAULTS, GUIDE, JOBS, Releases, localize, program, start_supervisor
 from tests.hosts.web import is_listening
 from tests.hosts.with_server import get, nodes
-from tests.services import HOST, postgres_cluster
+from tests.services import HOST
+from tests.services.postgres import postgres_cluster
 
 RESTART = ("python", "manage.py", "schedulerctl", "restart")
 # With the default policies, a gap in scheduling loses an occurrence.

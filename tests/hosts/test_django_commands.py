@@ -7,7 +7,7 @@ import pytest
 
 from tests.docs import code_blocks
 from tests.hosts.databases import create_database, database_settings
-from tests.postgres_tools import run_tool
+from tests.services.postgres import run_tool
 
 MODELS = """
 from django.db import models

@@ -9,7 +9,7 @@ import pytest
 
 from tests.hosts.databases import create_database
 from tests.hosts.web import Browser, create_admin, serve
-from tests.services import tcp_proxy
+from tests.services.proxy import tcp_proxy
 
 METRICS_TOKEN = "a-token-for-prometheus"
 SETTINGS = f"""

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.mysql import MYSQL_VERSIONS, MySQLServer
+from tests.services.mysql import MYSQL_VERSIONS, MySQLServer
 
 JOBS = """
     from django.db import connection

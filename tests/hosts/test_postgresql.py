@@ -8,8 +8,7 @@ import psycopg
 import pytest
 
 from tests.hosts.databases import create_database, query
-from tests.postgres_tools import PostgresReplica, run_tool
-from tests.services import pgbouncer, postgres_cluster
+from tests.services.postgres import PostgresReplica, pgbouncer, postgres_cluster, run_tool
 
 JOBS = """
     import pathlib

@@ -6,7 +6,7 @@ import pytest
 import redis as redis_py
 
 from tests.docs import code_blocks, example
-from tests.services import redis_server
+from tests.services.redis import redis_server
 
 PAGE = "docs/how-to/removing.md"
 UNINSTALLED = """

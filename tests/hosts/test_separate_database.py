@@ -10,9 +10,9 @@ import pytest
 from tests.docs import code_blocks, example
 from tests.hosts.databases import database_settings, database_url, query
 from tests.hosts.surveys import doctor_codes, quorum_settings
-from tests.postgres_tools import tool_directory
 from tests.receivers import webhook_server
 from tests.separate_database import GUIDE, ROUTER
+from tests.services.postgres import tool_directory
 
 # The project's database and distcron's.
 EVERY_DATABASE = pytest.mark.parametrize(

@@ -13,7 +13,9 @@ from tests.hosts.databases import create_database
 from tests.hosts.web import Browser, create_admin
 from tests.hosts.with_server import ADDRESSES, assert_exits, get, start, wait_for_sleep
 from tests.receivers import webhook_server
-from tests.services import HOST, faketime, tcp_proxy
+from tests.services import HOST
+from tests.services.faketime import faketime
+from tests.services.proxy import tcp_proxy
 
 FAILING_JOB = """
     @job

@@ -11,7 +11,10 @@ from redis import Redis
 
 from tests.hosts.databases import create_database, database_settings, query
 from tests.hosts.environments import Environment
-from tests.services import HOST, RabbitServer, redis_server, tcp_proxy
+from tests.services import HOST
+from tests.services.proxy import tcp_proxy
+from tests.services.rabbitmq import RabbitServer
+from tests.services.redis import redis_server
 
 LIBRARIES = Environment(
     "task-libraries",

@@ -7,7 +7,9 @@ from pathlib import Path
 
 from tests.hosts.environments import Environment
 from tests.replication import PostgresPair
-from tests.services import RedisPair, redis_server, tcp_proxy
+from tests.services.proxy import tcp_proxy
+from tests.services.redis import redis_server
+from tests.services.redis_failover import RedisPair
 
 # The Redis transport of kombu imports "packaging" without requiring it.
 ENVIRONMENT = Environment("storm", ("PyMySQL", "packaging"), extras=("postgres", "celery"))

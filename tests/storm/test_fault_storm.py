@@ -15,8 +15,8 @@ from datetime import UTC, datetime
 import pytest
 
 from distcron_app.scheduler.claiming.slots import REQUEUE_SECONDS
-from tests.mysql import MySQLServer
 from tests.replication import PostgresPair
+from tests.services.mysql import MySQLServer
 from tests.storm.faults import Injector
 from tests.storm.fleet import LEASE_SECONDS, SEED, Fleet
 

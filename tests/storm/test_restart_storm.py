@@ -10,7 +10,8 @@ from distcron_app.scheduler.workers.processes import process_children
 from tests.hosts.databases import create_database
 from tests.hosts.hot_releases import Releases
 from tests.processes import working_in
-from tests.services import postgres_cluster, redis_server
+from tests.services.postgres import postgres_cluster
+from tests.services.redis import redis_server
 from tests.storm.fleet import SEED, send
 
 # Each strikes once while the new node loads, and once when the old one has been retired.

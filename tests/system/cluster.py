@@ -32,7 +32,10 @@ import tzdata
 
 from distcron_app.lifecycle import TRANSITIONS
 from distcron_app.stop_signals import REPEAT_SECONDS
-from tests.services import PostgresCluster, RedisServer, TcpProxy, redis_server, wait_for
+from tests.services import wait_for
+from tests.services.postgres import PostgresCluster
+from tests.services.proxy import TcpProxy
+from tests.services.redis import RedisServer, redis_server
 from tests.system.checker import (
     AttemptRow,
     Evidence,

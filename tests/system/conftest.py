@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.quorum import farm, five_valkeys, make_farm
-from tests.services import PostgresCluster, postgres_cluster
+from tests.services.postgres import PostgresCluster, postgres_cluster
 from tests.system.cluster import Cluster, environment, manage
 from tests.system.database import Database
 

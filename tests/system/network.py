@@ -2,7 +2,7 @@
 
 from urllib.parse import urlsplit
 
-from tests.services import tcp_proxy
+from tests.services.proxy import tcp_proxy
 
 
 def proxied(stack, url):

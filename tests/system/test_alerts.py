@@ -13,7 +13,8 @@ import pytest
 from tests.alert_services import Discord, PagerDuty, Teams, Telegram
 from tests.prometheus import samples_of
 from tests.receivers import mail_server, webhook_server
-from tests.services import redis_server, wait_for
+from tests.services import wait_for
+from tests.services.redis import redis_server
 from tests.system.celery_workers import QUEUE, settings_for, workers
 from tests.system.cluster import PATIENCE_SECONDS, ROOT, manage
 from tests.system.schedulerctl import ctl

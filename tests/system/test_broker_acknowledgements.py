@@ -22,7 +22,11 @@ from distcron_app.testing import run_due
 from tests.celery_apps import forget_celery_apps
 from tests.clock import OffsetClock
 from tests.factories import make_node, make_schedule
-from tests.services import HOST, KafkaServer, RabbitServer, redis_server, tcp_proxy
+from tests.services import HOST
+from tests.services.kafka import KafkaServer
+from tests.services.proxy import tcp_proxy
+from tests.services.rabbitmq import RabbitServer
+from tests.services.redis import redis_server
 
 
 @pytest.fixture(scope="module")

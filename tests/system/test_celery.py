@@ -6,7 +6,11 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.services import KafkaServer, RabbitServer, RedisServer, redis_server, tcp_proxy, wait_for
+from tests.services import wait_for
+from tests.services.kafka import KafkaServer
+from tests.services.proxy import tcp_proxy
+from tests.services.rabbitmq import RabbitServer
+from tests.services.redis import RedisServer, redis_server
 from tests.system.celery_workers import QUEUE, StartWorker, settings_for, workers
 from tests.system.cluster import PATIENCE_SECONDS, Cluster
 

@@ -11,7 +11,8 @@ import pytest
 
 from tests.messages import assert_mentions
 from tests.processes import is_running
-from tests.services import redis_server, wait_for
+from tests.services import wait_for
+from tests.services.redis import redis_server
 from tests.system.celery_workers import QUEUE, workers
 from tests.system.cluster import PATIENCE_SECONDS, lock_key
 from tests.system.network import proxied

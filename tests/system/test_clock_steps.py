@@ -2,7 +2,9 @@
 
 from datetime import UTC, datetime, timedelta
 
-from tests.services import PostgresCluster, faketime, wait_for
+from tests.services import wait_for
+from tests.services.faketime import faketime
+from tests.services.postgres import PostgresCluster
 from tests.system.cluster import PATIENCE_SECONDS, Cluster, environment, manage
 
 DAY = 86_400

@@ -11,7 +11,9 @@ from tests.hosts.databases import query
 from tests.hosts.project import Host
 from tests.receivers import webhook_server
 from tests.replication import MySQLPair, PostgresPair
-from tests.services import HOST, redis_server, tcp_proxy
+from tests.services import HOST
+from tests.services.proxy import tcp_proxy
+from tests.services.redis import redis_server
 
 JOBS = """
     import os

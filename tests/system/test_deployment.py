@@ -17,7 +17,9 @@ from pathlib import Path
 import pytest
 
 from project.demo.site import copy_nginx, make_certificate
-from tests.services import free_port, postgres_cluster, redis_server, wait_for
+from tests.services import free_port, wait_for
+from tests.services.postgres import postgres_cluster
+from tests.services.redis import redis_server
 from tests.system.cluster import PATIENCE_SECONDS
 from tests.system.deployment import METRICS_TOKEN, NGINX, ROOT, SERVER_NAME, Deployment
 

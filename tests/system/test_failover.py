@@ -9,7 +9,9 @@ from datetime import UTC, datetime
 import pytest
 
 from tests.contracts.conftest import LOCK_DATABASE, sentinel_caches
-from tests.services import RedisServer, sentinel_trio, wait_for
+from tests.services import wait_for
+from tests.services.redis import RedisServer
+from tests.services.redis_failover import sentinel_trio
 from tests.system.cluster import LEASE_SECONDS, PATIENCE_SECONDS
 from tests.system.conftest import MakeCluster
 from tests.system.scenarios import under_load

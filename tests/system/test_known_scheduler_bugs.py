@@ -6,7 +6,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from tests.services import PostgresCluster, wait_for
+from tests.services import wait_for
+from tests.services.postgres import PostgresCluster
 from tests.system.cluster import PATIENCE_SECONDS, Cluster, Node, manage, next_second
 from tests.system.conftest import MakeCluster
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from tests.services import redis_server
+from tests.services.redis import redis_server
 from tests.system.celery_workers import QUEUE, settings_for, workers
 from tests.system.cluster import next_second
 from tests.system.conftest import MakeCluster

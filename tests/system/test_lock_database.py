@@ -7,7 +7,7 @@ import signal
 
 import pytest
 
-from tests.services import pgbouncer
+from tests.services.postgres import pgbouncer
 
 EXIT_DEPENDENCY_DOWN = 6
 REASON = "transaction pooler"

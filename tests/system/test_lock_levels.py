@@ -16,7 +16,10 @@ from typing import Any
 
 import pytest
 
-from tests.services import PostgresCluster, RedisServer, TcpProxy, tcp_proxy, wait_for
+from tests.services import wait_for
+from tests.services.postgres import PostgresCluster
+from tests.services.proxy import TcpProxy, tcp_proxy
+from tests.services.redis import RedisServer
 from tests.system.checker import Mark
 from tests.system.cluster import (
     LEASE_SECONDS,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.services import redis_server
+from tests.services.redis import redis_server
 from tests.system.celery_workers import QUEUE, workers
 from tests.system.cluster import next_second
 

@@ -6,7 +6,8 @@ import json
 from datetime import timedelta
 
 from tests.receivers import webhook_server
-from tests.services import redis_server, wait_for
+from tests.services import wait_for
+from tests.services.redis import redis_server
 from tests.system.celery_workers import QUEUE, settings_for, workers
 from tests.system.cluster import PATIENCE_SECONDS, Cluster
 from tests.system.database import Database

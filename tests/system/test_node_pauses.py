@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.services import redis_server, wait_for
+from tests.services import wait_for
+from tests.services.redis import redis_server
 from tests.system.celery_workers import QUEUE, settings_for
 from tests.system.cluster import PATIENCE_SECONDS, next_second
 from tests.system.schedulerctl import ctl

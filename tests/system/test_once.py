@@ -10,7 +10,9 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from tests.receivers import webhook_server
-from tests.services import redis_server, tcp_proxy, wait_for
+from tests.services import wait_for
+from tests.services.proxy import tcp_proxy
+from tests.services.redis import redis_server
 from tests.system.celery_workers import QUEUE, settings_for, workers
 from tests.system.cluster import PATIENCE_SECONDS
 from tests.system.scenarios import wait_for_begin

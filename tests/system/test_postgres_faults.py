@@ -6,7 +6,9 @@ from datetime import UTC, datetime
 
 import pytest
 
-from tests.services import PostgresCluster, tcp_proxy, wait_for
+from tests.services import wait_for
+from tests.services.postgres import PostgresCluster
+from tests.services.proxy import tcp_proxy
 from tests.system.cluster import PATIENCE_SECONDS, SECONDS, Cluster, Node
 
 pytestmark = pytest.mark.usefixtures("default_lease")

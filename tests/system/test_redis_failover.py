@@ -17,7 +17,8 @@ from tests.contracts.conftest import (
 )
 from tests.contracts.lock_contract import take
 from tests.quorum import patient
-from tests.services import HOST, RedisPair, free_port, redis_cluster, sentinel_trio, wait_for
+from tests.services import HOST, free_port, wait_for
+from tests.services.redis_failover import RedisPair, redis_cluster, sentinel_trio
 from tests.system.cluster import PATIENCE_SECONDS
 from tests.system.scenarios import wait_for_begin
 

@@ -10,7 +10,9 @@ import pytest
 
 from distcron_app.management.cli.exits import DEPENDENCY_DOWN
 from tests.messages import assert_mentions
-from tests.services import RedisServer, TcpProxy, wait_for
+from tests.services import wait_for
+from tests.services.proxy import TcpProxy
+from tests.services.redis import RedisServer
 from tests.system.cluster import PATIENCE_SECONDS, SECONDS, Cluster
 from tests.system.scenarios import SCHEDULES, SLOW_SCHEDULES, under_load
 from tests.system.schedulerctl import ctl

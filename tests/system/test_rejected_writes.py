@@ -4,7 +4,8 @@ import json
 
 import pytest
 
-from tests.services import MariaServer, wait_for
+from tests.services import wait_for
+from tests.services.mysql import MariaServer
 from tests.system.cluster import PATIENCE_SECONDS, Cluster, Node, environment, manage, next_second
 
 REJECT = """

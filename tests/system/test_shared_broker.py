@@ -4,7 +4,9 @@ import json
 
 import pytest
 
-from tests.services import RabbitServer, redis_server, wait_for
+from tests.services import wait_for
+from tests.services.rabbitmq import RabbitServer
+from tests.services.redis import redis_server
 from tests.system.celery_workers import QUEUE, settings_for, workers
 from tests.system.cluster import PATIENCE_SECONDS
 

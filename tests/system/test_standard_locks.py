@@ -18,15 +18,10 @@ from typing import Any
 import pytest
 
 from tests.messages import assert_mentions
-from tests.services import (
-    ClockedValkey,
-    RedisServer,
-    TcpProxy,
-    faketime,
-    redis_server,
-    tcp_proxy,
-    wait_for,
-)
+from tests.services import wait_for
+from tests.services.faketime import faketime
+from tests.services.proxy import TcpProxy, tcp_proxy
+from tests.services.redis import ClockedValkey, RedisServer, redis_server
 from tests.system.cluster import PATIENCE_SECONDS, ROOT, Cluster, Node, lock_key, next_second
 from tests.system.conftest import MakeCluster
 from tests.system.scenarios import held_by, under_load, wait_for_begin

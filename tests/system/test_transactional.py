@@ -8,7 +8,8 @@ import time
 
 import pytest
 
-from tests.services import PostgresCluster, wait_for
+from tests.services import wait_for
+from tests.services.postgres import PostgresCluster
 from tests.system.cluster import PATIENCE_SECONDS, Cluster, next_second
 from tests.system.scenarios import assert_continues_under_a_new_id, held_by, wait_for_begin
 

@@ -12,8 +12,9 @@ from distcron_app.clock import utc_now
 from distcron_app.database.prepared import execute_prepared
 from distcron_app.lifecycle.celery_dispatch import start_if_ready
 from distcron_app.models import Run
-from tests import services
 from tests.factories import make_node, make_run, make_schedule
+from tests.services import HOST
+from tests.services.postgres import PostgresCluster, pgbouncer
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.databases("postgresql")]
 
@@ -142,11 +143,9 @@ def test_server_side_binding_works():
 @pytest.mark.tier("ci")
 def test_nothing_is_prepared_in_a_session_that_pgbouncer_shares():
     with (
-        services.PostgresCluster() as server,
-        services.pgbouncer(server.port, "default_pool_size = 1", pool_mode="transaction") as pooler,
-        other_connection(
-            HOST=services.HOST, PORT=pooler.port, NAME="distcron", USER="postgres"
-        ) as other,
+        PostgresCluster() as server,
+        pgbouncer(server.port, "default_pool_size = 1", pool_mode="transaction") as pooler,
+        other_connection(HOST=HOST, PORT=pooler.port, NAME="distcron", USER="postgres") as other,
     ):
         assert [add_one(other, number) for number in range(3)] == [1, 2, 3]
         with other.cursor() as cursor:

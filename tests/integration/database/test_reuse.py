@@ -18,8 +18,8 @@ from distcron_app.database.reuse import hooks
 from distcron_app.jobs.context import use_context
 from distcron_app.jobs.execution import connections as job_connections
 from distcron_app.scheduler.workers.fork_safety import forking
-from tests import services
-from tests.services import wait_for
+from tests.services import HOST, wait_for
+from tests.services.postgres import PostgresCluster, pgbouncer
 from tests.unit.jobs.registered_jobs import assignment
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
@@ -541,10 +541,10 @@ def test_forked_child_does_not_inherit_an_idle_connection(start):
 @pytest.mark.tier("ci")
 def test_shared_session_behind_pgbouncer_is_not_reset(start):
     with (
-        services.PostgresCluster() as server,
-        services.pgbouncer(server.port, "default_pool_size = 1", pool_mode="transaction") as pooler,
+        PostgresCluster() as server,
+        pgbouncer(server.port, "default_pool_size = 1", pool_mode="transaction") as pooler,
     ):
-        worker = start(HOST=services.HOST, PORT=pooler.port, NAME="distcron", USER="postgres")
+        worker = start(HOST=HOST, PORT=pooler.port, NAME="distcron", USER="postgres")
         worker.query("SET work_mem = '77MB'")
         assert worker.session().closed
         assert worker.query("SHOW work_mem") == "77MB"

@@ -33,7 +33,9 @@ from project.service_urls import cache_settings
 from tests.factories import make_invoice_schedule, make_node, make_past_run
 from tests.integration.schedulerctl import Answer, ctl
 from tests.messages import has_terms
-from tests.services import RedisServer, postgres_cluster, redis_server, wait_for
+from tests.services import wait_for
+from tests.services.postgres import postgres_cluster
+from tests.services.redis import RedisServer, redis_server
 
 ROOT = Path(__file__).resolve().parents[3]
 DOCTOR_PAGE = (ROOT / "docs/reference/doctor.md").read_text()

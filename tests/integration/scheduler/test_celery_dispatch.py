@@ -41,7 +41,8 @@ from distcron_app.scheduler.celery.publisher import CeleryPublisher
 from distcron_app.scheduler.celery.sender import Sender
 from tests.celery_apps import forget_celery_apps
 from tests.factories import make_node, make_run, make_schedule
-from tests.services import valkey_server, wait_for
+from tests.services import wait_for
+from tests.services.redis import valkey_server
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

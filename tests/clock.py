@@ -4,6 +4,7 @@ import re
 from datetime import UTC, datetime, timedelta
 
 from distcron_app.clock import Clock
+from distcron_app.database.instants import database_now
 
 # Per vendor: the SQL that reads the server's clock, and the literal that replaces it.
 _CLOCK_SQL = {
@@ -58,3 +59,11 @@ class FrozenClock(Clock):
         pattern, literal = _CLOCK_SQL[context["connection"].vendor]
         now = literal.format(f"{self.now():%Y-%m-%d %H:%M:%S.%f}")
         return execute(re.sub(pattern, now, sql, flags=re.IGNORECASE), params, many, context)
+
+
+def days_ago(days):
+    return database_now() - timedelta(days=days)
+
+
+def utc(text: str) -> datetime:
+    return datetime.fromisoformat(text).replace(tzinfo=UTC)

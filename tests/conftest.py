@@ -11,6 +11,8 @@ from django.db import connection, connections
 from hypothesis import HealthCheck, settings
 
 from distcron_app.db import is_separate
+from distcron_app.jobs import registry
+from tests.code import Code
 from tests.management.commands.flush import remember_initial_rows
 from tests.separate_database import allow_both_databases
 from tests.tiers import uses_database
@@ -81,3 +83,15 @@ def django_db_setup(request, django_db_setup, django_db_blocker):
     if any(map(uses_database, request.session.items)):
         with django_db_blocker.unblock():
             remember_initial_rows()
+
+
+@pytest.fixture
+def code(monkeypatch: pytest.MonkeyPatch) -> Code:
+    """Replace the project's schedules in code with those that the test defines."""
+    return Code(monkeypatch)
+
+
+@pytest.fixture
+def own_registry(monkeypatch):
+    """Forget the jobs that the test registers."""
+    monkeypatch.setattr(registry, "_jobs", dict(registry._jobs))

@@ -11,7 +11,7 @@ from django.contrib.auth.models import Permission, User
 
 from distcron_app import __version__, job
 from distcron_app.database.instants import database_now
-from distcron_app.models import Node, Run, Schedule
+from distcron_app.models import Node, Run, RunOutput, Schedule
 
 # The permissions of a user who can read the dashboard.
 VIEWS = ("view_dashboard", "view_schedule", "view_run", "view_node")
@@ -119,3 +119,12 @@ def make_user(*perms: str, **values: Any) -> User:
         ids = {f"{app_label}.{codename}": pk for app_label, codename, pk in rows}
         user.user_permissions.add(*(ids[p if "." in p else f"distcron.{p}"] for p in perms))
     return user
+
+
+def make_manual_schedule(**values: Any) -> Schedule:
+    """Return a schedule that has no scheduled times."""
+    return make_schedule(kind="manual", cron="", **values)
+
+
+def write_output(run: Run, text: str) -> None:
+    RunOutput.objects.update_or_create(run=run, defaults={"output": text})

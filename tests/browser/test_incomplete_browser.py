@@ -13,7 +13,7 @@ from playwright.sync_api import Page, expect
 from distcron_app.forms.repeat.controls import KINDS
 from tests.browser.conftest import SignIn, addresses, choose_weekdays
 from tests.factories import make_schedule
-from tests.integration.admin.form_data import url
+from tests.integration.admin.schedule_pages import url
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -17,6 +17,7 @@ from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import AuditEntry, Node, Run, Schedule
 from distcron_app.operations import batches
 from tests.browser.conftest import SignIn, tab_to
+from tests.browser.tables import row
 from tests.factories import make_past_run, make_schedule
 from tests.integration.scheduler.members import Member
 from tests.messages import assert_mentions
@@ -27,10 +28,6 @@ pytestmark = pytest.mark.django_db(transaction=True)
 @pytest.fixture
 def page(sign_in: SignIn, rows: dict[str, Any]) -> Page:
     return sign_in().new_page()
-
-
-def row(page: Page, text: str) -> Any:
-    return page.locator("tbody tr").filter(has_text=text)
 
 
 def test_run_now_is_one_run_after_a_double_click_back_and_a_reload(page: Page) -> None:

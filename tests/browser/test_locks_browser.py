@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from playwright.sync_api import Page
 
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Run, Schedule
 from tests.browser.conftest import LOOKS, SignIn
+from tests.browser.tables import row
 from tests.integration.lock_rows import hold, is_held, redis_locks, remove_ttl
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -31,10 +31,6 @@ def locked(rows: dict[str, Any]) -> Iterator[dict[str, Any]]:
         hold("name:orphan", "d" * 32, holder="", namespace=namespace)
         remove_ttl("name:orphan", namespace)
         yield rows
-
-
-def row(page: Page, text: str) -> Any:
-    return page.locator("tbody tr").filter(has_text=text)
 
 
 def test_user_views_and_releases_locks(sign_in: SignIn, locked: dict[str, Any]) -> None:

@@ -11,7 +11,7 @@ from playwright.sync_api import Page, expect
 from distcron_app.models import Schedule
 from tests.browser.conftest import SignIn
 from tests.factories import make_run, make_schedule
-from tests.integration.admin.form_data import url
+from tests.integration.admin.schedule_pages import url
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

@@ -8,7 +8,9 @@ from tests.docs import example
 from tests.hosts.databases import database_url
 from tests.hosts.environments import STANDARD, Installer
 from tests.hosts.project import Host
+from tests.hosts.surveys import quorum_settings
 from tests.hosts.with_server import JOBS, SERVERS, URLS
+from tests.receivers import webhook_server
 from tests.services import free_port
 from tests.services.mysql import MariaServer, MySQLServer
 from tests.services.postgres import postgres_cluster
@@ -109,3 +111,15 @@ def make_site(make_host):
 @pytest.fixture
 def port():
     return free_port()
+
+
+@pytest.fixture
+def webhook():
+    with webhook_server() as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def quorum():
+    with quorum_settings() as settings:
+        yield settings

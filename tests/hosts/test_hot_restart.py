@@ -13,7 +13,6 @@ from tests.hosts.hot_releases import Releases
 from tests.hosts.web import is_listening
 from tests.hosts.with_server import assert_exits, get, nodes, wait_for_sleep
 from tests.processes import is_running
-from tests.receivers import webhook_server
 from tests.services import HOST
 
 SECRET = "kq7Zp2VwX9mB4tRc"
@@ -38,12 +37,6 @@ URLS = """
     from django.conf import settings
     urlpatterns += [path("release", lambda request: HttpResponse(settings.BASE_DIR.name))]
 """
-
-
-@pytest.fixture
-def webhook():
-    with webhook_server() as server:
-        yield server
 
 
 @pytest.fixture

@@ -2,9 +2,7 @@
 
 from pathlib import Path
 
-import pytest
-
-from tests.hosts.surveys import broken_pages, doctor_codes, quorum_settings
+from tests.hosts.surveys import broken_pages, doctor_codes
 
 JOBS = """
     import asyncio, subprocess, time
@@ -28,12 +26,6 @@ JOBS = """
 
 
 MACOS = {"PYTHONPATH": str(Path(__file__).parent / "simulation")}
-
-
-@pytest.fixture(scope="module")
-def quorum():
-    with quorum_settings() as settings:
-        yield settings
 
 
 def test_macos_runs_jobs_and_serves_pages(make_host, quorum):

@@ -10,7 +10,7 @@ from packaging.requirements import Requirement
 from packaging.version import Version
 
 from tests.hosts.environments import ROOT, Environment
-from tests.hosts.surveys import broken_pages, quorum_settings
+from tests.hosts.surveys import broken_pages
 from tests.services import free_port
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
@@ -59,12 +59,6 @@ END:VEVENT
 END:VCALENDAR
 """
 LEVELS = {"standard": ["redis"], "quorum": ["redlock"], "critical": ["redlock", "database"]}
-
-
-@pytest.fixture(scope="module")
-def quorum():
-    with quorum_settings() as settings:
-        yield settings
 
 
 @pytest.fixture(scope="module", params=ENVIRONMENTS)

@@ -6,7 +6,7 @@ import signal
 import pytest
 
 from tests.hosts.with_server import documented, get, nodes, start
-from tests.receivers import mail_server, webhook_server
+from tests.receivers import mail_server
 
 FAILING_CHECK = """
     from django.conf import settings
@@ -21,12 +21,6 @@ FAILING_CHECK = """
 @pytest.fixture
 def mail():
     with mail_server() as server:
-        yield server
-
-
-@pytest.fixture
-def webhook():
-    with webhook_server() as server:
         yield server
 
 

@@ -14,6 +14,7 @@ from distcron_app.db import connection
 from distcron_app.locks import close_backends
 from distcron_app.views.cache import clear_caches
 from tests.clock import FrozenClock
+from tests.integration.lock_rows import redis_locks
 from tests.redis_timeouts import redis_timeouts
 
 __all__ = ["redis_timeouts"]
@@ -90,3 +91,10 @@ def frozen_clock(monkeypatch):
     monkeypatch.setattr(Clock, "monotonic", lambda self: clock.monotonic())
     with connection.execute_wrapper(clock.execute):
         yield clock
+
+
+@pytest.fixture
+def namespace() -> Iterator[str]:
+    """Use the test Redis for locks, and return their unique namespace."""
+    with redis_locks() as used:
+        yield used

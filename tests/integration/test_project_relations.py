@@ -1,7 +1,7 @@
 """Every way to delete a row applies the ``on_delete`` of the project's relations to it."""
 
 import pickle
-from datetime import date, timedelta
+from datetime import date
 
 import pytest
 from django.apps import apps
@@ -20,7 +20,6 @@ from django.urls import clear_url_caches, include, path
 
 from distcron_app import lifecycle, notifications, operations, schedules
 from distcron_app.admin import ScheduleAdmin
-from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import nodes
 from distcron_app.lifecycle.history import expired_runs
 from distcron_app.models import (
@@ -38,12 +37,13 @@ from distcron_app.models import (
     relations,
 )
 from distcron_app.scheduler.housekeeping import pruner
-from tests.clock import ManualClock
+from tests.clock import ManualClock, days_ago
 from tests.factories import make_node, make_run, make_schedule, make_user
 from tests.integration.api_client import client_for
 from tests.integration.lifecycle.history import fill
 from tests.integration.partitioned import partition_as_if_earlier
 from tests.integration.schedulerctl import ctl
+from tests.integration.stored_schedules import schedule_keys
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -109,10 +109,6 @@ def project():
 
 def exists(row):
     return type(row)._base_manager.filter(pk=row.pk).exists()
-
-
-def keys():
-    return set(Schedule.objects.values_list("key", flat=True))
 
 
 def deleter(*, of=None):
@@ -181,7 +177,7 @@ class TestSchedules:
         project.invoice(schedule, on_delete)
         for delete in INTERFACES:
             assert "Invoices (1): paid" in delete(user, schedule), delete
-        assert keys() == {"close"}
+        assert schedule_keys() == {"close"}
         assert not AuditEntry.objects.filter(verb="delete").exists()
 
     @pytest.mark.parametrize("format", ["json", "xml"])
@@ -208,7 +204,7 @@ class TestSchedules:
             by_dashboard(make_user(is_superuser=True), Schedule.objects.get())
         finally:
             pre_delete.disconnect(remove, sender=Schedule)
-        assert keys() == set()
+        assert schedule_keys() == set()
 
     @pytest.mark.every_database
     def test_an_unrelated_receiver_does_not_hide_a_refusal(self, project):
@@ -229,7 +225,7 @@ class TestSchedules:
         finally:
             post_delete.disconnect(ignore)
         assert caught.value.protected_objects == {invoice}
-        assert keys() == {"close"}
+        assert schedule_keys() == {"close"}
         assert AuditEntry.objects.filter(verb="delete").count() == 1
 
     @pytest.mark.parametrize("delete", [by_python, by_apply])
@@ -287,7 +283,7 @@ class TestSchedules:
         kept, user = make_schedule("d-kept"), make_user(is_superuser=True)
         project.invoice(kept, models.PROTECT)
         confirm(browser(user), "/admin/distcron/schedule/act/delete/", kept, make_schedule("d-1"))
-        assert keys() == {"d-kept"}
+        assert schedule_keys() == {"d-kept"}
         make_schedule("d-2")
         for flag in ("--dry-run", "--yes"):
             answer = ctl("delete", "d-kept", "d-2", "--reason=old", "--json", flag)
@@ -298,7 +294,7 @@ class TestSchedules:
         for dry_run in (True, False):
             changes = schedules.apply([], remove_others="d-", dry_run=dry_run)
             assert changes == schedules.Changes(removed=("d-3",), protected=("d-kept",))
-        assert keys() == {"d-kept"}
+        assert schedule_keys() == {"d-kept"}
 
     def test_errors_of_the_apis(self, project):
         invoice = project.invoice(make_schedule("close"), models.PROTECT)
@@ -439,12 +435,8 @@ class TestKindsOfRelation:
         assert not queries
 
 
-def ago(days):
-    return database_now() - timedelta(days=days)
-
-
 def expired(count, **limits):
-    fill([make_schedule(**limits)], count, ago(2 if limits else 400))
+    fill([make_schedule(**limits)], count, days_ago(2 if limits else 400))
     return list(Run.objects.order_by("pk"))
 
 
@@ -506,11 +498,13 @@ class TestPruning:
     @pytest.mark.parametrize("on_delete", handlers("PROTECT", "SET_NULL"))
     @pytest.mark.parametrize("model", [Node, Notification, Backfill])
     def test_other_tables(self, project, model, on_delete):
-        at, schedule = ago(400), make_schedule()
+        at, schedule = days_ago(400), make_schedule()
         create, prune = {
             Node: (lambda: make_node(state="dead", heartbeat_age_seconds=1e6), nodes.prune_nodes),
             Notification: (
-                lambda: Notification.objects.create(schedule=schedule, at=ago(400), planned_at=at),
+                lambda: Notification.objects.create(
+                    schedule=schedule, at=days_ago(400), planned_at=at
+                ),
                 notifications.prune_notifications,
             ),
             Backfill: (
@@ -535,15 +529,17 @@ class TestPruning:
     def test_a_one_off_with_a_protected_run_stays(self, project, settings):
         settings.DISTCRON = {**settings.DISTCRON, "KEEP_ONE_OFF_DAYS": 7}
         for key in ("kept", "old"):
-            schedule = make_schedule(key, kind="once", cron="", run_at=ago(-1))
-            make_run(schedule, scheduled_at=ago(10), due_at=ago(10), finished_at=ago(10))
+            schedule = make_schedule(key, kind="once", cron="", run_at=days_ago(-1))
+            make_run(
+                schedule, scheduled_at=days_ago(10), due_at=days_ago(10), finished_at=days_ago(10)
+            )
         Schedule.objects.update(
-            state="exhausted", next_run_at=None, run_at=ago(10), updated_at=ago(10)
+            state="exhausted", next_run_at=None, run_at=days_ago(10), updated_at=days_ago(10)
         )
         project.invoice(Run.objects.get(schedule__key="kept"), models.PROTECT)
         assert ctl("prune", "--dry-run", "--json").data["prunable_one_offs"] == 1
         prune_as_node()
-        assert keys() == {"kept"}
+        assert schedule_keys() == {"kept"}
 
     @pytest.mark.ci_cases(1)
     @pytest.mark.databases("postgresql")
@@ -556,9 +552,11 @@ class TestPruning:
             schedule = make_schedule()
             run, _other, newest = (
                 make_run(schedule, scheduled_at=at, due_at=at, finished_at=at)
-                for at in (ago(9), ago(9), ago(1))
+                for at in (days_ago(9), days_ago(9), days_ago(1))
             )
-            attempt = Attempt.objects.create(run=run, number=1, fencing_token=1, ended_at=ago(9))
+            attempt = Attempt.objects.create(
+                run=run, number=1, fencing_token=1, ended_at=days_ago(9)
+            )
             invoice = project.invoice(
                 attempt if to_attempt else run, on_delete, db_constraint=to_attempt
             )

@@ -10,7 +10,9 @@ from typing import Any
 import pytest
 
 from tests.quorum import farm, five_valkeys, make_farm
+from tests.receivers import webhook_server
 from tests.services.postgres import PostgresCluster, postgres_cluster
+from tests.services.rabbitmq import RabbitServer
 from tests.system.cluster import Cluster, environment, manage
 from tests.system.database import Database
 
@@ -93,3 +95,14 @@ def _with_lease(request: pytest.FixtureRequest, options: dict[str, Any]) -> dict
     if "default_lease" not in request.fixturenames:
         return options
     return {**options, "config": {"NODE_LEASE_SECONDS": 15, **options.get("config", {})}}
+
+
+@pytest.fixture
+def hook(stack):
+    return stack.enter_context(webhook_server())
+
+
+@pytest.fixture(scope="module")
+def rabbit() -> Iterator[RabbitServer]:
+    with RabbitServer() as server:
+        yield server

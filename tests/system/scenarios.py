@@ -52,3 +52,19 @@ def under_load(cluster: Cluster, count: int) -> list[Node]:
         cluster.add(f"slow-{number}", "nap", every=1, arguments={"seconds": 1.4})
     cluster.wait_for_run(state="succeeded")
     return nodes
+
+
+def wait(condition, what):
+    """Wait for a condition with the patience that real nodes need."""
+    return wait_for(condition, PATIENCE_SECONDS, what)
+
+
+def marks(cluster, kind):
+    """Return the jobs' trace records of one kind."""
+    return [mark for mark in cluster.marks() if mark.kind == kind]
+
+
+def alerts(cluster: Cluster) -> list[str]:
+    """Return the alert of each active node."""
+    rows = cluster.database.rows("SELECT alert FROM distcron_node WHERE state = 'active'")
+    return [row["alert"] for row in rows]

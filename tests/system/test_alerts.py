@@ -13,10 +13,10 @@ import pytest
 from tests.alert_services import Discord, PagerDuty, Teams, Telegram
 from tests.prometheus import samples_of
 from tests.receivers import mail_server, webhook_server
-from tests.services import wait_for
 from tests.services.redis import redis_server
 from tests.system.celery_workers import QUEUE, settings_for, workers
-from tests.system.cluster import PATIENCE_SECONDS, ROOT, manage
+from tests.system.cluster import ROOT, manage
+from tests.system.scenarios import wait
 from tests.system.schedulerctl import ctl
 
 DAY = 86_400
@@ -24,18 +24,9 @@ SHORTENED = {"MISFIRE_GRACE_SECONDS": 2, "NOTIFY_GATHER_SECONDS": 0, "DRAIN_SECO
 
 
 @pytest.fixture
-def hook(stack):
-    return stack.enter_context(webhook_server())
-
-
-@pytest.fixture
 def cluster(make_cluster, hook):
     channels = {"ops": {"webhook": hook.url}}
     return make_cluster(config={**SHORTENED, "NOTIFY_CHANNELS": channels, "NOTIFY": ["ops"]})
-
-
-def wait(condition, what):
-    wait_for(condition, PATIENCE_SECONDS, what)
 
 
 def wait_for_alert(hook, key, event):

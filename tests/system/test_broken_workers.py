@@ -3,18 +3,13 @@
 import pytest
 
 from tests.receivers import webhook_server
-from tests.services import wait_for
-from tests.system.cluster import PATIENCE_SECONDS
+from tests.system.scenarios import wait
 
 HOURLY = {"every": 3600}
 
 
 def node_alert(cluster, node):
     return cluster.node_row(node.ids()[-1])["alert"]
-
-
-def wait(condition, what):
-    return wait_for(condition, PATIENCE_SECONDS, what)
 
 
 def wait_until_blocking(cluster, key):

@@ -25,14 +25,7 @@ from tests.factories import make_node, make_schedule
 from tests.services import HOST
 from tests.services.kafka import KafkaServer
 from tests.services.proxy import tcp_proxy
-from tests.services.rabbitmq import RabbitServer
 from tests.services.redis import redis_server
-
-
-@pytest.fixture(scope="module")
-def rabbit():
-    with RabbitServer() as server:
-        yield server
 
 
 @pytest.fixture(params=["kafka", "rabbit", "redis"])

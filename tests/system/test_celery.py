@@ -21,12 +21,6 @@ def broker() -> Iterator[RedisServer]:
         yield server
 
 
-@pytest.fixture(scope="module")
-def rabbit() -> Iterator[RabbitServer]:
-    with RabbitServer() as server:
-        yield server
-
-
 @pytest.fixture
 def cluster(make_cluster: Callable[..., Cluster], broker: RedisServer) -> Cluster:
     return make_cluster(**settings_for(broker.url))

@@ -11,12 +11,12 @@ import pytest
 
 from tests.messages import assert_mentions
 from tests.processes import is_running
-from tests.services import wait_for
 from tests.services.redis import redis_server
 from tests.system.celery_workers import QUEUE, workers
-from tests.system.cluster import PATIENCE_SECONDS, lock_key
+from tests.system.cluster import lock_key
 from tests.system.network import proxied
 from tests.system.next_release import NEXT_RELEASE
+from tests.system.scenarios import marks, wait
 from tests.system.schedulerctl import ctl
 
 POOLS = ["prefork", "threads", "gevent", "solo"]
@@ -55,14 +55,6 @@ def add_until_gate(cluster, key, job, **values):
     return add(cluster, key, job, arguments={"gate": str(cluster.gate())}, **values)
 
 
-def marks(cluster, kind):
-    return [mark for mark in cluster.marks() if mark.kind == kind]
-
-
-def until(condition, what):
-    return wait_for(condition, PATIENCE_SECONDS, what)
-
-
 def copy_of(message):
     copy = json.loads(message)
     copy["properties"]["delivery_tag"] = str(uuid.uuid4())
@@ -71,7 +63,7 @@ def copy_of(message):
 
 def reported_pids(cluster, key):
     run_id = cluster.wait_for_run(key)["id"]
-    message = until(lambda: cluster.run(run_id)["progress_message"], "the job's pids")
+    message = wait(lambda: cluster.run(run_id)["progress_message"], "the job's pids")
     return [int(pid) for pid in message.split()]
 
 
@@ -85,7 +77,7 @@ def test_duplicate_messages_change_nothing(cluster, broker, start_worker, stack,
         )
         for level in LEVELS
     }
-    until(lambda: redis.llen(QUEUE) == len(LEVELS), "the messages")
+    wait(lambda: redis.llen(QUEUE) == len(LEVELS), "the messages")
     messages = {
         json.loads(each)["headers"]["id"].split("-")[1]: each for each in redis.rpop(QUEUE, 9)
     }
@@ -98,11 +90,11 @@ def test_duplicate_messages_change_nothing(cluster, broker, start_worker, stack,
         with psycopg.connect(cluster.database.url) as blocker:
             blocker.execute("SELECT 1 FROM distcron_run WHERE id = %s FOR UPDATE", [run["id"]])
             redis.lpush(QUEUE, *[copy_of(messages[str(run["id"])]) for _ in range(COPIES)])
-            until(lambda: cluster.database.rows(WAITING), "a start that waits")
+            wait(lambda: cluster.database.rows(WAITING), "a start that waits")
         running = cluster.wait_for_run(level, state="running")
-        until(lambda number=number: len(marks(cluster, "begin")) > number, "the job")
+        wait(lambda number=number: len(marks(cluster, "begin")) > number, "the job")
         redis.lpush(QUEUE, *[copy_of(messages[str(run["id"])]) for _ in range(COPIES)])
-        until(lambda run=run: dropped_copies(started, run), "a duplicate to be dropped")
+        wait(lambda run=run: dropped_copies(started, run), "a duplicate to be dropped")
 
         assert lock_owner(cluster, level, ids[level]) == running["owner_token"]
         cluster.gate(level).touch()
@@ -154,12 +146,12 @@ def test_forced_stop_kills_a_prefork_process_and_names_any_other(cluster, start_
     add_until_gate(cluster, "hung", "hold", kill_grace_seconds=0)
     run_id = cluster.wait_for_run("hung", state="running")["id"]
     ctl(cluster, "cancel", str(run_id), "--reason", "hung")
-    pid = until(lambda: cluster.run(run_id)["details"], "the report")["execution"]["pid"]
+    pid = wait(lambda: cluster.run(run_id)["details"], "the report")["execution"]["pid"]
 
     if pool == "prefork":
         ctl(cluster, "cancel", str(run_id), "--force", "--reason", "hung")
         cluster.wait_for_run("hung", state="cancelled")
-        until(lambda: not is_running(pid), "the end of the process")
+        wait(lambda: not is_running(pid), "the end of the process")
     else:
         assert f"kill process {pid} " in ctl(cluster, "show", str(run_id))["advice"]
     cluster.gate().touch()
@@ -174,13 +166,13 @@ def test_forced_stop_ends_the_statement_of_a_prefork_process(cluster, start_work
     start_worker("-c", "1")
     cluster.start_node()
     add(cluster, "hung", "slow_query", kill_grace_seconds=0)
-    until(is_sleeping, "the statement")
+    wait(is_sleeping, "the statement")
     run_id = cluster.wait_for_run("hung", state="running")["id"]
     ctl(cluster, "cancel", str(run_id), "--reason", "hung")
-    until(lambda: cluster.run(run_id)["details"], "the report")
+    wait(lambda: cluster.run(run_id)["details"], "the report")
     ctl(cluster, "cancel", str(run_id), "--force", "--reason", "hung")
     cluster.wait_for_run("hung", state="cancelled")
-    until(lambda: not is_sleeping(), "the end of the statement")
+    wait(lambda: not is_sleeping(), "the end of the statement")
 
 
 def test_prefork_kills_a_job_that_catches_the_interrupt(cluster, start_worker):
@@ -192,7 +184,7 @@ def test_prefork_kills_a_job_that_catches_the_interrupt(cluster, start_worker):
 
     assert run["reason"] == "timeout"
     assert_mentions(run["error"], "Celery process", "killed")
-    until(lambda: not is_running(*reported_pids(cluster, "stubborn")), "the process to end")
+    wait(lambda: not is_running(*reported_pids(cluster, "stubborn")), "the process to end")
     assert re.search(r"Celery process.*killed", worker.text)
     add(cluster, "next", "touch")
     cluster.wait_for_run("next", state="succeeded")
@@ -206,14 +198,14 @@ def test_prefork_ends_a_job_that_holds_the_gil(cluster, start_worker):
     run = cluster.wait_for_run("stuck", state="lost")
 
     pid = cluster.node_row(str(run["node_id"]))["pid"]
-    until(lambda: not is_running(pid), "the process to end")
+    wait(lambda: not is_running(pid), "the process to end")
 
 
 def test_worker_leaves_an_unknown_job_to_a_newer_worker(cluster, start_worker):
     old = start_worker("-P", "solo")
     cluster.start_node(**NEXT_RELEASE)
     add(cluster, "new", "added")
-    until(lambda: "is not registered in this worker" in old.text, "the old worker to decline")
+    wait(lambda: "is not registered in this worker" in old.text, "the old worker to decline")
     assert [(run["state"], run["attempt"]) for run in cluster.runs()] == [("claimed", 0)]
 
     start_worker("-P", "solo", **NEXT_RELEASE)
@@ -232,13 +224,13 @@ def test_nodes_wait_for_a_worker_that_still_reaches_redis(cluster, start_worker,
     database, _redis = start_proxied_worker(cluster, start_worker, stack, "prefork")
     node = cluster.start_node()
     add_until_gate(cluster, "long", "heed", delivery="at_least_once")
-    until(lambda: marks(cluster, "begin"), "the job")
+    wait(lambda: marks(cluster, "begin"), "the job")
     (before,) = cluster.runs()
 
     database.refuse()
-    until(lambda: "recovery_deferred" in node.text, "the node to wait for the worker")
+    wait(lambda: "recovery_deferred" in node.text, "the node to wait for the worker")
     database.accept()
-    until(lambda: cluster.runs()[0]["node_id"] != before["node_id"], "the worker to rejoin")
+    wait(lambda: cluster.runs()[0]["node_id"] != before["node_id"], "the worker to rejoin")
     cluster.gate().touch()
 
     done = cluster.wait_for_run("long", state="succeeded")
@@ -253,7 +245,7 @@ def test_isolated_worker_stops_its_job_before_the_run_is_recovered(
     cluster.start_node()
     path = cluster.folder / "held"
     add(cluster, "deaf", "hold_file", arguments={"path": str(path)})
-    until(lambda: marks(cluster, "begin"), "the job")
+    wait(lambda: marks(cluster, "begin"), "the job")
     assert is_held(path)
 
     for proxy in proxies:

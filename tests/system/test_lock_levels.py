@@ -32,7 +32,7 @@ from tests.system.cluster import (
     urls_of,
 )
 from tests.system.conftest import MakeCluster
-from tests.system.scenarios import held_by, wait_for_begin
+from tests.system.scenarios import alerts, held_by, wait_for_begin
 
 EACH = 6
 
@@ -200,11 +200,6 @@ def test_quorum_schedules_wait_without_a_majority_and_others_continue(
     done = cluster.wait_for_run("hold", state="succeeded", id=deaf["id"])
     assert done["details"]["lease_lost"].startswith("lock 'schedule:")
     assert cluster.finish_and_check() == []
-
-
-def alerts(cluster: Cluster) -> list[str]:
-    rows = cluster.database.rows("SELECT alert FROM distcron_node WHERE state = 'active'")
-    return [row["alert"] for row in rows]
 
 
 @pytest.mark.parametrize("cut", [TcpProxy.refuse, TcpProxy.partition])

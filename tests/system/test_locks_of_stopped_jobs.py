@@ -6,8 +6,8 @@ import signal
 import pytest
 
 from distcron_app.scheduler.workers.processes import ProcessTable
-from tests.services import wait_for
-from tests.system.cluster import PATIENCE_SECONDS, next_second
+from tests.system.cluster import next_second
+from tests.system.scenarios import wait
 from tests.system.schedulerctl import ctl
 
 pytestmark = pytest.mark.usefixtures("default_lease")
@@ -29,10 +29,6 @@ def lock_ttls(cluster):
         with server.client() as client:
             ttls += [client.ttl(key) for key in client.keys("*:name:export")]
     return ttls
-
-
-def wait(condition, what):
-    return wait_for(condition, PATIENCE_SECONDS, what)
 
 
 def force_stop(cluster, run, mode):

@@ -8,6 +8,7 @@ from tests.messages import assert_mentions
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS, manage
 from tests.system.network import start_proxied_node
+from tests.system.scenarios import marks
 
 LEASE_SECONDS = 6
 
@@ -15,10 +16,6 @@ LEASE_SECONDS = 6
 @pytest.fixture
 def cluster(make_cluster):
     return make_cluster(config={"NODE_LEASE_SECONDS": LEASE_SECONDS})
-
-
-def marks(cluster, kind):
-    return [mark for mark in cluster.marks() if mark.kind == kind]
 
 
 def start_long_jobs(cluster):

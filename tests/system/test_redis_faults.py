@@ -14,7 +14,7 @@ from tests.services import wait_for
 from tests.services.proxy import TcpProxy
 from tests.services.redis import RedisServer
 from tests.system.cluster import PATIENCE_SECONDS, SECONDS, Cluster
-from tests.system.scenarios import SCHEDULES, SLOW_SCHEDULES, under_load
+from tests.system.scenarios import SCHEDULES, SLOW_SCHEDULES, alerts, under_load
 from tests.system.schedulerctl import ctl
 
 OUTAGE_SECONDS = SECONDS / 3
@@ -87,11 +87,6 @@ def test_nodes_fall_back_to_the_database_and_alert_without_redis(
     ]
     assert len(ran) > SCHEDULES * OUTAGE_SECONDS / 2
     assert max(run["started_at"] - run["due_at"] for run in ran).total_seconds() < 3
-
-
-def alerts(cluster: Cluster) -> list[str]:
-    rows = cluster.database.rows("SELECT alert FROM distcron_node WHERE state = 'active'")
-    return [row["alert"] for row in rows]
 
 
 def claims_with_redis(cluster: Cluster) -> None:

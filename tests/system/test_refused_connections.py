@@ -6,25 +6,15 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.receivers import webhook_server
-from tests.services import wait_for
-from tests.system.cluster import PATIENCE_SECONDS, Cluster, environment, manage
+from tests.system.cluster import Cluster, environment, manage
+from tests.system.scenarios import wait
 
 DAY = 86_400
-
-
-@pytest.fixture
-def hook(stack):
-    return stack.enter_context(webhook_server())
 
 
 def alerting(hook):
     channels = {"ops": {"webhook": hook.url}}
     return {"NOTIFY_CHANNELS": channels, "NOTIFY": ["ops"], "NOTIFY_GATHER_SECONDS": 0}
-
-
-def wait(condition, what):
-    wait_for(condition, PATIENCE_SECONDS, what)
 
 
 def events(hook):

@@ -6,15 +6,7 @@ import re
 from html import unescape
 from typing import Any
 
-from django.urls import reverse
-
-from distcron_app.models import Schedule
-
 ADD = "admin:distcron_schedule_add"
-
-
-def url(schedule: Schedule) -> str:
-    return reverse("admin:distcron_schedule_change", args=[schedule.pk])
 
 
 def new(**values: Any) -> dict[str, Any]:

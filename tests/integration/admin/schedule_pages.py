@@ -52,3 +52,7 @@ def typed(schedule: Schedule, **values: Any) -> dict[str, Any]:
         "notes": "",
         "seen_version": schedule.version,
     } | values
+
+
+def act(verb: str) -> str:
+    return reverse("admin:distcron_schedule_act", args=[verb])

@@ -22,13 +22,6 @@ ADD = "admin:distcron_schedule_add"
 HOSTILE = "<script>alert('x')</script>"
 
 
-@pytest.fixture
-def admin() -> Client:
-    client = Client()
-    client.force_login(make_user(username="siti", is_superuser=True))
-    return client
-
-
 # --- the form ---------------------------------------------------------------
 
 

@@ -12,6 +12,7 @@ from django.urls import reverse
 
 from distcron_app.models import AuditEntry, Run, Schedule
 from tests.factories import make_run, make_schedule, make_user
+from tests.integration.admin.schedule_pages import act
 
 pytestmark = pytest.mark.django_db
 
@@ -28,21 +29,10 @@ ROLES = {
 MAY = {("runner", "run"), ("pauser", "pause"), ("pauser", "resume")}
 
 
-@pytest.fixture
-def admin() -> Client:
-    client = Client()
-    client.force_login(make_user(username="siti", is_superuser=True))
-    return client
-
-
 def client_of(role: str) -> Client:
     client = Client()
     client.force_login(make_user(*ROLES[role]))
     return client
-
-
-def act(verb: str) -> str:
-    return reverse("admin:distcron_schedule_act", args=[verb])
 
 
 def sent(*schedules: Schedule, key: str = "key-of-the-form", reason: str = "why") -> dict[str, str]:

@@ -33,13 +33,6 @@ def code(monkeypatch: pytest.MonkeyPatch) -> Code:
     return code
 
 
-@pytest.fixture
-def admin() -> Client:
-    client = Client()
-    client.force_login(make_user(username="siti", is_superuser=True))
-    return client
-
-
 def synced() -> None:
     sync.sync(sync.SyncActor(actor="cli:deploy"))
 

@@ -20,13 +20,6 @@ pytestmark = pytest.mark.django_db
 LIST = "admin:distcron_schedule_changelist"
 
 
-@pytest.fixture
-def admin() -> Client:
-    client = Client()
-    client.force_login(make_user(username="siti", is_superuser=True))
-    return client
-
-
 def page(client: Client, model: str, view: str, *args: Any) -> str:
     return client.get(reverse(f"admin:distcron_{model}_{view}", args=args)).text
 

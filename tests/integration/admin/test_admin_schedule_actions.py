@@ -20,22 +20,12 @@ from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.operations import batches
 from distcron_app.transfer import parse_document, read_document
 from tests.factories import make_run, make_schedule, make_user
+from tests.integration.admin.schedule_pages import act
 from tests.messages import has_terms
 
 pytestmark = pytest.mark.django_db
 
 LIST = "admin:distcron_schedule_changelist"
-
-
-@pytest.fixture
-def admin() -> Client:
-    client = Client()
-    client.force_login(make_user(username="siti", is_superuser=True))
-    return client
-
-
-def act(verb: str) -> str:
-    return reverse("admin:distcron_schedule_act", args=[verb])
 
 
 def sent(*schedules: Schedule, **answers: Any) -> dict[str, Any]:

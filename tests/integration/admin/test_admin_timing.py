@@ -10,40 +10,17 @@ from django.test import Client
 from django.urls import reverse
 
 from distcron_app.models import AuditEntry, Calendar, Schedule
-from tests.factories import make_schedule, make_user
+from tests.factories import make_schedule
+from tests.integration.admin.schedule_pages import new, url
 
 pytestmark = pytest.mark.django_db
 
 ADD = "admin:distcron_schedule_add"
 
 
-@pytest.fixture
-def admin() -> Client:
-    client = Client()
-    client.force_login(make_user(username="siti", is_superuser=True))
-    return client
-
-
-def new(**values: Any) -> dict[str, Any]:
-    return {
-        "name": "Report",
-        "key": "report",
-        "job": "project.demo.heartbeat",
-        "arguments": "",
-        "kind": "cron",
-        "cron": "30 2 * * *",
-        "timezone": "Asia/Jakarta",
-        "delivery": "at_most_once",
-    } | values
-
-
 def change(schedule: Schedule, **values: Any) -> dict[str, Any]:
     kept = new(name=schedule.name, key=schedule.key, seen_version=schedule.version)
     return kept | values
-
-
-def url(schedule: Schedule) -> str:
-    return reverse("admin:distcron_schedule_change", args=[schedule.pk])
 
 
 def month_ends(**values: Any) -> dict[str, Any]:

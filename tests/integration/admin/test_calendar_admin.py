@@ -25,13 +25,6 @@ HOSTILE = "<script>alert('x')</script>"
 EVENT = "BEGIN:VEVENT\r\nDTSTART;VALUE=DATE:{}\r\nSUMMARY:{}\r\nEND:VEVENT\r\n"
 
 
-@pytest.fixture
-def admin() -> Client:
-    client = Client()
-    client.force_login(make_user(username="siti", is_superuser=True))
-    return client
-
-
 def url(calendar: Calendar, view: str = "change") -> str:
     return reverse(f"admin:distcron_calendar_{view}", args=[calendar.pk])
 

@@ -5,8 +5,8 @@ from django.urls import reverse
 
 from distcron_app.models import Backfill, Run, Schedule
 from tests.factories import make_schedule, make_user
-from tests.integration.admin.form_data import inputs, url
-from tests.integration.admin.schedule_pages import LIST
+from tests.integration.admin.form_data import inputs
+from tests.integration.admin.schedule_pages import LIST, url
 
 pytestmark = pytest.mark.django_db
 

@@ -16,7 +16,8 @@ from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.jobs.commands.command_parser import command_error, describe_command
 from distcron_app.models import Schedule
 from tests.factories import make_schedule
-from tests.integration.admin.form_data import ADD, inputs, new, url
+from tests.integration.admin.form_data import ADD, inputs, new
+from tests.integration.admin.schedule_pages import url
 from tests.integration.schedulerctl import ctl
 
 pytestmark = [

@@ -8,7 +8,8 @@ from django.utils.http import urlencode
 
 from distcron_app.models import Schedule
 from tests.factories import make_schedule, make_user
-from tests.integration.admin.form_data import ADD, inputs, new, url
+from tests.integration.admin.form_data import ADD, inputs, new
+from tests.integration.admin.schedule_pages import url
 
 pytestmark = pytest.mark.django_db
 

@@ -33,13 +33,6 @@ HOSTILE = "<script>alert('x')</script>"
 NOW = "2027-01-15T12:00:00+00:00"
 
 
-@pytest.fixture
-def admin() -> Client:
-    client = Client()
-    client.force_login(make_user(username="siti", is_superuser=True))
-    return client
-
-
 def typed(**values: Any) -> dict[str, Any]:
     return {"kind": "cron", "cron": "30 2 * * *", "timezone": "Asia/Jakarta"} | values
 

@@ -19,7 +19,8 @@ from distcron_app.forms import TIMING_FIELDS, TimingForm, button_value
 from distcron_app.forms.repeat.controls import CONTROLS, controls_of
 from distcron_app.models import AuditEntry, Calendar, Schedule
 from tests.factories import make_node, make_schedule
-from tests.integration.admin.form_data import ADD, inputs, new, url
+from tests.integration.admin.form_data import ADD, inputs, new
+from tests.integration.admin.schedule_pages import url
 from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db

@@ -7,7 +7,8 @@ from distcron_app.admin.retry_preview import sentence
 from distcron_app.forms.repeat.layout import Layout
 from distcron_app.models import Schedule
 from tests.factories import make_schedule
-from tests.integration.admin.form_data import new, url
+from tests.integration.admin.form_data import new
+from tests.integration.admin.schedule_pages import url
 
 FIXED = {"max_attempts": 4, "backoff": "fixed", "backoff_delays": "300"}
 EXACT = FIXED | {"backoff_jitter": "none"}

@@ -15,8 +15,8 @@ from distcron_app.forms import ScheduleForm
 from distcron_app.models import AuditEntry, ChainLink, Schedule
 from distcron_app.queries.chains.parents import load_parents
 from tests.factories import make_schedule, make_user
-from tests.integration.admin.form_data import ADD, inputs, new, url
-from tests.integration.admin.schedule_pages import LIST, typed
+from tests.integration.admin.form_data import ADD, inputs, new
+from tests.integration.admin.schedule_pages import LIST, typed, url
 from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db

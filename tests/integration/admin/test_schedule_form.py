@@ -19,7 +19,8 @@ from distcron_app.admin.preview import Note, Preview, build_preview
 from distcron_app.forms import ScheduleForm
 from distcron_app.models import AuditEntry, Run, Schedule
 from tests.factories import make_schedule, make_user
-from tests.integration.admin.form_data import ADD, inputs, new, url
+from tests.integration.admin.form_data import ADD, inputs, new
+from tests.integration.admin.schedule_pages import url
 from tests.messages import has_terms
 from tests.sizes import sample
 
@@ -28,13 +29,6 @@ pytestmark = pytest.mark.django_db
 PREVIEW = "admin:distcron_schedule_preview"
 ANCHOR = datetime(2027, 1, 1, 5, 30, tzinfo=UTC)
 NOW = "2027-01-15T12:00:00+00:00"
-
-
-@pytest.fixture
-def admin() -> Client:
-    client = Client()
-    client.force_login(make_user(username="siti", is_superuser=True))
-    return client
 
 
 def pressed(value: str, **typed: Any) -> QueryDict:

@@ -10,7 +10,8 @@ from distcron_app import cron, operations, schedules
 from distcron_app.jobs.commands.command_names import join_args, shell_syntax, split_args
 from distcron_app.models import Run, Schedule
 from tests.factories import make_schedule
-from tests.integration.admin.form_data import ADD, inputs, new, url
+from tests.integration.admin.form_data import ADD, inputs, new
+from tests.integration.admin.schedule_pages import url
 from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db

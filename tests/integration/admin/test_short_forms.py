@@ -17,7 +17,8 @@ from distcron_app.forms.calendars import CalendarForm
 from distcron_app.forms.tokens import TokenForm
 from distcron_app.models import Schedule
 from tests.factories import make_schedule, make_user
-from tests.integration.admin.form_data import ADD, new, url
+from tests.integration.admin.form_data import ADD, new
+from tests.integration.admin.schedule_pages import url
 
 pytestmark = pytest.mark.django_db
 

@@ -8,7 +8,8 @@ from distcron_app import schedules
 from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.testing import run_due
 from tests.factories import make_schedule
-from tests.integration.admin.form_data import inputs, url
+from tests.integration.admin.form_data import inputs
+from tests.integration.admin.schedule_pages import url
 
 pytestmark = pytest.mark.django_db
 

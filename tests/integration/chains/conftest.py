@@ -2,13 +2,7 @@ import json
 
 import pytest
 
-from tests.code import Code
 from tests.integration.schedulerctl import ctl
-
-
-@pytest.fixture
-def code(monkeypatch):
-    return Code(monkeypatch)
 
 
 @pytest.fixture

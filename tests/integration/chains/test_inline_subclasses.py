@@ -7,7 +7,8 @@ from distcron_app import job, schedules
 from distcron_app.admin import ScheduleAdmin
 from distcron_app.models import AuditEntry
 from tests.factories import make_user
-from tests.integration.admin.form_data import new, url
+from tests.integration.admin.form_data import new
+from tests.integration.admin.schedule_pages import url
 from tests.integration.chains.graph import link, links, manual
 
 pytestmark = [pytest.mark.django_db, pytest.mark.tier("ci")]

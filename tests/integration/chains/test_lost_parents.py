@@ -12,7 +12,7 @@ from distcron_app.checks.doctor.schedules import check_schedules
 from distcron_app.conf import get_config
 from distcron_app.models import Schedule
 from tests.factories import make_node, make_schedule
-from tests.integration.admin.form_data import url
+from tests.integration.admin.schedule_pages import url
 from tests.integration.api_client import client_for
 from tests.integration.chains.graph import link, lost, manual, on
 from tests.integration.notifications.incidents import check

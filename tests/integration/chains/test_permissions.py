@@ -12,7 +12,8 @@ from distcron_app.models import AuditEntry, ChainLink
 from distcron_app.operations import actions
 from distcron_app.operations.actor import Actor
 from tests.factories import make_user
-from tests.integration.admin.form_data import ADD, new, url
+from tests.integration.admin.form_data import ADD, new
+from tests.integration.admin.schedule_pages import url
 from tests.integration.api_client import client_for
 from tests.integration.chains.graph import entry, link, links, manual, on
 from tests.integration.schedulerctl import ctl

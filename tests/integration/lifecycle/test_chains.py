@@ -21,7 +21,7 @@ from distcron_app.lifecycle.sent_tasks import finish_sent
 from distcron_app.locks import new_owner_token
 from distcron_app.models import ChainLink, ChainStart, Node, Run, RunQuerySet, Schedule, find_path
 from distcron_app.scheduler.housekeeping.replanning import plan_unplanned
-from tests.factories import make_node, make_run, make_schedule
+from tests.factories import make_manual_schedule, make_node, make_run
 from tests.integration.concurrency import at_once
 from tests.integration.lifecycle.fixtures import (
     decide,
@@ -34,10 +34,6 @@ from tests.integration.lifecycle.fixtures import (
 from tests.sizes import sample, size
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
-
-
-def follower(**values: Any) -> Schedule:
-    return make_schedule(kind="manual", cron="", **values)
 
 
 def link(schedule: Schedule, event: str, then: Schedule) -> ChainLink:
@@ -54,7 +50,7 @@ def children(schedule: Schedule) -> RunQuerySet:
 
 def follower_per_event(parent: Schedule) -> dict[str, Schedule]:
     """Return one follower for each event of ``parent``."""
-    found = {event: follower() for event in ChainLink.Event.values}
+    found = {event: make_manual_schedule() for event in ChainLink.Event.values}
     for event, schedule in found.items():
         link(parent, event, schedule)
     return found
@@ -140,7 +136,7 @@ class TestTriggerEvents:
 
     def test_the_child_knows_its_parent(self) -> None:
         node, parent = make_node(), due_schedule()
-        then = follower(delivery="at_least_once", arguments={})
+        then = make_manual_schedule(delivery="at_least_once", arguments={})
         link(parent, "succeeded", then)
         run = start_next(parent, node)
         lifecycle.finish([report(run, result={"rows": 3})])
@@ -163,7 +159,7 @@ class TestTriggerEvents:
 
     def test_the_context_is_of_the_end_and_not_of_later(self) -> None:
         node, parent = make_node(), due_schedule()
-        then = follower()
+        then = make_manual_schedule()
         link(parent, "failed", then)
         run = start_next(parent, node)
         mark_dead(node)
@@ -213,7 +209,7 @@ class TestTriggerEvents:
         assert started(followers) == {"failed": 1}
 
     def test_one_follower_of_both_events_starts_once_for_a_late_report(self) -> None:
-        node, parent, then = make_node(), due_schedule(), follower(overlap="allow")
+        node, parent, then = make_node(), due_schedule(), make_manual_schedule(overlap="allow")
         link(parent, "failed", then)
         link(parent, "succeeded", then)
         run = start_next(parent, node)
@@ -365,7 +361,7 @@ class TestOnce:
         assert started(followers) == {"succeeded": 1}
 
     def test_the_database_refuses_a_second_start(self) -> None:
-        node, parent, then = make_node(), due_schedule(), follower()
+        node, parent, then = make_node(), due_schedule(), make_manual_schedule()
         link(parent, "succeeded", then)
         run = start_next(parent, node)
         lifecycle.finish([report(run)])
@@ -403,7 +399,7 @@ class TestOnce:
 
     @pytest.mark.django_db(transaction=True)
     def test_two_parents_that_end_at_once_meet_the_overlap_policy(self) -> None:
-        node, then = make_node(), follower()
+        node, then = make_node(), make_manual_schedule()
         parents = [due_schedule(), due_schedule()]
         for parent in parents:
             link(parent, "succeeded", then)
@@ -446,7 +442,7 @@ class TestTheFollower:
         self, policy: str, most: int | None, beside: list[str], state: str, reason: str
     ) -> None:
         node, parent = make_node(), due_schedule()
-        then = follower(overlap=policy, max_active=most, max_queued=3)
+        then = make_manual_schedule(overlap=policy, max_active=most, max_queued=3)
         link(parent, "succeeded", then)
         before = [occupy(then, kind) for kind in beside]
         lifecycle.finish([report(start_next(parent, node))])
@@ -466,7 +462,7 @@ class TestTheFollower:
             )
 
     def test_a_newer_child_replaces_one_that_no_node_has_claimed(self) -> None:
-        node, then = make_node(), follower(overlap="replace")
+        node, then = make_node(), make_manual_schedule(overlap="replace")
         first, second = due_schedule(), due_schedule()
         # Overdue parents with different times would count as a catch-up.
         make_due(second, first.next_run_at)
@@ -479,7 +475,7 @@ class TestTheFollower:
         assert [run.run_id for run in claim_queued(newer, node).runs] == [newer.pk]
 
     def test_several_ends_in_one_report_are_decided_sequentially(self) -> None:
-        node, then = make_node(), follower(overlap="queue_one")
+        node, then = make_node(), make_manual_schedule(overlap="queue_one")
         reports = []
         for _ in range(3):
             parent = due_schedule()
@@ -493,7 +489,7 @@ class TestTheFollower:
         ]
 
     def test_several_ends_in_one_report_replace_each_other(self) -> None:
-        node, then = make_node(), follower(overlap="replace")
+        node, then = make_node(), make_manual_schedule(overlap="replace")
         reports = []
         for _ in range(2):
             parent = due_schedule()
@@ -524,7 +520,7 @@ class TestTheFollower:
         ("state", "reason"), [("paused", "paused"), ("invalid", "invalid"), ("exhausted", "")]
     )
     def test_one_that_is_not_active(self, state: str, reason: str) -> None:
-        node, parent, then = make_node(), due_schedule(), follower()
+        node, parent, then = make_node(), due_schedule(), make_manual_schedule()
         link(parent, "succeeded", then)
         Schedule.objects.filter(pk=then.pk).update(state=state)
         lifecycle.finish([report(start_next(parent, node))])
@@ -532,8 +528,8 @@ class TestTheFollower:
         assert (child.state, child.reason) == ("skipped" if reason else "queued", reason)
 
     def test_a_pause_before_the_claim_skips_it(self) -> None:
-        node, parent, then = make_node(), due_schedule(), follower()
-        last = follower()
+        node, parent, then = make_node(), due_schedule(), make_manual_schedule()
+        last = make_manual_schedule()
         link(parent, "succeeded", then)
         link(then, "skipped", last)
         lifecycle.finish([report(start_next(parent, node))])
@@ -543,7 +539,7 @@ class TestTheFollower:
         assert not children(last).exists()
 
     def test_a_pause_keeps_no_user_from_running_it_again(self) -> None:
-        node, parent, then = make_node(), due_schedule(), follower()
+        node, parent, then = make_node(), due_schedule(), make_manual_schedule()
         link(parent, "succeeded", then)
         lifecycle.finish([report(start_next(parent, node))])
         child = children(then).get()
@@ -555,7 +551,7 @@ class TestTheFollower:
         assert owned.parent is not None
 
     def test_one_that_is_deleted_is_followed_by_nothing(self) -> None:
-        node, parent, then = make_node(), due_schedule(), follower()
+        node, parent, then = make_node(), due_schedule(), make_manual_schedule()
         link(parent, "succeeded", then)
         run = start_next(parent, node)
         then.delete()
@@ -563,7 +559,12 @@ class TestTheFollower:
         assert not ChainStart.objects.exists()
 
     def test_a_skipped_child_triggers_its_skip_followers(self) -> None:
-        node, parent, busy, last = make_node(), due_schedule(), follower(), follower()
+        node, parent, busy, last = (
+            make_node(),
+            due_schedule(),
+            make_manual_schedule(),
+            make_manual_schedule(),
+        )
         link(parent, "succeeded", busy)
         link(busy, "skipped", last)
         make_run(schedule=busy, state="running", attempt=1)
@@ -575,13 +576,13 @@ class TestTheFollower:
         assert start.scheduled_at == run.scheduled_at
 
     def test_failures_of_children_pause_a_schedule_that_wants_it(self) -> None:
-        then = follower(auto_pause_after=2)
+        then = make_manual_schedule(auto_pause_after=2)
         for _ in range(2):
             make_run(schedule=then, state="failed", trigger="chain", finished_at=database_now())
         assert lifecycle.last_consecutive_failure(then, 2) is not None
 
     def test_pruning_a_child_deletes_its_trigger_record(self) -> None:
-        node, parent, then = make_node(), due_schedule(), follower()
+        node, parent, then = make_node(), due_schedule(), make_manual_schedule()
         link(parent, "succeeded", then)
         lifecycle.finish([report(start_next(parent, node))])
         long_ago = database_now() - timedelta(days=3000)
@@ -601,12 +602,12 @@ class TestCycles:
     """Cyclic chains."""
 
     def test_a_schedule_does_not_follow_itself(self) -> None:
-        schedule = follower(key="a")
+        schedule = make_manual_schedule(key="a")
         with pytest.raises(ChainCycle, match="a → a"):
             link(schedule, "failed", schedule)
 
     def test_the_error_names_the_cycle(self) -> None:
-        a, b, c = (follower(key=key) for key in "abc")
+        a, b, c = (make_manual_schedule(key=key) for key in "abc")
         link(b, "succeeded", c)
         link(c, "skipped", a)
         with pytest.raises(ChainCycle) as caught:
@@ -617,12 +618,12 @@ class TestCycles:
             ChainLink(schedule=a, event="failed", follower=b).full_clean()
 
     def test_a_diamond_is_not_a_cycle(self) -> None:
-        a, b, c, d = (follower() for _ in range(4))
+        a, b, c, d = (make_manual_schedule() for _ in range(4))
         for source, target in ((a, b), (a, c), (b, d), (c, d)):
             link(source, "succeeded", target)
 
     def test_a_link_that_is_changed_is_judged_without_itself(self) -> None:
-        a, b = follower(key="a"), follower(key="b")
+        a, b = make_manual_schedule(key="a"), make_manual_schedule(key="b")
         changed = link(a, "succeeded", b)
         changed.schedule, changed.follower = b, a
         changed.save()
@@ -631,7 +632,7 @@ class TestCycles:
 
     @pytest.mark.django_db(transaction=True)
     def test_two_users_who_save_halves_at_once(self) -> None:
-        a, b = follower(), follower()
+        a, b = make_manual_schedule(), make_manual_schedule()
         outcomes: list[str] = []
 
         def add(source: Schedule, target: Schedule) -> None:
@@ -649,7 +650,7 @@ class TestCycles:
     @pytest.mark.tier("ci")
     def test_a_cycle_written_bypassing_the_model_ends(self, max_depth) -> None:
         node, first = make_node(), due_schedule(overlap="allow")
-        second = follower(overlap="allow")
+        second = make_manual_schedule(overlap="allow")
         ChainLink.objects.bulk_create(
             ChainLink(schedule=source, event="succeeded", follower=target)
             for source, target in ((first, second), (second, first))
@@ -666,7 +667,7 @@ class TestCycles:
 
     @pytest.mark.tier("ci")
     def test_a_cycle_of_skips_written_bypassing_the_model_ends_at_once(self, max_depth) -> None:
-        node, first, second = make_node(), due_schedule(), follower()
+        node, first, second = make_node(), due_schedule(), make_manual_schedule()
         ChainLink.objects.bulk_create(
             ChainLink(schedule=source, event="skipped", follower=target)
             for source, target in ((first, second), (second, first))
@@ -725,7 +726,7 @@ class TestCost:
             for _ in range(count):
                 parent = due_schedule()
                 for _ in range(3):
-                    link(parent, "succeeded", follower())
+                    link(parent, "succeeded", make_manual_schedule())
                 reports.append(report(start_next(parent, node)))
             counts.append(len(self.statements(lambda: lifecycle.finish(reports))))  # noqa: B023
         # MySQL returns the id of one new row only, so each additional follower is an INSERT.
@@ -734,7 +735,7 @@ class TestCost:
 
 
 def test_the_sweep_ignores_a_manual_schedule() -> None:
-    schedule = follower()
+    schedule = make_manual_schedule()
     assert (schedule.state, schedule.next_run_at) == ("active", None)
     assert not Schedule.objects.unplanned().exists()
     assert plan_unplanned() == ()

@@ -1,22 +1,20 @@
 """Finished one-offs are deleted with their runs after KEEP_ONE_OFF_DAYS."""
 
-from datetime import timedelta
-
 import pytest
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
 from distcron_app.checks.doctor import schedules as doctor
 from distcron_app.conf import get_config
-from distcron_app.database.instants import database_now
 from distcron_app.lifecycle.history import one_offs
 from distcron_app.lifecycle.nodes import SINGLE_SHARD
 from distcron_app.models import AuditEntry, ChainLink, Run, RunDay, RunOutput, Schedule
 from distcron_app.operations import pruning
 from distcron_app.scheduler.housekeeping.pruner import Pruner
-from tests.clock import ManualClock
+from tests.clock import ManualClock, days_ago
 from tests.factories import make_run, make_schedule
 from tests.integration.schedulerctl import ctl
+from tests.integration.stored_schedules import schedule_keys
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 
@@ -26,14 +24,10 @@ def expiry(settings):
     settings.DISTCRON = {**settings.DISTCRON, "KEEP_ONE_OFF_DAYS": 7}
 
 
-def ago(days):
-    return database_now() - timedelta(days=days)
-
-
 def finished(key="", *, days=10, outcome="succeeded", **values):
     """Return a one-off that was created, and ran, this many days ago."""
-    at = ago(days)
-    schedule = make_schedule(key, kind="once", cron="", run_at=ago(-1))
+    at = days_ago(days)
+    schedule = make_schedule(key, kind="once", cron="", run_at=days_ago(-1))
     stored = {"state": "exhausted", "next_run_at": None, "run_at": at, "updated_at": at}
     Schedule.objects.filter(pk=schedule.pk).update(**stored | values)
     make_run(schedule, outcome, scheduled_at=at, due_at=at, finished_at=at)
@@ -44,18 +38,14 @@ def prune():
     return pruning.prune_one_offs(actor="operator", via="cli", should_continue=lambda count: True)
 
 
-def keys():
-    return set(Schedule.objects.values_list("key", flat=True))
-
-
 def test_node_deletes_an_old_one_off_with_everything_about_its_runs():
     old, new = finished("old"), finished("new", days=6)
     RunOutput.objects.create(run=old.runs.get())
-    RunDay.objects.create(schedule=old, day=ago(10).date())
+    RunDay.objects.create(schedule=old, day=days_ago(10).date())
     events = []
     log = lambda event, **fields: events.append((event, fields))  # noqa: E731
     Pruner(clock=ManualClock(), log=log, shard=lambda: SINGLE_SHARD).prune_if_due()
-    assert keys() == {"new"}
+    assert schedule_keys() == {"new"}
     assert Run.objects.get().schedule == new
     assert (RunOutput.objects.count(), RunDay.objects.count()) == (0, 0)
     assert events == [("pruned_one_offs", {"count": 1})]
@@ -74,23 +64,23 @@ def test_only_one_offs_that_nothing_needs_expire():
     finished("expired")
     finished("failed-long-ago", days=91, outcome="failed")
     finished("own-limit-reached", days=21, keep_days=20)
-    finished("removed-from-code", defined_in="shop.jobs:1", left_code_at=ago(9))
-    expired = keys()
+    finished("removed-from-code", defined_in="shop.jobs:1", left_code_at=days_ago(9))
+    expired = schedule_keys()
     finished("failed", days=89, outcome="failed")
     finished("lost", days=89, outcome="lost")
     finished("waits-for-a-retry", outcome="queued")
-    finished("edited", updated_at=ago(1))
+    finished("edited", updated_at=days_ago(1))
     finished("own-limit", days=19, keep_days=20)
     finished("own-limit-is-lower", days=3, keep_days=1)
     finished("unlimited", days=2000, keep_days=0)
     finished("in-code", defined_in="shop.jobs:1")
     finished("paused", state="paused")
     finished("ended-cron", kind="cron", cron="0 2 * * *")
-    make_run(finished("run-again"), finished_at=ago(1))
+    make_run(finished("run-again"), finished_at=days_ago(1))
     ChainLink.objects.create(schedule=finished("parent"), follower=finished("follower"))
-    kept = keys() - expired
+    kept = schedule_keys() - expired
     assert prune() == len(expired)
-    assert keys() == kept
+    assert schedule_keys() == kept
 
 
 def test_failures_that_are_kept_forever_keep_their_one_off(settings):
@@ -98,7 +88,7 @@ def test_failures_that_are_kept_forever_keep_their_one_off(settings):
     finished("failed", days=2000, outcome="failed")
     finished("succeeded")
     prune()
-    assert keys() == {"failed"}
+    assert schedule_keys() == {"failed"}
 
 
 def test_one_off_that_is_used_again_after_the_search_stays():
@@ -124,11 +114,11 @@ def test_prune_command_previews_and_deletes_them():
     for key in ("first", "second", "third"):
         finished(key)
     assert "3 finished one-offs would also be deleted" in ctl("prune", "--dry-run").out
-    assert len(keys()) == 3
+    assert len(schedule_keys()) == 3
     result = ctl("prune", "--schedule", "first", "--yes", "--json").data
     assert (result["prunable_one_offs"], result["deleted_one_offs"]) == (1, 1)
     assert "2 finished one-offs deleted" in ctl("prune", "--yes").out
-    assert (keys(), Run.objects.count()) == (set(), 0)
+    assert (schedule_keys(), Run.objects.count()) == (set(), 0)
 
 
 @pytest.mark.tier("ci")

@@ -12,6 +12,7 @@ from distcron_app.management.cli.exits import Exit
 from distcron_app.models import AuditEntry, Node, Run, Schedule
 from tests.factories import make_invoice_schedule, make_node, make_past_run, make_user
 from tests.integration.schedulerctl import ctl, node_that_finishes
+from tests.integration.stored_schedules import schedule_states
 from tests.messages import Terms, has_terms
 
 pytestmark = pytest.mark.django_db
@@ -25,10 +26,6 @@ def call_partner(api_token: str) -> None:
 @job(name="tests.guarded", permission="auth.view_group")
 def guarded() -> None:
     """Require an extra permission."""
-
-
-def states() -> dict[str, str]:
-    return dict(Schedule.objects.values_list("key", "state"))
 
 
 class TestRun:
@@ -244,7 +241,7 @@ class TestPauseAndResume:
 
         assert answer.code == 0
         assert answer.error == "2 schedules changed.\n"
-        assert states() == {"one": "paused", "two": "paused", "three": "active"}
+        assert schedule_states() == {"one": "paused", "two": "paused", "three": "active"}
         one = Schedule.objects.get(key="one")
         assert (one.state_reason, one.state_by) == ("books are closed", "cli:ops")
 
@@ -254,7 +251,7 @@ class TestPauseAndResume:
         answer = ctl("pause", "one", "tow", "--reason", "x")
 
         assert answer.code == 4
-        assert states() == {"one": "active"}
+        assert schedule_states() == {"one": "active"}
 
     def test_pause_of_a_paused_schedule_changes_nothing(self) -> None:
         make_invoice_schedule("one", state="paused", state_reason="first")
@@ -281,7 +278,7 @@ class TestPauseAndResume:
         make_invoice_schedule("one")
 
         assert ctl("pause", "one", "--reason", " ").code == 2
-        assert states() == {"one": "active"}
+        assert schedule_states() == {"one": "active"}
 
     def test_a_reason_that_is_too_long_is_refused(self) -> None:
         make_invoice_schedule("one")
@@ -289,7 +286,7 @@ class TestPauseAndResume:
         answer = ctl("pause", "one", "--reason", "x" * 501)
 
         assert "--reason" in answer.error and "500" in answer.error and "501" in answer.error
-        assert states() == {"one": "active"}
+        assert schedule_states() == {"one": "active"}
 
     def test_all_without_confirmation_is_refused_with_the_count(self) -> None:
         make_invoice_schedule("one")
@@ -300,14 +297,14 @@ class TestPauseAndResume:
 
         assert answer.code == 5
         assert "2 schedules" in answer.error and "--yes" in answer.error
-        assert states() == {"one": "active", "two": "paused", "three": "active"}
+        assert schedule_states() == {"one": "active", "two": "paused", "three": "active"}
 
     def test_all_with_yes_changes_those_in_the_state(self) -> None:
         make_invoice_schedule("one", state="paused")
         make_invoice_schedule("two")
 
         assert ctl("resume", "--all", "--state", "paused", "--yes").code == 0
-        assert states() == {"one": "active", "two": "active"}
+        assert schedule_states() == {"one": "active", "two": "active"}
 
     def test_a_dry_run_shows_and_changes_nothing(self) -> None:
         make_invoice_schedule("one")
@@ -316,7 +313,7 @@ class TestPauseAndResume:
 
         assert answer.lines[1].split() == ["●", "active", "one", "would", "change"]
         assert "dry run" in answer.error
-        assert states() == {"one": "active"}
+        assert schedule_states() == {"one": "active"}
 
     @pytest.mark.parametrize("words", [[], ["one", "--all"], ["one", "--state", "active"]])
     def test_keys_and_all_exclude_each_other(self, words: list[str]) -> None:
@@ -329,7 +326,7 @@ class TestPauseAndResume:
         make_user(username="ana", is_staff=False)
 
         assert ctl("pause", "one", "--reason", "x", "--user", "ana").code == 5
-        assert states() == {"one": "active"}
+        assert schedule_states() == {"one": "active"}
 
 
 class TestCancel:

@@ -6,7 +6,6 @@ import logging
 import math
 import os
 import pty
-import select
 import shlex
 import subprocess
 import sys
@@ -36,6 +35,7 @@ from tests.messages import has_terms
 from tests.services import wait_for
 from tests.services.postgres import postgres_cluster
 from tests.services.redis import RedisServer, redis_server
+from tests.terminal import read_terminal
 
 ROOT = Path(__file__).resolve().parents[3]
 DOCTOR_PAGE = (ROOT / "docs/reference/doctor.md").read_text()
@@ -678,18 +678,10 @@ def on_terminal(environment: dict[str, str], *words: str, columns: int) -> str:
         stderr=theirs,
     )
     os.close(theirs)
-    shown = b"".join(iter(lambda: _read(ours), b""))
+    shown = b"".join(iter(lambda: read_terminal(ours), b""))
     os.close(ours)
     process.wait(60)
     return shown.decode().replace("\r\n", "\n")
-
-
-def _read(terminal: int) -> bytes:
-    select.select([terminal], [], [], 60)
-    try:
-        return os.read(terminal, 65_536)
-    except OSError:  # the process has closed its end
-        return b""
 
 
 def migrate(environment: dict[str, str]) -> None:

@@ -14,18 +14,14 @@ from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.subcommands import tail
-from distcron_app.models import AuditEntry, Run, RunOutput
-from tests.factories import make_invoice_schedule, make_past_run
+from distcron_app.models import AuditEntry, Run
+from tests.factories import make_invoice_schedule, make_past_run, write_output
 from tests.integration.schedulerctl import ctl
 from tests.services import wait_for
 
 pytestmark = pytest.mark.django_db
 
 LOG = "INFO shop: begin\nWARNING shop: slow\n  since the disk is full\nINFO shop: end\n"
-
-
-def written(run: Run, text: str) -> None:
-    RunOutput.objects.update_or_create(run=run, defaults={"output": text})
 
 
 class TestShow:
@@ -73,7 +69,7 @@ class TestTail:
         schedule = make_invoice_schedule()
         first = make_past_run(schedule, "succeeded", started_at=None)
         second = make_past_run(schedule, "failed", error="OSError: no route", started_at=None)
-        written(second, "page 1\n")
+        write_output(second, "page 1\n")
 
         lines = ctl("tail", "-n", "2").lines
 
@@ -83,7 +79,7 @@ class TestTail:
 
     def test_a_level_omits_lower_records_and_their_continuation_lines(self) -> None:
         run = make_past_run(make_invoice_schedule(), "succeeded", started_at=None)
-        written(run, LOG)
+        write_output(run, LOG)
 
         answer = ctl("tail", str(run.pk), "--level", "warning")
 
@@ -116,7 +112,7 @@ class TestTail:
         run = make_past_run(
             make_invoice_schedule(), "running", attempt=1, started_at=database_now()
         )
-        written(run, "one\ntw")
+        write_output(run, "one\ntw")
         reported: list[str] = []
         real = tail._Tail._output
 
@@ -129,7 +125,7 @@ class TestTail:
         def work() -> None:
             try:
                 wait_for(lambda: reported == ["one"], what="the first line to be printed")
-                written(run, "one\ntwo\n")
+                write_output(run, "one\ntwo\n")
                 wait_for(lambda: reported == ["one", "two"], what="the second line to be printed")
                 Run.objects.filter(pk=run.pk).update(state="failed", error="OSError: no route")
             finally:

@@ -6,11 +6,9 @@ import json
 import os
 import pty
 import re
-import select
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -21,20 +19,15 @@ from distcron_app.locks import new_owner_token
 from distcron_app.management.cli.output.width import display_width
 from distcron_app.models import AuditEntry, Run, Schedule
 from tests.factories import make_invoice_schedule, make_node, make_past_run
-from tests.integration.lock_rows import NO_REDIS, ODD, hold, is_held, redis_locks, remove_ttl
+from tests.integration.lock_rows import NO_REDIS, ODD, hold, is_held, remove_ttl
 from tests.integration.schedulerctl import Answer, ctl
 from tests.messages import has_terms
+from tests.terminal import read_terminal
 
 ROOT = Path(__file__).resolve().parents[3]
 TOKEN = "f" * 32
 
 pytestmark = pytest.mark.django_db
-
-
-@pytest.fixture
-def namespace() -> Iterator[str]:
-    with redis_locks() as used:
-        yield used
 
 
 @pytest.fixture
@@ -345,17 +338,9 @@ class OnTerminal:
         process = self.start(*words, out=theirs)
         os.close(theirs)
         os.write(ours, answer.encode())
-        shown = b"".join(iter(lambda: read(ours), b""))
+        shown = b"".join(iter(lambda: read_terminal(ours), b""))
         os.close(ours)
         return process.wait(60), shown.decode().replace("\r\n", "\n")
-
-
-def read(terminal: int) -> bytes:
-    select.select([terminal], [], [], 60)
-    try:
-        return os.read(terminal, 65_536)
-    except OSError:  # the process has closed its end
-        return b""
 
 
 @pytest.fixture(scope="module")
@@ -412,11 +397,11 @@ def test_watch_appends_to_a_pipe_and_ends_with_ctrl_c(project: OnTerminal) -> No
     os.close(theirs)
     shown = b""
     while shown.count(b"name:watched") < 2:
-        piece = read(ours)
+        piece = read_terminal(ours)
         assert piece, shown.decode()
         shown += piece
     process.send_signal(signal.SIGINT)
-    while piece := read(ours):
+    while piece := read_terminal(ours):
         shown += piece
     os.close(ours)
 
@@ -434,9 +419,9 @@ def test_watch_refreshes_a_terminal_in_place(project: OnTerminal) -> None:
     os.close(theirs)
     shown = b""
     while shown.count(b"name:watched") < 2:
-        shown += read(ours)
+        shown += read_terminal(ours)
     process.send_signal(signal.SIGINT)
-    while piece := read(ours):
+    while piece := read_terminal(ours):
         shown += piece
     os.close(ours)
 

@@ -15,20 +15,16 @@ from distcron_app.management.cli.output import run_display
 from distcron_app.management.cli.output.run_display import appended_text
 from distcron_app.management.cli.subcommands import logs
 from distcron_app.models import Run, RunOutput
-from tests.factories import make_invoice_schedule, make_past_run
+from tests.factories import make_invoice_schedule, make_past_run, write_output
 from tests.integration.schedulerctl import ctl
 from tests.services import wait_for
 
 pytestmark = pytest.mark.django_db
 
 
-def written(run: Run, text: str) -> None:
-    RunOutput.objects.update_or_create(run=run, defaults={"output": text})
-
-
 def test_prints_the_current_output_of_a_running_job() -> None:
     run = make_past_run(make_invoice_schedule(), "running", attempt=1)
-    written(run, "page 1\npage 2\n")
+    write_output(run, "page 1\npage 2\n")
 
     answer = ctl("output", f"#{run.pk}")
 
@@ -50,14 +46,14 @@ def test_an_unknown_run_exits_with_4() -> None:
 
 def test_control_characters_do_not_reach_the_terminal() -> None:
     run = make_past_run(make_invoice_schedule(), "running", attempt=1)
-    written(run, "\x1b[31mred\x1b[0m\x07\n")
+    write_output(run, "\x1b[31mred\x1b[0m\x07\n")
 
     assert ctl("output", str(run.pk)).out == "red\\x07\n"
 
 
 def test_json_has_the_run_and_its_output() -> None:
     run = make_past_run(make_invoice_schedule(), "failed", attempt=1)
-    written(run, "page 1\n")
+    write_output(run, "page 1\n")
 
     answer = ctl("output", str(run.pk), "--json")
 
@@ -68,7 +64,7 @@ def test_json_has_the_run_and_its_output() -> None:
 
 def test_to_follow_a_run_that_failed_exits_with_1_and_says_why() -> None:
     run = make_past_run(make_invoice_schedule(), "failed", attempt=1, error="OSError: no route")
-    written(run, "page 1")
+    write_output(run, "page 1")
 
     answer = ctl("output", str(run.pk), "--follow")
 
@@ -82,7 +78,7 @@ def test_follows_a_run_to_its_end_and_through_a_second_attempt(
 ) -> None:
     monkeypatch.setattr(logs, "_POLL_SECONDS", 0.01)
     run = make_past_run(make_invoice_schedule(), "running", attempt=1)
-    written(run, "one\n")
+    write_output(run, "one\n")
     printed: list[str] = []
     real = logs._print
     monkeypatch.setattr(logs, "_print", lambda c, text: (printed.append(text), real(c, text)))
@@ -93,12 +89,12 @@ def test_follows_a_run_to_its_end_and_through_a_second_attempt(
 
         try:
             saw("one\n")
-            written(run, "one\ntwo")
+            write_output(run, "one\ntwo")
             saw("two")
             with transaction.atomic():
                 RunOutput.objects.filter(run=run).delete()
                 Run.objects.filter(pk=run.pk).update(attempt=2)
-            written(run, "again\n")
+            write_output(run, "again\n")
             saw("again")
         finally:
             # The command follows the run until it ends, also if a wait above has failed.
@@ -125,7 +121,7 @@ def test_a_text_of_which_nothing_is_left_is_shown_as_a_whole() -> None:
 @pytest.mark.parametrize("verb", ["logs", "tail"])
 def test_a_redrawn_line_shows_its_last_state_except_in_json(verb: str) -> None:
     run = make_past_run(make_invoice_schedule(), "succeeded", attempt=1)
-    written(run, "\r 10%\r100%\n")
+    write_output(run, "\r 10%\r100%\n")
 
     assert "100%" in map(str.strip, ctl(verb, str(run.pk)).lines)
     assert "\\r 10%\\r100%" in ctl(verb, str(run.pk), "--json").out
@@ -148,7 +144,7 @@ def test_follows_a_line_that_is_redrawn_between_polls(
 
     class JobClock(logs.Clock):
         def wait(self, event: threading.Event, seconds: float) -> None:
-            written(run, outputs.pop(0))
+            write_output(run, outputs.pop(0))
             if not outputs:
                 Run.objects.filter(pk=run.pk).update(state="succeeded")
 

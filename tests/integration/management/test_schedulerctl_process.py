@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import pty
-import select
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -15,6 +14,7 @@ import pytest
 from distcron_app import __version__
 from tests.messages import Terms, has_terms
 from tests.sizes import sample
+from tests.terminal import read_terminal
 
 pytestmark = pytest.mark.tier("ci")
 
@@ -76,17 +76,9 @@ def run_on_terminal(
     )
     os.close(theirs)
     os.write(ours, answer.encode())
-    shown = b"".join(iter(lambda: _read(ours), b""))
+    shown = b"".join(iter(lambda: read_terminal(ours), b""))
     os.close(ours)
     return process.wait(60), shown.decode().replace("\r\n", "\n")
-
-
-def _read(terminal: int) -> bytes:
-    select.select([terminal], [], [], 60)
-    try:
-        return os.read(terminal, 65_536)
-    except OSError:  # the process has closed its end
-        return b""
 
 
 @pytest.mark.ci_cases(2)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import pty
-import select
 import signal
 import subprocess
 import sys
@@ -28,6 +27,7 @@ from distcron_app.models import AuditEntry, Run, Schedule
 from tests.factories import make_invoice_schedule, make_past_run
 from tests.integration.schedulerctl import ctl
 from tests.messages import Terms, has_terms
+from tests.terminal import read_terminal
 
 pytestmark = pytest.mark.django_db
 
@@ -245,16 +245,8 @@ def project(tmp_path: Path, copy_database) -> OnTerminal:
     return terminal
 
 
-def read(terminal: int) -> bytes:
-    select.select([terminal], [], [], 60)
-    try:
-        return os.read(terminal, 65_536)
-    except OSError:  # the other end is closed
-        return b""
-
-
 def rest_of(terminal: int) -> str:
-    shown = b"".join(iter(lambda: read(terminal), b""))
+    shown = b"".join(iter(lambda: read_terminal(terminal), b""))
     os.close(terminal)
     return shown.decode()
 
@@ -291,7 +283,7 @@ def test_ctrl_c_ends_between_two_batches_and_is_audited(project: OnTerminal) -> 
     process, terminal = project.start("--yes", "--batch", "1")
     shown = b""
     while b"runs deleted" not in shown:
-        shown += read(terminal)
+        shown += read_terminal(terminal)
     process.send_signal(signal.SIGINT)
     text = shown.decode() + rest_of(terminal)
     assert process.wait(60) == 130

@@ -24,7 +24,6 @@ from distcron_app.models import (
     fields,
 )
 from distcron_app.transfer.sync import SyncActor, sync
-from tests.code import Code
 from tests.compatibility import RELEASES
 from tests.factories import make_run, make_schedule
 from tests.integration.schemas import insert_released_rows, released_apps, reset_sequences
@@ -37,11 +36,6 @@ FORMATS = ["xml", "jsonl", "yaml", "json"]
 FLAGS = [(PRIMARY, FOREIGN), (PRIMARY,), (FOREIGN,), ()]
 MODELS = [each for each in apps.get_app_config("distcron").get_models() if not each._meta.proxy]
 PRECISE = datetime(2090, 1, 1, 0, 0, 0, 123456, tzinfo=UTC)
-
-
-@pytest.fixture
-def code(monkeypatch):
-    return Code(monkeypatch)
 
 
 @pytest.fixture

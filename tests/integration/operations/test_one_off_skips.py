@@ -8,7 +8,8 @@ from django.urls import reverse
 from distcron_app import schedules
 from distcron_app.models import Schedule
 from tests.factories import make_schedule
-from tests.integration.admin.form_data import ADD, inputs, url
+from tests.integration.admin.form_data import ADD, inputs
+from tests.integration.admin.schedule_pages import url
 from tests.integration.api_client import client_for
 from tests.integration.schedulerctl import FAR, ctl
 

@@ -17,6 +17,7 @@ from distcron_app.checks.doctor import diagnose
 from distcron_app.models import AuditEntry, RunOutput, Schedule
 from distcron_app.operations import roles
 from tests.factories import make_run, make_schedule, make_user
+from tests.integration.admin.schedule_pages import act
 
 pytestmark = pytest.mark.django_db
 
@@ -30,10 +31,6 @@ def member_of(role: str) -> Client:
     client = Client()
     client.force_login(user)
     return client
-
-
-def act(verb: str) -> str:
-    return reverse("admin:distcron_schedule_act", args=[verb])
 
 
 def answers(schedule: Schedule) -> dict[str, Any]:

@@ -24,19 +24,13 @@ from distcron_app.queries.locks import (
     release_effects,
 )
 from tests.factories import make_invoice_schedule, make_node, make_past_run
-from tests.integration.lock_rows import NO_REDIS, ODD, hold, redis_locks, remove_ttl
+from tests.integration.lock_rows import NO_REDIS, ODD, hold, remove_ttl
 from tests.messages import has_terms
 from tests.services import wait_for
 
 pytestmark = pytest.mark.django_db
 
 TOKEN = "f" * 32
-
-
-@pytest.fixture
-def namespace() -> Iterator[str]:
-    with redis_locks() as used:
-        yield used
 
 
 def found() -> dict[str, HeldLock]:

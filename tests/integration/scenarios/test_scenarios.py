@@ -12,7 +12,6 @@ from tests.integration.scenarios.driver import editable_fields, given_fields, ne
 from tests.integration.scenarios.options import EXEMPT, OPTIONS
 from tests.integration.scenarios.scenario import Scenario
 from tests.integration.scenarios.values import EVENTS, HAZARDS, ORIGINS, TIMINGS
-from tests.receivers import webhook_server
 
 PAIRS = set(itertools.product(ORIGINS, EVENTS))
 OVERLAPS = set(itertools.product(OPTIONS["overlap"].values, TIMINGS))
@@ -23,12 +22,6 @@ QUICK_COUNT = 6
 # The long run is split, so that pytest-xdist can share it out.
 BATCH = 50
 REHEARSED = range(300)
-
-
-@pytest.fixture(scope="module")
-def webhook():
-    with webhook_server() as server:
-        yield server
 
 
 @functools.cache

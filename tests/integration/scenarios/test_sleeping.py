@@ -15,18 +15,11 @@ from tests.factories import make_node, make_run, make_schedule
 from tests.integration.scenarios import driver as driver_module
 from tests.integration.scenarios.sleeping import TURN, Overslept, SleepingDriver, SleepingScenario
 from tests.integration.scenarios.values import Fleet
-from tests.receivers import webhook_server
 
 MINUTE = timedelta(minutes=1)
 COUNT = int(os.environ.get("DISTCRON_SCENARIOS", "100"))
 FIRST = int(os.environ.get("DISTCRON_SCENARIOS_FROM", "0"))
 BATCH = 25
-
-
-@pytest.fixture(scope="module")
-def webhook():
-    with webhook_server() as server:
-        yield server
 
 
 @pytest.fixture(autouse=True)

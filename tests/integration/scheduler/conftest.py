@@ -9,7 +9,9 @@ from typing import Any
 import pytest
 from django.db import connections
 
+from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.scheduler.workers import ProcessPool
+from tests.integration.scheduler.members import Counting, Member
 
 
 @pytest.fixture(scope="module")
@@ -45,3 +47,13 @@ def make_pool(
     yield make
     for pool in pools:
         pool.kill()
+
+
+@pytest.fixture
+def member() -> Member:
+    return Member(MemoryLockBackend())
+
+
+@pytest.fixture
+def backend() -> Counting:
+    return Counting()

@@ -57,11 +57,6 @@ def finish(member, runs):
     member.leases.release_runs(ids(runs))
 
 
-@pytest.fixture
-def member():
-    return Member(MemoryLockBackend())
-
-
 class TestBatches:
     @LENGTHS
     @pytest.mark.parametrize(

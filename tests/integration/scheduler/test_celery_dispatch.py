@@ -26,7 +26,6 @@ from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.errors import BrokerAway, NotYet
-from distcron_app.jobs import registry
 from distcron_app.jobs.output import capture
 from distcron_app.lifecycle.celery_dispatch import start_if_ready
 from distcron_app.lifecycle.nodes import SINGLE_SHARD
@@ -44,7 +43,7 @@ from tests.factories import make_node, make_run, make_schedule
 from tests.services import wait_for
 from tests.services.redis import valkey_server
 
-pytestmark = pytest.mark.django_db(transaction=True)
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("own_registry")]
 
 QUEUE = "reports"
 SECONDS = 60.0
@@ -75,11 +74,6 @@ def _settings(settings: Any, tmp_path: Path) -> None:
         "NODE_LEASE_SECONDS": 120,
         "LOCK_TTL_SECONDS": 120,
     }
-
-
-@pytest.fixture(autouse=True)
-def _own_registry(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(registry, "_jobs", dict(registry._jobs))
 
 
 @pytest.fixture

@@ -36,11 +36,6 @@ pytestmark = [
 ]
 
 
-@pytest.fixture
-def backend() -> Counting:
-    return Counting()
-
-
 def coming(member: Member, count: int, clock) -> set[int]:
     """Let the member read upcoming schedules; return their ids when they are due."""
     herd = {due_schedule(ago=1, interval_seconds=3600).pk for _ in range(count)}

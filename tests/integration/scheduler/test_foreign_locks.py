@@ -31,7 +31,7 @@ from distcron_app.scheduler.liveness.health import NodeHealth
 from distcron_app.scheduler.logging.console import TextConsole
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import due_schedule
-from tests.integration.scheduler.members import CONFIG, Counting, Member
+from tests.integration.scheduler.members import CONFIG, Member
 from tests.integration.schedulerctl import ctl
 
 pytestmark = [
@@ -41,11 +41,6 @@ pytestmark = [
 ]
 
 LONGEST_BACKOFF = 0.4
-
-
-@pytest.fixture
-def backend():
-    return Counting()
 
 
 def take(backend, name, ttl_ms=15_000):

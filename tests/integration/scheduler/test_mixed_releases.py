@@ -6,13 +6,12 @@ import pytest
 from django.db import models
 
 from distcron_app import lifecycle
-from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Run, Schedule
 from distcron_app.scheduler.due import MIN_READ_ROWS
 from distcron_app.scheduler.housekeeping import replanning
 from tests.factories import make_node
 from tests.integration.lifecycle.fixtures import due_schedule
-from tests.integration.scheduler.members import CONFIG, Member
+from tests.integration.scheduler.members import CONFIG
 
 pytestmark = [
     pytest.mark.django_db,
@@ -20,11 +19,6 @@ pytestmark = [
     pytest.mark.usefixtures("frozen_clock"),
 ]
 NEW_JOB = "shop.added"
-
-
-@pytest.fixture
-def member():
-    return Member(MemoryLockBackend())
 
 
 def write(schedule, **values):

@@ -24,11 +24,6 @@ NOW = timedelta(0)
 
 
 @pytest.fixture
-def member():
-    return Member(MemoryLockBackend())
-
-
-@pytest.fixture
 def alerts(settings):
     settings.DISTCRON = {**settings.DISTCRON, "NOTIFY": ["ops@example.com"]}
 

@@ -11,7 +11,6 @@ from django.core.exceptions import ValidationError
 from distcron_app import lifecycle
 from distcron_app.clock import Clock
 from distcron_app.database.instants import database_now
-from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Calendar, CalendarEntry, Run, Schedule
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.timetable import tzdata_version
@@ -21,11 +20,6 @@ from tests.integration.lifecycle.fixtures import due_schedule, whole_second
 from tests.integration.scheduler.members import CONFIG, Member
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("frozen_clock")]
-
-
-@pytest.fixture
-def member() -> Member:
-    return Member(MemoryLockBackend())
 
 
 def every_day_off(**values: Any) -> Calendar:

@@ -20,7 +20,6 @@ from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database import atomicity
 from distcron_app.database.instants import database_now
-from distcron_app.jobs import registry
 from distcron_app.jobs.execution.runner import Assignment, Outcome, execute
 from distcron_app.lifecycle import Finished
 from distcron_app.lifecycle.claims.claim_loading import to_claimed_runs
@@ -37,14 +36,13 @@ from distcron_app.scheduler.transactional import run_in_transaction
 from tests.factories import make_node, make_run, make_schedule
 from tests.services import HOST, free_port, wait_for
 
-pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.every_database]
+pytestmark = [
+    pytest.mark.django_db(transaction=True),
+    pytest.mark.every_database,
+    pytest.mark.usefixtures("own_registry"),
+]
 
 EFFECT = "the effect"
-
-
-@pytest.fixture(autouse=True)
-def own_registry(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(registry, "_jobs", dict(registry._jobs))
 
 
 def running(**values: Any) -> Run:

@@ -14,7 +14,7 @@ from django.urls import reverse
 from distcron_app import cron, job, operations, schedules
 from distcron_app.errors import ScheduleBusy
 from distcron_app.models import Schedule
-from tests.integration.admin import form_data
+from tests.integration.admin import form_data, schedule_pages
 from tests.integration.schedulerctl import ctl
 
 SECRET = "Zq7xKw93vLp4"
@@ -79,11 +79,13 @@ class Person:
         return self.api("PATCH", f"schedules/{schedule.key}", _given(job, arguments)).text
 
     def edit_in_admin(self, schedule, job=None, arguments=None, **more):
-        page = self.client.get(form_data.url(schedule)).text
+        page = self.client.get(schedule_pages.url(schedule)).text
         if 'name="arguments"' not in page:
             return page
         given = _given(job, arguments and json.dumps(arguments))
-        return page + self.post(form_data.url(schedule), **form_data.inputs(page) | given | more)
+        return page + self.post(
+            schedule_pages.url(schedule), **form_data.inputs(page) | given | more
+        )
 
     def save_as_new(self, schedule, job=None, arguments=None):
         return self.edit_in_admin(schedule, job, arguments, _saveasnew="1")

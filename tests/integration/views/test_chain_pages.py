@@ -17,7 +17,7 @@ from distcron_app.models import AuditEntry, ChainLink, ChainStart, Run, Schedule
 from distcron_app.queries.scheduling import forecast as outlook
 from distcron_app.queries.time_explanations import explain_time
 from distcron_app.timetable.text import describe, timetable_warnings
-from tests.factories import make_run, make_schedule, make_user
+from tests.factories import make_manual_schedule, make_run, make_schedule, make_user
 from tests.integration.schedulerctl import ctl
 from tests.messages import Terms, has_terms
 
@@ -25,10 +25,6 @@ pytestmark = pytest.mark.django_db
 
 EDITS = ("distcron.view_schedule", "distcron.change_schedule")
 RUNS = "distcron.run_schedule"
-
-
-def manual(**values: Any) -> Schedule:
-    return make_schedule(kind="manual", cron="", **values)
 
 
 def signed_in(*permissions: str) -> Client:
@@ -80,7 +76,10 @@ class TestTheForm:
 
     @pytest.mark.tier("ci")
     def test_adding_changing_and_removing_is_audited(self) -> None:
-        client, a, _b, _c = signed_in(*EDITS, RUNS), *(manual(key=key) for key in "abc")
+        client, a, _b, _c = (
+            signed_in(*EDITS, RUNS),
+            *(make_manual_schedule(key=key) for key in "abc"),
+        )
         new = {"event": "succeeded", "follower": "b"}
         assert post(client, a, new).status_code == 302
         assert links() == [("a", "succeeded", "b")]
@@ -98,7 +97,11 @@ class TestTheForm:
 
     @pytest.mark.tier("ci")
     def test_the_page_shows_both_directions(self) -> None:
-        client, a, b = signed_in(*EDITS), manual(key="a"), manual(key="b")
+        client, a, b = (
+            signed_in(*EDITS),
+            make_manual_schedule(key="a"),
+            make_manual_schedule(key="b"),
+        )
         ChainLink.objects.create(schedule=a, event="failed", follower=b)
         page = client.get(reverse("admin:distcron_schedule_change", args=[a.pk])).text
         assert 'name="links-0-follower" value="b"' in page
@@ -107,28 +110,40 @@ class TestTheForm:
         assert ">a</a>" in page
 
     def test_view_only_user_changes_nothing(self) -> None:
-        client, a, _b = signed_in("distcron.view_schedule"), manual(key="a"), manual(key="b")
+        client, a, _b = (
+            signed_in("distcron.view_schedule"),
+            make_manual_schedule(key="a"),
+            make_manual_schedule(key="b"),
+        )
         answer = post(client, a, {"event": "succeeded", "follower": "b"})
         assert answer.status_code == 403
         assert links() == []
 
     @pytest.mark.tier("ci")
     def test_the_follower_must_be_one_that_the_user_may_run(self) -> None:
-        client, a, _b = signed_in(*EDITS), manual(key="a"), manual(key="b")
+        client, a, _b = (
+            signed_in(*EDITS),
+            make_manual_schedule(key="a"),
+            make_manual_schedule(key="b"),
+        )
         answer = post(client, a, {"event": "succeeded", "follower": "b"})
         assert errors(answer) == [f"You need the permission {RUNS} to trigger “b”."]
         assert links() == []
 
     @pytest.mark.tier("ci")
     def test_the_permission_of_the_followers_job_is_needed_as_well(self) -> None:
-        client, a = signed_in(*EDITS, RUNS), manual(key="a")
-        manual(key="b", job="tests.call_api", arguments={"api_key": "x"})
+        client, a = signed_in(*EDITS, RUNS), make_manual_schedule(key="a")
+        make_manual_schedule(key="b", job="tests.call_api", arguments={"api_key": "x"})
         answer = post(client, a, {"event": "succeeded", "follower": "b"})
         (error,) = errors(answer)
         assert "auth.view_group" in error and "“b”" in error
 
     def test_another_users_link_may_stay_and_may_be_removed(self) -> None:
-        client, a, b = signed_in(*EDITS), manual(key="a"), manual(key="b")
+        client, a, b = (
+            signed_in(*EDITS),
+            make_manual_schedule(key="a"),
+            make_manual_schedule(key="b"),
+        )
         stored = ChainLink.objects.create(schedule=a, event="failed", follower=b)
         row = {"id": stored.pk, "event": "failed", "follower": "b"}
         assert post(client, a, row).status_code == 302
@@ -148,7 +163,10 @@ class TestTheForm:
         ],
     )
     def test_invalid_links_are_refused(self, rows: Sequence[str], problem: Terms) -> None:
-        client, a, b, _c = signed_in(*EDITS, RUNS), *(manual(key=key) for key in "abc")
+        client, a, b, _c = (
+            signed_in(*EDITS, RUNS),
+            *(make_manual_schedule(key=key) for key in "abc"),
+        )
         ChainLink.objects.create(schedule=b, event="failed", follower=a)
         answer = post(client, a, *({"event": "succeeded", "follower": key} for key in rows))
         assert answer.status_code == 200
@@ -156,7 +174,11 @@ class TestTheForm:
         assert links() == [("b", "failed", "a")]
 
     def test_the_links_of_a_schedule_in_code_are_shown_and_not_edited(self) -> None:
-        client, a, b = signed_in(*EDITS, RUNS), manual(key="a"), manual(key="b")
+        client, a, b = (
+            signed_in(*EDITS, RUNS),
+            make_manual_schedule(key="a"),
+            make_manual_schedule(key="b"),
+        )
         ChainLink.objects.create(schedule=a, event="failed", follower=b)
         Schedule.objects.filter(pk=a.pk).update(defined_in="shop.jobs:1")
         page = client.get(reverse("admin:distcron_schedule_change", args=[a.pk])).text
@@ -166,7 +188,11 @@ class TestTheForm:
         assert links() == [("a", "failed", "b")]
 
     def test_a_form_without_links_keeps_them(self) -> None:
-        client, a, b = signed_in(*EDITS), manual(key="a"), manual(key="b")
+        client, a, b = (
+            signed_in(*EDITS),
+            make_manual_schedule(key="a"),
+            make_manual_schedule(key="b"),
+        )
         ChainLink.objects.create(schedule=a, event="failed", follower=b)
         data = {name: value for name, value in form(a).items() if not name.startswith("links-")}
         url = reverse("admin:distcron_schedule_change", args=[a.pk])
@@ -175,7 +201,7 @@ class TestTheForm:
 
     def test_a_deleted_schedule_takes_its_links_along(self) -> None:
         client = signed_in(*EDITS, "distcron.delete_schedule")
-        a, b = manual(key="a"), manual(key="b")
+        a, b = make_manual_schedule(key="a"), make_manual_schedule(key="b")
         ChainLink.objects.create(schedule=a, event="failed", follower=b)
         sent = {"ids": a.pk, "reason": "not needed", "confirm": "1", "idempotency_key": "k" * 32}
         client.post(reverse("admin:distcron_schedule_act", args=["delete"]), sent)
@@ -208,7 +234,7 @@ class TestThePages:
 
     @pytest.mark.tier("ci")
     def test_a_schedule_shows_its_followers_and_triggers(self, admin_client: Client) -> None:
-        a, b = manual(name="Load & clean"), manual(name="Report")
+        a, b = make_manual_schedule(name="Load & clean"), make_manual_schedule(name="Report")
         ChainLink.objects.create(schedule=a, event="succeeded", follower=b)
         page = " ".join(admin_client.get(a.get_absolute_url()).text.split())
         assert "Triggers</dt>" in page
@@ -219,7 +245,9 @@ class TestThePages:
         assert "Load &amp; clean</bdi></a>" in page
 
     def test_the_runs_name_each_other(self, admin_client: Client) -> None:
-        first, second = started_child(manual(key="load"), manual(name="Report"))
+        first, second = started_child(
+            make_manual_schedule(key="load"), make_manual_schedule(name="Report")
+        )
         page = admin_client.get(second.get_absolute_url()).text
         words = f"Triggered by run {first.pk} of “load”, which succeeded."
         assert words in page
@@ -229,7 +257,7 @@ class TestThePages:
         assert second.get_absolute_url() in page
 
     def test_the_list_of_runs_can_be_narrowed_to_them(self, admin_client: Client) -> None:
-        first, second = started_child(manual(), manual())
+        first, second = started_child(make_manual_schedule(), make_manual_schedule())
         page = admin_client.get(reverse("distcron:runs") + "?trigger=chain").text
         assert second.get_absolute_url() in page
         assert first.get_absolute_url() not in page
@@ -246,7 +274,7 @@ class TestThePages:
     def test_why_a_follower_was_skipped(
         self, admin_client: Client, reason: str, words: Terms
     ) -> None:
-        _first, second = started_child(manual(), manual())
+        _first, second = started_child(make_manual_schedule(), make_manual_schedule())
         Run.objects.filter(pk=second.pk).update(state="skipped", reason=reason)
         assert has_terms(admin_client.get(second.get_absolute_url()).text, words)
 
@@ -273,7 +301,7 @@ class TestManualSchedule:
         assert schedule.next_run_at is not None
 
     def test_a_resumed_one_is_active_and_leaves_no_row(self) -> None:
-        schedule = manual()
+        schedule = make_manual_schedule()
         operations.pause([schedule], reason="x", actor="siti", via="cli")
         schedule.refresh_from_db()
         operations.resume([schedule], actor="siti", via="cli")
@@ -282,10 +310,10 @@ class TestManualSchedule:
         assert not Run.objects.exists()
 
     def test_it_runs_manually(self) -> None:
-        assert operations.run_now(manual(), actor="siti", via="cli").state == "queued"
+        assert operations.run_now(make_manual_schedule(), actor="siti", via="cli").state == "queued"
 
     def test_words_marks_and_forecast(self) -> None:
-        schedule = manual()
+        schedule = make_manual_schedule()
         schedule.full_clean()
         assert schedule.in_words() == "Manually or after another schedule"
         assert describe(schedule.timetable()) == schedule.in_words()
@@ -294,7 +322,7 @@ class TestManualSchedule:
         assert (forecast.schedules, forecast.total) == (0, 0)
 
     def test_the_preview_says_so(self) -> None:
-        schedule, client = manual(), signed_in(*EDITS)
+        schedule, client = make_manual_schedule(), signed_in(*EDITS)
         answer = client.post(
             reverse("admin:distcron_schedule_preview"),
             form(schedule) | {"kind": "manual", "csrfmiddlewaretoken": ""},
@@ -305,14 +333,14 @@ class TestManualSchedule:
 
     @pytest.mark.tier("ci")
     def test_pages_show_a_dash(self, admin_client: Client) -> None:
-        schedule = manual()
+        schedule = make_manual_schedule()
         page = admin_client.get(schedule.get_absolute_url()).text
         assert "only when triggered" in page
         page = admin_client.get(reverse("admin:distcron_schedule_changelist")).text
         assert 'class="field-next_run_listed">–</td>' in page
 
     def test_the_command_line(self) -> None:
-        a, b = manual(key="a"), manual(key="b")
+        a, b = make_manual_schedule(key="a"), make_manual_schedule(key="b")
         ChainLink.objects.create(schedule=a, event="succeeded", follower=b)
         first, second = ctl("list", "--json").data["schedules"]
         assert first["starts"] == [{"event": "succeeded", "key": "b"}]
@@ -322,7 +350,7 @@ class TestManualSchedule:
         assert "only when triggered" in ctl("next", "a").out + ctl("next", "a").error
 
     def test_why_it_did_not_run_at_a_time(self) -> None:
-        schedule = manual()
+        schedule = make_manual_schedule()
         Schedule.objects.filter(pk=schedule.pk).update(created_at="2020-01-01T00:00:00Z")
         schedule.refresh_from_db()
         at = database_now() + timedelta(hours=1)
@@ -331,7 +359,7 @@ class TestManualSchedule:
         assert "manually" in answer.sentence
 
     def test_why_it_ran_at_the_scheduled_time_of_its_parent(self) -> None:
-        first, second = started_child(manual(key="load"), manual())
+        first, second = started_child(make_manual_schedule(key="load"), make_manual_schedule())
         assert first.scheduled_at is not None and second.schedule is not None
         answer = explain_time(second.schedule, first.scheduled_at, now=database_now())
         assert answer.run == second

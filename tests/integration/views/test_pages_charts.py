@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -19,6 +19,7 @@ from distcron_app.queries.history.run_search import RunSearch, run_page, runs_ma
 from distcron_app.queries.history.timeline import TimeRange
 from distcron_app.queries.scheduling import forecast
 from distcron_app.views import cache
+from tests.clock import utc
 from tests.factories import make_node, make_past_run, make_schedule, make_user
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("frozen_clock")]
@@ -26,19 +27,15 @@ pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("frozen_clock")]
 HOUR, MINUTE = timedelta(hours=1), timedelta(minutes=1)
 
 
-def at(text: str) -> datetime:
-    return datetime.fromisoformat(text).replace(tzinfo=UTC)
-
-
 def ran(of: Schedule, start: str, end: str | None, state: str = "succeeded", **given: Any) -> Run:
     """Insert a run that was due when it started, on a day in 2026."""
-    began = at(f"2026-03-05 {start}")
-    ended = at(f"2026-03-05 {end}") if end else None
+    began = utc(f"2026-03-05 {start}")
+    ended = utc(f"2026-03-05 {end}") if end else None
     return make_past_run(of, state, due_at=began, started_at=began, finished_at=ended, **given)
 
 
 NOON = TimeRange(
-    start=at("2026-03-05 11:00"), end=at("2026-03-05 12:00"), now=at("2026-03-05 11:50")
+    start=utc("2026-03-05 11:00"), end=utc("2026-03-05 12:00"), now=utc("2026-03-05 11:50")
 )
 
 
@@ -49,12 +46,12 @@ NOON = TimeRange(
 def test_runs_of_a_day_are_paged_by_when_they_were_due(admin_client: Client) -> None:
     own = make_schedule("close")
     wanted = [
-        make_past_run(own, due_at=at("2026-03-05 23:59") - minutes * MINUTE).pk
+        make_past_run(own, due_at=utc("2026-03-05 23:59") - minutes * MINUTE).pk
         for minutes in range(70)
     ]
-    make_past_run(own, due_at=at("2026-03-04 23:59:59"))
-    make_past_run(own, due_at=at("2026-03-06 00:00"))
-    late = make_past_run(own, due_at=at("2026-03-05 00:00")).pk  # written last, due first
+    make_past_run(own, due_at=utc("2026-03-04 23:59:59"))
+    make_past_run(own, due_at=utc("2026-03-06 00:00"))
+    late = make_past_run(own, due_at=utc("2026-03-05 00:00")).pk  # written last, due first
     path = "/cron/runs/?since=2026-03-05T00:00Z&until=2026-03-05T23:59:59.999999Z"
     found = []
     while path:
@@ -68,19 +65,21 @@ def test_runs_of_a_day_are_paged_by_when_they_were_due(admin_client: Client) -> 
 def test_a_page_back_is_the_page_before() -> None:
     own = make_schedule("close")
     for minutes in range(120):
-        make_past_run(own, due_at=at("2026-03-05 12:00") - minutes * MINUTE)
-    runs = runs_matching(since=at("2026-03-05 00:00"))
+        make_past_run(own, due_at=utc("2026-03-05 12:00") - minutes * MINUTE)
+    runs = runs_matching(since=utc("2026-03-05 00:00"))
     first = run_page(runs)
     second = run_page(runs, before=first.older)
     assert run_page(runs, after=second.newer) == first
-    assert RunSearch(since=at("2026-03-05 00:00")).count_newer(second.rows[0].pk) == len(first.rows)
+    assert RunSearch(since=utc("2026-03-05 00:00")).count_newer(second.rows[0].pk) == len(
+        first.rows
+    )
 
 
 @pytest.mark.databases("postgresql")
 def test_an_old_day_is_found_by_an_index() -> None:
     with connection.cursor() as cursor:
         cursor.execute("SET LOCAL enable_seqscan = off")
-    runs = runs_matching(since=at("2026-03-05 00:00"), until=at("2026-03-06 00:00"))
+    runs = runs_matching(since=utc("2026-03-05 00:00"), until=utc("2026-03-06 00:00"))
     plan = runs[:51].explain()
     assert "distcron_run_due" in plan
     assert "distcron_run_pkey" not in plan
@@ -98,7 +97,7 @@ def test_timeline_shows_only_runs_in_the_range() -> None:
         ran(own, "11:59", "12:30", node=holder),
     ]
     ran(own, "12:00", "12:01", node=holder)
-    make_past_run(own, "skipped", due_at=at("2026-03-05 11:10"))
+    make_past_run(own, "skipped", due_at=utc("2026-03-05 11:10"))
     (row,) = timeline.node_timeline(NOON).rows
     assert [bar.run_id for bar in row.bars] == [each.pk for each in wanted]
     by_schedule = timeline.schedule_timeline(NOON).rows
@@ -140,13 +139,13 @@ def test_more_runs_than_fit_are_counted(by: str, monkeypatch: pytest.MonkeyPatch
     for second in range(4):
         ran(own, "11:10", f"11:10:0{second}", "failed" if second == 2 else "succeeded", node=holder)
     RunTotal.objects.create(
-        node=holder, period="minute", start=at("2026-03-05 11:10"), succeeded=3, failed=1
+        node=holder, period="minute", start=utc("2026-03-05 11:10"), succeeded=3, failed=1
     )
     shown = timeline.node_timeline(NOON) if by == "node" else timeline.schedule_timeline(NOON)
     (row,) = shown.rows
     (period,) = row.periods
     assert (shown.is_counted, shown.count, period.count, period.bad) == (True, 4, 4, 1)
-    assert period.start <= at("2026-03-05 11:10") < period.end
+    assert period.start <= utc("2026-03-05 11:10") < period.end
 
 
 def test_table_matches_the_chart(admin_client: Client) -> None:
@@ -203,7 +202,7 @@ def test_calendar_of_one_schedule_counts_its_own_runs(admin_client: Client) -> N
 
 
 def test_bursts_list_simultaneous_schedules_except_very_frequent_ones() -> None:
-    now = at("2090-03-05 09:17")
+    now = utc("2090-03-05 09:17")
     rare = [
         make_schedule(f"r-{number}", cron="0 12 * * *", timezone="UTC").pk for number in range(3)
     ]
@@ -211,19 +210,19 @@ def test_bursts_list_simultaneous_schedules_except_very_frequent_ones() -> None:
     make_schedule("alone", cron="30 12 * * *", timezone="UTC")
     found = forecast.build_forecast(now)
     (crowd,) = found.peaks(5)
-    assert (crowd.at, crowd.schedules) == (at("2090-03-05 12:00"), rare)
+    assert (crowd.at, crowd.schedules) == (utc("2090-03-05 12:00"), rare)
     assert found.frequent == [(often, 288)]
     busiest = max(found.loads(), key=lambda load: load.most)
-    assert (busiest.start, busiest.most, busiest.count) == (at("2090-03-05 12:00"), 4, 4)
+    assert (busiest.start, busiest.most, busiest.count) == (utc("2090-03-05 12:00"), 4, 4)
 
 
 def test_dst_changes_of_the_zones_in_use_are_reported() -> None:
-    start = at("2026-03-05 00:00")
+    start = utc("2026-03-05 00:00")
     zones = ["Asia/Jakarta", "America/New_York"]
     (change,) = forecast.dst_transitions(zones, start, start + timedelta(days=14))
     assert (change.zone, change.at, change.forward) == (
         "America/New_York",
-        at("2026-03-08 07:00"),
+        utc("2026-03-08 07:00"),
         HOUR,
     )
 

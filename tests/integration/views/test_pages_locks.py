@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 import re
-from collections.abc import Iterator
 from typing import Any
 from urllib.parse import quote
 
@@ -15,19 +14,13 @@ from django.urls import reverse
 from distcron_app.locks import get_backend, get_level
 from distcron_app.models import Attempt, AuditEntry, Run, Schedule
 from tests.factories import VIEWS, make_node, make_past_run, make_run, make_schedule, make_user
-from tests.integration.lock_rows import NO_REDIS, ODD, hold, is_held, redis_locks, remove_ttl
+from tests.integration.lock_rows import NO_REDIS, ODD, hold, is_held, remove_ttl
 from tests.messages import Terms, has_terms
 
 pytestmark = pytest.mark.django_db
 
 KEY = "0123456789abcdef"
 TOKEN = "a" * 32
-
-
-@pytest.fixture
-def namespace() -> Iterator[str]:
-    with redis_locks() as used:
-        yield used
 
 
 @pytest.fixture

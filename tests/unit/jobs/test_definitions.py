@@ -22,11 +22,6 @@ NOON = datetime.fromisoformat("2027-01-04T12:00")  # naive, as a wall clock show
 CALLED: list[Any] = [cron, every, once]
 
 
-@pytest.fixture
-def code(monkeypatch: pytest.MonkeyPatch) -> Code:
-    return Code(monkeypatch)
-
-
 def row_of(definition: Definition) -> Schedule:
     job(name="shop.close_books", schedule=definition)(_close_books)
     (wanted,) = code_schedules(calendars={})

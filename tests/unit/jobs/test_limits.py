@@ -12,7 +12,6 @@ import pytest
 
 from distcron_app import job
 from distcron_app.errors import RunStopped, RunTimedOut
-from distcron_app.jobs import registry
 from distcron_app.jobs.execution.runner import Outcome, execute
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.scheduler.workers.node_side.timeouts import Deadlines
@@ -21,12 +20,9 @@ from tests.unit.jobs.assignments import assignment
 from tests.unit.jobs.contexts import build
 from tests.unit.lifecycle.retry_decisions import ERROR, NOW, POLICY, verdict
 
+pytestmark = pytest.mark.usefixtures("own_registry")
+
 TOO_LONG = "it exceeded its timeout of 3 s"
-
-
-@pytest.fixture(autouse=True)
-def own_registry(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(registry, "_jobs", dict(registry._jobs))
 
 
 # --- when a step is due -------------------------------------------------------------

@@ -11,14 +11,10 @@ from django.core.exceptions import MiddlewareNotUsed
 from django.db import transaction
 
 from distcron_app import RetryLater
-from distcron_app.jobs import registry
 from tests.docs import example
 from tests.unit.jobs.assignments import raising, run
 
-
-@pytest.fixture(autouse=True)
-def _private_registry(monkeypatch):
-    monkeypatch.setattr(registry, "_jobs", dict(registry._jobs))
+pytestmark = pytest.mark.usefixtures("own_registry")
 
 
 @pytest.fixture

@@ -33,6 +33,8 @@ from distcron_app.jobs.signature import read_signature
 from tests.messages import assert_mentions
 from tests.sizes import size
 
+pytestmark = pytest.mark.usefixtures("own_registry")
+
 if TYPE_CHECKING:
     from nowhere import Missing
 
@@ -57,11 +59,6 @@ class Server:
 class Window(TypedDict):
     first: date
     days: NotRequired[int]
-
-
-@pytest.fixture(autouse=True)
-def own_registry(monkeypatch):
-    monkeypatch.setattr(registry, "_jobs", dict(registry._jobs))
 
 
 def registered(function: Callable[..., Any], **options: Any) -> registry.Job:

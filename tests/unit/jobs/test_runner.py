@@ -17,7 +17,6 @@ from django.db import connection, connections, transaction
 
 from distcron_app import JobContext, ParentRun, current_context, job
 from distcron_app.errors import LeaseLost
-from distcron_app.jobs import registry
 from distcron_app.jobs.commands.command_line import load_command
 from distcron_app.jobs.execution.error_text import fingerprint
 from distcron_app.jobs.execution.runner import Outcome, execute
@@ -25,10 +24,7 @@ from distcron_app.jobs.output import capture
 from distcron_app.jobs.output.capture import write
 from tests.unit.jobs.assignments import assignment, raising, run
 
-
-@pytest.fixture(autouse=True)
-def own_registry(monkeypatch):
-    monkeypatch.setattr(registry, "_jobs", dict(registry._jobs))
+pytestmark = pytest.mark.usefixtures("own_registry")
 
 
 # Success and results

@@ -12,24 +12,18 @@ from distcron_app.timetable import Cron, Interval, Once, Timetable, Union
 from distcron_app.timetable.calendars import Excluding, Exclusions
 from distcron_app.timetable.events import Event
 from tests import oracle
+from tests.clock import utc
 from tests.cost import at_most_calls
 from tests.messages import assert_mentions
 from tests.sizes import size
+from tests.unit.timetable.scheduled_times import listed
 
 NEW_YORK = "America/New_York"
 WEEKEND = Exclusions(weekdays=frozenset({6, 7}), timezone=NEW_YORK)
 
 
-def utc(text: str) -> datetime:
-    return datetime.fromisoformat(text).replace(tzinfo=UTC)
-
-
 def day(text: str) -> date:
     return date.fromisoformat(text)
-
-
-def listed(rule: Timetable, start: str, end: str) -> list[str]:
-    return [f"{at:%Y-%m-%dT%H:%M}" for at in rule.between(utc(start), utc(end))]
 
 
 class TestExclusions:

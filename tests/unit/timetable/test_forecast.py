@@ -1,7 +1,7 @@
 """Counts per minute against a listing of the same timetables."""
 
 import random
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 
 import pytest
 
@@ -15,6 +15,7 @@ from distcron_app.timetable import (
     forecast,
 )
 from tests import oracle
+from tests.clock import utc
 from tests.cost import at_most_calls
 
 ZONES = ["Asia/Jakarta", "UTC", "America/New_York", "Australia/Lord_Howe", "Asia/Kathmandu"]
@@ -25,10 +26,6 @@ DAYS = [
     "2026-04-04T10:00",  # the half-hour fold of Lord Howe
     "2026-10-03T10:00",  # and its gap
 ]
-
-
-def utc(text: str) -> datetime:
-    return datetime.fromisoformat(text).replace(tzinfo=UTC)
 
 
 def counts(timetables: list[Timetable], start: datetime, hours: int = 24) -> list[int]:

@@ -9,6 +9,7 @@ import pytest
 from distcron_app import timetable
 from distcron_app.errors import TimetableError
 from distcron_app.timetable import ClockChange, Cron, Interval, Once, build, first_after, latest
+from tests.clock import utc
 from tests.messages import assert_mentions
 
 ANCHOR = datetime(2026, 11, 29, 10, 0, 7, tzinfo=UTC)
@@ -19,10 +20,6 @@ ALL_KINDS = [
     EVERY_90_S,
     Once(at=CHRISTMAS),
 ]
-
-
-def utc(text: str) -> datetime:
-    return datetime.fromisoformat(text).replace(tzinfo=UTC)
 
 
 def cron(expression: str, zone: str = "UTC") -> Cron:

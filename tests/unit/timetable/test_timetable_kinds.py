@@ -30,12 +30,10 @@ from distcron_app.timetable import fields as cron_fields
 from distcron_app.timetable import grammar as cron_grammar
 from distcron_app.timetable import walk as cron_calendar
 from tests import oracle
+from tests.clock import utc
 from tests.messages import assert_mentions
 from tests.sizes import size
-
-
-def utc(text: str) -> datetime:
-    return datetime.fromisoformat(text).replace(tzinfo=UTC)
+from tests.unit.timetable.scheduled_times import listed
 
 
 def local(text: str) -> datetime:
@@ -54,10 +52,6 @@ def every(
     return CalendarInterval(
         every=number, unit=unit, start=local(start), timezone=zone, gap=gap, fold=fold
     )
-
-
-def listed(rule: Timetable, start: str, end: str) -> list[str]:
-    return [f"{at:%Y-%m-%dT%H:%M}" for at in rule.between(utc(start), utc(end))]
 
 
 NEW_YORK_GAP = ("2026-03-08T00:00", "2026-03-09T00:00")

@@ -1,21 +1,18 @@
 """The misfire plan: what runs after a late start or an outage, and what comes next."""
 
 import random
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 
 import pytest
 
 from distcron_app.timetable import Cron, Interval, Once, Plan, Span, plan
+from tests.clock import utc
 from tests.cost import at_most_calls
 
 GRACE = timedelta(seconds=30)
 DAILY = Cron(expression="0 3 * * *", timezone="UTC")
 HOURLY = Cron(expression="0 * * * *", timezone="UTC")
 EVERY_MINUTE = Cron(expression="* * * * *", timezone="America/New_York")
-
-
-def utc(text: str) -> datetime:
-    return datetime.fromisoformat(text).replace(tzinfo=UTC)
 
 
 def span(first: str, last: str, count: int) -> Span:

@@ -11,6 +11,7 @@ from tests.celery_apps import forget_celery_apps
 from tests.factories import make_user
 from tests.integration.import_builders import outcomes, report, run_import
 from tests.integration.schedulerctl import ctl
+from tests.integration.stored_schedules import schedule_states
 
 pytestmark = pytest.mark.django_db
 
@@ -41,10 +42,6 @@ def entry(**values):
     return {"task": "shop.total", "schedule": 3600, **values}
 
 
-def states():
-    return dict(Schedule.objects.values_list("key", "state"))
-
-
 def changes():
     findings = [
         each for each in ctl("doctor", "--json").data["findings"] if each["area"] == "imports"
@@ -60,7 +57,7 @@ def test_a_removed_entry_is_reported_and_left_active(entries):
 
     assert "left unchanged: cleanup." in answer.error
     assert answer.data["removed"] == [{"key": "cleanup", "outcome": "unchanged"}]
-    assert (answer.code, states()["cleanup"]) == (0, "active")
+    assert (answer.code, schedule_states()["cleanup"]) == (0, "active")
 
 
 @pytest.mark.tier("ci")
@@ -70,12 +67,12 @@ def test_a_removed_entry_is_paused_once_after_confirmation(entries):
 
     assert ctl(IMPORT, "--pause-removed").code == 5
     assert ctl(IMPORT, "--pause-removed", "--dry-run").code == 0
-    assert states()["cleanup"] == "active"
+    assert schedule_states()["cleanup"] == "active"
     for outcome in ("paused", "unchanged"):
         answer = run_import(IMPORT, "--pause-removed")
         assert answer.data["removed"] == [{"key": "cleanup", "outcome": outcome}]
 
-    assert states() == {"hourly": "active", "cleanup": "paused"}
+    assert schedule_states() == {"hourly": "active", "cleanup": "paused"}
     assert AuditEntry.objects.get(verb="pause").reason == "Removed from django-celery-beat"
     entries["cleanup"] = cleanup
     assert "stays paused" in report(run_import(IMPORT))
@@ -89,7 +86,7 @@ def test_pausing_needs_its_permission(entries):
     answer = run_import(IMPORT, "--pause-removed", "--user", user.username)
 
     assert "pause_schedule" in answer.error
-    assert states()["cleanup"] == "active"
+    assert schedule_states()["cleanup"] == "active"
 
 
 def test_the_last_entry_can_be_removed(entries):
@@ -98,7 +95,7 @@ def test_the_last_entry_can_be_removed(entries):
 
     run_import(IMPORT, "--pause-removed")
 
-    assert set(states().values()) == {"paused"}
+    assert set(schedule_states().values()) == {"paused"}
 
 
 def test_an_entry_that_can_no_longer_be_imported_is_not_removed(entries):

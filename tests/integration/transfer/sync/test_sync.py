@@ -35,11 +35,6 @@ DAILY = cron("0 2 * * *", timezone="Asia/Jakarta")
 WHO: dict[str, Any] = {"actor": "siti", "via": "admin"}
 
 
-@pytest.fixture
-def code(monkeypatch: pytest.MonkeyPatch) -> Code:
-    return Code(monkeypatch)
-
-
 def synced(**options: Any) -> SyncReport:
     return sync.sync(SyncActor(actor="cli:deploy"), **options)
 

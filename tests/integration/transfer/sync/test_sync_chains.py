@@ -17,9 +17,9 @@ from distcron_app.operations.actor import Actor
 from distcron_app.testing import frozen_clock, run_due
 from distcron_app.transfer import sync
 from distcron_app.transfer.from_code.deploy_problems import code_problems
-from tests.code import Code
 from tests.factories import make_run, make_schedule
-from tests.integration.admin.form_data import ADD, inputs, new, url
+from tests.integration.admin.form_data import ADD, inputs, new
+from tests.integration.admin.schedule_pages import url
 from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db
@@ -27,11 +27,6 @@ pytestmark = pytest.mark.django_db
 DAILY = cron("0 2 * * *", timezone="UTC", key="invoices")
 LINK = ("invoices", "succeeded", "close")
 JOB = "project.demo.heartbeat"
-
-
-@pytest.fixture
-def code(monkeypatch: pytest.MonkeyPatch) -> Code:
-    return Code(monkeypatch)
 
 
 def synced(**options: Any) -> sync.SyncResult:

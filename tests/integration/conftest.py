@@ -98,3 +98,9 @@ def namespace() -> Iterator[str]:
     """Use the test Redis for locks, and return their unique namespace."""
     with redis_locks() as used:
         yield used
+
+
+@pytest.fixture
+def instant_waits(frozen_clock, monkeypatch):
+    """Let time pass only while the code waits, so that no node ages on a busy machine."""
+    monkeypatch.setattr(Clock, "wait", lambda self, event, seconds: frozen_clock.advance(seconds))

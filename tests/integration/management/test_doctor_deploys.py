@@ -29,7 +29,7 @@ from tests.code import Code
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.schedulerctl import ctl
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("instant_waits")]
 
 EARLIER = datetime(2020, 1, 1, tzinfo=UTC)
 CHANGED: dict[str, Any] = {"code_changed_at": EARLIER}

@@ -15,7 +15,7 @@ from distcron_app.queries.cluster.restarts import RestartProgress, update_progre
 from tests.factories import make_invoice_schedule, make_node, make_run, make_user
 from tests.integration.schedulerctl import ctl
 
-pytestmark = pytest.mark.django_db
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("instant_waits")]
 
 
 def make_hot_node(name="web-1", **values):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import io
+import logging
 import os
 import re
 import signal
@@ -33,6 +34,12 @@ def echo(text: str) -> str:
 def fail() -> None:
     """Raise an error."""
     raise ValueError("as asked")
+
+
+@job(name="tests.log_error")
+def log_error() -> None:
+    """Log an error and return."""
+    logging.getLogger("shop").error("as asked")
 
 
 @job(name="tests.own_pid")

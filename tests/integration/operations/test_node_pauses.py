@@ -55,6 +55,16 @@ def test_another_environments_node_is_selected_only_by_its_id():
     assert ctl("resume-node", str(staging.pk)[:8], "--json").data["changed"]
 
 
+def test_resuming_by_name_keeps_the_pause_of_another_environment():
+    own, staging = node(), node(environment="staging")
+    pause(name=str(staging.pk))
+    assert not ctl("resume-node", "web-1", "--json").data["changed"]
+
+    pause()
+    assert ctl("resume-node", "web-1", "--json").data["changed"]
+    assert (node_pauses.is_paused(own.pk), node_pauses.is_paused(staging.pk)) == (False, True)
+
+
 def test_a_timed_pause_ends_and_a_second_pause_replaces_the_first(frozen_clock):
     paused = node()
     pause()
@@ -84,6 +94,22 @@ def test_a_queue_without_another_node_is_named_beforehand_and_stalls_once_work_i
     stalls = classify_schedules(read_membership()).stalls
     assert {pk: stall.cause for pk, stall in stalls.items()} == {report.pk: Cause.UNCLAIMED}
     assert stalls[report.pk].describe(report).endswith(f"Node {paused.name} is paused.")
+
+
+@pytest.mark.parametrize("work", ["scheduled time", "queued run"])
+def test_maintenance_excuses_the_work_that_waits_for_a_paused_node(frozen_clock, work):
+    paused, schedule = node(), make_schedule()
+    pause("--yes")
+    due = frozen_clock.now() - timedelta(minutes=5)
+    if work == "queued run":
+        make_run(schedule, "queued", due_at=due)
+    else:
+        Schedule.objects.filter(pk=schedule.pk).update(next_run_at=due)
+    assert classify_schedules(read_membership()).stalls[schedule.pk].paused_nodes == (paused,)
+
+    ctl("maintenance", "on", "--reason", "deploy")
+
+    assert classify_schedules(read_membership()).stalls == {}
 
 
 @pytest.mark.parametrize("is_asleep", [False, True])

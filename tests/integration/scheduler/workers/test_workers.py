@@ -88,6 +88,19 @@ def test_a_batch_is_spread_and_every_run_comes_back_once(pool: ProcessPool) -> N
     assert pool.room(0) == 4
 
 
+def test_each_run_of_a_batch_keeps_its_own_fail_on_logged_error(
+    make_pool: Callable[..., ProcessPool],
+) -> None:
+    pool, options = make_pool(processes=1, threads=4), [True, False, True, True]
+    pool.submit(
+        assignment(number, "tests.log_error")._replace(fail_on_logged_error=fails)
+        for number, fails in enumerate(options)
+    )
+    runs = ended(collect(pool, lambda seen: len(ended(seen)) == len(options)))
+    states = [runs[number].outcome.state for number in range(len(options))]
+    assert states == ["failed", "succeeded", "failed", "failed"]
+
+
 def test_a_job_that_raises_is_a_failed_outcome(pool: ProcessPool) -> None:
     pool.submit([assignment(1, "tests.fail")])
     outcome = ended(collect(pool, lambda seen: bool(ended(seen))))[1].outcome

@@ -27,9 +27,10 @@ def make_pool(
 ) -> Iterator[Callable[..., ProcessPool]]:
     # These waits end as soon as the processes are ready; a slow machine must not cut them short.
     for limit in (
-        "children.DETACH_SECONDS",
-        "loop_handle.BLOCKED_SECONDS",
-        "pool.FLUSH_SECONDS",
+        "worker_side.children.DETACH_SECONDS",
+        "node_side.loop_handle.BLOCKED_SECONDS",
+        "node_side.pool.FLUSH_SECONDS",
+        "node_side.timeouts.FLUSH_SECONDS",
         "processes._EXEC_WAIT_SECONDS",
         "processes._KILL_WAIT_SECONDS",
     ):

@@ -80,7 +80,7 @@ test-ci: $(CI_TOOLS) ## what CI runs after `make test`
 	@echo $(CI_STAGES) | xargs -n 1 -P 2 $(STAGE) || { echo 'Search above for STAGE FAILED.'; exit 1; }
 
 MATRIX_STAGES := matrix-sqlite matrix-postgresql matrix-mariadb matrix-mysql matrix-separate
-test-matrix: $(MATRIX_STAGES) ## full sizes, and other combinations of Python, Django and database
+test-matrix: $(MATRIX_STAGES) ## repeats at full size, with more seeds, and on other versions and databases
 
 test-system: $(VENV)/.installed mysql ## real nodes that are killed, stopped and cut off
 	$(PYTEST) -n 4 --tier system

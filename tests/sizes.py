@@ -6,10 +6,8 @@ IS_FULL = os.environ.get("DISTCRON_SCALE") == "1"
 
 
 def size(small, *, full):
-    """Return the value for this session, such as a number of rows or examples."""
+    """Return the value for this session, such as a number of rows or examples.
+
+    The full value may only repeat a rule that the small one already tests.
+    """
     return full if IS_FULL else small
-
-
-def sample(count, cases):
-    """Return the first few of a test's expensive cases, or all of them at full size."""
-    return list(cases)[: size(count, full=None)]

@@ -1,13 +1,11 @@
 """A pytest plugin that puts every test in one tier, and selects tests by tier.
 
 A test belongs to the tier of its directory, unless ``@pytest.mark.tier(name)`` moves it.
-``@pytest.mark.ci_cases(count)`` leaves that many cases in CI, and the rest to the matrix.
+The quick and ci tiers test every rule on at least one database. The matrix only repeats them.
 Without arguments, pytest runs the quick tier. With paths, it runs all of their tests.
 """
 
 import os
-import zlib
-from collections import defaultdict
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -45,7 +43,8 @@ TIERS = {
         marked_in=(*_IN_PROCESS, "system", "hosts", "browser"),
     ),
     "matrix": Tier(
-        "full sizes, and other combinations of Python, Django and database", marked_in=_IN_PROCESS
+        "repeats at full size, with more seeds, and on other versions and databases",
+        marked_in=_IN_PROCESS,
     ),
     "system": Tier("real nodes that are killed, stopped and cut off", ("system",)),
     "hosts": Tier("the wheel in other projects, and the files in deploy/", ("hosts", "deployment")),
@@ -89,19 +88,6 @@ def selected_tiers(options):
     return set(options.tier or (TIERS if options.file_or_dir else [QUICK]))
 
 
-def choose_cases(ids, count):
-    """Return the ids that cover the most parameter values, whatever their order."""
-    # The checksum spreads ties over the whole list, in the same way in every process.
-    remaining = sorted(ids, key=lambda each: zlib.crc32(each.encode()))
-    chosen, covered = set(), set()
-    while remaining and len(chosen) < count:
-        best = max(remaining, key=lambda each: len(set(each.split("-")) - covered))
-        remaining.remove(best)
-        chosen.add(best)
-        covered.update(best.split("-"))
-    return chosen
-
-
 def uses_database(item):
     fixtures = {"db", "transactional_db", "live_server"}.intersection(item.fixturenames)
     is_django_class = issubclass(getattr(item, "cls", None) or object, TransactionTestCase)
@@ -136,10 +122,9 @@ def pytest_collection_modifyitems(config, items):
     """Deselect the tests of other tiers and other databases."""
     tiers = selected_tiers(config.option)
     selected, deselected = [], []
-    further = _further_cases(items)
     for item in items:
         tier, vendors = _placement(item)
-        if item in further or ("ci" in tiers and _is_further_database(item, tier)):
+        if "ci" in tiers and _is_further_database(item, tier):
             tier = tier_of(item.path, "matrix", vendors)
         is_repeated = config.option.repeat_sql and tier == QUICK and _depends_on_database(item)
         is_wanted = tier in tiers or is_repeated
@@ -184,20 +169,6 @@ def _placement(item):
         return tier_of(item.path, tier and ", ".join(tier.args), vendors), vendors
     except LookupError as error:
         raise pytest.UsageError(f"{item.nodeid} is in no tier: {error}.") from None
-
-
-def _further_cases(items):
-    """Return the cases that ``ci_cases`` leaves to the matrix."""
-    tests = defaultdict(dict)
-    for item in items:
-        if marker := item.get_closest_marker("ci_cases"):
-            tier, vendors = _placement(item)
-            if tier == "ci" and connection.vendor in vendors:
-                tests[item.parent, item.originalname, marker.args[0]][item.callspec.id] = item
-    further = set()
-    for (_parent, _name, count), cases in tests.items():
-        further.update(cases[each] for each in cases.keys() - choose_cases(cases, count))
-    return further
 
 
 def _is_further_database(item, tier):

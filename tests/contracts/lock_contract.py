@@ -317,7 +317,7 @@ class LockContract:
             thread.join()
         assert int(counter.read_text()) == 8 * self.rounds
 
-    @pytest.mark.tier("matrix")
+    @pytest.mark.tier("ci")
     def test_three_processes_lose_no_increment(self, backend, node_settings, tmp_path):
         if node_settings is None:
             # This backend serves a single process. Its threads are tested above.

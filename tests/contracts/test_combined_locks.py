@@ -50,7 +50,6 @@ class TestRedisAndDatabase(LockContract):
             "DISTCRON": {"NAMESPACE": namespace},
         }
 
-    @pytest.mark.tier("matrix")
     def test_three_processes_lose_no_increment(self, node_settings, tmp_path):
         counter = tmp_path / "counter"
         counter.write_text("0")

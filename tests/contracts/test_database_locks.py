@@ -91,7 +91,6 @@ class SessionContract(LockContract):
         assert 0 <= info.age_ms <= elapsed_ms(started)
         assert info.renewals == 1
 
-    @pytest.mark.tier("matrix")
     def test_three_processes_lose_no_increment(self, backend, node_settings, tmp_path):
         counter = tmp_path / "counter"
         counter.write_text("0")
@@ -327,7 +326,6 @@ class TestPostgresLocks(SessionContract):
         take(strange, "schedule:1")
         assert other.inspect(["schedule:1"])["schedule:1"].note == "a?|b??"
 
-    @pytest.mark.tier("matrix")
     def test_session_is_exempt_from_the_idle_timeout_of_the_server(
         self, own_postgres, use_database, start
     ):
@@ -441,7 +439,6 @@ def test_restart_of_postgresql_is_survived_and_loses_the_leases(own_postgres, us
     assert set(take(backend, "schedule:1")) == {"schedule:1"}
 
 
-@pytest.mark.tier("matrix")
 def test_restart_of_mariadb_is_survived_and_loses_the_leases(use_database, start):
     with maria_server() as server:
         backend = start(use_database(server.url))
@@ -454,7 +451,6 @@ def test_restart_of_mariadb_is_survived_and_loses_the_leases(use_database, start
         assert set(take(backend, "schedule:1")) == {"schedule:1"}
 
 
-@pytest.mark.tier("matrix")
 def test_unavailable_database_is_retried_once_a_second(own_postgres, use_database, start):
     clock = ManualClock()
     backend = start(use_database(own_postgres.url), clock=clock)
@@ -533,7 +529,6 @@ def test_one_batch_of_a_thousand_is_one_round_trip(shared_postgres, use_database
         assert proxy.round_trips - before == 3
 
 
-@pytest.mark.tier("matrix")
 def test_batch_that_overflows_the_lock_table_acquires_nothing(use_database, start):
     with postgres_cluster("max_locks_per_transaction = 10", "max_connections = 20") as server:
         alias = use_database(server.url)
@@ -561,7 +556,6 @@ def test_rejected_query_keeps_the_leases(own_postgres, use_database, start):
     assert set(backend.renew(won.values(), LONG)) == {"schedule:1"}
 
 
-@pytest.mark.tier("matrix")
 def test_missing_privilege_to_terminate_a_session_is_reported(own_postgres, use_database, start):
     with own_postgres.connect() as link:
         link.execute("CREATE ROLE plain LOGIN")

@@ -76,7 +76,7 @@ def test_users_of_the_group_exclude_each_other(folder, spawn):
     assert answer(spawn(USERS[1], hold="schedule:1")) == "held"
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_two_users_lose_no_increment(folder, spawn):
     counter = folder.parent / "counter"
     counter.write_text("0")
@@ -98,7 +98,7 @@ def test_file_belongs_to_the_group_whatever_the_umask(folder, spawn):
     assert os.listdir(folder) == ["schedule:1.lock"]
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_lock_of_another_users_dead_process_is_free(folder, spawn):
     first = spawn(USERS[0], hold="schedule:1")
     assert answer(first) == "held"
@@ -119,7 +119,7 @@ def test_listing_deletes_files_left_by_dead_processes(folder):
     assert os.listdir(folder) == []
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_root_and_the_users_exclude_each_other(folder, spawn):
     # Without root, both processes run as the same user.
     backend = FileLockBackend(str(folder), note="node-a")

@@ -49,7 +49,6 @@ def mix(version, prefix="a"):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("observe", [outcome_of, signals_of])
 def test_result_equals_that_of_create_or_update(frozen_clock, observe):
     user = make_user(*EVERYTHING)

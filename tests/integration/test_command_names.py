@@ -245,7 +245,6 @@ def test_pages_show_the_masked_line(stored, client):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.every_database
 @pytest.mark.parametrize(
     ("text", "expected"),
@@ -272,7 +271,6 @@ def test_searches_find_a_command(stored, admin_client, text, expected):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.every_database
 @pytest.mark.parametrize(
     ("name", "of_schedules", "of_runs"),

@@ -156,7 +156,7 @@ def text(at: datetime) -> str:
     return f"{at:%Y-%m-%dT%H:%M:%SZ}"
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_random_schedules_have_the_same_scheduled_times_and_marks_everywhere() -> None:
     Schedule.objects.bulk_create(Rules(seed=2027).schedules(RULES), batch_size=100)
     seen: Counter[str] = Counter()

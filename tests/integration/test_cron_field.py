@@ -173,7 +173,7 @@ def test_indentation_and_blank_lines_do_not_count():
     assert schedules.preview(text).times
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_rare_times_far_ahead_are_cheap():
     after = datetime(2027, 1, 1, tzinfo=UTC)
     with at_most_calls(1_500_000):

@@ -25,7 +25,7 @@ pytestmark = pytest.mark.django_db
 STATES = ("succeeded", "failed", "skipped")
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_sample_history() -> None:
     """The checks share one history, which takes seconds to generate."""
     seed("standard")

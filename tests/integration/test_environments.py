@@ -105,7 +105,6 @@ def has_work():
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.every_database
 @pytest.mark.parametrize(
     ("name", "defaults", "expected"),
@@ -134,7 +133,6 @@ def test_python_and_sql_agree(enter, name, defaults, expected):
 
 class TestStarts:
     @pytest.mark.tier("ci")
-    @pytest.mark.ci_cases(1)
     @pytest.mark.every_database
     def test_staging_leaves_everything_for_production(self, limited, enter, clock):
         limited()
@@ -284,7 +282,6 @@ class TestAlerts:
         assert len(mailoutbox) == 1
 
     @pytest.mark.tier("ci")
-    @pytest.mark.ci_cases(1)
     def test_incidents_are_neither_raised_nor_resolved(self, limited, enter, clock):
         def check_twice():
             for _check in range(2):
@@ -318,7 +315,6 @@ class TestVerdicts:
         return schedule
 
     @pytest.mark.tier("ci")
-    @pytest.mark.ci_cases(1)
     @pytest.mark.every_database
     def test_nothing_needs_attention(self, troubled):
         now = database_now()
@@ -342,7 +338,6 @@ class TestVerdicts:
         assert "distcron_schedule_silent_timestamp_seconds{" not in text
 
     @pytest.mark.tier("ci")
-    @pytest.mark.ci_cases(1)
     def test_pages_and_commands_say_why(self, troubled, admin_client):
         note = troubled.environment_note()
         assert "production" in note

@@ -4,6 +4,7 @@ import copy
 import re
 from datetime import UTC, date, datetime, time
 from html import unescape
+from itertools import cycle, product
 from pathlib import Path
 
 import pytest
@@ -28,12 +29,15 @@ from tests.compatibility.shop import hooks
 from tests.compatibility.shop.admin import SITES, OwnPrefix, OwnSection, Trimmed
 from tests.factories import make_node, make_run, make_schedule, make_user
 from tests.integration.admin.form_data import inputs
-from tests.sizes import sample
+from tests.sizes import size
 
 pytestmark = [pytest.mark.django_db, pytest.mark.urls("tests.compatibility.shop.urls")]
-ci, matrix = pytest.mark.tier("ci"), pytest.mark.tier("matrix")
+ci = pytest.mark.tier("ci")
 
 OLD = "90a155f3"
+# The timings that are copied, and the sites whose pages cannot post all of them.
+COPIED = ["quarterly", "holidays", "days", "once", "times", "before"]
+FIXED_SITES = ["CronOnly", "Locked", "FixedOnceAdded", "Disabled"]
 START = datetime(2025, 1, 6, 2, 7, tzinfo=UTC)
 CYCLE = {
     "kind": "calendar",
@@ -127,12 +131,10 @@ def test_annotations_can_use_the_names_of_newer_attributes(admin_client):
 
 
 class TestLayouts:
-    @pytest.mark.tier("matrix")
-    @pytest.mark.parametrize(
-        "site", [pytest.param(name, marks=ci if name == OLD else matrix) for name in SITES]
-    )
+    @ci
+    @pytest.mark.parametrize("site", SITES)
     def test_each_form_of_schedule_keeps_its_next_runs(self, admin_client, site):
-        for name in TIMINGS:
+        for name in TIMINGS if site == OLD else size(["holidays", "times"], full=TIMINGS):
             assert_only_notes_change(admin_client, site, timed(name, **SECRET))
 
     @pytest.mark.tier("scale")
@@ -163,12 +165,11 @@ class TestLayouts:
             schedule = make_schedule(name, **TIMINGS["quarterly"], **SECRET, notify_on="failed")
             assert_only_notes_change(admin_client, "Trimmed", schedule)
 
-    @pytest.mark.ci_cases(1)
     @ci
     @pytest.mark.parametrize(
-        "name", sample(1, ["quarterly", "holidays", "days", "once", "times", "before"])
+        ("name", "site"),
+        size(list(zip(COPIED, cycle(FIXED_SITES))), full=list(product(COPIED, FIXED_SITES))),
     )
-    @pytest.mark.parametrize("site", ["CronOnly", "Locked", "FixedOnceAdded", "Disabled"])
     def test_save_as_new_copies_what_the_page_cannot_post(self, admin_client, settings, site, name):
         settings.TIME_ZONE = "UTC"
         schedule = timed(name, **SECRET, queue="reports")
@@ -267,7 +268,7 @@ class TestLayouts:
         page = admin_client.get("/CronOnly/distcron/schedule/?priority__gt=0")
         assert re.search(r'class="field-state_listed[^>]*><a ', page.text)
 
-    @matrix
+    @ci
     @pytest.mark.parametrize("site", [str(each) for each in RELEASES])
     def test_every_page_opens_with_the_layout_of_a_release(self, admin_client, site):
         run = make_run(timed("holidays"), "failed", node=make_node())

@@ -47,7 +47,6 @@ def reader(client: Client) -> Client:
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("name", DASHBOARD)
 def test_page_of_the_dashboard_is_indonesian(
     name: str, reader: Client, rows: dict[str, Any]
@@ -56,14 +55,12 @@ def test_page_of_the_dashboard_is_indonesian(
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("name", DASHBOARD)
 def test_page_without_rows_is_indonesian(name: str, reader: Client) -> None:
     assert english_on(reader.get(reverse(f"distcron:{name}"))) == set()
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     "name",
     ["failed", "lost", "recovered", "late", "running", "skipped", "coalesced", "queued"],
@@ -79,7 +76,6 @@ def test_page_of_every_schedule_is_indonesian(reader: Client, rows: dict[str, An
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     "path",
     [
@@ -98,7 +94,7 @@ def test_question_about_schedules_is_indonesian(
     assert english_on(reader.get(f"/cron/{path}")) == set()
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_pages_write_every_time_with_a_colon(reader: Client, rows: dict[str, Any]) -> None:
     addresses = [reverse(f"distcron:{name}") for name in DASHBOARD]
     addresses += [rows[name].get_absolute_url() for name in ("schedule", "failed")]
@@ -210,7 +206,6 @@ def test_released_lock_is_shown_in_indonesian(reader: Client, locked: dict[str, 
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("address", "status"),
     [
@@ -248,7 +243,6 @@ def test_silent_node_and_alert_are_indonesian(reader: Client) -> None:
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("model", ["schedule", "run", "node", "auditentry"])
 def test_admin_list_and_detail_are_indonesian(
     model: str, reader: Client, rows: dict[str, Any]
@@ -306,7 +300,6 @@ def test_admin_action_confirms_and_reports_in_indonesian(
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     "words",
     [
@@ -328,7 +321,6 @@ def test_command_output_is_indonesian(words: list[str], rows: dict[str, Any]) ->
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     "words",
     [

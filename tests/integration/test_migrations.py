@@ -13,7 +13,7 @@ from django.db.migrations.recorder import MigrationRecorder
 
 from tests.compatibility import RELEASES
 from tests.integration.schemas import describe_schema, drop_tables, migrate, rebuild_tables
-from tests.sizes import sample
+from tests.sizes import size
 
 SQUASHED, RELEASED_NAME = "000_schema_0020", "0000_squashed_0020"
 
@@ -34,7 +34,7 @@ def fresh_database():
     return describe_schema(), recorded()
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
 def test_fresh_upgraded_and_half_upgraded_schemas_are_identical():
     fresh, fresh_records = fresh_database()
@@ -42,7 +42,7 @@ def test_fresh_upgraded_and_half_upgraded_schemas_are_identical():
 
     # The first release (every release at full size), and an interrupted upgrade.
     released = sorted(each.last_migration for each in RELEASES)
-    stops = sorted({*sample(1, released), ("distcron", "0015_imported_from")})
+    stops = sorted({*size(released[:1], full=released), ("distcron", "0015_imported_from")})
     rebuild_tables(stops[0])
     for _app, name in stops[1:]:
         call_command("migrate", "distcron", name, verbosity=0)
@@ -116,7 +116,7 @@ def test_history_with_a_projects_migration_is_consistent(name, last):
     assert loader.detect_conflicts() == {}
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
 def test_database_with_an_applied_dependent_of_latest_upgrades_in_any_order():
     current, _records = fresh_database()
@@ -135,7 +135,7 @@ def test_database_with_an_applied_dependent_of_latest_upgrades_in_any_order():
 
 @pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize("name", sample(1, [RELEASED_NAME, "0023", "0025"]))
+@pytest.mark.parametrize("name", size([RELEASED_NAME], full=[RELEASED_NAME, "0023", "0025"]))
 def test_partial_migrate_is_completed_by_the_next(name):
     current, _records = fresh_database()
     drop_tables()
@@ -145,9 +145,9 @@ def test_partial_migrate_is_completed_by_the_next(name):
     assert describe_schema() == current
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize("tables", sample(1, [None, RELEASED_NAME, "0023"]))
+@pytest.mark.parametrize("tables", [None, RELEASED_NAME, *size([], full=["0023"])])
 def test_fake_initial_recognizes_the_tables(tables):
     current, records = fresh_database()
     drop_tables()

@@ -34,6 +34,7 @@ from tests.browser.seed import seed
 from tests.factories import make_schedule
 from tests.integration.schedulerctl import ctl
 from tests.integration.visible_text import DASHBOARD, Visible
+from tests.sizes import size
 
 pytestmark = pytest.mark.django_db
 
@@ -77,8 +78,8 @@ def write_catalogue(folder: Path, messages: dict[str, str]) -> str:
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
-@pytest.mark.parametrize("code", UNTRANSLATED)
+@pytest.mark.usefixtures("instant_waits")  # otherwise, only one of two pages may report a delay
+@pytest.mark.parametrize("code", size(["ar"], full=UNTRANSLATED))
 def test_dashboard_has_only_the_words_of_the_english_one(
     code: str, reader: Client, rows: dict[str, Any]
 ) -> None:
@@ -105,7 +106,6 @@ def test_dashboard_has_only_the_words_of_the_english_one(
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("code", ["de", "ja"])
 def test_admin_translates_only_the_text_of_django(
     code: str, reader: Client, rows: dict[str, Any]

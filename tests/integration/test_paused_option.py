@@ -24,7 +24,6 @@ every_function = pytest.mark.parametrize("save", SAVES.values(), ids=SAVES)
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @every_function
 @pytest.mark.parametrize(("stored", "given"), [(False, True), (False, "Unpaid"), (True, False)])
 def test_existing_schedule_keeps_its_state_with_one_warning(save, stored, given):

@@ -583,7 +583,6 @@ if sys.version_info < (3, 14):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(3)
 @pytest.mark.django_db
 @pytest.mark.parametrize("target", CONTRACTS)
 def test_target_works_as_assumed(target, monkeypatch, caplog):

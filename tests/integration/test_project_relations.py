@@ -170,7 +170,6 @@ INTERFACES = [by_admin, by_dashboard, by_api, by_cli, by_python]
 
 @pytest.mark.tier("ci")
 class TestSchedules:
-    @pytest.mark.ci_cases(1)
     @pytest.mark.parametrize("on_delete", PROTECTING)
     def test_a_protected_one_stays_with_a_message(self, project, on_delete):
         schedule, user = make_schedule("close"), make_user(is_superuser=True)
@@ -312,7 +311,6 @@ class TestSchedules:
             schedules.apply([], remove_others="close", dry_run=True, user=deleter())
 
     @pytest.mark.tier("ci")
-    @pytest.mark.ci_cases(1)
     @pytest.mark.parametrize(
         ("on_delete", "is_permitted"),
         [(models.CASCADE, True), (models.CASCADE, False), (models.PROTECT, True)],
@@ -541,7 +539,6 @@ class TestPruning:
         prune_as_node()
         assert schedule_keys() == {"kept"}
 
-    @pytest.mark.ci_cases(1)
     @pytest.mark.databases("postgresql")
     @pytest.mark.parametrize("on_delete", handlers("PROTECT", "SET_NULL"))
     @pytest.mark.parametrize("to_attempt", [False, True])

@@ -97,7 +97,6 @@ def test_every_word_of_the_admin_is_from_a_catalogue(reader: Client, rows: dict[
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(3)
 @pytest.mark.usefixtures("pseudo")
 @pytest.mark.parametrize(
     "words",

@@ -86,7 +86,6 @@ def test_timing_replaces_the_previous_one(when, expected):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     ("field", "code", "call"),
     [

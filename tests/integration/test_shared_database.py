@@ -18,7 +18,6 @@ from tests.code import Code
 from tests.factories import make_node, make_past_run, make_schedule
 from tests.integration.notifications.scans import ended
 from tests.receivers import webhook_server
-from tests.sizes import sample
 
 pytestmark = [pytest.mark.django_db, pytest.mark.tier("ci")]
 
@@ -98,7 +97,6 @@ def outcomes():
 
 
 class TestChains:
-    @pytest.mark.ci_cases(2)
     @pytest.mark.parametrize("middle", ["*", ""])
     @pytest.mark.parametrize(
         ("origin", "first"),
@@ -154,7 +152,7 @@ class TestChains:
 
 
 class TestAlerts:
-    @pytest.mark.parametrize("environments", sample(1, ["*", "", "production staging"]))
+    @pytest.mark.parametrize("environments", ["*", "", "production staging"])
     def test_failure_reminder_and_recovery(self, enter, clock, heard, broken, environments):
         daily("a", environments)
         assert heard() == {}
@@ -173,7 +171,6 @@ class TestAlerts:
         assert run_in("staging", 3) == {"staging": ["recovered"]}
         assert run_in("production", 4) == {"production": ["recovered"]}
 
-    @pytest.mark.tier("matrix")
     def test_a_manual_success_in_staging_resolves_nothing(self, enter, heard):
         ended(daily("a", "production", kind="manual"), environment="production")
         assert heard() == {"production": ["failed"]}
@@ -182,14 +179,12 @@ class TestAlerts:
         run_due()
         assert heard() == {}
 
-    @pytest.mark.tier("matrix")
     def test_an_outage_in_staging_holds_back_nothing(self, enter, heard):
         enter("production", NOTIFY_GATHER_SECONDS=60)
         for name in BOTH:
             ended(daily(name, "*", kind="manual"), environment=name)
             assert heard() == {name: ["failed"]}
 
-    @pytest.mark.tier("matrix")
     def test_each_environment_hears_of_a_stalled_or_paused_schedule(self, clock, heard):
         daily("a", "*", job="gone")
         assert heard() == {"staging": ["invalid"], "production": ["invalid"]}
@@ -203,7 +198,6 @@ class TestAlerts:
         found = heard()
         assert [sorted(found[name]) for name in BOTH] == [["paused", "recovered"]] * 2
 
-    @pytest.mark.tier("matrix")
     @pytest.mark.parametrize("name", BOTH)
     def test_only_its_environment_hears_of_a_stalled_run(self, clock, heard, name):
         schedule = daily("a", "*", kind="manual")
@@ -223,7 +217,6 @@ class TestAlerts:
         ended(schedule, "succeeded", environment=name or None)
         assert heard((name,)) == {name: ["recovered"]}
 
-    @pytest.mark.tier("matrix")
     @pytest.mark.parametrize(
         ("environments", "expected"), [("", ["failed", "recovered"]), ("*", [])]
     )
@@ -239,7 +232,6 @@ class TestAlerts:
         clean_up(get_config())
         assert sorted(heard(("green",)).get("green", [])) == expected
 
-    @pytest.mark.tier("matrix")
     def test_pruning_in_staging_waits_for_the_scan_of_production(self, enter, clock, heard):
         heard()
         since = NotificationLook.objects.unscanned_since()

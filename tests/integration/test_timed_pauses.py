@@ -45,7 +45,6 @@ def paused(key="close", until=RESUME, **values):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     ("values", "hours"),
     [

@@ -32,7 +32,6 @@ def add(admin_client):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("amount", ["2 ", " 2", "2.0", "+2", "120 menit"])
 def test_interval_keeps_its_unit(add, amount):
     add(**HOURS, interval_seconds=amount)
@@ -73,7 +72,6 @@ def test_interval_counts_from_its_start(add, admin_client):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "cron", ["0 0 9 * * MONDAY", "@daily 09:00", "0 9 * * mon to fri", "0 9 * * * UTC"]
 )

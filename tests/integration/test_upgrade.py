@@ -21,7 +21,7 @@ from distcron_app.models import IdempotencyKey, Run, Schedule
 from tests.compatibility import IDEMPOTENT_REQUEST, RELEASES, ROOT, jobs  # noqa: F401
 from tests.integration.schemas import insert_released_rows, migrate, rebuild_tables, released_apps
 from tests.services import wait_for
-from tests.sizes import sample, size
+from tests.sizes import size
 
 pytestmark = pytest.mark.django_db
 
@@ -113,7 +113,7 @@ def upgrade_cases():
     """CI upgrades the oldest release, which passes every migration, and on PostgreSQL the last."""
     releases = sorted(RELEASES, key=lambda each: each.last_migration)
     if connection.vendor != "postgresql":
-        return [(each, "plain") for each in sample(1, releases)]
+        return [(each, "plain") for each in size(releases[:1], full=releases)]
     layouts = ["plain", "partitioned"]
     ends = [(releases[0], "partitioned"), (releases[-1], "plain")]
     return size(ends, full=list(product(releases, layouts)))

@@ -143,17 +143,7 @@ TROUBLES = {
         {"overview", "status", "doctor"},
     ),
 }
-IN_CI = {
-    *("all nodes paused", "work for a paused node"),
-    *("in turn", "in turn with an open alert", "starved", "maintenance", "lost parent", "failed"),
-    *("only a retired node", "paused beside staging", "staging takes over", "node without locks"),
-}
-CASES = [
-    pytest.param(
-        *row, id=name, marks=pytest.mark.tier("ci") if name in IN_CI else pytest.mark.tier("matrix")
-    )
-    for name, row in TROUBLES.items()
-]
+CASES = [pytest.param(*row, id=name) for name, row in TROUBLES.items()]
 
 
 @pytest.mark.parametrize(("steps", "failed", "reporting"), CASES)
@@ -189,7 +179,6 @@ def test_the_interfaces_agree(schedule, admin_client, admin_user, steps, failed,
     assert overview.context["alive"] == status.data["nodes"]["alive"] == alive
 
 
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("step", "label"),
     [(late, "overdue"), (moving, "waiting its turn"), (maintenance, "in maintenance")],

@@ -197,7 +197,7 @@ def run(protocol: Protocol, *, with_twins: bool = True) -> Explored[World]:
 @pytest.mark.parametrize(
     "name",
     [
-        *(pytest.param(name, marks=pytest.mark.tier("matrix")) for name in CONFIGURATIONS),
+        *(pytest.param(name, marks=pytest.mark.tier("ci")) for name in CONFIGURATIONS),
         *(pytest.param(name, marks=pytest.mark.tier("scale")) for name in DEEP),
     ],
 )

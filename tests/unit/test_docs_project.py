@@ -46,7 +46,7 @@ def python(project: Path, *arguments: str) -> str:
     return done.stdout + done.stderr
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_quickstart_runs_its_job(project: Path) -> None:
     append(project / "shop/settings.py", "README.md", "settings.py")
     append(project / "billing/jobs.py", "README.md", "billing/jobs.py")
@@ -93,7 +93,7 @@ def test_catch_all_route_does_not_hide_the_dashboard() -> None:
     assert resolve("/cron/", module).app_name == "distcron"
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_example_unit_tests_pass(project: Path) -> None:
     append(project / "shop/settings.py", "README.md", "settings.py")
     append(project / "shop/settings.py", "docs/how-to/logging.md", "settings.py")

@@ -97,7 +97,7 @@ def test_catalogue_matches_the_messages_in_the_code(catalogue: str, extracted: P
     assert {entry.key for entry in entries(committed(catalogue))} == wanted
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("catalogue", CATALOGUES)
 def test_message_in_an_f_string_is_in_the_catalogue(catalogue: str) -> None:
     """makemessages looks into no f-string, so a message that is only there is never translated."""

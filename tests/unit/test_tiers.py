@@ -16,7 +16,7 @@ import pytest
 from django import test
 
 from tests.docs import ROOT
-from tests.tiers import QUICK, TESTS, TIERS, choose_cases, command_of, tier_of, uses_database
+from tests.tiers import QUICK, TESTS, TIERS, command_of, tier_of, uses_database
 
 MAKEFILE = (ROOT / "Makefile").read_text()
 
@@ -81,13 +81,6 @@ def test_djangos_classes_use_the_database_without_a_marker(cls, expected):
     assert uses_database(item) is expected
 
 
-def test_chosen_cases_cover_each_value_in_any_order():
-    ids = [f"{letter}-{number}" for letter in "abc" for number in "123"]
-    chosen = choose_cases(ids, 3)
-    assert set("".join(chosen)) == set("abc-123")
-    assert choose_cases(reversed(ids), 3) == chosen
-
-
 def test_the_makefile_runs_every_tier():
     targets = re.findall(r"^(test[a-z-]*):", MAKEFILE, re.M)
     assert {f"make {name}" for name in targets} == {"make test-all", *map(command_of, TIERS)}
@@ -116,9 +109,13 @@ def test_plain(tmp_path):
 @pytest.mark.tier("ci")
 def test_slow(): ...
 
-@pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
-@pytest.mark.parametrize("name", "ab")
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param("a", marks=pytest.mark.tier("matrix")),
+        pytest.param("b", marks=pytest.mark.tier("ci")),
+    ],
+)
 def test_case(name): ...
 
 @pytest.mark.django_db

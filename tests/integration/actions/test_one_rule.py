@@ -93,7 +93,6 @@ def expected_count(case, role):
     return 1 + (case.is_selection and not is_restricted)
 
 
-@pytest.mark.ci_cases(32)
 @pytest.mark.parametrize(
     ("case", "role"),
     [
@@ -135,7 +134,7 @@ class AuditFailure(Exception):
     pass
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize(
     ("case", "name"),
@@ -209,7 +208,6 @@ def states(model=Schedule, name="key"):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("case", "name"),
     [

@@ -26,7 +26,6 @@ HOSTILE = "<script>alert('x')</script>"
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     ("values", "field", "text"),
     [

@@ -79,7 +79,7 @@ def test_a_filter_is_offered_if_schedules_differ(admin: Client) -> None:
     assert list(listed) == []
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 @pytest.mark.usefixtures("frozen_clock")
 def test_excluded_time_is_not_shown_as_the_next_run(admin: Client) -> None:
     calendar, today = (

@@ -182,7 +182,6 @@ def test_a_backfill_of_several_is_counted_first_and_asked_again_when_that_has_ch
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("missed", "is_decided_later", "queued"),
     [("", False, 0), ("from_now", False, 0), ("misfire", True, 0), ("all", False, 30)],

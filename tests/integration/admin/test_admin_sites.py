@@ -73,7 +73,7 @@ def test_links_stay_within_a_custom_admin_site(schedule: Schedule) -> None:
 
 
 # A real request handler does this, but the test client does not.
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 @override_script_prefix("/tools/shop/")
 def test_every_link_keeps_the_path_that_the_project_is_mounted_at(schedule: Schedule) -> None:
     client = Client(SCRIPT_NAME="/tools/shop")

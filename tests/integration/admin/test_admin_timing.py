@@ -103,7 +103,6 @@ def test_several_rules_are_typed_in_several_lines(admin: Client) -> None:
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("values", "field"),
     [
@@ -131,7 +130,6 @@ def test_an_error_is_on_the_field_that_is_wrong(
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("values", "field"),
     [

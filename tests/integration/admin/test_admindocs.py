@@ -21,7 +21,7 @@ urlpatterns = [
 ]
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_the_documentation_of_the_admin_reads_every_docstring(settings: Any) -> None:
     settings.INSTALLED_APPS = [*settings.INSTALLED_APPS, "django.contrib.admindocs"]
     reader = Client()

@@ -159,7 +159,7 @@ def test_a_single_day_is_typed_once_and_can_be_moved(admin):
     assert stored() == [("2027-01-02", "2027-01-02", "")]
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 @pytest.mark.every_database
 def test_a_large_calendar_opens_at_today_and_stays_editable(admin):
     calendar, today = make_calendar(), utc_now().date()
@@ -177,7 +177,6 @@ def test_a_large_calendar_opens_at_today_and_stays_editable(admin):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("last", "warned"), [("2014-12-25", True), ("2199-12-25", False)])
 def test_warning_when_the_calendar_runs_out(admin, last, warned):
     calendar = make_calendar(last)
@@ -238,7 +237,7 @@ def test_import_of_a_country_in_a_popup(admin):
     assert CalendarEntry.objects.filter(first__month=8, summary="Independence Day").count() == 2
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_import_with_more_names_than_form_fields(admin):
     lines = [f"{date(2010, 1, 1) + timedelta(days=n)} Day {n}" for n in range(1500)]
     preview = admin.post(reverse(ADD), sent(dates="\n".join(lines)))

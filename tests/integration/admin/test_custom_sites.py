@@ -81,7 +81,6 @@ def test_register_keeps_the_projects_class_and_can_be_repeated():
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("model", MODELS[::-1])
 def test_a_site_with_one_model_has_no_broken_link(mount, admin_client, schedule, model):
     mount(site("ops", [model]))
@@ -111,7 +110,6 @@ def test_the_dashboard_stays_within_its_site(mount, admin_client, schedule, mode
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "default",
     [(), (site("admin", []),), (site("admin", kind=ClosedSite),), (site("admin", [Run]),)],

@@ -97,7 +97,6 @@ def test_only_allowed_commands_are_offered_described_and_saved(admin_client):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("line", "args"),
     [
@@ -114,7 +113,6 @@ def test_a_command_line_is_stored_as_a_list(admin_client, line, args):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("line", ["--nope", "--verbosity 9", "--title 'open", "--rate x", "export"])
 def test_an_invalid_command_line_is_rejected_and_redisplayed(admin_client, line):
     response = add(admin_client, line)
@@ -130,7 +128,6 @@ def test_json_that_contradicts_the_picker_is_rejected(admin_client):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("args", [[], ["--title", "it's\na b"], ["--title", ""], ["--verbosity 2"]])
 def test_an_unrelated_edit_keeps_the_stored_arguments(admin_client, args):
     schedule = stored_report(*args)

@@ -281,7 +281,6 @@ HOSTILE_RULES = [
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("rule", HOSTILE_RULES)
 def test_a_hostile_text_takes_little_work(rule: str) -> None:
     place = "America/St_Johns"
@@ -294,7 +293,6 @@ def test_a_hostile_text_takes_little_work(rule: str) -> None:
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("rule", HOSTILE_RULES)
 def test_a_hostile_rule_gets_an_inert_response(admin: Client, rule: str) -> None:
     answer = admin.post(reverse(PREVIEW), typed(cron=rule))

@@ -244,7 +244,6 @@ FORTNIGHTLY = {"kind": "weeks", "weeks_frequency": "few", "calendar_every": "2"}
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("values", "words"),
     [
@@ -282,7 +281,6 @@ def cycle(every, unit, first):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize(
     ("stored", "shown"),
     [
@@ -378,7 +376,7 @@ def test_working_day_with_a_calendar_is_described_as_it_was_chosen(values, words
     assert form.is_valid() and form.instance.in_words() == f"At 09:00 on the {words}"
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_moving_away_from_the_calendars_date_warns(admin_client):
     calendar = make_calendar(timezone="UTC")
     schedule = make_schedule(
@@ -412,7 +410,6 @@ def test_calendar_that_would_miss_the_working_day_is_refused(calendar, message):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     ("values", "field", "message"),
     [
@@ -470,7 +467,6 @@ def test_posting_stored_alternatives_back_as_daily_changes_nothing():
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("kind", ["daily", "calendar"])
 def test_unlisted_choice_is_displayed_only_after_it_was_posted(admin_client, kind):
     assert f'name="kind" value="{kind}"' not in admin_client.get(reverse(ADD)).content.decode()

@@ -397,7 +397,6 @@ NAMES = ["🚀" * 200, "𝓔" * 100 + "é" * 100]
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("name", NAMES)
 def test_astral_names_and_arguments_are_saved_shown_and_run(editor: Client, name: str) -> None:
     sent = typed(

@@ -22,7 +22,6 @@ from tests.factories import make_schedule, make_user
 from tests.integration.admin.form_data import ADD, inputs, new
 from tests.integration.admin.schedule_pages import url
 from tests.messages import has_terms
-from tests.sizes import sample
 
 pytestmark = pytest.mark.django_db
 
@@ -64,8 +63,7 @@ def test_a_time_with_weekdays_is_kept_as_cron_text_and_shown_as_it_was_typed(
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
-@pytest.mark.parametrize("language", sample(5, ["en", "id"]))
+@pytest.mark.parametrize("language", ["en", "id"])
 @pytest.mark.parametrize(
     "values",
     [

@@ -29,7 +29,6 @@ def save(client, schedule, **values):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     "values",
     [
@@ -57,7 +56,6 @@ def test_an_edited_time_is_saved(admin_client):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("values", "changes"), [({}, 0), ({"notes": "done"}, 1)])
 def test_a_finished_one_off_does_not_run_again(admin_client, values, changes):
     schedule = schedules.run_once("project.demo.heartbeat", timedelta(0))

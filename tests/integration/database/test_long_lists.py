@@ -105,7 +105,7 @@ def test_a_long_list_finds_what_a_short_one_does(small_batches):
             assert pickle.loads(pickle.dumps(found)).all().count() == 1
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_one_offs_with_many_different_retentions_are_pruned(settings):
     settings.DISTCRON = settings.DISTCRON | {"KEEP_ONE_OFF_DAYS": 1}
     days = size(210, full=1100)  # SQLite limits an expression to a depth of 1,000
@@ -147,7 +147,7 @@ def notify_here():
     notifications.deliver(get_config())
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_the_statements_of_an_outage_do_not_grow_with_it(settings, small_batches):
     with bounded_parameters():
         check_outage(MANY, settings, notify_here)

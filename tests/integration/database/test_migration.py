@@ -93,7 +93,7 @@ def migrate_beside(statement, operations, capsys, backwards=False):
 
 
 @servers
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_runs_start_while_it_waits_in_either_direction(capsys):
     read = "SELECT count(*) FROM distcron_schedule"
     migrate_beside(read, COLUMNS, capsys)
@@ -103,7 +103,7 @@ def test_runs_start_while_it_waits_in_either_direction(capsys):
 
 
 @pytest.mark.databases("postgresql")
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_deferred_statements_give_way_too(capsys):
     migrate_beside("DELETE FROM distcron_schedule", FOREIGN_KEY, capsys)
     with connection.cursor() as cursor:
@@ -129,7 +129,7 @@ def test_settings_are_restored_in_an_enclosing_transaction():
         transaction.set_rollback(True)
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_the_next_migration_gets_the_new_state():
     state = migrate(FOREIGN_KEY)
     count = state.apps.get_model("distcron", "Trial").objects.count()
@@ -137,7 +137,7 @@ def test_the_next_migration_gets_the_new_state():
     assert count == 0
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("backwards", [False, True])
 def test_sqlmigrate_shows_the_usual_statements(backwards):
     def collect(migration):

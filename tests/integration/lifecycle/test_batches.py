@@ -245,7 +245,7 @@ def test_a_result_that_the_database_refuses_is_stored_as_its_repr(node, finish) 
         assert list(run.result) == ["repr"] if index in refused else run.result == results[index]
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 @pytest.mark.databases("mysql")
 def test_a_batch_may_exceed_max_allowed_packet(node: Node) -> None:
     """Once escaped, the results and the outputs are each larger than MariaDB's 16 MiB."""

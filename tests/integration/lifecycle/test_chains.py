@@ -31,7 +31,7 @@ from tests.integration.lifecycle.fixtures import (
     report,
     start_next,
 )
-from tests.sizes import sample, size
+from tests.sizes import size
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 
@@ -93,8 +93,8 @@ ENDINGS: dict[str, tuple[str, Callable[[lifecycle.ClaimedRun], object]]] = {
 }
 
 
-@pytest.mark.parametrize("delivery", sample(1, ["at_least_once", "at_most_once", "transactional"]))
-@pytest.mark.parametrize("ending", sample(4, list(ENDINGS)))
+@pytest.mark.parametrize("delivery", ["at_least_once", "at_most_once", "transactional"])
+@pytest.mark.parametrize("ending", list(ENDINGS))
 def test_no_link_fires_after_a_cancellation_was_requested(ending: str, delivery: str) -> None:
     parent = due_schedule(max_attempts=2)
     followers = follower_per_event(parent)

@@ -100,7 +100,6 @@ class TestStorage:
         )
 
     @pytest.mark.tier("ci")
-    @pytest.mark.ci_cases(2)
     @pytest.mark.parametrize(
         "data",
         [

@@ -28,7 +28,6 @@ def found(model: type[models.Model], *, without: tuple[str, ...], **filters: Any
     return list(model._default_manager.filter(**filters).order_by("pk").values(*names))
 
 
-@pytest.mark.ci_cases(24)
 @pytest.mark.databases("postgresql")  # the others have no fast path
 @pytest.mark.parametrize("delivery", Schedule.Delivery.values)
 @pytest.mark.parametrize("overlap", Schedule.Overlap.values)

@@ -393,7 +393,7 @@ class TestNode:
         assert left[0].end > database_now() - timedelta(days=3)
         assert left[0] != found[0]
 
-    @pytest.mark.tier("matrix")
+    @pytest.mark.tier("ci")
     def test_gives_up_on_a_connection_that_does_not_reply(self, caplog):
         partition_as_if_earlier(days=110)
         clock = ManualClock()

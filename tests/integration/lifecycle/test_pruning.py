@@ -126,7 +126,7 @@ def test_two_pruners_at_once_delete_each_run_once() -> None:
     assert sum(day.succeeded for day in RunDay.objects.all()) == 3000
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)  # in one transaction MariaDB can purge nothing
 def test_more_runs_than_a_batch_of_each_schedule_are_pruned_and_summed_up() -> None:
     schedules = [make_schedule() for _ in range(3)]

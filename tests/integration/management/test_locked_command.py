@@ -17,7 +17,6 @@ import pytest
 from tests.messages import has_terms
 from tests.processes import is_running
 from tests.services import free_port, wait_for
-from tests.sizes import sample
 
 ROOT = Path(__file__).resolve().parents[3]
 SETTINGS = """
@@ -135,7 +134,6 @@ def test_words_reach_the_command_as_they_are(run):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("words", "code", "error"),
     [
@@ -152,7 +150,7 @@ def test_exit_code_is_that_of_the_command(run, words, code, error):
     assert (err == "") == (error == "")
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_lock_is_free_after_a_command_that_failed(run):
     assert run("nightly", "--", "false")[0] == 1
     assert run("nightly", "--", "no-such-program")[0] == 127
@@ -169,22 +167,22 @@ def test_taken_lock_reports_its_holder_and_exits_0(run, holder):
     )
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_taken_lock_exits_with_the_chosen_code(run, holder):
     assert run("nightly", "--busy-exit-code", "75", "--", "true")[0] == 75
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_taken_lock_is_silent_when_asked_for(run, holder):
     assert run("nightly", "-v", "0", "--", "echo", "two inside") == (0, "", "")
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_other_name_runs_concurrently(run, holder):
     assert run("hourly", "--", "echo", "ran")[:2] == (0, "ran\n")
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_waiting_runs_the_command_when_the_lock_is_free(start, holder):
     waiter = start("nightly", "--wait", "30", "--", "echo", "ran")
     with pytest.raises(subprocess.TimeoutExpired):
@@ -194,7 +192,6 @@ def test_waiting_runs_the_command_when_the_lock_is_free(start, holder):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("number", "code"), [(signal.SIGTERM, 143), (signal.SIGINT, 130), (signal.SIGHUP, 129)]
 )
@@ -207,7 +204,7 @@ def test_signal_reaches_the_command(start, number, code):
     assert process.wait(60) == code
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_signal_exit_code_matches_the_shell(start):
     process = start("nightly", "--", "sh", "-c", "echo started; exec sleep 60")
     assert line_of(process) == "started"
@@ -215,7 +212,7 @@ def test_signal_exit_code_matches_the_shell(start):
     assert process.wait(60) == 143
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_repeated_stop_signal_is_forwarded_once(start, folder):
     traps = "trap 'echo int' INT; trap 'echo term' TERM; trap 'exit 0' HUP"
     process = start(
@@ -234,7 +231,7 @@ def test_repeated_stop_signal_is_forwarded_once(start, folder):
     assert process.communicate(timeout=60)[0] == ""
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_ignored_hangup_stays_ignored(start):
     old = signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
@@ -269,7 +266,7 @@ def test_lost_lock_stops_the_command_and_its_children(start, folder):
     wait_for(lambda: not is_running(started), what="the end of what the command started")
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_command_that_does_not_stop_is_killed_after_ten_seconds(start, folder):
     script = "trap 'echo asked' TERM; echo $$; while :; do sleep 0.1; done"
     process = start("nightly", "--ttl", "60", "--", "sh", "-c", script)
@@ -285,7 +282,7 @@ def test_command_that_does_not_stop_is_killed_after_ten_seconds(start, folder):
     assert not is_running(command)
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_lost_lock_is_only_reported_on_request(start, folder):
     process = start("nightly", "--ttl", "60", "--on-lost", "warn", "--", "sh", "-c", "echo on; cat")
     assert line_of(process) == "on"
@@ -313,26 +310,23 @@ def test_unavailable_backend_exits_6_without_running_the_command(run, folder):
     assert "'redis': unavailable" in err and "ConnectionError" in err
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(
     ("words", "code", "error"),
-    sample(
-        2,
-        [
-            (["nightly"], 2, "required: COMMAND"),
-            (["nightly", "--ttl", "0", "--", "true"], 2, ("'nightly'", "ttl", "1 and 3600")),
-            (
-                ["nightly", "--hold-at-least", "-1", "--", "true"],
-                2,
-                "hold_at_least must be between",
-            ),
-            (["nightly", "--ttl", "2h", "--", "true"], 2, "got 7200.0"),
-            (["nightly", "--wait", "soon", "--", "true"], 2, "argument --wait: "),
-            (["nightly", "--busy-exit-code", "256", "--", "true"], 2, ("0 and 255", "'256'")),
-            (["n" * 201, "--", "true"], 2, ("Lock name", "1 to 200", "201")),
-            (["nightly", "--level", "iron", "--", "true"], 1, ("'iron'", "not defined")),
-        ],
-    ),
+    [
+        (["nightly"], 2, "required: COMMAND"),
+        (["nightly", "--ttl", "0", "--", "true"], 2, ("'nightly'", "ttl", "1 and 3600")),
+        (
+            ["nightly", "--hold-at-least", "-1", "--", "true"],
+            2,
+            "hold_at_least must be between",
+        ),
+        (["nightly", "--ttl", "2h", "--", "true"], 2, "got 7200.0"),
+        (["nightly", "--wait", "soon", "--", "true"], 2, "argument --wait: "),
+        (["nightly", "--busy-exit-code", "256", "--", "true"], 2, ("0 and 255", "'256'")),
+        (["n" * 201, "--", "true"], 2, ("Lock name", "1 to 200", "201")),
+        (["nightly", "--level", "iron", "--", "true"], 1, ("'iron'", "not defined")),
+    ],
 )
 def test_wrong_use_is_refused(run, words, code, error):
     got, out, err = run(*words)
@@ -340,7 +334,7 @@ def test_wrong_use_is_refused(run, words, code, error):
     assert has_terms(err, error)
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_examples_of_the_help_run(run):
     code, text, _ = run("--help")
     assert code == 0

@@ -73,7 +73,6 @@ def test_an_interrupted_retry_continues_without_repeating_a_run(monkeypatch) -> 
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("verb", ["retry", "cancel", "pause", "resume"])
 @pytest.mark.parametrize(
     "words",

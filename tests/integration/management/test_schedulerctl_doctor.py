@@ -200,7 +200,6 @@ def test_a_good_redis(healthy: None) -> None:
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("options", "code", "expected"),
     [
@@ -690,7 +689,7 @@ def migrate(environment: dict[str, str]) -> None:
     )
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_a_dead_database_is_a_finding_and_redis_is_still_checked(
     environment: dict[str, str],
 ) -> None:
@@ -703,7 +702,7 @@ def test_a_dead_database_is_a_finding_and_redis_is_still_checked(
     assert level(answer, "host.open_files") is not None
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_a_database_without_tables_names_the_migrations(environment: dict[str, str]) -> None:
     answer = run_doctor(environment)
 
@@ -713,7 +712,7 @@ def test_a_database_without_tables_names_the_migrations(environment: dict[str, s
     assert level(answer, "schedules.readable") == "warning"
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 @pytest.mark.usefixtures("migrated")
 def test_a_low_limit_on_open_files(environment: dict[str, str]) -> None:
     command = shlex.join([sys.executable, "manage.py", "schedulerctl", "doctor", "--json"])
@@ -731,7 +730,7 @@ def test_a_low_limit_on_open_files(environment: dict[str, str]) -> None:
     assert level(run_doctor(environment), "host.open_files") == "ok"
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("columns", [60, 80, 160])
 @pytest.mark.usefixtures("migrated")
 def test_lines_are_broken_to_the_terminal(environment: dict[str, str], columns: int) -> None:
@@ -742,7 +741,7 @@ def test_lines_are_broken_to_the_terminal(environment: dict[str, str], columns: 
     assert shown.splitlines()[-1].startswith("error: 1 problem, ")
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 @pytest.mark.usefixtures("migrated")
 def test_a_longer_sample_shows_its_progress_on_a_terminal(environment: dict[str, str]) -> None:
     shown = on_terminal(environment, "--redis-latency", "0.5", columns=100)
@@ -751,7 +750,7 @@ def test_a_longer_sample_shows_its_progress_on_a_terminal(environment: dict[str,
     assert "%\r\x1b[K✔ ok" in shown
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_postgresql_that_does_not_sync(environment: dict[str, str]) -> None:
     with postgres_cluster("fsync = off", "full_page_writes = off") as cluster:
         changes = {"DATABASE_URL": cluster.url}
@@ -849,7 +848,6 @@ def test_a_lock_directory_that_cannot_be_used(tmp_path: Path) -> None:
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("seconds", "code", "expected"), [("45", 0, "ok"), ("20", 1, "problem"), (None, 1, "problem")]
 )
@@ -911,7 +909,6 @@ def test_unlimited_retention_is_a_warning_if_the_history_is_long(
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("is_celery", [False, True])
 def test_file_locks_on_several_hosts_are_a_warning(healthy, tmp_path, is_celery):
     with override_settings(DISTCRON={"LOCK_BACKEND": "file", "LOCK_DIRECTORY": str(tmp_path)}):

@@ -96,7 +96,6 @@ def prepare(verb: str) -> None:
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(3)
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("verb", NAMES)
 def test_the_examples_of_the_help_run(

@@ -355,7 +355,7 @@ def project(migrated: OnTerminal, namespace: str) -> OnTerminal:
     return migrated
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_the_table_fits_80_columns(project: OnTerminal) -> None:
     project.hold(
         "name:a-public-lock-with-quite-a-long-name-for-a-terminal",
@@ -374,7 +374,7 @@ def test_the_table_fits_80_columns(project: OnTerminal) -> None:
     assert any(line.endswith("○ expiring") for line in lines)
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(("answer", "code", "held"), [("n\n", 5, True), ("y\n", 0, False)])
 def test_a_terminal_is_asked_before_a_release(
     project: OnTerminal, answer: str, code: int, held: bool
@@ -389,7 +389,7 @@ def test_a_terminal_is_asked_before_a_release(
         assert is_held("name:asked") is held
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_watch_appends_to_a_pipe_and_ends_with_ctrl_c(project: OnTerminal) -> None:
     project.hold("name:watched", holder="web-1")
     ours, theirs = os.pipe()
@@ -411,7 +411,7 @@ def test_watch_appends_to_a_pipe_and_ends_with_ctrl_c(project: OnTerminal) -> No
     assert has_terms(shown.decode().splitlines()[0], ("0.1 s", "Ctrl-C"))
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_watch_refreshes_a_terminal_in_place(project: OnTerminal) -> None:
     project.hold("name:watched", holder="web-1")
     ours, theirs = pty.openpty()

@@ -13,7 +13,6 @@ import pytest
 
 from distcron_app import __version__
 from tests.messages import Terms, has_terms
-from tests.sizes import sample
 from tests.terminal import read_terminal
 
 pytestmark = pytest.mark.tier("ci")
@@ -81,27 +80,23 @@ def run_on_terminal(
     return process.wait(60), shown.decode().replace("\r\n", "\n")
 
 
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("words", "code", "error"),
-    sample(
-        5,
-        [
-            (["list"], 0, ""),
-            (["nodes"], 1, ("error:", "no node", "manage.py runscheduler")),
-            (["lits"], 2, "Did you mean list?"),
-            (["run", "invoice-clos"], 4, "Did you mean invoice-close?\n"),
-            (["pause", "--all", "--reason", "x"], 5, ("error:", "2 schedules", "Not confirmed")),
-            ([], 2, ("error:", "subcommand", "required", "list, show, next,")),
-            (["list", "--state", "gone"], 2, "invalid, got 'gone'"),
-            (["next", "0 25 * * *"], 2, ("error: Hour '25'", "0 to 23")),
-            (["pause", "invoice-close"], 2, "arguments are required: --reason"),
-            (["list", "--faling"], 2, "error: unrecognized arguments: --faling\nFor options"),
-            (["pause", "--lang", "id"], 2, "error: argumen berikut wajib diberikan: --reason\n"),
-            (["maintenance"], 2, "arguments are required: on|off\n"),
-            (["resume", "--all", "--state", "active"], 0, "0 schedules changed.\n"),
-        ],
-    ),
+    [
+        (["list"], 0, ""),
+        (["nodes"], 1, ("error:", "no node", "manage.py runscheduler")),
+        (["lits"], 2, "Did you mean list?"),
+        (["run", "invoice-clos"], 4, "Did you mean invoice-close?\n"),
+        (["pause", "--all", "--reason", "x"], 5, ("error:", "2 schedules", "Not confirmed")),
+        ([], 2, ("error:", "subcommand", "required", "list, show, next,")),
+        (["list", "--state", "gone"], 2, "invalid, got 'gone'"),
+        (["next", "0 25 * * *"], 2, ("error: Hour '25'", "0 to 23")),
+        (["pause", "invoice-close"], 2, "arguments are required: --reason"),
+        (["list", "--faling"], 2, "error: unrecognized arguments: --faling\nFor options"),
+        (["pause", "--lang", "id"], 2, "error: argumen berikut wajib diberikan: --reason\n"),
+        (["maintenance"], 2, "arguments are required: on|off\n"),
+        (["resume", "--all", "--state", "active"], 0, "0 schedules changed.\n"),
+    ],
 )
 def test_exit_code_and_stderr(
     environment: dict[str, str], words: list[str], code: int, error: Terms
@@ -112,14 +107,12 @@ def test_exit_code_and_stderr(
     assert has_terms(err, error)
 
 
-@pytest.mark.tier("matrix")
 def test_a_refusal_is_one_line_when_piped(environment: dict[str, str]) -> None:
     code, out, err = run_ctl(environment, "next", "0 25 * * *")
 
     assert (code, out, err.count("\n")) == (2, "", 1)
 
 
-@pytest.mark.tier("matrix")
 def test_a_refusal_has_carets_on_a_terminal(environment: dict[str, str]) -> None:
     code, shown = run_on_terminal(environment, "next", " 0  25 * * *", "--no-color")
 
@@ -129,7 +122,6 @@ def test_a_refusal_has_carets_on_a_terminal(environment: dict[str, str]) -> None
     assert carets == "  0 25 * * *\n    ^^\n"
 
 
-@pytest.mark.tier("matrix")
 def test_a_rule_needs_no_database(environment: dict[str, str]) -> None:
     closed = "postgres://nobody@127.0.0.1:1/none"
 
@@ -148,7 +140,6 @@ def test_a_database_that_is_down_exits_with_6(environment: dict[str, str]) -> No
     assert err.startswith("error: Database unreachable: ")
 
 
-@pytest.mark.tier("matrix")
 def test_a_database_without_tables_names_the_fix(
     environment: dict[str, str], tmp_path: Path
 ) -> None:
@@ -159,20 +150,16 @@ def test_a_database_without_tables_names_the_fix(
     assert "distcron_schedule" in line and "manage.py migrate" in line
 
 
-@pytest.mark.tier("matrix")
 @pytest.mark.parametrize(
     ("flags", "changes", "has_colour"),
-    sample(
-        2,
-        [
-            ([], {}, True),
-            ([], {"NO_COLOR": "1"}, False),
-            ([], {"NO_COLOR": ""}, True),
-            ([], {"TERM": "dumb"}, False),
-            (["--no-color"], {}, False),
-            (["--force-color"], {"NO_COLOR": "1"}, True),
-        ],
-    ),
+    [
+        ([], {}, True),
+        ([], {"NO_COLOR": "1"}, False),
+        ([], {"NO_COLOR": ""}, True),
+        ([], {"TERM": "dumb"}, False),
+        (["--no-color"], {}, False),
+        (["--force-color"], {"NO_COLOR": "1"}, True),
+    ],
 )
 def test_colour_on_a_terminal(
     environment: dict[str, str], flags: list[str], changes: dict[str, str], has_colour: bool
@@ -182,7 +169,6 @@ def test_colour_on_a_terminal(
     assert ("\x1b[" in shown) is has_colour
 
 
-@pytest.mark.tier("matrix")
 @pytest.mark.parametrize(
     ("words", "has_colour"),
     [(RULE, False), ((*RULE, "--force-color"), True), (("--force-color", *RULE), True)],
@@ -195,14 +181,12 @@ def test_colour_in_a_pipe_before_or_after_the_subcommand(
     assert ("\x1b[" in out) is has_colour
 
 
-@pytest.mark.tier("matrix")
 def test_errors_follow_no_color_on_a_terminal(environment: dict[str, str]) -> None:
     _code, shown = run_on_terminal(environment, "nodes", NO_COLOR="1")
 
     assert shown.startswith("error: no node") and "\x1b" not in shown
 
 
-@pytest.mark.tier("matrix")
 def test_a_table_is_cut_to_the_terminal_and_whole_in_a_pipe(environment: dict[str, str]) -> None:
     _code, shown = run_on_terminal(environment, "list", "--no-color", COLUMNS="80")
     _code, out, _err = run_ctl(environment, "list")
@@ -212,7 +196,6 @@ def test_a_table_is_cut_to_the_terminal_and_whole_in_a_pipe(environment: dict[st
     assert "mail-digest-of-the-whole-company" in out
 
 
-@pytest.mark.tier("matrix")
 @pytest.mark.parametrize("encoding", ["ascii", "latin-1", "cp1252"])
 def test_a_stream_without_utf8_gets_ascii_symbols(
     environment: dict[str, str], encoding: str
@@ -223,7 +206,6 @@ def test_a_stream_without_utf8_gets_ascii_symbols(
     assert out.startswith("* active  invoice-close")
 
 
-@pytest.mark.tier("matrix")
 @pytest.mark.parametrize(
     ("locale", "symbol"),
     [
@@ -244,7 +226,6 @@ def test_a_terminal_in_the_c_locale_gets_ascii_symbols(
     assert shown.startswith(f"{symbol} active  invoice-close")
 
 
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("answer", "code"), [("n\n", 5), ("y\n", 0)])
 def test_a_terminal_is_asked_with_the_count(
     environment: dict[str, str], answer: str, code: int
@@ -258,7 +239,6 @@ def test_a_terminal_is_asked_with_the_count(
     assert "Pause 2 schedules? [y/N] " in shown
 
 
-@pytest.mark.tier("matrix")
 def test_an_editor_changes_a_schedule(environment: dict[str, str], tmp_path: Path) -> None:
     changes = {"TMPDIR": str(tmp_path), "NO_COLOR": "1"}
     wrong = "sed -i 's/^#priority: 0/priority: high/'"
@@ -279,7 +259,6 @@ def test_an_editor_changes_a_schedule(environment: dict[str, str], tmp_path: Pat
     assert list(tmp_path.iterdir()) == [text]
 
 
-@pytest.mark.tier("matrix")
 def test_waiting_overwrites_one_line_on_a_terminal(environment: dict[str, str]) -> None:
     words = ("run", "mail-digest-of-the-whole-company", "--wait", "--timeout", "0.7", "--no-color")
 
@@ -290,14 +269,12 @@ def test_waiting_overwrites_one_line_on_a_terminal(environment: dict[str, str]) 
     assert " · queued · 0 s" in shown
 
 
-@pytest.mark.tier("matrix")
 def test_the_language_of_the_environment_is_spoken(environment: dict[str, str]) -> None:
     _code, out, _err = run_ctl(environment, *RULE, LANGUAGE="id_ID:en")
 
     assert "Sab 13 Mar 2027" in out
 
 
-@pytest.mark.tier("matrix")
 def test_a_closed_pipe_is_not_an_error(environment: dict[str, str]) -> None:
     words = ("next", "* * * * *", "-n", "1000")
     process = subprocess.Popen(
@@ -344,13 +321,11 @@ def iter_until(read: Callable[[], str], wanted: str) -> Iterator[str]:
     raise AssertionError(f"no line with {wanted!r}")
 
 
-@pytest.mark.tier("matrix")
 def test_version_is_that_of_distcron(environment: dict[str, str]) -> None:
     assert run_ctl(environment, "--version") == (0, f"{__version__}\n", "")
 
 
-@pytest.mark.tier("matrix")
-@pytest.mark.parametrize("words", sample(1, [["--help"], ["next", "--help"]]))
+@pytest.mark.parametrize("words", [["--help"], ["next", "--help"]])
 def test_help_goes_to_stdout(environment: dict[str, str], words: list[str]) -> None:
     code, out, err = run_ctl(environment, *words)
 

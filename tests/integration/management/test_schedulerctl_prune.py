@@ -255,7 +255,7 @@ def left(project: OnTerminal) -> Any:
     return json.loads(project.python(LEFT))
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_a_terminal_is_asked_and_shows_a_bar(project: OnTerminal) -> None:
     process, terminal = project.start("--batch", "500")
     os.write(terminal, b"y\n")
@@ -268,7 +268,7 @@ def test_a_terminal_is_asked_and_shows_a_bar(project: OnTerminal) -> None:
     assert left(project) == [0, [2000]]
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_no_on_a_terminal_changes_nothing(project: OnTerminal) -> None:
     process, terminal = project.start()
     os.write(terminal, b"n\n")
@@ -278,7 +278,7 @@ def test_no_on_a_terminal_changes_nothing(project: OnTerminal) -> None:
     assert left(project) == [2000, []]
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_ctrl_c_ends_between_two_batches_and_is_audited(project: OnTerminal) -> None:
     process, terminal = project.start("--yes", "--batch", "1")
     shown = b""

@@ -87,7 +87,6 @@ def ids():
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("format", "flags"),
     size(list(zip(FORMATS, FLAGS, strict=True)), full=list(product(FORMATS, FLAGS))),

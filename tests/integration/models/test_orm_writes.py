@@ -133,7 +133,6 @@ def test_a_one_off_from_a_fixture_runs():
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     ("seconds", "outcome"), [(5, "succeeded"), (-5, "succeeded"), (-3600, "misfire")]
 )
@@ -197,7 +196,6 @@ def test_an_edit_that_stops_the_schedule_leaves_a_row(overdue, values):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(("policy", "outcome"), [("from_now", "paused"), ("misfire", "succeeded")])
 def test_a_pause_accounts_for_the_due_occurrence(edit, overdue, policy, outcome):
     edit(state="paused", on_resume=policy)

@@ -13,7 +13,6 @@ from distcron_app import operations
 from tests.factories import make_run, make_schedule
 from tests.integration.admin.schedule_pages import typed, url
 from tests.messages import has_terms
-from tests.sizes import sample
 
 pytestmark = pytest.mark.django_db
 
@@ -21,8 +20,7 @@ KEYS = ["digest:42", "a/run", "", "..", "~YQ", " é 日報?#&%2F<b> ", "two\r\nl
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
-@pytest.mark.parametrize("key", sample(3, KEYS))
+@pytest.mark.parametrize("key", KEYS)
 def test_the_schedule_page_and_its_links_work(admin_client, key):
     schedule = make_schedule(key=key)
     make_run(schedule=schedule)
@@ -59,7 +57,7 @@ def test_the_admin_accepts_a_stored_key_but_requires_a_new_one_to_be_a_slug(admi
     assert list(response.context["adminform"].form.errors) == ["key"]
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("arguments", ['{"password": "hunter22"}', [{"password": "hunter22"}], 5])
 def test_arguments_that_are_not_an_object_are_explained(admin_client, arguments):
     schedule = make_schedule(arguments=arguments)

@@ -71,7 +71,6 @@ def play(settings, frozen_clock):
 
 
 # A comma is a scan.
-@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     ("steps", "expected"),
     [
@@ -130,7 +129,6 @@ def test_pruning_cannot_hold_the_alert_back_for_good(play):
     assert [play(schedule, "fail"), play(schedule, "fail")] == ["-", "failed"]
 
 
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("options", "expected"),
     [

@@ -91,7 +91,6 @@ def test_message_ids_differ_between_installations_and_after_a_restore(serve, set
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(("status", "state"), [(200, "sent"), (500, "put_off")])
 @pytest.mark.parametrize(
     "body",
@@ -110,7 +109,6 @@ def test_any_response_body_is_recorded(serve, body, status, state):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("header", "body", "seconds"),
     [
@@ -167,7 +165,6 @@ def test_discord_confirms_delivery_and_disables_mentions(serve):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("service", [Discord, Telegram, Teams])
 def test_a_digest_fits_the_size_limit_and_counts_the_rest(serve, service):
     server = serve(service)
@@ -226,7 +223,7 @@ class TestPagerDuty:
         deliver()
         assert (server.open_alerts, notifications.prune_notifications()) == ({}, 1)
 
-    @pytest.mark.tier("matrix")
+    @pytest.mark.tier("ci")
     def test_a_rate_limited_backlog_is_delivered_in_full(self, serve):
         server = serve(PagerDuty)
         for _ in range(14):

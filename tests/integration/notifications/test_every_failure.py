@@ -91,7 +91,6 @@ class TestRecipients:
             assert mails() == [(OPS, "Close failed")]
         assert len(server.posts) == 1
 
-    @pytest.mark.ci_cases(1)
     @pytest.mark.parametrize(
         ("state", "reason"), [("failed", "error"), ("lost", "node_died"), ("skipped", "overlap")]
     )
@@ -124,7 +123,6 @@ class TestRecipients:
         assert [each.to for each in mail.outbox] == [[OPS], [SITI]]
         assert Incident.objects.get().alerted_at == alerted_at
 
-    @pytest.mark.ci_cases(1)
     @pytest.mark.parametrize("by_job", [False, True])
     @pytest.mark.parametrize("next_error", ["other", ERROR.fingerprint])
     def test_a_failure_during_a_silence_is_not_reported_after_the_next_one(
@@ -238,7 +236,6 @@ class TestPausedOneOff:
         wait(3 * HOUR)
         return schedules
 
-    @pytest.mark.ci_cases(1)
     @pytest.mark.parametrize("way", ["operation", "expiry", "update", "save"])
     def test_it_alerts_when_a_resume_drops_it(self, paused, mails, way):
         if way == "operation":
@@ -308,7 +305,6 @@ DELETIONS = {
 
 
 class TestDeletedSchedule:
-    @pytest.mark.ci_cases(1)
     @pytest.mark.parametrize("way", DELETIONS)
     def test_its_own_recipients_hear_of_a_run_that_fails_later(self, configure, mails, wait, way):
         configure(NOTIFY=[])

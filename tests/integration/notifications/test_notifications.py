@@ -97,7 +97,7 @@ class TestEventDetection:
         scan_now()
         assert notified() == [("failed", "ops"), ("recovered", "ops")]
 
-    @pytest.mark.tier("matrix")
+    @pytest.mark.tier("ci")
     def test_a_flapping_schedule_does_not_flood(self) -> None:
         schedule = make_schedule()
         for step in range(20, 0, -1):

@@ -286,7 +286,6 @@ def _rules() -> Iterator[tuple[dict[str, Any], datetime]]:
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(("rule", "start"), list(_rules()))
 def test_the_dry_run_count_equals_the_inserted_runs(rule: dict[str, Any], start: datetime) -> None:
     schedule = make_schedule(**rule)
@@ -448,7 +447,6 @@ def test_a_long_backfill_leaves_room_for_other_queued_runs(claimer: Claimer) -> 
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("policy", ["skip", "queue_one", "queue_all", "replace", "allow"])
 def test_an_occurrence_waits_behind_a_backfill_and_then_goes_first(
     claimer: Claimer, policy: str
@@ -591,7 +589,7 @@ def test_it_is_forgotten_with_the_last_of_its_runs() -> None:
     assert lifecycle.prune_backfills() == 1
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_thousands_of_runs_are_inserted_and_cancelled_in_batches(
     django_assert_max_num_queries,
 ) -> None:

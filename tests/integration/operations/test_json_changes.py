@@ -52,7 +52,6 @@ def assert_stored_and_audited(value):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("write", [in_python, in_a_shell, in_the_admin])
 @pytest.mark.parametrize(("old", "new"), CHANGES)
 def test_a_change_of_type_is_saved(write, old, new, admin_client):

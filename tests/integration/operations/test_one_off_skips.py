@@ -60,7 +60,6 @@ NAMING = ["python", "patch", "cli", "update", "update_fields", "form"]
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(6)
 @pytest.mark.parametrize("writer", [*NAMING, "put", "save"])
 @pytest.mark.parametrize(
     ("stored", "values", "expected"),

@@ -110,7 +110,6 @@ def test_doctor_lists_other_groups_with_default_permissions():
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("role", list(MAY))
 def test_doctor_warns_when_a_fixture_overwrites_a_default_group(role, tmp_path, settings):
     pk = Group.objects.get(name=role).pk

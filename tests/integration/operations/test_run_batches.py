@@ -51,7 +51,6 @@ def make_mix(copies=1):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @every_change
 @pytest.mark.parametrize("observe", [outcome_of, signals_of])
 def test_batch_equals_single_changes(frozen_clock, each, single, more, observe):
@@ -70,7 +69,6 @@ def test_batch_equals_single_changes(frozen_clock, each, single, more, observe):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @every_change
 def test_statements_do_not_grow_with_a_mixed_batch(each, single, more):
     options = {"user": make_user(), "idempotency_key": "click", **WHO, **more}
@@ -97,7 +95,7 @@ def test_five_runs_take_as_many_statements_as_a_hundred(each, state):
     assert AuditEntry.objects.count() == 106
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_more_runs_than_one_batch_holds():
     run = make_run(state="queued")
     values = {name: getattr(run, name) for name in ("schedule", "job", "due_at", "state")}

@@ -141,7 +141,6 @@ def test_the_newest_runs_are_selected_up_to_the_limit(monkeypatch: pytest.Monkey
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("name", ["RETRY_RUN", "CANCEL_RUN", "PAUSE", "RESUME", "DELETE"])
 def test_a_request_is_short_on_a_slow_database(name: str, slow_database: Clock) -> None:
     action, user = getattr(actions, name), make_user(is_superuser=True)

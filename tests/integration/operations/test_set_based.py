@@ -64,7 +64,6 @@ def make_mix(clock, change, copies=1):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @every_change
 @pytest.mark.parametrize("observe", [outcome_of, signals_of])
 def test_batch_equals_single_changes(frozen_clock, change, observe):
@@ -78,7 +77,6 @@ def test_batch_equals_single_changes(frozen_clock, change, observe):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @every_change
 def test_statements_do_not_grow_with_the_batch(frozen_clock, change):
     options = {"user": make_user(), "idempotency_key": "click"}

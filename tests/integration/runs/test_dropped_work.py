@@ -232,7 +232,6 @@ class TestResume:
         return list(Schedule.objects.values_list("pk", flat=True))
 
     @pytest.mark.tier("ci")
-    @pytest.mark.ci_cases(3)
     @pytest.mark.parametrize("missed", ["", "from_now", "misfire", "latest"])
     @pytest.mark.parametrize(
         "options",

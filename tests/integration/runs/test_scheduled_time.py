@@ -60,7 +60,6 @@ def test_two_manual_runs_have_different_keys():
     assert len({ctx.idempotency_key for ctx in seen}) == 2
 
 
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("event", "failures"), [("succeeded", 0), ("failed", 9)])
 def test_the_chain_of_a_backfill_runs_for_each_day(event, failures):
     recording("load", failures=failures)
@@ -131,7 +130,6 @@ class TestPages:
         run_due()
         return run
 
-    @pytest.mark.ci_cases(1)
     @pytest.mark.parametrize(
         ("period", "count"),
         [

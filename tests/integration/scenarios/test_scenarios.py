@@ -87,7 +87,6 @@ def test_no_hazard_stops_a_schedule_silently(db, webhook, hazards):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("overlap", [] if REPLAY else sorted({policy for policy, _ in OVERLAPS}))
 def test_a_burst_of_manual_runs(db, webhook, overlap):
     seeds = (seed for seed in range(2000) if ("burst", overlap) in rehearse(seed).model.covered)
@@ -100,7 +99,7 @@ def test_many_scenarios(db, webhook, first):
     play(range(first, min(first + BATCH, FIRST + COUNT)), webhook)
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_the_generator_combines_origins_with_events_and_policies_with_jitter():
     missing = PAIRS | OVERLAPS
     for seed in range(2000):

@@ -146,13 +146,12 @@ def tell(story, webhook):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("kind", wake_time.WORK)
 def test_the_node_sleeps_and_wakes_for_each_kind_of_work(db, webhook, kind):
     assert tell(STORIES[kind], webhook)
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize("kind", wake_time.WORK)
 def test_an_omitted_kind_of_work_is_noticed(db, webhook, monkeypatch, kind):
     others = {name: find for name, find in wake_time.WORK.items() if name != kind}
@@ -175,7 +174,7 @@ def play(seeds, webhook):
     assert sleep_count
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_one_scenario(db, webhook):
     play([1], webhook)
 

@@ -596,7 +596,6 @@ def test_a_message_has_the_arguments_of_earlier_releases_and_names_its_sender(
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("name", "environments", "sent_from", "expected"),
     [

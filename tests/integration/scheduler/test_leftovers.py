@@ -101,7 +101,6 @@ def leave(pool, tmp_path):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize("lane", LANES)
 @pytest.mark.parametrize(
     "way", [name if name == "popen" else pytest.param(name, marks=CI) for name in DETACHED]
@@ -119,7 +118,6 @@ def test_detached_process_outlives_a_success_later_failures_and_the_pool(pool, l
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("lane", LANES)
 def test_attached_process_is_killed_with_a_note(leave, lane):
     outcome, child = leave(lane, "exec sleep 600", {})

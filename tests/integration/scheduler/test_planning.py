@@ -66,7 +66,6 @@ def failing(count, prefix):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("arrange", [unplanned, repaired, expired_pauses, old_zone_data])
 def test_statements_do_not_grow_with_the_batch(arrange):
     counts = []
@@ -87,7 +86,6 @@ def test_each_invalid_schedule_gets_its_own_reason():
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("arrange", [unplanned, repaired, expired_pauses, old_zone_data, failing])
 def test_sweeps_stop_when_their_time_is_up_and_continue_later(arrange, monkeypatch):
     monkeypatch.setattr(time_slice, "SLICE_SECONDS", 0)

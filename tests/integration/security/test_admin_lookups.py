@@ -98,7 +98,7 @@ def test_a_row_cannot_be_fetched_by_a_hidden_field(admin_client, admin_user):
     assert admin_client.get(url, {"_to_field": "digest"}).status_code == 400
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_every_link_to_a_filtered_or_sorted_list_works(admin_client):
     calendar = Calendar.objects.create(name="Holidays")
     make_schedule(queue="mail", timezone="UTC", state="paused", state_by="siti", owner="Ops")

@@ -66,7 +66,6 @@ def stored(schedule):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize("how", [*EDITS, *RUNS, *BACKFILLS])
 def test_a_mask_that_is_no_longer_recognized_asks_for_the_value(owner, how):
     schedule = make_schedule(job=OPEN, arguments={"url": URL})
@@ -86,7 +85,6 @@ def test_a_run_keeps_a_secret_that_stays_masked(owner, how):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("how", EDITS)
 @pytest.mark.parametrize("new_job", [OPEN, TO_NUMBERS])
 def test_another_job_does_not_get_a_declared_secret(owner, how, new_job):
@@ -231,8 +229,7 @@ def everything_published(reader):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
-@pytest.mark.parametrize("seed", range(size(2, full=2 * len(PLANTED))))
+@pytest.mark.parametrize("seed", range(len(PLANTED) * size(1, full=2)))
 def test_no_sequence_of_edits_publishes_a_secret(seed, owner, caplog):
     rng = random.Random(seed)
     caplog.set_level(logging.DEBUG, "distcron")

@@ -56,7 +56,6 @@ def test_change_of_type_is_saved_once(write):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     ("steps", "expected"),
     [

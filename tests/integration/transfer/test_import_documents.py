@@ -41,7 +41,6 @@ def load(tmp_path):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
@@ -154,7 +153,6 @@ def test_times_are_in_the_schedules_zone(load):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     ("rest", "message"),
     [

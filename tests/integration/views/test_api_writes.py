@@ -167,7 +167,6 @@ def test_a_schedule_in_code_is_protected(api):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     ("line", "body", "expected"),
     [

@@ -28,7 +28,6 @@ def record(target, verb="change", **values):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 def test_admin_history_and_its_link(client, allowed):
     for row in (make_schedule(), make_run(), make_node(), Calendar.objects.create(name="Holidays")):
         record(row)

@@ -42,7 +42,6 @@ def words(client: Client, address: str) -> list[str]:
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("values", "states", "said"),
     [

@@ -70,7 +70,6 @@ def pause_for_two_reasons(customers: list[Schedule]) -> None:
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("name", "value", "count"),
     [
@@ -138,7 +137,6 @@ def test_matching_runs_are_cancelled_with_a_reason(
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     "query", ["tga=mail", "tag=", "tag=%20", "tag=%00", "state=x", "tag=a&tag=mail", "before=2"]
 )
@@ -226,7 +224,6 @@ def test_the_api_resumes_by_reason(api: Any, customers: list[Schedule]) -> None:
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     "body",
     [

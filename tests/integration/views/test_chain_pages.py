@@ -152,7 +152,6 @@ class TestTheForm:
         assert links() == []
 
     @pytest.mark.tier("ci")
-    @pytest.mark.ci_cases(1)
     @pytest.mark.parametrize(
         ("rows", "problem"),
         [

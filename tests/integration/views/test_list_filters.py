@@ -19,7 +19,6 @@ ADMIN = "/admin/distcron"
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("url", "expected"),
     [

@@ -181,7 +181,6 @@ def test_runs_are_counted_by_schedule_from_when_it_has_a_series(client: Client) 
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("before", ["running", "lost", None])
 def test_an_outcome_that_is_stored_late_is_counted_once(client: Client, before: str | None) -> None:
     own = make_schedule("close")
@@ -216,7 +215,7 @@ def test_a_counter_stays_when_its_runs_are_pruned_or_start_again(client: Client)
     assert read_later(client)[ended("close", "failed")] == 2
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_runs_without_a_series_are_counted_in_the_rest(client: Client, settings: Any) -> None:
     settings.DISTCRON = settings.DISTCRON | {"METRICS_SCHEDULES": 1}
     first, second = make_schedule("a"), make_schedule("b", priority=-1)

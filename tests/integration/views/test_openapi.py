@@ -93,7 +93,7 @@ def test_every_operation_succeeds_with_its_example(client, token):
         pytest.param(
             "--phases=fuzzing --max-examples=5 --include-tag=runs",
             id="quick",
-            marks=pytest.mark.tier("matrix"),
+            marks=pytest.mark.tier("ci"),
         ),
         pytest.param(
             "--phases=examples,coverage,fuzzing --max-examples=25",

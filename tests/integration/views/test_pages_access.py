@@ -110,7 +110,6 @@ def test_page_needs_a_login_and_exactly_its_own_permission(
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(("name", "of", "permission"), PAGES)
 def test_page_changes_no_row_and_keeps_to_the_strict_policy(
     admin_client: Client, rows: dict[str, Any], name: str, of: str | None, permission: str
@@ -351,7 +350,6 @@ def test_the_environment_is_named_on_each_page(admin_client: Client, settings: A
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("path", ["/cron/", "/cron/queue/"])
 def test_no_link_leads_to_a_page_that_the_user_may_not_open(client: Client, path: str) -> None:
     own = make_schedule("close", next_run_at=database_now() - timedelta(hours=1), queue="reports")

@@ -33,7 +33,6 @@ def shown(client: Client, target: Run | Schedule) -> str:
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("name", ALL_PAGES)
 def test_banner_on_every_page_while_no_scheduler_runs(admin_client: Client, name: str) -> None:
     html = admin_client.get(reverse(f"distcron:{name}")).text
@@ -53,7 +52,6 @@ def test_no_banner_while_one_of_two_nodes_is_alive(admin_client: Client) -> None
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("name", ALL_PAGES)
 def test_alert_of_an_alive_node_is_on_every_page(admin_client: Client, name: str) -> None:
     make_node("web-7", alert="locks unavailable, the database decides alone")
@@ -118,7 +116,6 @@ def test_empty_project_shows_the_next_steps(admin_client: Client) -> None:
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("state", Run.State.values)
 def test_run_of_every_state_has_a_page_and_a_row(admin_client: Client, state: str) -> None:
     holder = make_node("web-1")
@@ -132,7 +129,6 @@ def test_run_of_every_state_has_a_page_and_a_row(admin_client: Client, state: st
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("reason", [reason for reason in Run.Reason.values if reason])
 def test_every_reason_has_an_explanation(admin_client: Client, reason: str) -> None:
     own = make_past_run(

@@ -43,7 +43,6 @@ def follow(client, response, pattern):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("query", "since", "until"),
     [
@@ -68,7 +67,6 @@ def test_a_period_is_read_from_now_on(admin_client, query, since, until):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     "query",
     [

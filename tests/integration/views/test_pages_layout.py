@@ -47,7 +47,6 @@ def test_section_opens_the_first_permitted_tab(client):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("states", "health"),
     [
@@ -93,7 +92,7 @@ def test_last_error_requires_permission_to_view_runs(client):
     assert "OSError" not in client.get(schedule.get_absolute_url()).text
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_next_run_omits_a_holiday(admin_client):
     calendar = Calendar.objects.create(name="Holidays", timezone="UTC")
     schedule = make_schedule("close", timezone="UTC", calendar=calendar)

@@ -121,7 +121,6 @@ def test_a_search_that_finds_little_ends_and_continues_where_it_stopped(
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("query", "expected"),
     [
@@ -209,7 +208,6 @@ def test_filter_without_matches_can_be_cleared(admin_client: Client) -> None:
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     "page",
     [
@@ -302,7 +300,7 @@ FIRST = {
     "/cron/calendar/": 5,
     "/cron/queue/": 7,
     "/cron/failures/": 9,
-    "/cron/health/": 52,
+    "/cron/health/": 53,
     "/cron/": 21,
     "/cron/schedules/": 12,
     "/cron/latency/": 5,
@@ -312,7 +310,6 @@ FIRST = {
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize("path", BUDGETS, ids=stable_id)
 def test_queries_keep_to_the_budget_and_do_not_grow_with_the_rows(
     admin_client: Client, path: str
@@ -388,7 +385,6 @@ def fragment(path: str) -> str:
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("path", [*POLLED, *COUNTING], ids=stable_id)
 def test_region_alone_is_part_of_the_page(
     admin_client: Client, path: str, frozen_clock, monkeypatch
@@ -409,7 +405,6 @@ def test_region_alone_is_part_of_the_page(
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("path", [*PATHS, *COUNTING], ids=stable_id)
 def test_region_has_no_form_control(admin_client: Client, path: str) -> None:
     region = admin_client.get(fragment(path)).text

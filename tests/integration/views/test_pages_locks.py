@@ -234,7 +234,6 @@ def test_a_double_click_releases_once(admin_client: Client, running: Run, namesp
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("text", [ODD, "<script>alert(1)</script>", "a b", "\u202egnp", "x" * 500])
 def test_a_public_lock_of_any_text_is_released(
     admin_client: Client, namespace: str, text: str

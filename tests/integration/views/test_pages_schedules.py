@@ -29,7 +29,6 @@ def listed(client: Client, query: str) -> list[str]:
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("query", "names"),
     [

@@ -37,7 +37,6 @@ def in_admin(client, **query):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
@@ -70,7 +69,6 @@ def test_every_database_ranks_alike(admin_client):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("text", ["", " ", '""'])
 def test_a_search_without_words_finds_everything(admin_client, text):
     found = in_admin(admin_client, q=text)

@@ -174,7 +174,7 @@ def test_program_reads_nothing_from_the_nodes_input():
     assert python("import sys; print(repr(sys.stdin.read()))").output == "''\n"
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 @allow_python
 def test_fifty_megabytes_of_output_are_cut():
     code = "import sys\nfor _ in range(800): sys.stdout.write('x' * 65535 + '\\n')"

@@ -90,7 +90,7 @@ def test_text_is_always_storable_and_bounded(parts, limit):
     assert len(encoded) <= limit + len("\n[... 9999 bytes cut, line 99 follows ...]\n")
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_fifty_megabytes_stay_within_memory():
     buffer = OutputBuffer(262_144)
     line = "x" * 1023 + "\n"
@@ -104,7 +104,7 @@ def test_fifty_megabytes_stay_within_memory():
     assert buffer.text().count("bytes cut") == 1
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_one_write_of_fifty_megabytes_makes_no_large_copy():
     buffer = OutputBuffer(262_144)
     text = "y" * 52_428_800
@@ -115,7 +115,7 @@ def test_one_write_of_fifty_megabytes_makes_no_large_copy():
     assert peak < 2_000_000
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_many_tiny_writes_stay_within_memory():
     buffer = OutputBuffer(26_000)
     tracemalloc.start()

@@ -193,7 +193,7 @@ HOSTILE = [
 ]  # fmt: skip
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_five_thousand_hostile_names_are_unknown_and_import_nothing():
     generator = random.Random(20260131)
     alphabet = "abcxyz._-:/\\'\"()[]{}%$\x00\n\u202e\u2024é😀 "

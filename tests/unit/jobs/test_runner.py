@@ -292,7 +292,7 @@ def test_deep_recursion_keeps_the_innermost_frames():
     assert text.count("in down") == 50
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_huge_traceback_costs_less_than_50_megabytes():
     code = textwrap.dedent("""
         import os, resource, sys

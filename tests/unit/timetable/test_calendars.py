@@ -223,7 +223,6 @@ def moved_naively(
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     ("zone", "middle"),
     [

@@ -58,7 +58,6 @@ def one(pick: random.Random) -> Timetable:
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("start", DAYS)
 def test_counts_match_a_listing_across_dst_transitions(start: str) -> None:
     timetables = mixed(random.Random(start), 120)
@@ -94,7 +93,7 @@ def test_naive_start_is_refused() -> None:
         counts([], datetime(2026, 1, 1))  # noqa: DTZ001
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_a_thousand_timetables_take_little_work() -> None:
     timetables = mixed(random.Random("speed"), 1000)
     counts(timetables, utc(DAYS[0]))  # parses the rules and reads the zones

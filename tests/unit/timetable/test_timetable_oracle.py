@@ -59,7 +59,6 @@ def windows(zone: str, pick: random.Random) -> list[int]:
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("zone", ZONES)
 def test_next_previous_and_match_agree_with_a_minute_scan_around_clock_changes(zone: str) -> None:
     pick = random.Random(f"starts {zone}")

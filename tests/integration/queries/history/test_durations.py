@@ -27,7 +27,7 @@ def test_the_medians_show_a_drift_over_the_whole_history():
     )
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
 def test_a_long_history_is_only_sampled():
     schedule = make_schedule()

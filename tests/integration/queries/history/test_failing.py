@@ -104,7 +104,7 @@ def live_through(history):
     return Schedule.objects.get(pk=schedule.pk)
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_every_interface_agrees(admin_client, admin_user):
     schedules = {history: live_through(history) for history in HISTORIES}
     expected = {each.key for history, each in schedules.items() if HISTORIES[history][0]}

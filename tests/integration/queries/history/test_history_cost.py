@@ -85,7 +85,7 @@ def test_the_main_pages_and_a_node_do_not_read_the_history():
     assert growth(10, 100, names) == {}
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_no_route_reads_the_history():
     grown = growth(30, 250)
 

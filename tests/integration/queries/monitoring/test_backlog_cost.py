@@ -137,7 +137,6 @@ def growth(backlog, actions, *, prepare):
 
 
 @pytest.mark.every_database
-@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("origin", ORIGINS)
 @pytest.mark.parametrize("policy", POLICIES)
 def test_the_cost_of_a_run_does_not_grow_with_the_backlog(policy, origin, settings):
@@ -154,7 +153,6 @@ def test_the_cost_of_a_run_does_not_grow_with_the_backlog(policy, origin, settin
 
 
 @pytest.mark.databases("postgresql")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("policy", POLICIES)
 def test_nor_if_the_statistics_say_that_no_run_is_open(policy):
     """In a large table, a backlog is too small a change for PostgreSQL to analyze it."""

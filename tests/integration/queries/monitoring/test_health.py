@@ -178,7 +178,6 @@ def test_pages_and_doctor_explain_a_blocked_schedule(schedule, admin_client):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(("cause", "problem", "text"), STALLS)
 def test_a_stalled_schedule_alerts_once_and_resolves(schedule, cause, problem, text):
     cause(schedule)
@@ -274,7 +273,7 @@ def test_an_open_incident_is_repeated_after_the_reminder_interval(schedule):
     assert check() == ["invalid", "invalid"]
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_a_flapping_schedule_resolves_after_a_stable_hour(schedule):
     for _ in range(4):
         overdue(schedule)
@@ -371,7 +370,6 @@ def no_nodes(_schedule):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("cause", "is_healthy", "is_scheduler_healthy"),
     [

@@ -95,7 +95,6 @@ def due_times(schedule: Schedule, end: datetime) -> list[datetime]:
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("seed", range(4))
 def test_counts_and_lists_agree_with_a_walk_for_combined_options(seed: int) -> None:
     pick, end = random.Random(seed), START + timedelta(hours=24)
@@ -225,7 +224,7 @@ def test_the_busiest_minutes_come_first_and_the_earlier_of_equal_ones() -> None:
     ]
 
 
-@pytest.mark.tier("matrix")
+@pytest.mark.tier("ci")
 def test_a_thousand_schedules_are_counted_by_one_query_with_little_work(
     django_assert_num_queries: Any,
 ) -> None:

@@ -830,7 +830,6 @@ def test_runs_that_get_no_process_are_returned(make_pool, isolation):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("isolation", [{"own_process": True}, {"timeout_seconds": 600}])
 def test_each_outcome_of_a_burst_includes_the_time_in_its_process(pool, isolation):
     pool.submit(limited(number, "tests.echo", text="a", **isolation) for number in range(12))

@@ -72,7 +72,6 @@ class TestManagementCommands:
         ] * is_own
 
     @pytest.mark.tier("ci")
-    @pytest.mark.ci_cases(3)
     @pytest.mark.parametrize(
         ("command", "note"),
         [
@@ -106,7 +105,6 @@ class TestManagementCommands:
         assert note in report(answer)
 
     @pytest.mark.tier("ci")
-    @pytest.mark.ci_cases(2)
     @pytest.mark.parametrize(
         "command",
         [
@@ -188,7 +186,6 @@ class TestManagementCommands:
 
 class TestOtherCommands:
     @pytest.mark.tier("ci")
-    @pytest.mark.ci_cases(2)
     @pytest.mark.parametrize(
         ("text", "output"),
         [

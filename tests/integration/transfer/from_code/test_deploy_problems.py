@@ -87,7 +87,6 @@ def test_banner_and_pages_report_a_renamed_job(renamed, admin_client):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("node", "migrate_warns", "doctor_warns"),
     [

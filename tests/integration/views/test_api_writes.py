@@ -352,7 +352,9 @@ def test_a_chunked_body_is_read_or_refused(api):
 
 
 def test_a_bug_is_logged_and_rolled_back(api, monkeypatch, caplog):
-    monkeypatch.setattr("distcron_app.queries.documents.schedules.SCHEDULE.serialize", lambda _row: 1 / 0)
+    monkeypatch.setattr(
+        "distcron_app.queries.documents.schedules.SCHEDULE.serialize", lambda _row: 1 / 0
+    )
     response = api("POST schedules", NEW, 500)
     assert response["code"] == "internal_error"
     assert "division" not in response["error"]

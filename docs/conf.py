@@ -25,7 +25,7 @@ project = "distcron"
 (release,) = re.findall(r'__version__ = "(.+)"', (ROOT / "distcron_app/__init__.py").read_text())
 extensions = ["myst_parser"]
 root_doc = "README"
-include_patterns = ["*.md", "docs/**.md", "benchmarks/*.md", "deploy/*.md"]
+include_patterns = ["*.md", "docs/**.md", "benchmarks/*.md", "deploy/*.md", "tests/README.md"]
 # These three pages only forward the links of released messages and Prometheus rules.
 exclude_patterns = [".*", "build", "docs/doctor.md", "docs/monitoring.md", "docs/runbooks.md"]
 myst_heading_anchors = 6
@@ -62,7 +62,7 @@ def add_navigation(app: Sphinx, docname: str, source: list[str]) -> None:
     index = (ROOT / "docs/README.md").read_text("utf-8")
     index = index.replace("## Start here\n", "## Start here\n[](README.md)")
     index += "\n## Project\n[](../CHANGELOG.md) [](../CONTRIBUTING.md) [](../RELEASING.md)"
-    index += " [](../SECURITY.md) [](../benchmarks/README.md)"
+    index += " [](../SECURITY.md) [](../tests/README.md) [](../benchmarks/README.md)"
     index += "\n## Internals\n[](architecture.md)"
     for page in sorted(ROOT.glob("docs/internals/*.md")):
         index += f" [](internals/{page.name})"

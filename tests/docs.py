@@ -8,7 +8,14 @@ import textwrap
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("deploy/*.md")])
+PAGES = sorted(
+    [
+        *ROOT.glob("*.md"),
+        *ROOT.glob("docs/**/*.md"),
+        *ROOT.glob("deploy/*.md"),
+        ROOT / "tests/README.md",
+    ]
+)
 INDONESIAN_PAGES = [page for page in PAGES if page.parent.name == "id" or ".id." in page.name]
 ENGLISH_PAGES = [page for page in PAGES if page not in INDONESIAN_PAGES]
 DEPLOYMENT_PAGES = [

@@ -90,7 +90,7 @@ def test_the_makefile_runs_every_tier():
 
 
 def test_the_contributing_guide_lists_every_tier():
-    rows = re.findall(r"^\| `(make test[a-z-]*)` \|", (ROOT / "CONTRIBUTING.md").read_text(), re.M)
+    rows = re.findall(r"^\| `(make test[a-z-]*)` \|", (ROOT / "tests/README.md").read_text(), re.M)
     assert rows == [command_of(name) for name in TIERS]
 
 

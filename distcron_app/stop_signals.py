@@ -47,7 +47,10 @@ class StopCounter:
         return True
 
     def wait_for_repeats(self) -> None:
-        """Wait until any further signal is a new request. Call it before removing the handler."""
+        """Wait until duplicates of the last stop request can no longer arrive.
+
+        Call it before removing the signal handler, or a late duplicate could end the process.
+        """
         if self.count:
             self._clock.wait(threading.Event(), self._repeats_until - self._clock.monotonic())
 

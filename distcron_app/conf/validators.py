@@ -15,7 +15,8 @@ from django.utils.translation import gettext as _
 from distcron_app.conf.environments import environment_name, environments_problem
 from distcron_app.errors import ConfigurationError
 
-# A level that includes one of these backends is strict.
+# A lock level that includes one of these backends is strict: none of its runs may start while the
+# backend is unavailable.
 STRICT_PARTS = frozenset({"redlock", "database"})
 # The backends that a custom lock level can combine.
 LEVEL_PARTS = ("redis", "redlock", "file", "memory", "database")

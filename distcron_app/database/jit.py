@@ -10,9 +10,10 @@ from distcron_app.db import atomic, connection
 
 @contextmanager
 def without_jit() -> Iterator[None]:
-    """Run the block in a transaction in which JIT compilation is off.
+    """On PostgreSQL, run the block in a transaction with JIT compilation off.
 
     With many correlated subqueries, compiling can take seconds while executing takes milliseconds.
+    On other databases, do nothing.
     """
     if connection.vendor != "postgresql":
         yield

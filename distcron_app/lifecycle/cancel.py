@@ -37,7 +37,9 @@ class StopRequests:
     asked: dict[int, str]
     # The runs in ``asked`` for which a user has requested a forced stop.
     forced: frozenset[int] = frozenset()
-    # The runs whose execution the node should report, with what it has reported so far.
+    # The running runs whose limits and placement the node should store in their details: those that
+    # are asked to stop, are over a limit, or whose schedule's limits were edited. Maps each id to
+    # the value stored so far, or None.
     watched: dict[int, Any] = dataclasses.field(default_factory=dict, compare=False)
 
 

@@ -31,17 +31,25 @@ KILLED_IN_DRAIN = gettext_noop(
 
 
 class NodeQuerySet(PrimaryQuerySet["Node"]):
-    """Node filters."""
+    """Filters by liveness and role.
+
+    ``registered()`` ignores the lease, ``leased()`` ignores the host's wake-up pipes, and
+    ``alive()`` checks both.
+    """
 
     def registered(self) -> NodeQuerySet:
-        """Return nodes that have neither stopped nor been declared dead. They may be asleep."""
+        """Return the nodes that are active, draining or asleep, even if their lease has expired.
+
+        A sleeping node that was marked as dead counts if its wake-up pipe on this host shows that
+        it is alive.
+        """
         return self.filter(registered_here())
 
     def leased(self) -> NodeQuerySet:
-        """Return nodes whose lease has not expired by the database's clock, even if replaced.
+        """Return the running or sleeping nodes whose lease is valid by the database's clock.
 
-        Unlike ``alive()``, this does not read the host's wake-up pipes, so a ``compiled`` query can
-        use it.
+        This includes a sleeping node that another node has marked as dead. Unlike ``alive()``, this
+        does not read the host's wake-up pipes, so a ``compiled`` query can use it.
         """
         return self.filter(_IS_MEMBER | _IS_ASLEEP, expires_at__gt=DatabaseNow())
 
@@ -51,7 +59,10 @@ class NodeQuerySet(PrimaryQuerySet["Node"]):
         return self.registered().filter(expires_at__gt=DatabaseNow()).exclude(killed)
 
     def accepting(self) -> NodeQuerySet:
-        """Return the nodes that may take new runs, now or when they wake."""
+        """Return the awake or sleeping schedulers that have a valid lease and are not draining.
+
+        Paused nodes are included; add ``not_paused()`` to leave them out.
+        """
         return self.leased().scheduling().exclude(state=Node.State.DRAINING)
 
     def paused(self) -> NodeQuerySet:
@@ -103,13 +114,16 @@ class Node(PrimaryModel):
         ACTIVE = "active", _("alive")
         DRAINING = "draining", _("draining")  # claims nothing, finishes its active runs
         LEFT = "left", _("stopped")  # shut down cleanly
-        DEAD = "dead", _("dead")  # lease expired; permanently fenced
+        # The node's lease has expired, or it is presumed dead. This is final, unless the node was
+        # asleep and wakes.
+        DEAD = "dead", _("dead")
 
     MEMBER_STATES = ("active", "draining")
     # The log event of a node that cannot send alerts. The node's ``alert`` text contains this name
     # in every language, so ``cannot_alert`` can search for it.
     ALERTS_FAILED = "notifications_failed"
-    # The log event that ``alert`` contains during a lock outage.
+    # The log event of a node that cannot reach a lock backend. The node's ``alert`` text contains
+    # this name during the outage, so ``has_lock_outage`` can search for it.
     LOCKS_FAILED = "locks_away"
 
     id = models.UUIDField(primary_key=True, default=uuid.uuid4, editable=False)
@@ -211,7 +225,11 @@ class Node(PrimaryModel):
 
     @property
     def busy_slots(self) -> int:
-        """Return the number of running jobs. ``running`` includes those that wait in a worker."""
+        """Return the number of slots in use.
+
+        ``running`` also counts runs that are waiting inside a worker, so it is capped at ``slots``,
+        except for a Celery worker.
+        """
         return self.running if self.is_celery else min(self.running, self.slots)
 
     @property
@@ -239,7 +257,11 @@ IS_REGISTERED = _IS_MEMBER | (_IS_ASLEEP & models.Q(state=Node.State.LEFT))
 
 
 def registered_here() -> models.Q:
-    """Return ``IS_REGISTERED``, plus replaced sleeping nodes that still listen on this host."""
+    """Return the filter for ``registered()``.
+
+    Besides ``IS_REGISTERED``, it matches sleeping nodes that were marked as dead, but whose wake-up
+    pipe on this host shows that they are alive.
+    """
     return IS_REGISTERED | (_IS_ASLEEP & models.Q(pk__in=wakeup_pipes.read_pipes().held))
 
 
@@ -265,10 +287,10 @@ class Deployment(PrimaryModel):
 
 
 def served_queues(alive: Iterable[Node], waiting: Iterable[Node] = ()) -> frozenset[str] | None:
-    """Return the queues of the nodes that accept new runs; None means every queue.
+    """Return the queues of the active schedulers in ``alive``; None means every queue.
 
-    The nodes in ``waiting`` count too, because they accept runs at their next trigger or when they
-    wake.
+    Paused nodes count. So do those in ``waiting``, because they accept runs when they wake, or when
+    cron or the platform next starts them.
     """
     accepting = [node for node in alive if node.state == Node.State.ACTIVE and not node.is_celery]
     accepting += waiting

@@ -510,7 +510,11 @@ class Schedule(Policies):
         return current | (self.overridden or {})
 
     def compare_with_code(self, said: Mapping[str, Any]) -> None:
-        """Set ``overridden`` to those of the code's values that differ from the stored ones."""
+        """Record which fields a user has overridden. Saves nothing.
+
+        ``said`` has the values that the code defines. Those that differ from this instance's are
+        put in ``overridden``.
+        """
         differing = {
             name: said[name] for name in said if not same_value(getattr(self, name), said[name])
         }
@@ -537,7 +541,11 @@ class Schedule(Policies):
         return self.get_state_label()
 
     def get_state_label(self) -> str:
-        """Return the state label, even if an admin subclass has annotated ``state_label``."""
+        """Return the state as lists show it.
+
+        Unlike ``state_label``, this method cannot be shadowed by a queryset annotation, such as one
+        in a project's admin subclass.
+        """
         is_removed = self.state == self.State.PAUSED and self.waits_for_code
         return pgettext("state", "removed") if is_removed else self.get_state_display()
 
@@ -740,7 +748,11 @@ class Schedule(Policies):
             super().save(update_fields=fields, **options)
 
     def _imply_limit(self, stored: Schedule, names: Iterable[str] | None) -> set[str] | None:
-        """Set the ``max_queued`` that the edit implies, unless the caller saves that field."""
+        """Update ``max_queued`` if the edit chooses or revokes overlap="skip" for a one-off.
+
+        That choice is stored as ``max_queued=0``. Leave the field alone if ``names`` includes it.
+        Return the fields to save, or None for all.
+        """
         fields = None if names is None else set(names)
         if fields and "max_queued" in fields:
             return fields

@@ -45,8 +45,10 @@ class Batch:
 
     ids: list[int]
     total: int = 0
-    # The latest end of a run, or start of a pause, among the objects that were counted. The action
-    # ignores objects with a later time, and pauses whose reason differs from ``pause_reason``.
+    # These two fields keep the action away from objects that changed after the user selected them.
+    # ``latest`` is the newest end of a run, or state change of a schedule, in the selection. A
+    # retry skips runs that ended later. A resume skips pauses that began later, or whose reason is
+    # not ``pause_reason`` if that is set.
     latest: datetime | None = None
     pause_reason: str = ""
     step_size: int = _FIRST_STEP
@@ -125,14 +127,21 @@ class Batch:
         }
 
     def describe_skipped(self, message: Any = _WERE_SKIPPED) -> list[str]:
-        """Return the plural ``message`` for each reason that objects were skipped for."""
+        """Return a sentence for each reason in ``skipped``.
+
+        An example is "3 were skipped. Already ended." ``message`` is the lazy plural template for
+        it.
+        """
         return [
             message % {"n": count, "count": group_digits(count), "reason": reason}
             for reason, count in self.skipped.items()
         ]
 
     def first(self, rows: QuerySet[M], size: int | None = None) -> list[M]:
-        """Return the first of the remaining objects that still exist."""
+        """Return the objects that still exist among the next ``size`` remaining ids.
+
+        If all of those were deleted, try the following ids. Return [] if none is left.
+        """
         size = size or _BATCH_SIZE
         for start in range(0, len(self.ids), size):
             if existing := list(rows.filter(pk__in=self.ids[start : start + size])):

@@ -106,7 +106,10 @@ def prepare_write(
 
 
 def snapshot_before(schedule: Schedule, fields: Collection[str]) -> dict[str, Any]:
-    """Return as much of ``audit.snapshot()`` as a write of ``fields`` needs for ``before``."""
+    """Return the ``before`` argument of ``prepare_write()`` for a write of only ``fields``.
+
+    It is an audit snapshot without the values that such a write does not need.
+    """
     return audit.snapshot(schedule, _OTHER_EDITABLE.union(fields, ["job"]))
 
 
@@ -167,7 +170,10 @@ def validate_schedule(
 
 
 def keep_arguments(stored: Schedule, job: str) -> Any:
-    """Return the stored arguments for use with ``job``, or raise ExposedSecret."""
+    """Return the stored arguments, for a schedule whose job may be changing to ``job``.
+
+    Raise ExposedSecret if that job would show a value that the stored job masks as a secret.
+    """
     if job != stored.job:
         shown = registry.masked_value(stored.arguments, stored.job)
         registry.restore_secrets(shown, job, stored.arguments, stored.job)
@@ -179,8 +185,8 @@ def _draft(write: Write) -> audit.Draft:
     if write.before is None:
         old, new = None, audit.snapshot(write.schedule)
     else:
-        # Leave out the defined fields that were not written, because a resume can override
-        # on_resume without storing it.
+        # Do not audit the DEFINED_FIELDS that were not written. A resume may change ``on_resume``
+        # on the instance only, and the audit entry would otherwise show that as an edit.
         saved = audit.snapshot(write.schedule, _OTHER_EDITABLE.union(write.fields))
         old, new = audit.changes(write.before, {**write.before, **saved})
     return write.author.draft(

@@ -160,7 +160,8 @@ def _weekday_term(term: str, sunday: int) -> str:
         return term
     named = re.sub(
         r"(?<![#/0-9])[0-7](?![0-9])",
-        # Quartz has no weekday 0; the empty text makes that reading invalid.
+        # Quartz numbers weekdays from 1. Replace a 0 with "", so that the translation fails
+        # validation and is not suggested.
         lambda digit: _WEEKDAYS[(int(digit[0]) - sunday) % 7] if int(digit[0]) >= sunday else "",
         term,
     )

@@ -81,7 +81,11 @@ class _Listing:
         )
 
     def report(self, plan: LinkPlan) -> Iterator[tuple[_Place, LinkChange]]:
-        """Yield each link change, and each link that differs from the input, with its entry."""
+        """Yield what to report about each link, with the index and field of its entry.
+
+        Besides the changes, this includes optional links that were "skipped", and stored links that
+        were "kept" although the input does not list them.
+        """
         for change in describe_changes(plan):
             link = change.link
             if change.outcome == "removed":
@@ -123,8 +127,9 @@ class _Listing:
         among = self._entries[self._replacing[link.parent]].starts_among
         if among is not None and link.follower not in among:
             return False
-        # If the follower's entry was skipped, keep a link that the entry may list, even if its
-        # ``after`` could not be read.
+        # A follower whose entry was skipped may still want this link. Keep the link if that entry's
+        # ``after`` lists it. Also keep it if the parent's entry has no "starts" key, because the
+        # ``after`` may have been unreadable.
         after = self._skipped.get(link.follower)
         return after is None or not (self._omits_starts(link) or (link.event, link.parent) in after)
 
@@ -137,7 +142,11 @@ class _Listing:
         return "after" in (entry.link_keys or ()) and not entry.after
 
     def _is_implicit(self, link: Link) -> bool:
-        """Return whether the file's author may not know of a link, which was made elsewhere."""
+        """Return whether removing a link may be unintended, as the file's author may not know it.
+
+        That is so if the parent's entry has no "starts" key, or if it lists other links and the
+        follower is not in the file.
+        """
         parent = self._entries[self._replacing[link.parent]]
         if parent.link_keys is None:
             return False

@@ -24,9 +24,11 @@ class CleanThreadPool(ThreadPoolExecutor):
 
 
 class LoopThreads:
-    """The thread pools of one loop. Each stage uses at most ``size`` connections per database.
+    """The thread pools and limits of one event loop.
 
-    The stages have separate limits, so that a run can end while others occupy an earlier stage.
+    Four stages of a run may each use ``size`` connections per database: middleware before the job,
+    the job's synchronous calls, middleware after the job, and logging a failure. The limits are
+    separate, so that a run can end while others fill an earlier stage.
     """
 
     def __init__(self, size: int) -> None:

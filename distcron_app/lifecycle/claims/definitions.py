@@ -1,7 +1,8 @@
-"""The columns of a schedule that a node's decision depends on, and their digest.
+"""The schedule columns from which a node decides what to run, and their digest.
 
-A claim compares the digest, because the same id and version can have other values: ``flush``,
-``loaddata`` and a restore reuse both.
+A claim compares the digest to detect that the row has changed since the node read it. The id and
+version are not enough, because ``flush``, ``loaddata`` and a restore can reuse both for other
+values.
 """
 
 from __future__ import annotations

@@ -18,8 +18,9 @@ from distcron_app.platforms.releases import ReleaseLink
 
 _STDERR_BYTES = 16_000
 _FIRST_SIGNAL_CODE = 128
-# "python -i" reads this when the script has ended. If the release cannot even import distcron, the
-# error is taken from standard error.
+# The standard input of the probe, which loads a failed release again under "python -i". Python
+# executes it after the main script has ended, and it reports that script's exception to the parent.
+# If the release cannot even import distcron, the parent takes the error from standard error.
 _PROBE_INPUT = b"""
 import os, sys
 has_failed = hasattr(sys, "last_value") or "django" not in sys.modules
@@ -33,9 +34,11 @@ finally:
 
 
 class Replacer:
-    """Starts a candidate beside the current node, and retires that node once it is ready.
+    """Performs hot restarts.
 
-    ``children`` is the supervisor's list, to which ``start`` adds a record.
+    It starts a new node (the candidate) beside the current one, and retires the current one once
+    the candidate has loaded. ``children`` is the parent's list of child processes; ``start`` starts
+    one and adds it there.
     """
 
     def __init__(

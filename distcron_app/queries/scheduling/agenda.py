@@ -47,7 +47,7 @@ class Agenda:
             yield Entry(at=at, job=job, schedules=[pk])
 
     def by_schedule(self) -> list[Entry]:
-        """Return an entry for each schedule."""
+        """Return an entry for each schedule with a run in the period, ordered by first run."""
         entries = [
             Entry(
                 at=next(runs.due_times(*self._period)),

@@ -1,4 +1,4 @@
-"""``schedulerctl retry``."""
+"""``schedulerctl retry``: repeat one run, or all runs that match a filter."""
 
 from __future__ import annotations
 

@@ -97,8 +97,8 @@ class _WorkerProcess(windows.ProcessTree):
             env={**command.environment, **windows.UTF8_OUTPUT, **request},
             bufsize=0,
             stdin=subprocess.DEVNULL,
-            # Use a pipe, because Python's console streams break when their descriptors are
-            # captured.
+            # Give the worker a pipe instead of the node's console. The worker redirects descriptors
+            # 1 and 2 to capture a job's output, which breaks Python's console streams.
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
         )

@@ -63,7 +63,7 @@ def add_navigation(app: Sphinx, docname: str, source: list[str]) -> None:
     index = index.replace("## Start here\n", "## Start here\n[](README.md)")
     index += "\n## Project\n[](../CHANGELOG.md) [](../CONTRIBUTING.md) [](../RELEASING.md)"
     index += " [](../SECURITY.md) [](../tests/README.md) [](../benchmarks/README.md)"
-    index += "\n## Internals\n[](architecture.md)"
+    index += "\n## Internals\n[](internals/architecture.md)"
     for page in sorted(ROOT.glob("docs/internals/*.md")):
         index += f" [](internals/{page.name})"
     listed = {root_doc}

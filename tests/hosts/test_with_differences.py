@@ -129,7 +129,7 @@ def test_the_guide_lists_every_difference(make_site, port):
     unlisted = different - DOCUMENTED.keys()
     assert not unlisted, {name: (alone.get(name), wrapped.get(name)) for name in unlisted}
     assert different == DOCUMENTED.keys()
-    table = (ROOT / "docs/reference/parent-process.md").read_text().partition("## Differences")[2]
+    table = (ROOT / "docs/internals/parent-process.md").read_text().partition("## Differences")[2]
     assert [text for text in DOCUMENTED.values() if text not in table] == []
 
 

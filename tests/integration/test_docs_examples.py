@@ -167,7 +167,7 @@ def test_probe_urls_respond(client: Client, settings: Any) -> None:
 
 
 def test_webhook_example_verifies_signatures() -> None:
-    verify = execute(example("docs/reference/alerts.md", "billing/webhooks.py")).has_valid_signature
+    verify = execute(example("docs/how-to/alerts.md", "billing/webhooks.py")).has_valid_signature
     header = signature("secret", b"{}", 1_800_000_000)
     assert verify(b"secret", header, b"{}")
     assert not verify(b"secret", header, b"[]")

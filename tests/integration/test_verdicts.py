@@ -1,4 +1,4 @@
-"""Every interface gives the same verdict, except as listed in docs/reference/health.md."""
+"""Every interface gives the same verdict, except as listed in docs/internals/alerting.md."""
 
 import re
 from datetime import UTC, datetime, timedelta

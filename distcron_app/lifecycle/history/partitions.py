@@ -1,4 +1,4 @@
-"""Optional partitioning of the runs table on PostgreSQL; see docs/reference/retention.md.
+"""Optional partitioning of the runs table on PostgreSQL; see docs/how-to/retention.md.
 
     distcron_run                     partitioned by scheduled_at
     ├── distcron_run_2027_01         one per UTC month or day

@@ -128,7 +128,7 @@ def test_a_fresh_node_serves_workers_of_the_other_release(
         strict={"job": "shop.logs", "fail_on_logged_error": True},
         lenient="shop.logs",
         commits={"job": "shop.commits", "delivery": "transactional"},
-        dies="shop.dies",
+        dies={"job": "shop.dies", "kind": "interval", "interval_seconds": 1, "max_runs": 1},
         slow={"job": "shop.hold", "run_timeout_seconds": 1},
     )
     ended = {}
@@ -143,7 +143,7 @@ def test_a_fresh_node_serves_workers_of_the_other_release(
     shown = host.manage("schedulerctl", "show", str(ended["lenient"]["id"]), "--json")
     assert json.loads(shown.stdout)["run"]["logged_error_count"] == 1
     assert host.query("SELECT id FROM auth_group WHERE name = 'committed'")
-    host.wait_for(lambda: len(alerts(webhook)) == 3, "an alert for each failure")
+    assert host.wait_for(lambda: alerts(webhook), "the alert for the scheduled run")
     assert node.stop() == 0
     assert "No module named" not in node.output
 

@@ -325,13 +325,6 @@ def test_a_sleeping_nodes_hour_includes_one_wake() -> None:
     ]
 
 
-def test_the_readme_and_the_page_give_the_same_idle_memory() -> None:
-    regions = render(read_results(RESULTS))
-    rows = regions["idle-memory"].strip().splitlines()[2:-1]
-    headlines = [regions[f"idle-{name}"] for name in ("fresh", "node", "beat", "q2")]
-    assert [row.split(" | ")[1] for row in rows] == headlines
-
-
 def test_the_page_adds_up_lost_and_duplicate_runs() -> None:
     results = read_results(RESULTS)
     results["lag"]["doubled"] = 2

@@ -141,7 +141,6 @@ def test_command_and_program_are_scheduled(settings: Any) -> None:
     for source in code_blocks(page, "python", "# settings.py"):
         settings.DISTCRON = settings.DISTCRON | execute(source).DISTCRON
     run_commands(page)
-    run_commands("docs/reference/command-jobs.md")
     assert Schedule.objects.get(key="sessions").arguments["args"] == ["--verbosity", "0"]
     assert Schedule.objects.get(key="disk").arguments["argv"] == ["/bin/df", "-h"]
     execute(example(page, "billing/jobs.py")).clear_sessions()

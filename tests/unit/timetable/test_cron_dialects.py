@@ -156,7 +156,7 @@ def test_every_weekday_range_expands_as_in_debian_cron():
 
 
 def random_field(pick, field):
-    """Return a field without the differences that docs/reference/cron-syntax.md lists."""
+    """Return a field without the differences that docs/internals/cron.md lists."""
     terms = []
     for _ in range(pick.choice([1, 1, 2])):
         low, high = sorted(pick.sample(range(field.first, min(field.top, 28) + 1), 2))

@@ -17,7 +17,7 @@ from django.db.models import Q
 from distcron_app.database.bulk import inline_ids
 from distcron_app.db import connection
 
-# Up to this many ids, the planner chooses the primary key index anyway.
+# For up to this many ids, the planner uses the primary key index without being forced to.
 _SEQSCAN_THRESHOLD = 20
 
 

@@ -53,7 +53,7 @@ class Draft(NamedTuple):
 
 
 def record(**values: Any) -> AuditEntry:
-    """Write the entry that ``draft()`` returns for these values."""
+    """Write and return one audit entry. ``values`` are the arguments of ``draft()``."""
     drafted = draft(**values)
     record_all([drafted])
     return drafted.entry
@@ -66,7 +66,7 @@ def record_all(drafts: Sequence[Draft]) -> None:
     """
     entries = [each.entry for each in drafts]
     if instances.is_batch(entries) and any(entry.user_id is not None for entry in entries):
-        refuse_tenant_user()  # as AuditEntry.save() does
+        refuse_tenant_user()  # a bulk insert bypasses this check in AuditEntry.save()
     instances.append(entries)
     # Wake this host's sleeping nodes, because any audited action may concern them.
     wake_host_on_commit()
@@ -128,7 +128,10 @@ def snapshot(schedule: Schedule, names: Collection[str] = EDITABLE_FIELDS) -> di
 def changes(
     before: Mapping[str, Any], after: Mapping[str, Any]
 ) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return the parts of two snapshots that differ, as (before, after), secrets masked."""
+    """Return the fields that differ between two results of ``snapshot()``.
+
+    The result is a pair of dictionaries, (before, after), with secrets masked.
+    """
     names = [
         name
         for name in after
@@ -150,7 +153,10 @@ def json_value(value: Any) -> Any:
 
 
 def masked(values: Mapping[str, Any], job: str | None = None) -> dict[str, Any]:
-    """Return a copy with secret arguments masked, including overridden values from code."""
+    """Return a copy of a schedule's field values, with the job's secret arguments masked.
+
+    The arguments from code that are kept in ``overridden`` are masked too.
+    """
     copied = dict(values)
     job = values.get("job") or job
     if "arguments" in values:

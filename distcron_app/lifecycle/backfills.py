@@ -22,8 +22,8 @@ from distcron_app.models.relations import has_relations, unprotected
 from distcron_app.models.runs import unindexed
 
 _CHUNK = 500  # rows per statement
-# Minimum gap between due times. It keeps an unthrottled backfill in order and its lock names, which
-# include the millisecond, distinct.
+# The minimum gap between the due times of a backfill's runs. Without a rate limit, it keeps them in
+# order. It also keeps their lock names distinct, since those include the due time in milliseconds.
 _TICK = timedelta(milliseconds=1)
 
 

@@ -31,15 +31,19 @@ class CancelResult:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class StopRequests:
-    """Runs to stop: ``gone`` are no longer owned by the node; ``asked`` maps ids to causes."""
+    """The runs that a node has to stop.
+
+    ``gone`` has the ids of those that it no longer owns. ``asked`` maps the ids of those whose
+    cancellation was requested to the cause.
+    """
 
     gone: frozenset[int]
     asked: dict[int, str]
     # The runs in ``asked`` for which a user has requested a forced stop.
     forced: frozenset[int] = frozenset()
-    # The running runs whose limits and placement the node should store in their details: those that
-    # are asked to stop, are over a limit, or whose schedule's limits were edited. Maps each id to
-    # the value stored so far, or None.
+    # The running runs whose limits and executing process the node should store in their details:
+    # those that are asked to stop, are over a limit, or whose schedule's limits were edited. Maps
+    # each id to the value stored so far, or None.
     watched: dict[int, Any] = dataclasses.field(default_factory=dict, compare=False)
 
 

@@ -61,7 +61,7 @@ RETURNING {", ".join(f'r."{name}"' for name in _RUN_COLUMNS)},
 
 
 class CeleryMessage(NamedTuple):
-    """Permission to start a run. The first worker to use it wins."""
+    """A Celery message that allows a run to start. Only the first worker to use it can."""
 
     run_id: int
     owner_token: str
@@ -69,7 +69,10 @@ class CeleryMessage(NamedTuple):
 
 
 def mark_dispatched(runs: Sequence[ClaimedRun]) -> None:
-    """Detach claimed runs from their node, except those that have already started."""
+    """Record that claimed runs are dispatched to Celery, by clearing their node.
+
+    Runs that a worker has already started are left alone.
+    """
     tokens = {run.run_id: (run.fencing_token, run.owner_token) for run in runs}
     with atomic():
         waiting = lock_owned(tokens, [Run.State.CLAIMED])
@@ -89,7 +92,10 @@ def read_dispatched(run_id: int, owner_token: str) -> tuple[ClaimedRun, Run] | N
 
 
 def read_started(run_id: int, owner_token: str) -> tuple[ClaimedRun, Run] | None:
-    """Like ``read_dispatched``, for a run that was started with this new token."""
+    """Return a run and its row like ``read_dispatched``, once the run has started.
+
+    ``owner_token`` is the new token that the start gave it.
+    """
     started = Run.objects.filter(pk=run_id, owner_token=owner_token, state=Run.State.RUNNING)
     row = started.values_list(*_COLUMNS).first()
     return _to_run(row) if row else None
@@ -103,11 +109,12 @@ def start_if_ready(
     jobs: Iterable[str],
     lock_levels: Iterable[str],
 ) -> tuple[ClaimedRun, Run] | None:
-    """Do ``start_dispatched`` and ``read_started`` in one statement, if that is possible.
+    """Start a dispatched run and load it in one statement, or return None if that fails.
 
-    This requires PostgreSQL and a first attempt of one of ``jobs``, at one of ``lock_levels``. The
-    schedule must list at most one environment, and must not have been synced just now. If the
-    result is None, call ``read_dispatched``.
+    This combines ``start_dispatched`` and ``read_started``. It requires PostgreSQL and a first
+    attempt of one of ``jobs``, at one of ``lock_levels``. The schedule must list at most one
+    environment, and must not have been synced just now. If the result is None, call
+    ``read_dispatched``.
     """
     if connection.vendor != "postgresql":
         return None
@@ -169,7 +176,10 @@ def start_dispatched(run: ClaimedRun, node_id: UUID, owner_token: str) -> bool:
 
 
 def messages_to_resend(older_than: timedelta) -> list[CeleryMessage]:
-    """Return the messages that have gone unanswered for ``older_than``, and reset their timers."""
+    """Return the messages whose run no worker has started within ``older_than``.
+
+    Their ``claimed_at`` is reset, so that they are not returned again for the same period.
+    """
     unanswered = Run.objects.here().filter(
         state=Run.State.CLAIMED, node=None, claimed_at__lt=DatabaseNow(-older_than)
     )

@@ -64,8 +64,9 @@ _EVENTS = {
 
 def chain_event(run: Run) -> str | None:
     """Return the ``ChainLink.Event`` that a finished run fires, if any."""
-    # A run that was asked to stop triggers no follower, unless "replace" asked and the run still
-    # succeeded. Otherwise, a job that always overruns would never trigger its followers.
+    # A run that was asked to stop triggers no follower. The exception is a run that the overlap
+    # policy "replace" asked to stop and that still succeeded. Without it, a job that always
+    # overruns would never trigger its followers.
     is_exempt = run.state == Run.State.SUCCEEDED and run.cancel_cause == REPLACE_CAUSE
     if run.cancel_requested_at is not None and not is_exempt:
         return None
@@ -75,13 +76,19 @@ def chain_event(run: Run) -> str | None:
 
 
 def has_followers(schedule: str, *events: str) -> Exists:
-    """Return a subquery for links on these events. ``schedule`` is an outer field name."""
+    """Return an EXISTS that tests whether a schedule triggers another on these events.
+
+    ``schedule`` names the outer query's field with its id. Without ``events``, any link counts.
+    """
     links = ChainLink.objects.filter(schedule=OuterRef(schedule))
     return Exists((links.filter(event__in=events) if events else links).order_by())
 
 
 def followed_schedules(schedule_ids: Collection[int], *events: str) -> set[int]:
-    """Return those of the schedules that have links on these events, using at most one query."""
+    """Return the ids of those schedules that trigger another schedule on these events.
+
+    Without ``events``, any link counts. Makes at most one query.
+    """
     if not schedule_ids:
         return set()
     links = ChainLink.objects.filter(schedule__in=inline_ids(schedule_ids)).order_by()
@@ -136,7 +143,10 @@ def inherit_parent(run: Run, earlier: Run) -> None:
 
 
 def _queue_next_level(run_ids: Collection[int]) -> list[int]:
-    """Queue the direct followers. Return the ids of skipped runs, which may trigger others."""
+    """Queue the direct followers of these runs, and return the ids of any skipped runs.
+
+    A skipped run may trigger followers of its own.
+    """
     ended = list(
         Run.objects.filter(has_followers("schedule"), pk_in(run_ids))
         .select_related("schedule", "chain_start")
@@ -149,8 +159,9 @@ def _queue_next_level(run_ids: Collection[int]) -> list[int]:
     if not triggers:
         return []
     follower_ids = {trigger.follower_id for trigger in triggers}
-    # Serialize the overlap decisions for each follower. Locking its schedule row could deadlock: a
-    # claim holds that row while it waits for the runs that are locked here.
+    # Lock the links to each follower, to serialize its overlap decisions. Locking its schedule row
+    # instead could deadlock: a claim holds that row while it waits for the runs that are locked
+    # here.
     list(
         ChainLink.objects.select_for_update()
         .filter(follower__in=inline_ids(follower_ids))
@@ -275,7 +286,10 @@ class _FollowerBatch:
         self.rows.append(run)
 
     def blockers(self, replaced_ids: Collection[int]) -> dict[int, int | None]:
-        """Return the id of the run that blocked or replaced each skipped one, after the insert."""
+        """Map the id of each run skipped for overlap to the run that blocked or replaced it.
+
+        Call this after the new runs are inserted, because it needs their ids.
+        """
         queued = {run.schedule_id: run.pk for run in self.rows if run.state == Run.State.QUEUED}
         replaced = Run.objects.filter(pk__in=inline_ids(replaced_ids)) if replaced_ids else ()
         return {
@@ -285,7 +299,11 @@ class _FollowerBatch:
         }
 
     def _waits_for_deploy(self, schedule: Schedule, existing: OpenRuns) -> bool:
-        """Return whether the schedule only seems busy, because its run waits for new code."""
+        """Return whether a new run should be queued instead of skipped during a deployment.
+
+        That is so if the schedule's earlier run is not executing, but waits for a node with the new
+        code, and the queue has room.
+        """
         has_room = (
             schedule.overlap == Schedule.Overlap.SKIP and existing.waiting < schedule.max_queued
         )
@@ -351,7 +369,7 @@ def _follower_runs(followers: Iterable[Schedule]) -> list[_FollowerRuns]:
     """Return the followers' open runs, using one query, or two with concurrency keys.
 
     A queued run that only needs a free slot counts as active, so that the result does not depend on
-    how quickly a node claims it. The claim checks again under the scope lock.
+    how quickly a node claims it. The claim checks again while it has the concurrency key locked.
     """
     is_waiting = Q(state=Run.State.QUEUED, attempt=0, reason=Run.Reason.OVERLAP)
     is_held_back = Q(IS_JITTER_PENDING, state=Run.State.QUEUED)

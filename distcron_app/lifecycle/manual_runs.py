@@ -46,8 +46,9 @@ def queue_manual(
     """Queue a manual run, which starts as soon as a node has a free slot.
 
     ``nominal_at`` is the aware scheduled time that the job will see; a scheduled run for that time
-    is not affected. Raise ScheduleBusy if the scope has a queued or active run, not counting queued
-    backfill runs. With ``behind``, wait for it instead, regardless of the queue limit.
+    is not affected. Raise ScheduleBusy if the schedule or its concurrency key has a queued or
+    active run, not counting queued backfill runs. With ``behind``, wait for that run instead,
+    regardless of the queue limit.
     """
     run = Run(
         schedule=schedule,

@@ -20,7 +20,10 @@ SYNC_FIELDS = ("defined_in", "updated_at")
 
 
 def is_newly_synced(synced_at: datetime | None, now: datetime, config: Config) -> bool:
-    """Return whether the deploy allowance of a schedule in code is still running."""
+    """Return whether a sync changed the schedule so recently that new code may still be due.
+
+    That period is the deploy allowance. ``synced_at`` is None for a schedule that is not in code.
+    """
     if synced_at is None:
         return False
     return (now - synced_at).total_seconds() < config.deploy_allowance_seconds

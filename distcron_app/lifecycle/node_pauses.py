@@ -19,7 +19,7 @@ from distcron_app.models.node_pauses import NodePause
 
 
 def begin(node: Node, *, until: datetime | None, reason: str, by: str) -> NodePause:
-    """Pause the node's name in its environment, replacing any earlier pause."""
+    """Pause all nodes with this node's name and environment, replacing any earlier pause."""
     values = {"until": until, "reason": reason, "by": by, "at": database_now()}
     pause, _created = NodePause.objects.update_or_create(
         name=node.name, environment=node.environment, defaults=values

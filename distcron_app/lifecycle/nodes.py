@@ -50,11 +50,12 @@ _MAX_INTEGER = 2**31 - 1
 _PROCESS_FIELDS = [
     field.name for field in Node._meta.concrete_fields if field.name not in ("id", "started_at")
 ]
-# The maximum number of stopped rows that a process tries to take over. Processes that start
-# together compete for the same rows.
+# The maximum number of stopped nodes' rows that ``continue_stopped()`` tries to take over. It tries
+# several, because processes that start together compete for the same rows.
 _MAX_CANDIDATES = 50
-# A stopped row with daily totals from this period is reused only under the same name. Each node has
-# its own daily totals for at least this long.
+# A stopped node's row that has daily run totals from this recent period is reused only by a node of
+# the same name, so that the totals stay attributed to that name. Each node has its own daily totals
+# for at least this long.
 _COUNTED = timedelta(days=2)
 
 _expired = compiled(Node.objects.expired)
@@ -84,12 +85,12 @@ def register(config: Config, *, is_celery: bool = False, parent_id: UUID | None 
 
 
 def continue_stopped(config: Config) -> UUID | None:
-    """Take over the row of an equivalent node that stopped cleanly, and return its id or None.
+    """Take over the row of an equivalent node that stopped cleanly; return its id or None.
 
-    This lets the processes of ``runscheduler --once`` share a few rows. A row that has counted runs
-    is reused only under the same name. A reused row keeps its start time, so a missed trigger or a
-    new release begins another row. Reuse is safe because a stopped process claims nothing more. The
-    rows of dead nodes are never reused.
+    This lets the processes of ``runscheduler --once`` share a few rows. A row with recent run
+    totals is reused only under the same name. A reused row keeps its start time, so a new row is
+    begun after a new release, or if cron or the platform failed to start the node on time. Reuse is
+    safe because a stopped process claims nothing more. The rows of dead nodes are never reused.
     """
     node = _this_process(config)
     stopped = Node.objects.scheduling().filter(state=Node.State.LEFT, wakes_at=None)
@@ -185,7 +186,10 @@ def _asleep(node_id: UUID) -> QuerySet[Node]:
 
 
 def seen_since_last_trigger(config: Config) -> Q:
-    """Return the condition for nodes that the next trigger is expected to start again."""
+    """Return the condition for nodes that cron or the platform is expected to start again.
+
+    These are the nodes whose last heartbeat is within the allowed start delay.
+    """
     return Q(heartbeat_at__gt=DatabaseNow(-timedelta(seconds=config.allowed_delay_seconds())))
 
 
@@ -224,7 +228,7 @@ def _record_release(release: str) -> None:
 
 
 def heartbeat(config: Config, node_id: UUID, vitals: NodeStats) -> bool:
-    """Renew the node's lease. Return False if the node is fenced and must stop claiming."""
+    """Renew the node's lease. Return False if it is dead or stopped, and must not claim."""
     changed = Node.objects.filter(pk=node_id, state__in=Node.MEMBER_STATES).update(
         heartbeat_at=DatabaseNow(),
         expires_at=DatabaseNow(_lease(config)),
@@ -247,7 +251,7 @@ def report_problem(node_id: UUID, problem: str) -> None:
 
 
 def report_unsynced(node_id: UUID, entries: object) -> None:
-    """Store a new result of ``find_unsynced()``."""
+    """Store which schedules in the node's code are not synced; see ``find_unsynced()``."""
     Node.objects.filter(pk=node_id).update(unsynced=entries)
 
 
@@ -262,7 +266,10 @@ def is_locked(node_id: UUID) -> bool:
 
 
 def registered_jobs(queue: str | None = None) -> set[str]:
-    """Return the jobs of the nodes that take runs, or of those that serve ``queue``."""
+    """Return the names of the jobs that the nodes accepting runs have registered.
+
+    With ``queue``, only the nodes that serve that queue count.
+    """
     serving = (node for node in Node.objects.accepting() if queue is None or node.serves(queue))
     return {job for node in serving for job in node.jobs or ()}
 
@@ -280,7 +287,10 @@ ROTATION_SECONDS = 5
 
 
 class Shard(NamedTuple):
-    """A node's zero-based index among the active nodes, and their count."""
+    """A node's share of the schedules: its index among the active nodes, and their count.
+
+    The index starts at 0.
+    """
 
     number: int = 0
     nodes: int = 1
@@ -348,7 +358,7 @@ def drain(node_id: UUID, within_seconds: float) -> None:
 
 
 def retire(node_id: UUID) -> None:
-    """Mark a node as replaced. Older releases see it as a draining node."""
+    """Mark a node as replaced by a hot restart. Older releases see it as draining."""
     node = Node.objects.filter(pk=node_id, state__in=Node.MEMBER_STATES, retired_at=None)
     node.update(state=Node.State.DRAINING, retired_at=DatabaseNow())
 
@@ -361,7 +371,7 @@ def deregister(node_id: UUID) -> None:
 
 
 def declare_dead(grace_seconds: float = 0.0) -> list[UUID]:
-    """Fence the nodes whose lease expired over ``grace_seconds`` ago, and return their ids."""
+    """Mark as dead the nodes whose lease expired over ``grace_seconds`` ago; return the ids."""
     _expire_killed_sleepers()
     expired = _expired(grace_seconds)
     if not expired.exists():
@@ -383,7 +393,11 @@ def prune_nodes(older_than: timedelta = timedelta(days=1)) -> int:
 
 
 def computed_state(node: Node, now: datetime) -> str:
-    """Return a key of ``STATE_LABELS``, by the database's clock ``now``."""
+    """Return the node's state for display, as a key of ``STATE_LABELS``.
+
+    Unlike the stored state, it reflects the lease and the last heartbeat at ``now``, which must
+    come from the database's clock.
+    """
     if not node.is_registered:
         return str(node.state)
     if not node.is_alive_at(now):

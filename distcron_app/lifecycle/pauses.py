@@ -31,7 +31,10 @@ def skip_paused(schedule: Schedule, since: datetime, until: datetime) -> Run | N
 
 
 def skip_dropped(*, dropped: Sequence[Dropped], **_: Any) -> None:
-    """Record the occurrences that edits dropped (an ``occurrences_dropped`` receiver)."""
+    """Record as skipped the due times that edits ruled out.
+
+    This receives the ``occurrences_dropped`` signal.
+    """
     instances.append([_skipped_run(*each) for each in dropped], dropped[0].schedule._state.db)
 
 

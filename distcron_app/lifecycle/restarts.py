@@ -42,7 +42,8 @@ def request_for_all(drain_seconds: float | None) -> None:
 def take_missed_request(parent_id: UUID, *, age_seconds: float) -> None:
     """Create a request for this parent if it has missed a request for all parents.
 
-    Only a request that is newer than the parent's start and its own last request counts.
+    Only a request that is newer than the parent's own last request, and than its start
+    ``age_seconds`` ago, counts.
     """
     since = DatabaseNow(timedelta(seconds=-age_seconds))
     requests = NodeRestart.objects.filter(parent_id__in=[parent_id, _all_parents()])
@@ -56,7 +57,10 @@ def _all_parents() -> UUID:
 
 
 def pending_restarts(parent_id: UUID) -> list[NodeRestart]:
-    """Return the parent's pending requests, oldest first. In a sweep, this adds no round trip."""
+    """Return the parent process's unfinished restart requests, oldest first.
+
+    In a node's sweep, this adds no round trip to the database.
+    """
     pending = _pending(parent_id)
     return list(pending.queryset.order_by("pk")) if pending.exists() else []
 
@@ -83,6 +87,6 @@ def last_error(parent_id: UUID) -> str:
 
 
 def project_directory() -> str:
-    """Return this process's value for ``Node.directory``."""
+    """Return the real path of the settings module's directory, for ``Node.directory``."""
     path = getattr(sys.modules.get(settings.SETTINGS_MODULE or ""), "__file__", None)
     return escaped(os.path.realpath(os.path.dirname(path)))[:_DIRECTORY_LENGTH] if path else ""

@@ -21,7 +21,10 @@ from distcron_app.models import Run, RunOutput
 
 
 def detach_sent(reports: Sequence[Finished]) -> list[Finished]:
-    """Detach the runs that sent a tracked task from their node, and return their reports."""
+    """Clear the node of the runs that sent a task and must now wait for its outcome.
+
+    Return the reports of those runs. They stay running until ``finish_sent()``.
+    """
     sent = {report.run_id: report for report in reports if report.result and _is_tracked(report)}
     if not sent:
         return []
@@ -49,7 +52,8 @@ def finish_sent(report: Finished) -> FinishResult | None:
             return None
         rows = Run.objects.filter(pk=pk)
         if report.state != Run.State.LOST:
-            # Clear the task's receipt, which the run would otherwise keep if it is retried.
+            # ``result`` still holds the reference to the sent task. Clear it, or the run would keep
+            # it if it is retried.
             rows.update(result=None)
             output = RunOutput.objects.filter(run=pk).values_list("output", flat=True).first()
             return finish([report._replace(output=(output or "") + report.output)])

@@ -58,7 +58,7 @@ class ScheduleSnapshot(NamedTuple):
 
     @property
     def runs_here(self) -> bool:
-        """Return ``Schedule.runs_here``."""
+        """Return whether the schedule starts automatically and alerts in this environment."""
         return current_environment().runs(self.environments)
 
 
@@ -66,7 +66,8 @@ class ScheduleSnapshot(NamedTuple):
 SNAPSHOT_COLUMNS = tuple(name.removeprefix("schedule_") for name in ScheduleSnapshot._fields)
 
 
-# Values that exist once per run are tuples: frozen dataclasses are several times slower to create.
+# The classes that are instantiated once per run are named tuples, because frozen dataclasses are
+# several times slower to create.
 class PlannedRow(NamedTuple):
     """A run to insert. ``reason`` is empty if it starts now or after its start jitter."""
 
@@ -120,7 +121,7 @@ class Decision(NamedTuple):
 
     @property
     def rows(self) -> list[PlannedRow]:
-        """Return the rows to insert, those that do not run now first."""
+        """Return the runs to insert: the skipped ones, the catch-up runs, and then ``run_at``."""
         pk, key = self.schedule_id, self.concurrency_key
         rows = [
             PlannedRow(pk, each.scheduled_at, each.scheduled_at, each.reason, each.details)
@@ -210,7 +211,7 @@ new_decision = compat.constructor(Decision)
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Failure:
-    """The input of the retry policy.
+    """Describes why an attempt failed, for the retry policy to decide on.
 
     ``exceptions`` holds the dotted names of the exception's class and bases, and ``retry_seconds``
     the delay requested by RetryLater. A timeout takes precedence over the exception.
@@ -272,7 +273,11 @@ class Finished(NamedTuple):
 
 
 class Accepted(NamedTuple):
-    """Whether an accepted outcome was for a lost run, and whether it has followers."""
+    """The result of storing one outcome.
+
+    ``is_late`` is true if the run had already been marked as lost, and ``is_followed`` if its
+    schedule has chain links that may trigger followers.
+    """
 
     is_late: bool
     is_followed: bool

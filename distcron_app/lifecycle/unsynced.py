@@ -33,7 +33,10 @@ _TIMING_FIELDS = ("kind", *itertools.chain(*_FIELDS_BY_KIND.values()))
 
 
 class Entry(TypedDict):
-    """One value of ``Node.unsynced``. ``fields`` has what an alert needs if there is no row."""
+    """Describes one unsynced schedule in ``Node.unsynced``.
+
+    ``fields`` has the values from the code that an alert needs if the schedule has no row.
+    """
 
     fields: dict[str, str]
     # The schedule's value in ``stored_states()``. If that changes, a sync has happened since.
@@ -43,7 +46,10 @@ class Entry(TypedDict):
 
 
 def find_unsynced() -> dict[str, Entry]:
-    """Return this process's value for ``Node.unsynced``. No query if the code defines nothing."""
+    """Return the schedules in this process's code that are not stored as defined, by key.
+
+    There is no query if the code defines no schedule.
+    """
     environment = current_environment()
     defined = {
         key: {**definition.columns, "job": job.name}
@@ -90,7 +96,7 @@ def stored_states(keys: Collection[str]) -> dict[str, str]:
 
 
 def _timing(values: Mapping[str, Any]) -> str:
-    """Return a text that is equal for a definition and the row that a sync makes of it."""
+    """Return a schedule's timing as text, to compare a definition in code with its row."""
     timing = {name: values[name] for name in ("kind", *_FIELDS_BY_KIND.get(values["kind"], ()))}
     words = " ".join(map(str, (timing | normalized(timing)).values())).split()
     return escaped(" ".join(words))

@@ -82,7 +82,10 @@ class AuditEntry(PrimaryModel):
         return f"{self.actor}: {self.get_verb_display()} {self.object_label}"
 
     def save(self, *args: Any, **options: Any) -> None:
-        """Refuse a tenant's user, which also rolls back the change that the entry describes."""
+        """Save the entry, or raise an error if its user belongs to a tenant's schema.
+
+        The error also rolls back the change that the entry describes.
+        """
         if self.user_id is not None:
             refuse_tenant_user()
         super().save(*args, **options)

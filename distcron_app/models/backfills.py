@@ -102,10 +102,10 @@ class BackfillQuerySet(PrimaryQuerySet["Backfill"]):
 
 
 class Backfill(PrimaryModel):
-    """A request to run a schedule's times from ``first_at`` to ``last_at``.
+    """A request to run a schedule for its past times from ``first_at`` to ``last_at``.
 
-    All ``planned`` runs are created up front. The first sweep after the last one ends sets
-    ``state`` to ``done``.
+    All runs are created up front, and ``planned`` is their number. After the last run has ended, a
+    node's periodic sweep sets ``state`` to ``done``.
     """
 
     class State(Choices):
@@ -133,7 +133,7 @@ class Backfill(PrimaryModel):
     schedule_name = models.CharField(_("schedule name"), max_length=200)
     first_at = InstantField(_("from"))
     last_at = InstantField(_("to"))
-    # None means the schedule's arguments.
+    # The job's arguments for these runs. None means that the schedule's arguments are used.
     arguments = models.JSONField(_("arguments"), null=True, blank=True)
     overlap = models.CharField(
         _("overlap"), max_length=20, choices=Overlap.pairs, default=Overlap.ONE_BY_ONE
@@ -181,7 +181,7 @@ class Backfill(PrimaryModel):
         return page_url("backfill", self.pk)
 
     def progress(self) -> BackfillProgress:
-        """Return the progress. Two queries."""
+        """Return this backfill's runs counted by state, using two queries."""
         return Backfill.objects.filter(pk=self.pk).progress()[self.pk]
 
     @property

@@ -36,7 +36,7 @@ class annotatable(Generic[T]):
 
 
 class Choices(models.TextChoices):
-    """The values of a field. Declare the field with ``choices=Kind.pairs``."""
+    """The base class of choices. Declare the field with ``choices=MyChoices.pairs``."""
 
     @classmethod
     def pairs(cls) -> list[tuple[str, Any]]:
@@ -113,5 +113,8 @@ class PrimaryModel(models.Model):
 
     @classmethod
     def check(cls, **kwargs: Any) -> list[CheckMessage]:
-        """Omit W037: MySQL creates partial indexes as full ones, which is intended here."""
+        """Run the model checks, without the warning about unsupported partial indexes (W037).
+
+        MySQL creates them as full indexes, which is intended here.
+        """
         return [message for message in super().check(**kwargs) if message.id != "models.W037"]

@@ -39,7 +39,10 @@ class CalendarQuerySet(PrimaryQuerySet["Calendar"]):
 
 
 class CalendarEntryQuerySet(PrimaryQuerySet["CalendarEntry"]):
-    """A queryset whose bulk writes save the entries' calendars, which replans their schedules."""
+    """A queryset whose bulk writes also save the calendars that the entries belong to.
+
+    Saving a calendar makes its schedules recompute their next run.
+    """
 
     def get_by_natural_key(self, name: str, first: str, last: str, summary: str) -> CalendarEntry:
         # No constraint forbids duplicate entries, so return the first match instead of using get().
@@ -72,7 +75,10 @@ class CalendarEntryQuerySet(PrimaryQuerySet["CalendarEntry"]):
 
 @contextlib.contextmanager
 def _revising(alias: str, calendar_ids: Iterable[int]) -> Iterator[set[int]]:
-    """Save these calendars, and any that the block adds to the set, after the block."""
+    """Run the block in a transaction, and then give the affected calendars a new revision.
+
+    Yields a set of ``calendar_ids``, to which the block may add more ids.
+    """
     with atomic(using=alias):
         ids = set(calendar_ids)
         yield ids

@@ -72,7 +72,7 @@ class Calendar(PrimaryModel):
         return self.name
 
     def save(self, *args: Any, **options: Any) -> None:
-        """Store the calendar and replan its schedules."""
+        """Save the calendar with a new revision, and recompute its schedules' next runs."""
         if options.get("update_fields"):
             options["update_fields"] = {*options["update_fields"], "revision"}
         with atomic():
@@ -111,11 +111,14 @@ class Calendar(PrimaryModel):
         return numbers
 
     def day_of(self, at: datetime) -> date:
-        """Return the calendar's local day at an instant, even if its zone is invalid."""
+        """Return the date of ``at`` in the calendar's time zone.
+
+        If that zone is invalid, the project's is used.
+        """
         return at.astimezone(zone_or_default(self.timezone)).date()
 
     def is_expiring(self, last_day: date | None, now: datetime) -> bool:
-        """Return whether the last listed day is near or past.
+        """Return whether ``last_day``, the last listed holiday, is past or under 30 days away.
 
         A calendar that excludes only weekdays has no last day, and never expires.
         """
@@ -130,7 +133,10 @@ class Calendar(PrimaryModel):
         return message % {"name": self.name, "day": last_day}
 
     def date_warning(self, at: datetime, timezone: str) -> str:
-        """Return a warning if a run in ``timezone`` is on another date in the calendar, or ""."""
+        """Return a warning if the date of ``at`` differs between two time zones, or "".
+
+        The zones are the calendar's and ``timezone``, which is the schedule's.
+        """
         if self.day_of(at) == at.astimezone(zone_or_default(timezone)).date():
             return ""
         message = _(
@@ -150,9 +156,10 @@ class Calendar(PrimaryModel):
         return len(CalendarEntry.objects.bulk_create(rows, batch_size=500))
 
     def replace_entries(self, events: Iterable[calendar_events.Event]) -> int:
-        """Replace the entries with ``events``, and return their number.
+        """Replace the entries with ``events``, and return the number of events.
 
-        An entry is kept if the project's own rows protect it, or would be deleted with it.
+        An old entry is kept if a foreign key in the project's own models protects it, or if
+        deleting it would cascade to the project's rows.
         """
         with atomic():
             # Use a plain queryset, so that schedules are not replanned while the calendar is empty.

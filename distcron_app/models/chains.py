@@ -24,7 +24,7 @@ T = TypeVar("T")
 class ChainGraph(PrimaryModel):
     """A row that is locked while links change, so that concurrent edits cannot form a cycle.
 
-    Rows with higher ids are the locks of ``schedules.apply()``.
+    That row has the id ``ONLY``. ``schedules.apply()`` uses rows with higher ids as its own locks.
     """
 
     ONLY = 1

@@ -1,4 +1,4 @@
-"""What alerts need to know about a schedule after it has been deleted."""
+"""The settings that are kept after a schedule is deleted, to alert about its last runs."""
 
 from __future__ import annotations
 
@@ -32,7 +32,10 @@ class DeletedScheduleQuerySet(PrimaryQuerySet["DeletedSchedule"]):
         return self.filter(runs_here(environment))
 
     def record(self, schedules: models.QuerySet[Any]) -> None:
-        """Record schedules that this transaction is about to delete, and mark their followers."""
+        """Copy the alert settings of schedules that this transaction is about to delete.
+
+        Also set ``lost_parent`` on the manual schedules that follow them in a chain.
+        """
         reserve_write(self.db)
         now = database_now(self.db)
         stored = models.QuerySet[Any](schedules.model, using=self.db).order_by()
@@ -74,7 +77,7 @@ class DeletedSchedule(PrimaryModel):
     max_queued = models.PositiveSmallIntegerField()
     # The schedule's fields that alert messages show, such as its name and owner.
     details = models.JSONField()
-    # The end of each silence, by fingerprint.
+    # Maps the fingerprint of each silenced error to the time at which its silence ends.
     silences = models.JSONField()
     created_at = InstantField()
     deleted_at = InstantField()
@@ -88,7 +91,7 @@ class DeletedSchedule(PrimaryModel):
         return str(self.details["key"])
 
     def has_silenced(self, fingerprint: str | None, at: datetime) -> bool:
-        """Return whether a silence of the schedule covers a failure."""
+        """Return whether alerts for the error with this fingerprint were silenced at ``at``."""
         until = self.silences.get(fingerprint)
         return until is not None and at < datetime.fromisoformat(until)
 

@@ -34,7 +34,7 @@ def runs_here(environment: Environment | None = None) -> Q:
 
 
 def runs_elsewhere(environment: Environment | None = None) -> Q:
-    """Return the opposite of ``runs_here()``, in a form that can use the index."""
+    """Return the opposite of ``runs_here()``, written so that it can use a partial index."""
     environment = environment or current_environment()
     if environment.runs(""):
         return HAS_OWN_ENVIRONMENTS & ~_is_listed(environment)
@@ -42,10 +42,10 @@ def runs_elsewhere(environment: Environment | None = None) -> Q:
 
 
 def schedule_runs_here(model: Any, environment: Environment | None = None) -> Q:
-    """Return the condition for the rows of ``model`` whose schedule runs here.
+    """Return the condition for the rows of ``model`` whose schedule runs in this environment.
 
-    A deleted schedule follows the project's default. There is no join, so the condition is safe in
-    a conditional UPDATE and locks no schedule.
+    A deleted schedule counts as one that lists no environments. There is no join, so the condition
+    is safe in a conditional UPDATE and locks no schedule.
     """
     environment = environment or current_environment()
     schedule = model.schedule.field.related_model.objects.filter(pk=OuterRef("schedule")).order_by()
@@ -73,11 +73,12 @@ def is_own_alert(environment: Environment | None = None) -> Q:
 
 
 def unless_label(is_own: Q, model: Any, environment: Environment | None = None) -> Q:
-    """Return ``is_own``, relaxed to match every row if ENVIRONMENT is only a label.
+    """Return the filter ``is_own``, relaxed to match every row if ENVIRONMENT is only a label.
 
-    ENVIRONMENT is only a label while neither the project nor any schedule lists environments; see
-    ``Environment.binding()``. Use this in code that also runs outside the nodes, or whose work a
-    process with another label must be able to continue.
+    ``is_own`` selects this environment's rows of ``model``. ENVIRONMENT is only a label while
+    neither the project nor any schedule lists environments; see ``Environment.binding()``. Use this
+    in code that also runs outside the nodes, or whose work a process with another label must be
+    able to continue.
     """
     environment = environment or current_environment()
     if not environment.name:

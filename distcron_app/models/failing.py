@@ -25,20 +25,24 @@ _FINISHED_PERIOD = timedelta(hours=24)
 
 
 def outcomes(run_model: Any) -> Any:
-    """Return the runs that count as outcomes. Skipped, cancelled and open runs do not."""
+    """Return the runs that succeeded, failed or were lost."""
     return run_model.objects.filter(state__in=("succeeded", *run_model.BROKEN_STATES))
 
 
 def is_counted(run_model: Any) -> Q:
-    """Return the condition for the outcomes that extend or end a streak of failures."""
+    """Return the condition for the runs that extend or end a streak of failures.
+
+    These are the automatically triggered runs that succeeded, failed or were lost.
+    """
     states = ("succeeded", *run_model.BROKEN_STATES)
     return Q(state__in=states, trigger__in=run_model.AUTOMATIC_TRIGGERS)
 
 
 def failure_streaks(runs: Iterable[Any], state_at: datetime | None) -> list[list[Any]]:
-    """Split a schedule's counted outcomes, which are sorted by id, into consecutive failures.
+    """Return the groups of consecutive failures in ``runs``.
 
-    A success ends a streak, and so does the schedule's last pause or resume at ``state_at``.
+    ``runs`` are one schedule's runs that match ``is_counted()``, sorted by id. A success ends a
+    streak, and so does the schedule's last pause or resume at ``state_at``.
     """
 
     def kind(run: Any) -> tuple[bool, bool]:
@@ -49,7 +53,7 @@ def failure_streaks(runs: Iterable[Any], state_at: datetime | None) -> list[list
 
 
 def latest_outcome(run_model: Any, schedule: OuterRef, *conditions: Q) -> Subquery:
-    """Return an expression for the id of a schedule's latest outcome."""
+    """Return a subquery for the id of a schedule's latest succeeded, failed or lost run."""
     latest: Subquery = outcomes(run_model).filter(*conditions).of_schedule(schedule).newest()
     return latest
 
@@ -62,7 +66,10 @@ def is_failing(schedule_model: Any) -> Exists:
 
 
 def open_failures(latest: Any) -> Any:
-    """Given latest outcomes, return those that make their schedule failing."""
+    """Return the runs in ``latest`` that make their schedule count as failing.
+
+    ``latest`` is a queryset of runs, each of which is its schedule's ``latest_outcome()``.
+    """
     # Failures are kept longer than successes, so a later success may already be pruned. Look for
     # one in the daily totals, which remain.
     days = latest.model.schedule.field.related_model.pruned_days.rel.related_model
@@ -74,7 +81,10 @@ def open_failures(latest: Any) -> Any:
 
 
 def unresolved_misses(run_model: Any) -> Any:
-    """Return the missed runs that no outcome has followed, and no pause has acknowledged."""
+    """Return the missed runs that still need attention.
+
+    A miss is resolved when a later run succeeds, fails or is lost, or when the schedule is paused.
+    """
     counts = Q(schedule__state="active") | Q(
         schedule__state="exhausted", finished_at__gte=DatabaseNow(-_FINISHED_PERIOD)
     )
@@ -91,7 +101,7 @@ def unresolved_misses(run_model: Any) -> Any:
 
 
 def unacknowledged_failures(latest: Any) -> Any:
-    """Given latest outcomes, return the open failures that need attention.
+    """Return the ``open_failures()`` in ``latest`` that no user has acknowledged.
 
     Silencing the error or pausing the schedule acknowledges a failure; an automatic pause does not.
     """

@@ -24,7 +24,10 @@ _NOT_FOR_XML = re.compile(rf"[\x00-\x08\x0b-\x1f\ufffe\uffff]|\A\s|\s\Z|\A{_TEXT
 
 
 class FormerId(int):
-    """A row's old id in a dump with natural primary keys. The row gets it back if it is free."""
+    """The id that a row had when it was dumped with ``--natural-primary``.
+
+    ``loaddata`` gives the row this id again, unless another row needs it.
+    """
 
 
 def keep_text_in_xml(model_classes: Iterable[type[models.Model]]) -> None:
@@ -108,14 +111,18 @@ if TYPE_CHECKING:
 else:
 
     class HistoryKey(_Plain, models.ForeignKey):
-        """A foreign key to a schedule that serializes to a natural key even if it is deleted."""
+        """A foreign key from a history row to a schedule that may have been deleted.
+
+        A dump with natural keys writes a deleted schedule as ``(DELETED, id)`` instead of failing.
+        """
 
         forward_related_accessor_class = _ScheduleDescriptor
 
     class KeptId(_Plain, models.BigAutoField, metaclass=_AnyId):
-        """A primary key that ``--natural-primary`` writes among the fields, as a FormerId.
+        """A primary key that survives ``dumpdata --natural-primary``, which normally drops ids.
 
-        The audit log, idempotency keys, start jitter and links in alerts all depend on the id.
+        The id is dumped as an ordinary field and loaded as a FormerId. It must be kept because the
+        audit log, idempotency keys, start jitter and links in alerts all depend on it.
         """
 
         @property

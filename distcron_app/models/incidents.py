@@ -14,10 +14,11 @@ from distcron_app.models.schedules import Schedule
 
 
 class BaseIncident(PrimaryModel):
-    """A stalled schedule in one environment, from the check that found it until it is resolved.
+    """The alerting state of a stalled schedule in one environment, until the stall is resolved.
 
-    Stalls are computed from schedules and runs, because health must also be correct while no node
-    is running. An open incident can keep a schedule stalled, but never makes it so.
+    A schedule is stalled if it is invalid, overdue or blocked. That is computed from schedules and
+    runs, because health must also be correct while no node is running. An open incident can keep a
+    schedule stalled, but never makes it so.
     """
 
     class Problem(Choices):
@@ -66,7 +67,10 @@ class Incident(BaseIncident):
 
 
 class ParallelIncident(BaseIncident):
-    """An incident of another environment on the same database, when Incident's row is taken."""
+    """The incident of a further environment that uses the same database.
+
+    Incident has one row per schedule, so this table is used if another environment has that row.
+    """
 
     id = models.BigAutoField(primary_key=True)
     schedule = HistoryKey(

@@ -28,7 +28,7 @@ class IsolatedSchedule(PrimaryModel):
         related_name="automatic_isolation",
     )
     reason = models.CharField(max_length=20, choices=Reason.pairs)
-    # Schedules that are suspected of causing the same crash have the same id.
+    # All schedules that are suspected of causing the same crash have the same ``crash_id``.
     crash_id = models.UUIDField(null=True)
     expires_at = InstantField(null=True)
 

@@ -24,9 +24,10 @@ _LAUNCHERS = "/((ba|da|k|z)?sh|python|perl|php|ruby|node|java|env|flock|nice|tim
 
 
 def job_target(schedule_name: str = "schedule_name") -> Left:
-    """Return an expression for a run's target, or for a schedule's if given ``"name"``.
+    """Return an expression for the command, program or Celery task that a built-in job runs.
 
-    The target of any other job is "".
+    The target of any other job is "". ``schedule_name`` is the field with the schedule's name: use
+    the default in a query of runs, and ``"name"`` in a query of schedules.
     """
     text: Any = TextField()
     command, task, program = (

@@ -29,7 +29,11 @@ from distcron_app.models.timetables import clear_calendar_caches
 
 
 def before_raw_save(instance: models.Model, using: str) -> None:
-    """Choose the id of a loaded row, and make room for it."""
+    """Prepare the database for a row that ``loaddata`` is about to save.
+
+    This resolves conflicts between the ids of loaded and stored rows, and invalidates cached
+    calendars.
+    """
     load = _Load.current(using)
     load.kinds.add(type(instance))
     if isinstance(instance, Schedule):
@@ -44,7 +48,7 @@ def before_raw_save(instance: models.Model, using: str) -> None:
 
 @dataclasses.dataclass
 class _Load:
-    """The raw saves of one transaction."""
+    """Tracks the rows that ``loaddata`` saves in one transaction, and resolves id conflicts."""
 
     using: str
     kinds: set[type[models.Model]] = dataclasses.field(default_factory=set)
@@ -79,8 +83,9 @@ class _Load:
         same = rows.filter(key=loaded.key).first()
         other = rows.filter(pk=loaded.pk).first() if loaded.pk is not None else None
         if loaded.pk is not None and (same is None or same != other):
-            # In a dump with plain ids, the project's rows may be loaded first. Their keys then mean
-            # the loaded schedule, so they do not count as a use of the stored one.
+            # In a dump with plain ids, the project's rows may be loaded before the schedules. Their
+            # foreign keys then refer to the schedule in the dump, so they do not count as a use of
+            # the stored schedule with that id.
             unused = [row for row in (same, other) if row and _is_unused(row, is_natural)]
             is_taken = {same, other} - {None, *unused}
             if is_natural and (is_taken or self._has_foreign_history(loaded)):
@@ -151,7 +156,7 @@ class _Load:
         ).update(object_id=str(int(pk)))
 
     def _highest_id(self, model: type[models.Model]) -> int:
-        """Return the highest id that a row has or refers to."""
+        """Return the highest id of ``model`` that is stored, or that distcron's rows refer to."""
         columns = [(model, "pk"), *((key.model, key.attname) for key in _keys_to(model))]
         if model is Schedule:
             columns.append((DeletedSchedule, "pk"))
@@ -168,7 +173,10 @@ class _Load:
 
 
 def _is_unused(schedule: Schedule, counts_project: bool) -> bool:
-    """Return whether a sync has created the schedule, and no row refers to it."""
+    """Return whether the schedule is defined in code and no row refers to it.
+
+    The project's own rows are considered only if ``counts_project`` is true.
+    """
     return schedule.is_in_code and not any(
         models.QuerySet(key.model, using=other_alias(key.model._meta.label) or schedule._state.db)
         .filter(**{key.name: schedule})

@@ -18,15 +18,18 @@ class NodePauseQuerySet(PrimaryQuerySet["NodePause"]):
         return self.filter(Q(until=None) | Q(until__gt=DatabaseNow()))
 
     def of_outer_node(self) -> NodePauseQuerySet:
-        """Return the pause that a node obeys, as a subquery.
+        """Return the active pause of the node in the outer query, for use as a subquery.
 
-        A node of a release without pauses has no environment, and so matches none.
+        A node whose release does not support pauses stores no environment, so no pause matches it.
         """
         return self.on().filter(name=OuterRef("name"), environment=OuterRef("environment"))
 
 
 class NodePause(PrimaryModel):
-    """The nodes with this name and environment claim no runs, including those that start later."""
+    """A pause that keeps the nodes with this name and environment from claiming runs.
+
+    It also applies to nodes that start after it was created.
+    """
 
     name = models.CharField(_("name"), max_length=100)
     environment = models.CharField(_("environment"), max_length=100, blank=True)

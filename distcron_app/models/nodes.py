@@ -31,10 +31,11 @@ KILLED_IN_DRAIN = gettext_noop(
 
 
 class NodeQuerySet(PrimaryQuerySet["Node"]):
-    """Filters by liveness and role.
+    """Filters nodes by liveness and role.
 
-    ``registered()`` ignores the lease, ``leased()`` ignores the host's wake-up pipes, and
-    ``alive()`` checks both.
+    A node proves that it is alive by renewing its lease. A sleeping node also keeps a wake-up pipe
+    open, which only its own host can see. ``registered()`` ignores the lease, ``leased()`` ignores
+    the pipes, and ``alive()`` checks both.
     """
 
     def registered(self) -> NodeQuerySet:
@@ -85,14 +86,14 @@ class NodeQuerySet(PrimaryQuerySet["Node"]):
     def killed_while_draining(self) -> NodeQuerySet:
         """Return the nodes that died while draining, before they could stop cleanly.
 
-        Retired nodes are left out. They may drain for hours, so their death does not suggest that a
-        stop timeout killed them.
+        Nodes that a hot restart has replaced are left out. They may drain for hours, so their death
+        does not suggest that a stop timeout killed them.
         """
         dead = self.scheduling().filter(state=Node.State.DEAD, retired_at=None)
         return dead.exclude(drain_until=None)
 
     def expired(self, grace_seconds: float = 0.0) -> NodeQuerySet:
-        """Return nodes that should be alive and whose lease ended ``grace_seconds`` ago."""
+        """Return the registered nodes whose lease expired at least ``grace_seconds`` ago."""
         limit = DatabaseNow(timedelta(seconds=-grace_seconds))
         return self.filter(IS_REGISTERED, expires_at__lte=limit)
 
@@ -152,7 +153,7 @@ class Node(PrimaryModel):
     # The memory of the node's own process. Workers are not included, and have a separate limit.
     memory_mb = models.PositiveIntegerField(_("memory (MB)"), default=0)
     claimed_last_hour = models.PositiveIntegerField(_("claimed in the last hour"), default=0)
-    # Counted since the process started.
+    # How often the node has lost its lease since its process started.
     leases_lost = models.PositiveIntegerField(_("leases lost"), default=0, db_default=0)
     # The node's drain period; None if its release does not report it.
     drain_seconds = models.FloatField(null=True, editable=False)
@@ -164,8 +165,8 @@ class Node(PrimaryModel):
     environment = models.CharField(max_length=100, null=True, editable=False)  # noqa: DJ001
     # The real path of the directory that has the settings module.
     directory = models.CharField(max_length=500, default="", db_default="", editable=False)
-    # Identifies the parent process under --hot-restart. Nodes that replace each other have the same
-    # id.
+    # Identifies the node's parent process under --hot-restart. A node and its replacement have the
+    # same ``parent_id``.
     parent_id = models.UUIDField(null=True, editable=False)
     # When a hot restart replaced the node. A retired node drains, usually without a deadline.
     retired_at = InstantField(null=True, editable=False)
@@ -239,7 +240,10 @@ class Node(PrimaryModel):
 
     @annotatable
     def has_lock_outage(self) -> bool:
-        """Return whether this is a current node of this environment that cannot take locks."""
+        """Return whether the node reports that it cannot reach a lock backend.
+
+        Return False for a node of another environment, or one that a hot restart has replaced.
+        """
         return self.LOCKS_FAILED in self.alert and self.is_here and not self.retired_at
 
     def serves(self, queue: str) -> bool:
@@ -247,7 +251,10 @@ class Node(PrimaryModel):
         return not self.queues or queue in self.queues
 
     def may_run(self, job: str, queue: str) -> bool:
-        """Return whether the node serves ``queue`` and has ``job``, or does not report its jobs."""
+        """Return whether the node serves ``queue`` and has ``job`` in its registry.
+
+        A node that does not report its jobs is assumed to have them all.
+        """
         return self.serves(queue) and (self.jobs is None or job in self.jobs)
 
 
@@ -274,7 +281,7 @@ class Deployment(PrimaryModel):
 
     at = InstantField(_("at"))
     release = models.CharField(_("release"), max_length=100)
-    # Empty for the very first node.
+    # The release that this one replaced. It is empty if no node ran before.
     before = models.CharField(_("previous release"), max_length=100, blank=True, default="")
 
     class Meta:
@@ -298,7 +305,7 @@ def served_queues(alive: Iterable[Node], waiting: Iterable[Node] = ()) -> frozen
 
 
 def merge_queues(queue_lists: Collection[list[str]]) -> frozenset[str] | None:
-    """Return the queues that nodes with these ``queues`` serve; None means every queue."""
+    """Return the union of several nodes' ``queues``, or None if one node serves every queue."""
     if not all(queue_lists):
         return None
     return frozenset(queue for queues in queue_lists for queue in queues)

@@ -33,8 +33,9 @@ class NotificationQuerySet(PrimaryQuerySet["Notification"]):
             model.objects.filter(pk=OuterRef("schedule")).order_by()
             for model in (Schedule, DeletedSchedule)
         )
-        # A schedule that is neither stored nor recorded as deleted follows the project's default,
-        # so look only for the schedules that differ from it.
+        # A schedule that is neither stored nor recorded as deleted runs in the project's default
+        # environments. So start from that default, and look up only the schedules that are
+        # exceptions to it.
         is_default = environment.runs("")
         differs = runs_elsewhere(environment) if is_default else runs_here(environment)
         is_exception = Q(Exists(stored.filter(differs))) | Q(
@@ -47,7 +48,10 @@ class NotificationQuerySet(PrimaryQuerySet["Notification"]):
         )
 
     def own(self, environment: Environment | None = None) -> NotificationQuerySet:
-        """Exclude other environments' notifications, whose recipients may match only by name."""
+        """Return the notifications of this environment, and those that have no environment.
+
+        Another environment may use the same channel name for a different recipient.
+        """
         return self.filter(is_own_alert(environment))
 
     def waiting(self) -> NotificationQuerySet:
@@ -150,13 +154,13 @@ class Notification(PrimaryModel):
     # out of ``facts``, which webhooks receive. They are empty in rows written by older nodes.
     job_label = models.CharField(max_length=300, blank=True, default="", db_default="")
     cause = models.CharField(max_length=100, blank=True, default="", db_default="")
-    # None while a failure is open: no run has succeeded since.
+    # When a failure was resolved. It is None as long as no run has succeeded since the failure.
     ended_at = InstantField(_("resolved at"), null=True)
     # The time of the first delivery attempt. Retries change only due_at.
     planned_at = InstantField(_("planned"))
     due_at = InstantField(_("due"), null=True)
-    # A token that identifies the sending node's reservation during delivery, and the message
-    # afterwards.
+    # During delivery, this token marks the rows that the sending node has reserved. Afterwards, it
+    # identifies the message in which they were sent.
     token = models.CharField(_("message"), max_length=32, blank=True, default="")
     tries = models.PositiveSmallIntegerField(_("delivery attempts"), default=0)
     sent_at = InstantField(_("sent"), null=True)
@@ -165,7 +169,7 @@ class Notification(PrimaryModel):
     answer = models.CharField(_("response"), max_length=500, blank=True, default="", db_default="")
     # The addresses of a mail channel that accepted the message while others refused it.
     accepted_by = models.JSONField(null=True, blank=True)
-    # From Retry-After: nothing is sent to this recipient before then.
+    # The time that the recipient gave in a Retry-After header. Nothing is sent to it before then.
     retry_after = InstantField(null=True)
 
     objects = NotificationQuerySet.as_manager()  # type: ignore[misc]
@@ -194,7 +198,10 @@ class Notification(PrimaryModel):
 
     @property
     def kind(self) -> str:
-        """Return the event as recipients see it: for an incident's alert, the problem."""
+        """Return the event name that recipients see.
+
+        For the alert of an incident, this is its problem, such as "overdue", instead of "late".
+        """
         return self.problem if self.problem and self.event == self.Event.LATE else self.event
 
     @property
@@ -215,10 +222,10 @@ class Notification(PrimaryModel):
 
 
 class NotificationLookQuerySet(PrimaryQuerySet["NotificationLook"]):
-    """Finds and creates the cursor of an environment."""
+    """Finds and creates an environment's cursor, which records how far alerts have scanned."""
 
     def here(self, environment: Environment | None = None) -> NotificationLookQuerySet:
-        """Return the row that this environment advances, if it exists."""
+        """Return the cursor that this environment's nodes advance, if it exists."""
         return self.filter(_is_own_cursor(environment or current_environment()))
 
     def scanning(self) -> NotificationLookQuerySet:
@@ -226,7 +233,7 @@ class NotificationLookQuerySet(PrimaryQuerySet["NotificationLook"]):
         return self.filter(until__gt=NotificationLook.OFF)
 
     def unscanned_since(self) -> datetime | None:
-        """Return the time from which the next scans read runs, or None if alerts are off."""
+        """Return the time from which alerts must still scan runs, or None if they are off."""
         is_in_use = ~Q(environment="") & Q(until__gt=DatabaseNow(-NotificationLook.ABANDONED_AFTER))
         found = self.scanning().aggregate(
             first=Min("until", filter=_is_own_cursor(current_environment()) | is_in_use),
@@ -264,17 +271,19 @@ def _cursor_id(environment: Environment) -> int:
 
 
 class NotificationLook(PrimaryModel):
-    """The time up to which the nodes have scanned for events.
+    """A cursor: the time up to which the nodes have scanned for events to notify about.
 
-    The node that advances it creates the notifications for that interval. An environment that has
-    a name, or leaves some schedules out, has its own row, because advancing the shared one would
-    hide events from another environment that uses the same database.
+    The node that advances it creates the notifications for that interval. An environment that has a
+    name, or leaves some schedules out, has its own row, because advancing the shared one would hide
+    events from another environment that uses the same database.
     """
 
     ONLY = 1
-    # The value of ``until`` while there are no recipients. Earlier events are never reported.
+    # ``until`` is set to this while there are no recipients. Events from that period are never
+    # reported.
     OFF = EPOCH
-    # Scans overlap, because an outcome only becomes visible when its transaction commits.
+    # Each scan starts this long before the cursor, because a run's outcome only becomes visible
+    # when its transaction commits, which may be after the previous scan.
     OVERLAP = timedelta(minutes=1)
     # A node without recipients turns off a cursor that has not advanced for this long. It leaves a
     # newer cursor alone, because another node may be using it.

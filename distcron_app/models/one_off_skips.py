@@ -20,8 +20,9 @@ _NEW = {"kind": "cron", "overlap": "skip", "max_queued": None}
 
 
 def implied_limit(given: Mapping[str, Any], stored: Mapping[str, Any] | None) -> dict[str, int]:
-    """Return the ``max_queued`` that records or revokes an explicit skip, or {} for no change.
+    """Return ``{"max_queued": n}`` if a write chooses or revokes an explicit skip, or else {}.
 
+    ``given`` has the values to write, and ``stored`` the current ones, or None for a new schedule.
     A ``max_queued`` in ``given`` takes precedence, unless it only repeats the stored value while
     the kind or overlap policy changes. An empty ``overlap`` asks for the default.
     """

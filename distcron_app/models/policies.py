@@ -45,7 +45,7 @@ class Policies(PrimaryModel):
         MISFIRE = "misfire", _("apply the misfire policy")
 
     class CatchUp(Choices):
-        """Additional choices for a single resume; they are never stored in ``on_resume``."""
+        """Catch-up choices that apply to one resume only, and are never stored in ``on_resume``."""
 
         LATEST = "latest", _("run the latest missed run")
         ALL = "all", _("run all missed runs sequentially")

@@ -31,7 +31,7 @@ _AT_LEAST_ONE = (
     "run_timeout_seconds",
     "total_timeout_seconds",
 )
-# The same limits as for the settings of the same names.
+# These maximums match those of the project's retention settings with the same names.
 _MAX_RETENTION = {"keep_days": 36_500, "keep_succeeded": 10_000_000, "keep_failed": 10_000_000}
 # Priorities range from -MAX_PRIORITY to MAX_PRIORITY.
 MAX_PRIORITY = 100

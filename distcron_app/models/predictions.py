@@ -22,8 +22,9 @@ if TYPE_CHECKING:
 class Prediction:
     """Iterates over a schedule's upcoming scheduled times. Any use may raise TimetableError.
 
-    The times start at ``next_run_at``, or with the runs after a timed pause. With ``from_now``, a
-    schedule without a timed pause starts after ``now``, whatever its state.
+    The times normally start at ``next_run_at``. If the schedule is paused until a set time, they
+    start with the runs that follow its resume. Otherwise, ``from_now`` starts them after ``now``,
+    whatever the schedule's state.
     """
 
     def __init__(
@@ -44,7 +45,7 @@ class Prediction:
 
     @property
     def first(self) -> datetime | None:
-        """Return the first scheduled time after the catch-up."""
+        """Return the first regular scheduled time, which follows any runs in ``catch_up``."""
         schedule = self._schedule
         if self._after is not None:
             return schedule.first_after(self._after)
@@ -52,11 +53,11 @@ class Prediction:
 
     @property
     def runs_left(self) -> int | None:
-        """Return how many runs may follow the catch-up, or None if there is no limit."""
+        """Return how many runs ``max_runs`` allows after ``catch_up``, or None if unlimited."""
         return runs_left(self._schedule.max_runs, self._schedule.runs_planned + len(self.catch_up))
 
     def due_at(self, at: datetime) -> datetime:
-        """Return when the run for a scheduled time is due."""
+        """Return when the run for ``at`` may start, after start jitter or a catch-up delay."""
         return self.catch_up.get(at) or self._schedule.spread(at)
 
     def is_beyond_limit(self, at: datetime) -> bool:
@@ -97,9 +98,9 @@ def resumes_at(schedule: Schedule, now: datetime | None = None) -> datetime | No
 
 
 def pending_after(paused: Schedule, now: datetime) -> datetime | None:
-    """Return the time after which missed times go to the misfire policy on a resume.
+    """Return the time after which a resume applies the misfire policy to missed runs.
 
-    Return None if the resume skips all missed times.
+    Return None if the resume skips all missed runs.
     """
     start: datetime | None = paused.planned_from
     if paused.on_resume == paused.OnResume.MISFIRE:
@@ -109,7 +110,10 @@ def pending_after(paused: Schedule, now: datetime) -> datetime | None:
 
 
 def times_from(schedule: Schedule, at: datetime | None, runs: int | None) -> Iterator[datetime]:
-    """Yield the scheduled times from ``at`` on. Those on holidays do not count towards ``runs``."""
+    """Yield the scheduled times from ``at`` on, stopping after ``runs`` of them unless it is None.
+
+    Times that the holiday calendar excludes are yielded too, but are not counted.
+    """
     while at is not None and runs != 0:
         yield at
         if runs is not None and not schedule.excluded(at):

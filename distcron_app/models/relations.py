@@ -62,7 +62,7 @@ def has_relations(model: Model) -> bool:
 
 
 def related_rows(model: Model, ids: Collection[Any]) -> dict[Any, Related]:
-    """Return the effect of deleting each of these rows, if the project refers to it."""
+    """Map each of ``ids`` that the project's rows refer to, to the effect of deleting it."""
     if not ids or not has_relations(model):
         return {}
     using = router.db_for_write(model)
@@ -90,12 +90,12 @@ def related_rows(model: Model, ids: Collection[Any]) -> dict[Any, Related]:
 
 
 def protected_ids(model: Model, ids: Collection[Any]) -> set[Any]:
-    """Return those of the rows that cannot be deleted."""
+    """Return the members of ``ids`` whose deletion the project's foreign keys forbid."""
     return {pk for pk, related in related_rows(model, ids).items() if related.protecting}
 
 
 def unprotected(rows: models.QuerySet[Any]) -> models.QuerySet[Any]:
-    """Return those of the rows that can be deleted."""
+    """Exclude from ``rows`` those whose deletion the project's foreign keys forbid."""
     if not has_relations(rows.model):
         return rows
     return rows.exclude(pk__in=protected_ids(rows.model, list(rows.values_list("pk", flat=True))))
@@ -132,7 +132,11 @@ def called_by_project() -> Iterator[None]:
 
 @contextlib.contextmanager
 def ignoring_receivers() -> Iterator[None]:
-    """Let ``DO_NOTHING`` protect a row even if a signal's receiver might remove the reference."""
+    """In this block, treat a row that a ``DO_NOTHING`` key refers to as protected.
+
+    Normally such a key is ignored if the model has a ``pre_delete`` or ``post_delete`` receiver,
+    because that receiver might remove the reference.
+    """
     token = _ignores_receivers.set(True)
     try:
         yield
@@ -141,8 +145,12 @@ def ignoring_receivers() -> Iterator[None]:
 
 
 def _may_be_cleaned_up(model: Model) -> bool:
-    """Return whether the project's own code may deal with a ``DO_NOTHING`` key to the model."""
-    # Of distcron's models, only Schedule counts. The others are pruned without signals.
+    """Return whether the project may itself remove its ``DO_NOTHING`` references to the model.
+
+    It can do so in a receiver of a delete signal, or before its own transaction commits.
+    """
+    # Schedule is the only distcron model whose deletion sends signals. The other models are pruned
+    # without them, so a receiver would never be called.
     sends_signals = model._meta.label == "distcron.Schedule" or not _is_own(model)
     is_watched = pre_delete.has_listeners(model) or post_delete.has_listeners(model)
     return _is_check_deferred.get() or (

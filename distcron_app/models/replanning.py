@@ -1,8 +1,8 @@
-"""Keep or skip the occurrences that are already due when a schedule is saved.
+"""Keep or skip the scheduled runs that are already due when a schedule is saved.
 
-Every ORM write path calls ``settle_due`` while it holds the schedule's row lock. Occurrences
-that no node has decided on stay due if the edit does not affect them. Otherwise they are
-recorded as skipped, in the same transaction.
+Every ORM write path calls ``settle_due`` while it holds the schedule's row lock. A due time for
+which no node has created a run yet stays due if the edit does not affect it. Otherwise it is
+"dropped": recorded as skipped, in the same transaction.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ TICK = timedelta(microseconds=1)
 # skipped runs, because only that package writes runs.
 occurrences_dropped = Signal()
 
-# Why a dropped occurrence did not run, by the state of the schedule before the edit.
+# Maps the schedule's state before the edit to the reason that is recorded on the skipped run.
 _SKIP_REASONS = {"active": "edited", "paused": "paused", "invalid": "invalid"}
 
 
 class Dropped(NamedTuple):
-    """Occurrences that are recorded as one skipped run."""
+    """Consecutive scheduled times that will not run, and are recorded as one skipped run."""
 
     schedule: Schedule
     span: timetable.Span
@@ -47,8 +47,8 @@ class Dropped(NamedTuple):
 class History:
     """Tells which scheduled times of up to 500 schedules already have a run.
 
-    The latest times are read in one query on first use. Dropped times count as having a run
-    immediately, and ``write()`` stores them together.
+    The latest times are read in one query on first use. Times that are passed to ``drop()`` count
+    as having a run immediately, although their skipped runs are only stored by ``write()``.
     """
 
     def __init__(self, schedules: Sequence[Schedule]) -> None:
@@ -69,7 +69,7 @@ class History:
         return newest is not None and at < newest and schedule.runs.filter(scheduled_at=at).exists()
 
     def drop(self, schedule: Schedule, span: timetable.Span, reason: str, at: datetime) -> None:
-        """Note occurrences that will not run."""
+        """Remember that the times in ``span`` will not run. ``write()`` records the skip."""
         # A one-off may be moved back to a time that already has a run. Do not record that time
         # twice.
         if not self.has_run(schedule, span.first):
@@ -105,7 +105,11 @@ def settle_due(
     *,
     calendar_changed: bool = False,
 ) -> datetime:
-    """Note the occurrences that an edit drops, and return the new ``planned_from``."""
+    """Decide whether the times that were due before an edit still run; return ``planned_from``.
+
+    ``before`` and ``after`` are the schedule before and after the edit. Due times that will not run
+    are added to ``history`` as skipped. The next run is computed from the returned time.
+    """
     if end := before.pause_ended_at(now):
         before = _resumed_at(end, before, after.on_resume, now, history)
     changed = changed_fields(before, after) - {"state"}
@@ -128,7 +132,11 @@ def settle_due(
 def _resumed_at(
     end: datetime, paused: Schedule, on_resume: str, now: datetime, history: History
 ) -> Schedule:
-    """Return a copy of the schedule as a punctual node would have left it at ``end``."""
+    """Return a copy of the paused schedule, as if a node had resumed it exactly at ``end``.
+
+    Unless ``on_resume`` applies the misfire policy, the times missed in the pause are added to
+    ``history`` as skipped.
+    """
     resumed = copy.copy(paused)
     resumed.state, resumed.next_run_at = paused.State.ACTIVE, None
     if on_resume != paused.OnResume.MISFIRE:
@@ -139,7 +147,7 @@ def _resumed_at(
 
 
 def initial_start(schedule: Schedule, now: datetime) -> datetime:
-    """Return ``planned_from`` for a new or retimed schedule.
+    """Return ``planned_from`` for a schedule that is new or whose timing was changed.
 
     This is ``now``, unless a one-off's time has only just passed. Planning then starts just before
     that time, so that the one-off still runs.
@@ -153,7 +161,10 @@ def initial_start(schedule: Schedule, now: datetime) -> datetime:
 
 
 def one_off_days(keep_days: int | None) -> int:
-    """Return how long a finished one-off is kept; 0 is forever. ``keep_days`` only extends it."""
+    """Return how many days a finished one-off is kept; 0 means forever.
+
+    The schedule's ``keep_days`` can extend the project's setting, but cannot shorten it.
+    """
     days = get_config().keep_one_off_days
     return days if keep_days is None else days and keep_days and max(days, keep_days)
 
@@ -190,7 +201,7 @@ def _past_one_off(schedule: Schedule, now: datetime) -> timetable.Span | None:
 
 
 def _undecided(schedule: Schedule, now: datetime, history: History) -> timetable.Span | None:
-    """Return the occurrences up to ``now`` that have no row yet."""
+    """Return the scheduled times up to ``now`` for which no run has been created yet."""
     if schedule.state == schedule.State.EXHAUSTED:
         return None
     first = schedule.next_run_at if schedule.state == schedule.State.ACTIVE else None
@@ -209,7 +220,10 @@ def _undecided(schedule: Schedule, now: datetime, history: History) -> timetable
 
 
 def occurrences(schedule: Schedule, after: datetime, until: datetime) -> timetable.Span | None:
-    """Return the occurrences in a range, within the schedule's bounds; None if it is invalid."""
+    """Return the span of scheduled times after ``after`` and up to ``until``.
+
+    The schedule's start and end apply. Return None if there are none, or if its timing is invalid.
+    """
     with contextlib.suppress(TimetableError):
         first = schedule.first_after(after)
         if first is not None and first <= until:

@@ -1,7 +1,7 @@
-"""Bulk writes of schedules, which replan like ``Schedule.save()``.
+"""Bulk writes of schedules, which recompute the next run like ``Schedule.save()``.
 
-A bulk write clears ``next_run_at`` and a node's next sweep computes it. Only rows that may
-have a due occurrence, or that are not active, are read and settled one by one.
+A bulk write clears ``next_run_at`` and a node's next sweep computes it. Only rows that may have a
+run due, or that are not active, are read one by one to keep or skip their due times.
 """
 
 from __future__ import annotations
@@ -42,7 +42,10 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
     """Keeps the next run of schedules consistent with what is written to them."""
 
     def update(self, **values: Any) -> int:
-        """Update rows, and replan them unless ``next_run_at`` is among the values."""
+        """Update rows, and reset their next run if the timing changes.
+
+        The next run is not reset if the caller sets ``next_run_at`` itself.
+        """
         # Put max_queued first. MySQL assigns columns from left to right, so it would otherwise
         # compute the limit from the new kind and overlap policy.
         values = one_off_skips.implied_limits(self.model, values) | values | normalized(values)
@@ -68,7 +71,7 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
     def bulk_update(
         self, objs: Iterable[Schedule], fields: Iterable[str], batch_size: int | None = None
     ) -> int:
-        """Update rows through ``update()``."""
+        """Normalize the schedules' timing, and save ``fields`` by way of ``update()``."""
         schedules = list(objs)
         for schedule in schedules:
             schedule.normalize_timing()
@@ -83,7 +86,7 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
         update_fields: Collection[str] | None = None,
         unique_fields: Collection[str] | None = None,
     ) -> list[Schedule]:
-        """Insert rows that are planned from now. Rows that an upsert changes count as edited."""
+        """Insert schedules, whose runs start from now. An upsert counts as an edit."""
         schedules = list(objs)
         fields = set(_without_scheduler_fields(update_fields or ()))
         written = fields | {"next_run_at", "planned_from"} if fields & _PLANNING else fields
@@ -110,7 +113,7 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
         return created
 
     def delete(self) -> tuple[int, dict[str, int]]:
-        """Delete rows. Failures of their runs are still reported."""
+        """Delete schedules, but keep their alert settings so that their last runs are reported."""
         with atomic(using=self.db):
             # Django refuses to delete from a sliced or combined queryset, so record nothing for
             # those.
@@ -133,11 +136,11 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
         return count
 
     def wake_host_on_commit(self) -> None:
-        """Wake this host's sleeping nodes after the commit. Awake nodes see it when they poll."""
+        """Wake this host's sleeping nodes after the commit. Awake nodes find changes by polling."""
         wake_host_on_commit(self.db)
 
     def _write(self, **values: Any) -> int:
-        """Update rows without treating it as an edit."""
+        """Update rows with a plain UPDATE, which changes no version and resets no next run."""
         return super().update(**values)
 
     def _plain(self) -> models.QuerySet[Schedule]:
@@ -153,7 +156,10 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
         return {row.pk: row for rows in batches for row in rows.select_for_update().order_by("pk")}
 
     def _lock_unsettled(self, fields: set[str], now: datetime) -> dict[int, Schedule]:
-        """Lock and return the rows that need ``_settle()`` after ``fields`` are written."""
+        """Lock and return the rows whose due times or state a write of ``fields`` may affect.
+
+        The caller passes them to ``_settle()`` after the write.
+        """
         rows = self
         if not fields & _PLANNING:
             rows = self.filter(state=self.model.State.INVALID)
@@ -186,7 +192,7 @@ class ReplanningQuerySet(PrimaryQuerySet["Schedule"]):
 
 
 def _is_copy(schedule: Schedule) -> bool:
-    """Return whether a new row still carries the plan of the stored row it was copied from."""
+    """Return whether an unsaved schedule is a copy of a stored one, with its planning state."""
     is_planned = bool(schedule.planned_from or schedule.planned_zones)
     return is_planned and schedule.pk is None and schedule._state.db is not None
 
@@ -194,7 +200,10 @@ def _is_copy(schedule: Schedule) -> bool:
 def _settled(
     before: Schedule, after: Schedule, fields: set[str], now: datetime, history: replanning.History
 ) -> dict[str, Any]:
-    """Return the values that are still to be written for one row."""
+    """Return the planning fields to correct on one schedule after a bulk write of ``fields``.
+
+    The write may have reactivated the schedule, or may have left due times that must still run.
+    """
     if after.state == before.state and fields & _DEFINED and after.reactivate():
         after.replan(replanning.settle_due(before, after, now, history), history)
         return {name: getattr(after, name) for name in PLAN_FIELDS}
@@ -207,7 +216,11 @@ def _settled(
 
 
 def _without_scheduler_fields(fields: Iterable[str]) -> list[str]:
-    """Keep an edit that lists every field from overwriting the plan and the fencing token."""
+    """Remove SCHEDULER_FIELDS from ``fields`` if these include any of DEFINED_FIELDS.
+
+    An edit that lists every field would otherwise overwrite the next run and the fencing token with
+    stale values.
+    """
     names = list(fields)
     if _DEFINED.isdisjoint(names):
         return names

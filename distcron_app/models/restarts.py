@@ -17,7 +17,7 @@ class NodeRestart(PrimaryModel):
     """
 
     parent_id = models.UUIDField(db_index=True)
-    # The time that is left to the old jobs once the new node is ready; None means no limit.
+    # How long the old node's jobs may continue once the new node is ready; None means no limit.
     drain_seconds = models.FloatField(null=True)
     requested_at = InstantField()
     ended_at = InstantField(null=True)

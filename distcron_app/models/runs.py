@@ -58,15 +58,21 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
     """Run filters."""
 
     def here(self, environment: Environment | None = None) -> RunQuerySet:
-        """Return the runs for which ``Run.starts_here`` is true."""
+        """Return the runs that this environment must execute; see ``Run.starts_here``."""
         return self.filter(starts_here(Run, environment))
 
     def monitored(self) -> RunQuerySet:
-        """Return the runs of the schedules that run here. Only they affect health and alerts."""
+        """Return the runs whose schedule runs in this environment.
+
+        Only these runs affect health and alerts.
+        """
         return self.filter(schedule_runs_here(Run))
 
     def own(self, environment: Environment | None = None) -> RunQuerySet:
-        """Exclude the runs of other environments, unless ENVIRONMENT is only a label."""
+        """Exclude the runs of other environments.
+
+        Nothing is excluded if neither the project nor any schedule is limited to environments.
+        """
         return self.filter(unless_label(is_own_run(environment), Run, environment))
 
     def of_schedule(self, schedule: int | models.OuterRef) -> RunQuerySet:
@@ -79,11 +85,14 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
         return runs.order_by("schedule_id", "-id")
 
     def newest(self, column: str = "id", *, skip: int = 0) -> models.Subquery:
-        """After ``of_schedule()``, return a subquery for a column of the newest run."""
+        """Return a subquery for a column of the newest run, after leaving out ``skip`` runs.
+
+        Call ``of_schedule()`` first.
+        """
         return ByIndex(self.values(column)[skip : skip + 1], "distcron_run_history")
 
     def newest_few(self, count: int) -> RunQuerySet:
-        """After ``of_schedule()``, return the newest ``count`` runs."""
+        """Return the newest ``count`` runs. Call ``of_schedule()`` first."""
         return Run.objects.filter(pk__in=Derived(self.values("pk")[:count], "distcron_run_history"))
 
     def last_scheduled(self, column: str) -> models.Subquery:
@@ -104,7 +113,7 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
         return ByIndex(ordered.values(column)[:1], "distcron_run_ended")
 
     def in_states(self, states: Collection[str]) -> RunQuerySet:
-        """Filter by state for a sorted list of runs.
+        """Filter by state, in a way that is fast for a sorted list of runs.
 
         If successes are included, the index of states is avoided, because the database would then
         read and sort all successful runs.
@@ -118,11 +127,11 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
         return self.filter(is_broken, rarely(Q(finished_at__gte=at), self.db)).order_by()
 
     def open(self) -> RunQuerySet:
-        """Return runs that are not final."""
+        """Return the runs that have not ended: queued, claimed or running."""
         return self.filter(state__in=Run.OPEN_STATES)
 
     def active(self) -> RunQuerySet:
-        """Return runs that hold their schedule: claimed, running, or queued between attempts."""
+        """Return the runs that are claimed, running, or queued between two attempts."""
         return self.open().exclude(state=Run.State.QUEUED, attempt=0)
 
     def begun_or_due(self) -> RunQuerySet:
@@ -138,19 +147,28 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
         return self.filter(state=Run.State.RUNNING, node=None)
 
     def held(self) -> RunQuerySet:
-        """Return the runs that wait for their schedule to be resumed."""
+        """Return the queued runs that cannot start until their paused schedule is resumed."""
         return self.filter(IndexCondition(models.F("state"), Run.OPEN_STATES), is_held())
 
     def not_held(self) -> RunQuerySet:
-        """Exclude the runs that a pause holds. They neither start nor delay another run."""
+        """Exclude the runs that wait for their paused schedule to be resumed.
+
+        Those runs neither start nor delay another run.
+        """
         return self.exclude(is_held())
 
     def blocking(self) -> RunQuerySet:
-        """Return open runs that would block a new run of their schedule."""
+        """Return the open runs that count when the overlap policy is applied to a new run.
+
+        Runs that wait in a backfill, or for their schedule to be resumed, are left out.
+        """
         return self.open().exclude(_waits_in_backfill()).not_held()
 
     def missed(self) -> RunQuerySet:
-        """Return the misfires that the default catch-up window left without a replacement."""
+        """Return the misfires that were too old to catch up, and that no other run replaced.
+
+        Only the default catch-up window counts, not a skip that the user's policies asked for.
+        """
         # The exclude() looks redundant, but SQLite uses the partial index of reasons only if the
         # query repeats its condition.
         misfires = self.filter(reason=Run.Reason.MISFIRE).exclude(reason="")
@@ -199,16 +217,17 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
         return queued.exclude(_waits_in_backfill()).not_held().in_queue_order()
 
     def in_queue_order(self) -> RunQuerySet:
-        """Order runs as ``queued_due`` does."""
+        """Order runs for claiming: due runs first, by highest priority and then by age."""
         is_due = models.Q(due_at__lte=DatabaseNow())
         # Runs that are not due yet must not fill the batch, whatever their priority.
         rank = models.Case(models.When(is_due, then=-models.F("priority")), default=_LAST_RANK)
         return self.order_by(rank, "due_at", "id")
 
     def in_lines(self) -> RunQuerySet:
-        """Return all queued runs in the column order of ``QUEUE_INDEX``.
+        """Return all queued runs, grouped by attempt, trigger and schedule.
 
-        No other index has this order, so the database uses that one.
+        Each group is sorted by priority and due time. This is the column order of ``QUEUE_INDEX``,
+        and no other index has it, so the database uses that index.
         """
         queued = self.filter(OnlyValue(models.F("state"), [Run.State.QUEUED.value]))
         return queued.order_by(*_QUEUE_ORDER)
@@ -222,7 +241,7 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
         return self.filter(unindexed(Q(due_at__lte=horizon))).order_by("due_at", "id")
 
     def next_of_backfills(self, within_seconds: float = 0.0) -> RunQuerySet:
-        """Return the runs of ``next_backfill_runs`` that are due.
+        """Return the next run of each backfill that may start one, if that run is due.
 
         One query runs immediately, and it is the only one if no backfill is waiting.
         """
@@ -230,7 +249,7 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
         return self.filter(pk__in=inline_ids(ids)).due_in_order(within_seconds)
 
     def startable(self) -> RunQuerySet:
-        """Exclude queued runs that must wait for other runs of their schedule or scope.
+        """Exclude queued runs that wait for others of their schedule or concurrency key.
 
         Without this filter, they would fill every batch ahead of the run they wait for: a run
         between attempts keeps its place but is due later than those behind it. A run delayed by
@@ -259,8 +278,9 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
             default=_count(scope_runs, "concurrency_key"),
         )
         # Find the schedules that are at their limit, including runs between attempts. This is
-        # computed once, since a correlated subquery is quadratic in the queue length. Schedules in
-        # a scope may have different limits, so for scopes only the runs between attempts count.
+        # computed once, since a correlated subquery is quadratic in the queue length. Schedules
+        # that share a concurrency key may have different limits, so for a key only the runs between
+        # attempts count.
         active = Run.objects.active().order_by()
         schedules = _at_limit(active.annotate(of=Coalesce("schedule_id", 0)), "schedule", limit)
         retrying = active.filter(state=Run.State.QUEUED).exclude(concurrency_key="")
@@ -279,9 +299,10 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
 
 
 def next_backfill_runs(environment: Environment | None = None) -> models.QuerySet[Any, Any]:
-    """Select the next run's id, or None, for each active backfill whose overlap allows a start.
+    """Select the id of the next run of each backfill that is below its concurrency limit.
 
-    Runs that are waiting for a retry are not counted here; the claim counts them.
+    The id is None if the backfill has no unstarted run. Runs that are waiting for a retry are not
+    counted against the limit here; the claim counts them.
     """
     waiting = Run.objects.filter(unindexed(_waits_in_backfill()), backfill=models.OuterRef("pk"))
     first = models.Subquery(waiting.order_by("nominal_at").values("pk")[:1])
@@ -296,11 +317,11 @@ def next_backfill_runs(environment: Environment | None = None) -> models.QuerySe
 
 
 def takes_turns(trigger: str, ended_attempts: int, recoveries: int) -> bool:
-    """Return whether a run waits for its schedule's other runs that were due at the same time.
+    """Return whether a run waits for its schedule's other runs due at the same time.
 
-    Scheduled and backfill runs wait until they are retried, which keeps a catch-up in order. A
-    recovery does not change the result, so a recovered run needs the same lock as the attempt that
-    it replaces.
+    Scheduled and backfill runs do, which keeps a catch-up in order, but their retries do not. A
+    recovery after a crash is not a retry, so a recovered run needs the same lock as the attempt
+    that it replaces.
     """
     return trigger in ("timetable", "backfill") and ended_attempts <= recoveries
 
@@ -315,7 +336,7 @@ def unindexed(condition: Q) -> models.Case:
 
 
 def is_held() -> models.Case:
-    """Match the runs that have ``waits_during_pause``, and whose schedule is paused."""
+    """Return the condition for queued runs that wait for a paused schedule to resume."""
     waits = Q(state=Run.State.QUEUED, attempt=0, trigger=Run.Trigger.TIMETABLE)
     waits &= ~Q(reason=Run.Reason.AGAIN) & ~IS_JITTER_PENDING
     # A subquery looks up the schedule by primary key. With a join or EXISTS, the database may read
@@ -335,7 +356,10 @@ def _executing_in_schedule() -> RunQuerySet:
 
 
 def _at_limit(runs: Any, column: str, limit: models.Case) -> Any:
-    """Return the values of the ``of`` annotation whose runs have reached ``limit``."""
+    """Group ``runs`` by their ``of`` annotation, and select the groups that are full.
+
+    ``of`` is a schedule id or a concurrency key. A group is full if it has ``limit`` runs or more.
+    """
     # Group by ``column`` too. MySQL's ONLY_FULL_GROUP_BY requires the column that ``of`` is
     # computed from.
     counted = runs.values(column, "of").annotate(
@@ -364,7 +388,7 @@ class Run(PrimaryModel):
     class State(Choices):
         QUEUED = "queued", _("queued")  # waiting for its time or a free slot
         CLAIMED = "claimed", _("claimed")  # owned by one node, not started
-        RUNNING = "running", _("running")  # start committed; the code may have begun
+        RUNNING = "running", _("running")  # the start is committed, so the job may have begun
         SUCCEEDED = "succeeded", _("succeeded")  # final
         FAILED = "failed", _("failed")  # final; reason says how
         CANCELLED = "cancelled", _("cancelled")  # final
@@ -425,25 +449,27 @@ class Run(PrimaryModel):
         *("overlap", "misfire", "coalesced", "catch_up", "expired", "calendar"),
         *("paused", "edited", "deleted", "invalid", "chain_depth", "environment"),
     )
-    # Skipped because no node started the run in time.
+    # The reasons for skipping a run that no node started in time.
     MISSED_REASONS = ("misfire", "coalesced", "expired")
-    # Skips that raise a "late" alert.
+    # The skip reasons that raise a "late" alert.
     LATE_REASONS = ("overlap", *MISSED_REASONS, "chain_depth")
-    # Skips in which one row may stand for a range of scheduled times.
+    # With these skip reasons, one row may stand for a range of scheduled times.
     RANGE_REASONS = ("misfire", "coalesced", "calendar")
-    # Skipped because the schedule changed while the scheduled time was due and unclaimed.
+    # The reasons for skipping a time that was due, but not yet claimed, when the schedule changed.
     DROPPED_REASONS = ("paused", "edited", "invalid")
-    # Skips that start no follower: the schedule is turned off, or the chain is too deep.
+    # A run that is skipped for one of these reasons triggers no follower: its schedule is turned
+    # off, or the chain is too deep.
     NON_TRIGGERING_REASONS = ("paused", "chain_depth", "environment")
     # Reasons for stops that no user requested. They count as failures, not as cancellations.
     SYSTEM_STOP_REASONS = ("shutdown", "lease_lost", "stale")
     # The columns that ``scheduled_time`` reads, for ``only()``.
     SCHEDULED_TIME_FIELDS = ("trigger", "scheduled_at", "nominal_at", "effective_at", "due_at")
     POSTPONED_FIELDS = ("due_at", "effective_at")
-    # A key in the details of a run that overlapped another only in a catch-up or backfill.
+    # This key in ``details`` marks a run that was skipped as overlapping only because a catch-up or
+    # backfill was in progress.
     CATCHING_UP = "catching_up"
-    # A key in the details of a misfire that the user's policies did not ask for, and that no other
-    # run makes up for.
+    # This key in ``details`` marks a misfire that the user's policies did not ask for, and that no
+    # other run makes up for.
     MISSED = "missed"
     # A key that is set in addition to MISSED if the misfire policy is "run_all", under which no
     # later run does the work of the missed one.
@@ -451,7 +477,7 @@ class Run(PrimaryModel):
     # The key in the details that stores ``logged_error_count``. The count is never stale, because
     # nodes of every release clear the details for a new attempt.
     LOGGED_ERRORS = "logged_errors"
-    # The two retention groups. Failures are kept longer.
+    # The final states, in two groups that have separate retention limits. Failures are kept longer.
     ENDED_STATES = ("succeeded", "skipped", "cancelled")
     BROKEN_STATES = ("failed", "lost")
 
@@ -543,9 +569,11 @@ class Run(PrimaryModel):
     fingerprint = models.CharField(  # noqa: DJ001
         _("fingerprint"), max_length=100, null=True, blank=True
     )
-    # The only environment that may execute the run: where it was requested or its parent ran.
+    # If this is set, only the named environment may execute the run. It is where a user requested
+    # the run, or where its parent ran.
     requested_in = models.TextField(null=True, blank=True, editable=False)  # noqa: DJ001
-    # The environment of the node that last claimed the run. Until a claim, that of its parent.
+    # The environment of the node that last claimed the run. A chained run has its parent's
+    # environment until it is claimed.
     environment = models.TextField(null=True, blank=True, editable=False)  # noqa: DJ001
 
     objects = RunQuerySet.as_manager()  # type: ignore[misc]
@@ -626,7 +654,7 @@ class Run(PrimaryModel):
             ),
         ]
         constraints = [
-            # Guarantees one run per scheduled time, whatever happens to Redis.
+            # The database guarantees one run per scheduled time, even if the locks in Redis fail.
             models.UniqueConstraint(
                 fields=["schedule", "scheduled_at"], name="distcron_run_occurrence"
             ),
@@ -702,7 +730,10 @@ class Run(PrimaryModel):
 
     @property
     def belongs_to(self) -> str | None:
-        """Return the environment for the run's followers, alerts and pings, or None if unknown."""
+        """Return the name of the environment that the run belongs to, or None if unknown.
+
+        That environment handles the run's followers, alerts and pings.
+        """
         name: str | None = self.environment if self.requested_in is None else self.requested_in
         return name
 
@@ -736,7 +767,7 @@ class Run(PrimaryModel):
 
     @property
     def is_jitter_pending(self) -> bool:
-        """Return whether start jitter delays the run, so its policies are not yet applied."""
+        """Return whether start jitter delays this run, which has had no overlap check yet."""
         spread = self.scheduled_at is not None and self.due_at > self.scheduled_at
         return spread and self.attempt == 0 and not self.reason
 
@@ -768,12 +799,12 @@ class Run(PrimaryModel):
 
     @property
     def is_missed(self) -> bool:
-        """Return whether ``RunQuerySet.missed()`` includes the run."""
+        """Return whether this is a misfire that no other run made up for; see ``MISSED``."""
         return isinstance(self.details, dict) and self.MISSED in self.details
 
     @property
     def needs_backfill(self) -> bool:
-        """Return whether ``RunQuerySet.needing_backfill()`` includes the run."""
+        """Return whether the run was missed although its misfire policy was ``run_all``."""
         return isinstance(self.details, dict) and self.NEEDS_BACKFILL in self.details
 
     @annotatable
@@ -783,7 +814,7 @@ class Run(PrimaryModel):
 
     @property
     def is_final(self) -> bool:
-        """Return whether the run has ended. The owner of a lost run may still report late."""
+        """Return whether the run has ended. A lost run's node may still report an outcome."""
         return self.state not in self.OPEN_STATES
 
     @property
@@ -853,7 +884,7 @@ class Attempt(PrimaryModel):
     ended_at = InstantField(_("ended"))
     reason = models.CharField(_("reason"), max_length=20, choices=Run.Reason.pairs)
     error = models.CharField(_("error"), max_length=500, blank=True, default="")
-    # NULL in rows written by older nodes.
+    # The output and traceback are NULL in rows that older nodes wrote.
     output = models.TextField(_("output"), null=True, blank=True)  # noqa: DJ001
     traceback = models.TextField(_("traceback"), null=True, blank=True)  # noqa: DJ001
     # The last progress that the attempt reported.
@@ -926,7 +957,7 @@ def _waits_in_backfill() -> Q:
 
 
 def ended_attempt(run: Run, reason: str, at: datetime, error: str = "") -> Attempt:
-    """Return an unsaved record of the current attempt, for a run that will continue."""
+    """Return an unsaved Attempt for the run's current attempt, before a retry or recovery."""
     return Attempt(
         run=run,
         number=run.attempt,

@@ -24,7 +24,11 @@ R = TypeVar("R")
 
 
 class Save(NamedTuple):
-    """A schedule to save. For an existing one, ``stored`` is an unedited copy of its locked row."""
+    """A schedule to save with ``store_rows()``.
+
+    ``stored`` is an unedited copy of its locked row, or None if the schedule is new. ``fields`` is
+    passed as ``update_fields``.
+    """
 
     schedule: Schedule
     stored: Schedule | None

@@ -52,8 +52,8 @@ DEFINED_FIELDS = (
     "runbook_url",
     "environments",
 )
-# Options that are newer than the form and the API. A post or a PUT that omits one keeps its stored
-# value, because the program that sends it may not know the option.
+# Options that were added after the form and the API were released. A form submission or a PUT that
+# omits one keeps its stored value, because the sender may not know the option.
 KEPT_IF_OMITTED = ("fail_on_logged_error",)
 # The fields that are editable in the admin even if the schedule is defined in code.
 OVERRIDABLE_FIELDS = ("arguments", "notes")

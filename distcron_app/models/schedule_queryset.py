@@ -39,7 +39,11 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
     """Schedule filters, and writes that do not count as edits."""
 
     def get_by_natural_key(self, key: str, deleted_id: int | str | None = None) -> Schedule:
-        """Return the schedule with this key, or an unsaved stand-in for a deleted one."""
+        """Return the schedule with this key.
+
+        For the natural key ``(DELETED, id)`` from a dump, return an unsaved schedule that only
+        supplies an id.
+        """
         if deleted_id is None or key != DELETED:
             return self.get(key=key)
         holder = self.filter(pk=deleted_id).first()
@@ -47,7 +51,7 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
         return self.model(pk=int(deleted_id) % FOREIGN_IDS + (FOREIGN_IDS if is_taken else 0))
 
     def here(self, environment: Environment | None = None) -> ScheduleQuerySet:
-        """Return the schedules for which ``Schedule.runs_here`` is true."""
+        """Return the schedules that start automatically and alert in this environment."""
         return self.filter(runs_here(environment))
 
     def are_restricted(self) -> bool:
@@ -96,17 +100,23 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
         return self.filter(state=self.model.State.ACTIVE, auto_pause_after__isnull=False)
 
     def planned_before(self, zones: str) -> ScheduleQuerySet:
-        """Return active schedules, not due yet, that were planned with older zone data."""
+        """Return the active schedules whose future next run was computed with old tzdata.
+
+        ``zones`` is the tzdata version to compare with.
+        """
         return self.filter(
             state=self.model.State.ACTIVE, next_run_at__gt=DatabaseNow(), planned_zones__lt=zones
         )
 
     def overdue(self, seconds: float) -> ScheduleQuerySet:
-        """Return the schedules that are still unclaimed here ``seconds`` after they were due."""
+        """Return this environment's schedules that have been due for ``seconds`` or longer."""
         return self.here().due(within_seconds=-seconds)
 
     def unserved(self, served: Collection[str] | None) -> ScheduleQuerySet:
-        """Return active schedules in none of the queues ``served``; None means every queue."""
+        """Return this environment's active schedules whose queue is not in ``served``.
+
+        If ``served`` is None, every queue is served, so the result is empty.
+        """
         if served is None:
             return self.none()
         return self.here().filter(state=self.model.State.ACTIVE).exclude(queue__in=served)
@@ -128,7 +138,7 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
         return self.alias(tag_words=words).filter(tag_words__icontains=f" {tag} ")
 
     def failing(self) -> ScheduleQuerySet:
-        """Return the schedules that are failing, as ``models.failing`` defines it."""
+        """Return the schedules whose latest outcome is a failure; see ``models.failing``."""
         return self.filter(is_failing(self.model))
 
     def with_failing(self) -> ScheduleQuerySet:
@@ -184,6 +194,9 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
 
 
 def synced_at(prefix: str = "") -> models.Case:
-    """Return when a schedule in code last changed, and NULL for any other schedule."""
+    """Return an expression for ``updated_at`` if a schedule comes from code, or else NULL.
+
+    ``prefix`` is the lookup path to the schedule, such as ``"schedule__"``.
+    """
     is_in_code = ~models.Q(**{f"{prefix}defined_in": ""})
     return models.Case(models.When(is_in_code, then=f"{prefix}updated_at"))

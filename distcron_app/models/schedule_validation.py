@@ -88,7 +88,8 @@ def invalid_reason(schedule: Schedule) -> str:
 def check_run_arguments(schedule: Schedule, arguments: Mapping[str, Any] | None) -> None:
     """Raise UnknownJob or InvalidArguments if a run of the schedule could not start.
 
-    ``arguments`` replace the schedule's. If a command line differs, its syntax is checked.
+    ``arguments`` replace the schedule's own, unless they are None. If they differ and the job is a
+    management command, the syntax of its command line is checked too.
     """
     job = registry.get(schedule.job)
     checked = job.check(schedule.arguments if arguments is None else job.dump(arguments))
@@ -169,10 +170,10 @@ def _environment_errors(schedule: Schedule) -> dict[str, list[Any]]:
 
 
 def _is_new_limit_without_name(schedule: Schedule) -> bool:
-    """Return whether a user is limiting the schedule although this environment has no name.
+    """Return whether a user is setting ``environments`` while ENVIRONMENT is not set.
 
-    Schedules in code are exempt, because a system check covers them. A sync must store their limit,
-    so that nodes obey it.
+    Schedules in code are exempt, because a system check covers them. A sync must store their
+    environments, so that nodes obey them.
     """
     if schedule.environments in ("", EVERYWHERE) or schedule.is_in_code:
         return False

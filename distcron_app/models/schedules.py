@@ -112,10 +112,11 @@ class Schedule(Policies):
     EXHAUSTED_REASON = _("No scheduled times remain.")
     # Runs with these deliveries are restarted after a crash, up to max_recoveries.
     REPEATING_DELIVERIES = (Delivery.AT_LEAST_ONCE, Delivery.TRANSACTIONAL)
-    # The stored row, if the caller of clean() has read it already.
+    # A caller of clean() that has already read the stored row sets it here, which saves
+    # ``stored_row()`` a query.
     known_row: Schedule | None = None
-    # The schedule's parents, if ``queries.chains.parents`` has loaded them. The prefix avoids a
-    # clash with a project's annotations.
+    # The schedules that trigger this one in a chain, if ``queries.chains.parents`` has loaded them.
+    # The prefix avoids a clash with a project's annotations.
     distcron_parents: Sequence[chain_text.Parent] | None = None
 
     id = KeptId(auto_created=True, primary_key=True, verbose_name="ID")
@@ -275,7 +276,8 @@ class Schedule(Policies):
     # The crontab line or other scheduler's row that the schedule was imported from, so that a later
     # import can match it.
     imported_from = models.JSONField(_("imported from"), null=True, blank=True, editable=False)
-    # The key of a parent whose chain link is gone, although no user asked to remove the link.
+    # The key of a schedule that used to trigger this one, if their chain link disappeared without a
+    # user removing it, such as when that schedule was deleted.
     lost_parent = models.CharField(
         max_length=100, blank=True, default="", db_default="", editable=False
     )
@@ -414,7 +416,10 @@ class Schedule(Policies):
             self.interval_anchor = self.interval_anchor or self.starts_at
 
     def clean_fields(self, exclude: Collection[str] | None = None) -> None:
-        """Keep a schedule editable if application code stored it under a key that is not a slug."""
+        """Validate the fields, but accept an unchanged key that is not a slug.
+
+        Application code can store such a key, and the schedule must stay editable.
+        """
         if self.pk and not slug_re.match(str(self.key)):
             stored = self.stored_row()
             if stored is not None and stored.key == self.key:
@@ -438,10 +443,10 @@ class Schedule(Policies):
             raise ValidationError(errors)
 
     def timetable(self) -> time_rules.Timetable:
-        """Return the timetable. Raise TimetableError, which names the invalid field.
+        """Return the object that computes the scheduled times, or raise TimetableError.
 
-        Times on holidays are moved if ``calendar_action`` says so. Skipped ones stay in the
-        timetable, so that each is recorded as a skipped run.
+        The error names the invalid field. Times on holidays are moved if ``calendar_action`` says
+        so. Times that it skips are still produced, so that each is recorded as a skipped run.
         """
         columns = tuple(getattr(self, name) for name in TIMETABLE_FIELDS)
         return timetable_of(columns, calendar_of(self), self.calendar_action)
@@ -472,7 +477,10 @@ class Schedule(Policies):
 
     @property
     def request_environment(self) -> str | None:
-        """Return the ``requested_in`` value for a run or backfill that a user requests now."""
+        """Return the environment that must execute a run or backfill requested now, or None.
+
+        The result is stored as ``requested_in``.
+        """
         return request_environment(self.environments)
 
     def environment_note(self) -> str:
@@ -521,12 +529,18 @@ class Schedule(Policies):
         self.overridden = differing or None
 
     def detach_from_code(self) -> None:
-        """Make the schedule user-managed; sync then rejects its definition. Saves nothing."""
+        """Turn a schedule from code into one that users manage. Saves nothing.
+
+        A later sync rejects a definition in code that has the same key.
+        """
         self.defined_in, self.left_code_at, self.overridden = "", None, None
 
     @property
     def waits_for_code(self) -> bool:
-        """Return whether the state is unchanged since the schedule was removed from the code."""
+        """Return whether the schedule left the code, and its state has not changed since.
+
+        Such a schedule stays paused, even if its pause had an end time.
+        """
         left, since = self.left_code_at, self.state_at
         return left is not None and (since is None or since <= left)
 
@@ -550,7 +564,10 @@ class Schedule(Policies):
         return pgettext("state", "removed") if is_removed else self.get_state_display()
 
     def pause_ended_at(self, now: datetime) -> datetime | None:
-        """Return the end of a timed pause that is over, although no node has resumed it yet."""
+        """Return ``paused_until`` if it has passed but no node has resumed the schedule yet.
+
+        Otherwise, return None.
+        """
         end: datetime | None = self.paused_until if self.state == self.State.PAUSED else None
         return end if end is not None and end <= now and not self.waits_for_code else None
 
@@ -568,9 +585,11 @@ class Schedule(Policies):
         return is_paused and self.left_code_at is not None and self.state_at == self.left_code_at
 
     def in_words(self) -> str:
-        """Describe the times and their end, and the parents if they are loaded. No query.
+        """Describe in words when the schedule runs, without a query.
 
-        Invalid times are returned as they are stored.
+        The text includes the end date or run limit, and the schedules that trigger this one if
+        ``distcron_parents`` is loaded. If the timing is invalid, return the stored cron expression
+        or the schedule type.
         """
         if self.distcron_parents is None:
             return self._times_in_words()
@@ -595,7 +614,10 @@ class Schedule(Policies):
         return render_key(self.concurrency_key, self.job, given)
 
     def first_after(self, instant: datetime) -> datetime | None:
-        """Return the first scheduled time after ``instant`` within the bounds, or None."""
+        """Return the first scheduled time after ``instant``, or None if there is none.
+
+        The start date, the end date and ``max_runs`` apply.
+        """
         return time_rules.first_after(
             self.timetable(),
             instant,
@@ -616,10 +638,10 @@ class Schedule(Policies):
         return list(itertools.islice(predictions.Prediction(self), count))
 
     def planning_start(self, now: datetime, history: replanning.History | None = None) -> datetime:
-        """Return the time after which to plan, so that no scheduled time is used twice.
+        """Return the time after which to look for the next run, so that no time is used twice.
 
-        A row that was changed without ``save()`` is planned from the time of the change. Pass
-        the ``history`` of a batch to share one query among its schedules.
+        A row that was changed without ``save()`` continues from the time of the change. Pass the
+        ``history`` of a batch to share one query among its schedules.
         """
         is_one_off = self.kind == self.Kind.ONCE
         # Rows from loaddata or raw SQL have no planned_from. Plan them from now, or a one-off from
@@ -647,7 +669,7 @@ class Schedule(Policies):
         return True
 
     def replan(self, start: datetime, history: replanning.History | None = None) -> None:
-        """Set the PLAN_FIELDS for the occurrences after ``start``. Saves nothing."""
+        """Recompute the next run after ``start``, and the other PLAN_FIELDS. Saves nothing."""
         self.planned_from, self.next_run_at = start, None
         if self.state != self.State.PAUSED:
             self.paused_until = None
@@ -655,7 +677,7 @@ class Schedule(Policies):
             self.plan_next(self.planning_start(start, history))
 
     def plan_next(self, after: datetime) -> None:
-        """Set ``next_run_at`` and ``state`` of an unplanned schedule. Saves nothing.
+        """Set ``next_run_at`` to the first scheduled time after ``after``. Saves nothing.
 
         A schedule that cannot run becomes ``invalid``. One with no scheduled time left becomes
         ``exhausted``, unless it is manual.
@@ -672,7 +694,7 @@ class Schedule(Policies):
             self.state_reason = str(self.EXHAUSTED_REASON)
 
     def prepare_insert(self, now: datetime) -> None:
-        """Plan a new schedule. Saves nothing."""
+        """Compute the first run and the state of a new schedule. Saves nothing."""
         self.updated_at = now
         self.reactivate()
         start = replanning.initial_start(self, now)
@@ -687,9 +709,11 @@ class Schedule(Policies):
         history: replanning.History,
         calendar: Calendar | None = None,
     ) -> frozenset[str]:
-        """Replan an edit of the locked row if necessary, and return all fields to save.
+        """Prepare to save an edit, and return the names of all fields to write.
 
-        Pass the schedule's ``calendar`` if it has already been read in this transaction.
+        This increments the version, and recomputes the next run if the edit affects it. ``stored``
+        is the locked row, and ``names`` the edited fields, or None for all. Pass the schedule's
+        ``calendar`` if it has already been read in this transaction.
         """
         fields = set(names or EDITABLE_FIELDS)
         self.updated_at = now
@@ -763,7 +787,7 @@ class Schedule(Policies):
         return fields and fields | implied.keys()
 
     def _applied_to(self, stored: Schedule, fields: set[str]) -> Schedule:
-        """Return the row as it will be once ``fields`` are saved."""
+        """Return a copy of ``stored`` with this instance's values for ``fields``."""
         edited = copy.copy(stored)
         # Copy on_resume even if it is not saved, because a resume may override it without storing
         # it.

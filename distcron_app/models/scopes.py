@@ -14,7 +14,7 @@ SCOPE_BUCKETS = 256
 
 
 class ScopeLock(PrimaryModel):
-    """A row that is locked while claiming runs of any scope in its bucket."""
+    """A row that is locked to claim runs whose concurrency key hashes to its ``bucket``."""
 
     bucket = models.PositiveSmallIntegerField(primary_key=True)
 
@@ -26,6 +26,6 @@ class ScopeLock(PrimaryModel):
 
 
 def scope_bucket(concurrency_key: str) -> int:
-    """Return the bucket of a scope, from the key with its arguments filled in."""
+    """Return the ScopeLock bucket for a concurrency key whose arguments are filled in."""
     digest = hashlib.sha256(concurrency_key.encode()).digest()
     return int.from_bytes(digest[:4], "big") % SCOPE_BUCKETS

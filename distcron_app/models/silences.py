@@ -18,7 +18,8 @@ from distcron_app.models.schedules import Schedule
 class FailureKey(NamedTuple):
     """Identifies the failures of one job with one fingerprint, in all schedules.
 
-    ``target`` is defined in ``job_targets``.
+    ``target`` is the command, program or Celery task that a built-in job runs, and "" for other
+    jobs.
     """
 
     job: str

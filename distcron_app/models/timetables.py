@@ -33,10 +33,11 @@ def calendar_of(schedule: Schedule) -> tuple[int, UUID] | None:
 def timetable_of(
     columns: tuple[Any, ...], calendar: tuple[int, UUID] | None, action: str
 ) -> time_rules.Timetable:
-    """Return the timetable for TIMETABLE_FIELDS values and a calendar's id and revision.
+    """Return the cached timetable of a schedule, or raise TimetableError.
 
-    Results are cached, so polling does not rebuild known timetables. Raise TimetableError, which
-    names the invalid field.
+    ``columns`` has the values of TIMETABLE_FIELDS, ``calendar`` the holiday calendar's id and
+    revision, and ``action`` the ``calendar_action``. The cache keeps polling from rebuilding known
+    timetables. The error names the invalid field.
     """
     if calendar is None or action == "skip":
         return _base_timetable(columns)
@@ -44,7 +45,10 @@ def timetable_of(
 
 
 def skipped_days(calendar: tuple[int, UUID] | None, action: str) -> calendars.Exclusions | None:
-    """Return the days whose times stay in ``timetable_of()`` but do not run, if there are any."""
+    """Return the calendar's holidays if ``action`` skips runs on them, or else None.
+
+    ``timetable_of()`` still produces the times on those days, so the caller must skip them.
+    """
     return exclusions_of(*calendar) if calendar is not None and action == "skip" else None
 
 

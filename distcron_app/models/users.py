@@ -41,9 +41,10 @@ class _UserDescriptor(ForwardManyToOneDescriptor):  # type: ignore[type-arg]
 
 
 class UserKey(_ForeignKey):
-    """A foreign key that ignores the deletion of a tenant's user with the same ID.
+    """A foreign key to the user model that also works with tenants or several databases.
 
-    To migrations it is a plain ForeignKey.
+    Deleting a tenant's user does not affect rows that refer to a shared user with the same id. To
+    migrations it is a plain ForeignKey.
     """
 
     forward_related_accessor_class = _UserDescriptor
@@ -64,23 +65,30 @@ class UserKey(_ForeignKey):
 
 
 def other_user_alias() -> str | None:
-    """Return the users' database if a router has moved distcron's tables away from it."""
+    """Return the alias of the users' database, or None if distcron's tables are in it too."""
     return other_alias(settings.AUTH_USER_MODEL)
 
 
 def with_users(rows: models.QuerySet[M]) -> models.QuerySet[M]:
-    """Load the rows' users too. In a separate database, a row's user may no longer exist."""
+    """Make ``rows`` load their users, by a join or from the users' separate database.
+
+    In a separate database, a row's user may no longer exist.
+    """
     return rows.prefetch_related("user") if other_user_alias() else rows.select_related("user")
 
 
 def detach_key(key: Any) -> None:
-    """Keep the schema and Django's deletions from following a key into another database."""
+    """Remove the constraint and ``on_delete`` of a foreign key into another database."""
     key.db_constraint = False
     key.remote_field.on_delete = models.DO_NOTHING
 
 
 def detach_from_users() -> None:
-    """Replace the constraints and ``on_delete`` of the models' keys with a signal receiver."""
+    """Set up the foreign keys to users for a user table that is in another database.
+
+    The keys lose their constraints and ``on_delete``. Instead, a signal receiver deletes a deleted
+    user's API tokens and clears the user from audit entries.
+    """
     for name in ("ApiToken", "AuditEntry"):
         detach_key(apps.get_model("distcron", name)._meta.get_field("user"))
     # A proxy of the user model sends its own signals. It may be defined later, such as in an admin

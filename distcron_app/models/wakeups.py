@@ -69,12 +69,12 @@ _changes: ContextVar[Changes | None] = ContextVar("distcron_changes", default=No
 
 
 def wake_nodes_on_commit(using: str | None = None) -> None:
-    """Announce a change to every node."""
+    """Wake the nodes after the commit, so that they see a change before their next poll."""
     on_commit(_wake_nodes, using)
 
 
 def wake_host_on_commit(using: str | None = None) -> None:
-    """Wake this host's sleeping nodes after the commit. Awake nodes see it when they poll."""
+    """Wake this host's sleeping nodes after the commit. Awake nodes find changes by polling."""
     if connections[using or db_alias()].get_autocommit():
         _wake_host()
         return
@@ -95,7 +95,10 @@ def reported_by_caller() -> Iterator[Changes]:
 
 
 def read_delay() -> datetime | None:
-    """Return ``delayed_until()`` for the stored nodes, or None if they cannot be read."""
+    """Return the time until which a change must wait for a sleeping node, or None.
+
+    This applies ``delayed_until()`` to the stored nodes. The result is None if they cannot be read.
+    """
     if wakeup_pipes.can_wake_host():
         return None
     try:

@@ -32,18 +32,21 @@ class Limits(NamedTuple):
 
     @classmethod
     def of(cls, schedule: object) -> Limits:
-        """Return the limits of a schedule or of its snapshot."""
+        """Return the limits of a Schedule, or of the ScheduleSnapshot of a claimed run."""
         return cls._make(getattr(schedule, name) for name in cls._fields)
 
 
 def describe_execution(limits: Limits, placement: Placement) -> dict[str, Any]:
-    """Return an attempt's limits and placement as the value to store in the run's details."""
+    """Return the value that describes a running attempt in the run's details.
+
+    It combines the attempt's ``limits`` with ``placement``, which says where the job executes.
+    """
     awaited = list(placement.waits_for[:_MAX_AWAITED])
     return limits._asdict() | placement._replace(waits_for=awaited)._asdict()
 
 
 def record_executions(executions: Mapping[int, dict[str, Any]], tokens: Tokens) -> None:
-    """Store the results of ``describe_execution``, by run id."""
+    """Store each result of ``describe_execution`` in the details of the run with that id."""
     add_details({pk: {EXECUTION: value} for pk, value in executions.items()}, tokens)
 
 

@@ -54,7 +54,7 @@ _FINISH_FIELDS = (
     "late",
     "progress_percent",
 )
-# How deeply a JSON column may be nested.
+# The maximum nesting depth that MariaDB and MySQL accept in a JSON column.
 _MARIADB_DEPTH = 31
 _MYSQL_DEPTH = 100
 _NOW = DatabaseNow()
@@ -214,7 +214,10 @@ def _write_outcomes(reports: Sequence[Finished]) -> dict[int, Accepted]:
 
 
 def _store_committed_output(reports: Sequence[Finished]) -> frozenset[int]:
-    """Store the output of runs whose success is already committed, and return their ids."""
+    """Store the output of transactional runs, which have committed their own success.
+
+    Return the ids of those that are indeed stored as succeeded.
+    """
     if not reports:
         return frozenset()
     accepted = frozenset(lock_owned(tokens_of(reports), ["succeeded"]))

@@ -18,7 +18,7 @@ from distcron_app.models import Attempt, Run, RunOutput
 def store_output(
     rows: Iterable[RunOutput], fields: Sequence[str] = ("output", "traceback")
 ) -> None:
-    """Insert or replace the given text fields of each run's output row."""
+    """Insert the RunOutput rows, or update ``fields`` of those that already exist."""
     for batch in batches(rows, _text_length):
         unique = None if connection.vendor == "mysql" else ["run"]
         RunOutput.objects.bulk_create(

@@ -23,7 +23,10 @@ def tokens_of(reports: Collection[Finished]) -> dict[int, tuple[int, str]]:
 
 
 def lock_owned(tokens: Mapping[int, tuple[int, str]], states: list[str]) -> list[int]:
-    """Lock the runs that are in one of ``states`` under exactly these tokens; return their ids."""
+    """Lock the runs that are in one of ``states`` and still owned, and return their ids.
+
+    ``tokens`` maps each run id to the (fencing token, owner token) that the run must have.
+    """
     if connection.vendor != "postgresql":
         return list(lock_owned_rows(tokens, states))
     rows: QuerySet[Run] = (

@@ -70,10 +70,10 @@ def add_details(details: Mapping[int, dict[str, Any]], tokens: Tokens) -> None:
 
 
 def record_late_starts(starts: Mapping[int, datetime], tokens: Tokens) -> None:
-    """Move each attempt's start to the time at which its job began. This is idempotent.
+    """Correct ``started_at`` for jobs that began later than their recorded start.
 
-    Successful runs are updated too, because a transactional run has already committed its own
-    success.
+    ``starts`` maps run ids to the actual times. This is idempotent. Successful runs are updated
+    too, because a transactional run has already committed its own success.
     """
     with atomic():
         owned = lock_owned(tokens, [Run.State.RUNNING, Run.State.SUCCEEDED])
@@ -88,7 +88,7 @@ def record_late_starts(starts: Mapping[int, datetime], tokens: Tokens) -> None:
 
 
 def record_timeout_exceeded(tokens: Tokens) -> None:
-    """Set ``over_limit_at`` to the current time."""
+    """Record in ``over_limit_at`` that these runs have just exceeded their timeout."""
     with atomic():
         running = _lock_running(tokens, tokens)
         Run.objects.filter(pk__in=running).update(over_limit_at=DatabaseNow())

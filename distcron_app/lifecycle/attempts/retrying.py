@@ -57,10 +57,10 @@ def queue_retries(reports: Sequence[Finished]) -> dict[int, datetime]:
 
 
 def _superseded(runs: Iterable[Run]) -> set[int]:
-    """Return the runs with ``retry_stops_at_next`` during which a scheduled time has passed.
+    """Return the ids of the runs whose retries ``retry_stops_at_next`` rules out.
 
-    The schedule's newest run shows this. ``next_run_at`` does not, because it advanced when that
-    time was skipped.
+    That is so if a scheduled time has passed since the run first started. The schedule's newest run
+    shows this. ``next_run_at`` does not, because it advanced when that time was skipped.
     """
     ids = [
         run.pk

@@ -23,7 +23,8 @@ from distcron_app.models import (
     Schedule,
 )
 
-# A run's own copy of a snapshot field takes precedence over its schedule's current value.
+# The ScheduleSnapshot fields that a run stores itself. They are read from the run, because the
+# schedule may have been edited since the run was created.
 _FROM_RUN = tuple(name for name in ScheduleSnapshot._fields if hasattr(Run, name))
 _FROM_SCHEDULE = {
     name: column
@@ -59,7 +60,10 @@ def claimed_runs(rows: RunQuerySet) -> list[ClaimedRun]:
 
 
 def to_claimed_runs(runs: Iterable[Run]) -> list[ClaimedRun]:
-    """Convert runs whose schedules are loaded, using at most two queries."""
+    """Convert Run rows to ClaimedRun objects, using at most two queries.
+
+    The rows' schedules must already be loaded.
+    """
     runs = list(runs)
     parents = parent_runs(runs)
     earlier = _newest_attempts([run.pk for run in runs if _has_ended_attempts(run)])

@@ -1,6 +1,7 @@
 """Claim due schedules on any database, with a few statements per batch.
 
-The schedules are locked and read, ``admission`` decides, and the results are written in bulk.
+The schedules are locked and read, ``admission`` decides whether each run starts, waits or is
+skipped, and the results are written in bulk.
 """
 
 from __future__ import annotations
@@ -63,7 +64,10 @@ _Occurrence = tuple[int, datetime]
 
 @dataclasses.dataclass(slots=True, kw_only=True)
 class _Claim:
-    """A decision and its locked schedule. ``fencing_token`` is the new one."""
+    """A node's Decision about a due schedule, with the values of the locked schedule row.
+
+    ``fencing_token`` is already incremented.
+    """
 
     decision: Decision
     schedule: ScheduleSnapshot
@@ -120,7 +124,10 @@ def claim(decisions: Sequence[Decision], node_id: UUID, *, may_start: bool) -> C
 
 
 def _lock_unchanged(decisions: Collection[Decision]) -> dict[int, _Claim]:
-    """Lock the available schedules, and return those unchanged since the node read them."""
+    """Lock the schedules, and return those that are unchanged since the node read them.
+
+    Rows that another transaction has locked are skipped.
+    """
     by_id = {decision.schedule_id: decision for decision in decisions}
     columns = (*_GUARD_COLUMNS, *_COUNTER_COLUMNS, *SNAPSHOT_COLUMNS, *OVERLAP_FIELDS)
     selected = (
@@ -156,7 +163,10 @@ def _overlap_policy(*values: Any) -> Schedule:
 
 
 def _count_open_runs(claims: Mapping[int, _Claim]) -> set[int]:
-    """Set ``existing`` on the claims whose scope may have open runs, and return their ids."""
+    """Count the open runs that may overlap each claim, and store them in ``existing``.
+
+    Return the ids of the schedules that were counted: those with open runs or a concurrency key.
+    """
     ids = {pk for pk, each in claims.items() if each.decision.concurrency_key}
     with connection.cursor() as cursor:
         for batch in batches(claims.keys() - ids):
@@ -169,7 +179,7 @@ def _count_open_runs(claims: Mapping[int, _Claim]) -> set[int]:
 
 
 def _admit(claim: _Claim, row: PlannedRow, now: datetime) -> Admission:
-    if row.reason:  # decided by the planner
+    if row.reason:  # the planner has already chosen to skip or catch up this run
         action: OverlapAction = "queue" if row.reason == Run.Reason.CATCH_UP else "skip"
         return Admission(action, row.reason, row.details)
     admission = admit(claim.policy, claim.existing, due_at=row.due_at, now=now)
@@ -295,10 +305,10 @@ class NewRun(NamedTuple):
 
 
 def insert_occurrences(runs: Iterable[NewRun]) -> dict[int, NewRun]:
-    """Insert the runs whose occurrence has none yet, and return them by id.
+    """Insert the runs whose scheduled time has no run yet, and return them by id.
 
-    The caller must have locked their schedules. That excludes concurrent claims, so an existing
-    occurrence was claimed before an edit moved ``next_run_at`` back.
+    The caller must have locked their schedules. That excludes concurrent claims, so any existing
+    run was claimed before an edit moved ``next_run_at`` back.
     """
     wanted = {(run.schedule_id, run.scheduled_at.astimezone(UTC)): run for run in runs}
     # Insert in key order, because two batches that insert in different orders deadlock on InnoDB.

@@ -54,10 +54,10 @@ def claim_queued(
 ) -> Claimed:
     """Claim queued runs. ``owner_tokens`` maps their ids to new owner tokens, in claim order.
 
-    A run stays queued while its scope or its backfill is at the concurrency limit. A run delayed by
-    start jitter gets its overlap decision only now, and is skipped if the schedule was paused
-    meanwhile. Other scheduled runs wait for the resume. Scopes and schedules are locked first, as
-    in ``claim``, so each function sees the other's runs.
+    A run stays queued while its schedule, concurrency key or backfill is at its limit. A run
+    delayed by start jitter gets its overlap decision only now, and is skipped if the schedule was
+    paused meanwhile. Other scheduled runs wait for the resume. Keys and schedules are locked first,
+    as in ``claim``, so each function sees the other's runs.
 
     The node has no lock or slot for the run ids in ``only_if_active``. Those runs are never
     claimed, but get their overlap decision if another run blocks them.
@@ -93,7 +93,10 @@ def claim_queued(
 def _count_others(
     candidates: Sequence[Any], schedules: Mapping[int, Schedule]
 ) -> dict[Scope, OpenRuns]:
-    """Count only the open runs that can affect the candidates, since a backlog has no bound."""
+    """Count the open runs that may block the queued runs in ``candidates``.
+
+    Runs that cannot affect them are not counted, because a backlog can be of any size.
+    """
     limited = [
         each
         for each in candidates
@@ -111,7 +114,10 @@ def _count_others(
 
 
 class _Batch:
-    """Decides on locked runs in order. Each decision takes the earlier ones into account."""
+    """Decides whether to claim, skip or leave each queued run of a locked batch.
+
+    Each decision takes the earlier ones into account.
+    """
 
     def __init__(
         self,
@@ -224,7 +230,7 @@ def _to_skipped_run(run: Run, schedule: Schedule) -> SkippedRun:
 
 
 def _lock_schedules(schedule_ids: Collection[int | None]) -> dict[int, Schedule]:
-    """Lock the available schedules in key order."""
+    """Lock the schedules in primary key order, skipping locked rows where that is supported."""
     rows = (
         Schedule.objects.select_for_update(skip_locked=_can_skip_locked())
         .filter(pk_in([pk for pk in schedule_ids if pk is not None]))

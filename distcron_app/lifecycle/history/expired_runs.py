@@ -49,7 +49,7 @@ _PARTITION_DROP_MARGIN = timedelta(days=1)
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Search(abc.ABC):
-    """A query for the runs of some schedules that exceed one limit."""
+    """A query for the runs of some schedules that exceed one retention limit."""
 
     schedule_ids: Sequence[int]
     states: tuple[str, ...]
@@ -66,7 +66,7 @@ class Search(abc.ABC):
         return 0
 
     def find(self, limit: int) -> dict[int, str]:
-        """Return up to ``limit`` runs, as the ids and versions that ``delete_runs`` takes."""
+        """Return up to ``limit`` expired runs, as the ids and row versions for ``delete_runs``."""
         while True:
             # Read more rows than the limit, because protected runs are kept and must not use it up.
             size = limit + 2 * len(self.protected)
@@ -115,8 +115,9 @@ class _ByAge(Search):
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class _ByCount(Search):
-    """Ranks a sample of the runs, because ranking a long backlog for each batch is too slow.
+    """Finds the runs beyond the newest ``count`` of each schedule.
 
+    It ranks only a sample of the runs, because ranking a long backlog for each batch is too slow.
     Any sample is safe: a run that has ``count`` newer runs in the sample is over the limit. The
     sample is large enough to contain ``limit`` expired runs, even if it also contains every run
     that is kept.
@@ -143,10 +144,11 @@ class _ByCount(Search):
 def next_schedules(
     after: int, limits: PruneOptions | None = None, *, shard: Shard = SINGLE_SHARD
 ) -> tuple[Sequence[int], int | None]:
-    """Return the shard's next schedule ids, and the next ``after`` or None at the end.
+    """Return the next schedule ids to prune, and the ``after`` for the following call.
 
-    The ids are a range that starts at the next schedule with runs, so deleted schedules are
-    included. Probing unused ids is cheaper than selecting the distinct ids in the history.
+    That value is None at the end. ``shard`` selects this node's share of the ids. The ids are a
+    range that starts at the next schedule with runs, so deleted schedules are included. Searching
+    unused ids is cheaper than selecting the distinct ids in the history.
     """
     if limits is not None and limits.schedule_id is not None:
         return [limits.schedule_id], None
@@ -181,9 +183,9 @@ def searches(ids: Sequence[int], limits: PruneOptions | None = None) -> Iterator
 
 
 def count_expired(ids: Sequence[int], limits: PruneOptions) -> tuple[int, int]:
-    """Count the expired runs of these schedules, and the protected ones among them.
+    """Count these schedules' expired runs, and those of them that foreign keys protect.
 
-    A run over two limits is counted once.
+    A run that exceeds two retention limits is counted once.
     """
     total = protected = 0
     now, since = database_now(), NotificationLook.objects.unscanned_since()

@@ -75,7 +75,10 @@ def delete_one_offs(ids: Collection[int], expired: ScheduleQuerySet) -> list[str
 
 
 def _unprotected(one_offs: ScheduleQuerySet) -> ScheduleQuerySet:
-    """Leave out the one-offs that are protected, or whose history is."""
+    """Exclude the one-offs that a project's foreign key keeps from being deleted.
+
+    The key may protect the schedule itself, one of its runs or its daily totals.
+    """
     kept: set[int] = set()
     for model, path in ((Schedule, "pk"), (Run, "schedule"), (RunDay, "schedule")):
         if has_relations(model):
@@ -86,7 +89,10 @@ def _unprotected(one_offs: ScheduleQuerySet) -> ScheduleQuerySet:
 
 
 def _is_older(retention: Retention) -> Q:
-    """Return the condition that the one-off's time, last edit and runs are all beyond the limit."""
+    """Return the condition that a one-off is older than ``retention`` allows.
+
+    Its scheduled time, its last edit and all its runs must be that old.
+    """
     is_kept = Q(state__in=Run.OPEN_STATES)
     for states, days, _count in retention.by_states:
         is_recent = Q(finished_at__gte=DatabaseNow(-timedelta(days=days))) if days else Q()

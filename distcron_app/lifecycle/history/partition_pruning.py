@@ -29,7 +29,7 @@ from distcron_app.lifecycle.history.retention import default_retention, schedule
 from distcron_app.models import NotificationLook, Run
 from distcron_app.models.relations import referenced_ids
 
-# A partition with more runs to retain is pruned row by row instead.
+# A partition that has more runs to retain than this is pruned row by row, not dropped.
 _MAX_RETAINED_RUNS = 10_000
 # The number of blocks (4 GiB) that one roll-up transaction reads. A step of this size holds back
 # vacuum for seconds, and writes one row per schedule and day.
@@ -214,7 +214,10 @@ def _detached_partitions() -> dict[Partition, int]:
 
 
 def _roll_up_step(partition: Partition) -> int:
-    """Roll up the next blocks, drop the table after the last, and return the percentage done."""
+    """Add a detached partition's next blocks to the daily totals; return the percent done.
+
+    After the last block, the table is dropped.
+    """
     name = partition.name
     with atomic(), connection.cursor() as cursor:
         lock_partitioning(cursor)

@@ -43,7 +43,7 @@ _LOCK_TIMEOUT = "2s"
 _RETRY_DELAY_SECONDS = 1.0
 _LOCK_FAILURES = ("55P03", "40P01")  # lock_not_available, deadlock_detected
 _INTERACTIVE_TRIES = 30
-# Arbitrary numbers; see lock_partitioning().
+# The key of the advisory lock in lock_partitioning(). The numbers are arbitrary.
 _ADVISORY_LOCK_KEY = (0x6463, 0x7072)
 # Tables that have a foreign key to the unpartitioned runs table.
 REFERENCING_TABLES = [Attempt._meta.db_table, RunOutput._meta.db_table]
@@ -51,7 +51,10 @@ REFERENCING_TABLES = [Attempt._meta.db_table, RunOutput._meta.db_table]
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Partition:
-    """Runs with ``start`` <= scheduled_at < ``end``. ``rows`` is PostgreSQL's estimate."""
+    """One partition of the runs table, with the runs of ``start`` <= scheduled_at < ``end``.
+
+    ``rows`` is PostgreSQL's estimate.
+    """
 
     name: str
     start: datetime

@@ -1,8 +1,8 @@
-"""Delete runs beyond their retention, adding them to the daily totals in the same transaction.
+"""Delete runs beyond their retention, adding them to the daily totals in one transaction.
 
-Only occurrences that cannot be claimed again are deleted: those before the schedule's
-``next_run_at``, except its latest. Nodes may prune concurrently; they skip each other's locked
-rows.
+A scheduled run is deleted only if its time cannot be claimed again: it must lie before the
+schedule's ``next_run_at``, and must not be the schedule's latest. Nodes may prune concurrently;
+they skip each other's locked rows.
 """
 
 # ruff: noqa: S608 - the statements contain only constants and integers
@@ -35,9 +35,9 @@ _RELATED_TABLES = [model._meta.db_table for model in (Attempt, RunOutput, ChainS
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Pruned:
-    """The number of runs that one step deleted.
+    """The result of one ``prune()`` call: how many runs it deleted, and where to continue.
 
-    Pass ``after`` to the next step. It is None once all schedules have been visited.
+    Pass ``after`` to the next call. It is None once all schedules have been visited.
     """
 
     count: int
@@ -72,7 +72,10 @@ def count_prunable(limits: PruneOptions | None = None) -> int:
 
 
 def count_prunable_and_protected(limits: PruneOptions | None = None) -> tuple[int, int]:
-    """Return how many expired runs pruning would delete, and how many the project protects."""
+    """Return how many expired runs pruning would delete, and how many it would have to keep.
+
+    A run is kept if a foreign key of the project's own models protects it.
+    """
     counts = []
     after: int | None = 0
     while after is not None:
@@ -107,7 +110,7 @@ def delete_runs(candidates: Mapping[int, str]) -> int:
 
 
 def _lock(cursor: CursorWrapper, ids: Collection[int]) -> list[tuple[int, str]]:
-    """Lock the runs that are still finished, and return their ids and versions."""
+    """Lock the runs that are still finished, and return their ids with ``RUN_VERSION``."""
     features = connection.features
     lock = "FOR UPDATE" if features.has_select_for_update else ""
     skip = "SKIP LOCKED" if features.has_select_for_update_skip_locked else ""

@@ -60,7 +60,7 @@ def indexed_cursor() -> Iterator[CursorWrapper]:
 
 
 def runs_by(index: str, alias: str = "r") -> str:
-    """Return the runs table, with an index hint on MySQL."""
+    """Return the runs table for a FROM clause, forcing the use of ``index`` on MySQL."""
     hint = f" FORCE INDEX ({index})" if connection.vendor == "mysql" else ""
     return f"distcron_run AS {alias}{hint}"
 
@@ -79,10 +79,11 @@ def has_state(states: Iterable[str]) -> str:
 
 
 def is_unclaimable() -> str:
-    """Exclude each schedule's latest occurrence, and those at or after ``next_run_at``.
+    """Return the SQL condition for runs whose deletion cannot make a time run twice.
 
-    A stale claim fails the ``next_run_at`` check regardless of pruning. The latest occurrence is
-    needed to replan a schedule that was changed without ``save()``.
+    It keeps each schedule's latest scheduled run, and those at or after ``next_run_at``. A stale
+    claim of an earlier time fails the ``next_run_at`` check regardless of pruning. The latest run
+    is needed to find the next one for a schedule that was changed without ``save()``.
     """
     # Use scalar subqueries, because EXISTS may be planned as a join with the whole history. The
     # outer subquery is NULL if the schedule was deleted.
@@ -97,9 +98,9 @@ def is_unclaimable() -> str:
 
 
 def roll_up_sql(table: str, condition: str = "TRUE") -> str:
-    """Return an upsert for the runs in ``table`` that match ``condition``.
+    """Return SQL that adds the runs in ``table`` matching ``condition`` to the daily totals.
 
-    It writes in key order, so that concurrent pruners cannot deadlock.
+    The upsert writes in key order, so that concurrent pruners cannot deadlock.
     """
     vendor = connection.vendor
     seconds = _SECONDS[vendor]
@@ -123,7 +124,10 @@ def roll_up_sql(table: str, condition: str = "TRUE") -> str:
 
 
 def record_successes_sql(partition: str) -> str:
-    """Return an upsert of each schedule's last success in a partition. It adds no counts."""
+    """Return SQL that copies each schedule's last success in a partition to the daily totals.
+
+    It adds no counts.
+    """
     zeros = ", ".join("0" for _name in (*_SUMS, "longest_seconds"))
     return f"""
         INSERT INTO distcron_runday ({_COLUMNS})

@@ -38,7 +38,11 @@ class Retention:
 
     @property
     def by_states(self) -> tuple[tuple[tuple[str, ...], int, int], ...]:
-        """(states, days, count) for ordinary runs, and for failed or lost runs."""
+        """The limits for each group of final states, as (states, days, count).
+
+        The first group has succeeded, skipped and cancelled runs, and the second failed and lost
+        ones.
+        """
         return (
             (Run.ENDED_STATES, self.days, self.succeeded),
             (Run.BROKEN_STATES, self.failed_days, self.failed),
@@ -46,7 +50,7 @@ class Retention:
 
     @property
     def is_unlimited(self) -> bool:
-        """Whether either group of runs is kept forever."""
+        """Whether the failures, or the other runs, have neither an age nor a count limit."""
         return any(not days and not count for _states, days, count in self.by_states)
 
 

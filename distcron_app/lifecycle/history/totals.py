@@ -26,7 +26,8 @@ from distcron_app.models.relations import unprotected
 
 WRITE_SECONDS = 5.0
 _STATES = ("succeeded", "failed", "cancelled", "lost", "skipped")
-# The start of the last, unbounded bucket. A quantile of this value is only a lower bound.
+# The start delay at which the histogram's last, unbounded bucket begins. A quantile that equals
+# this value is only a lower bound.
 MAX_LAG_MS = 2 ** (LAG_BUCKETS - 2)
 _COLUMNS = (*_STATES, *(f"lag_{number}" for number in range(LAG_BUCKETS)))
 _COLUMN_INDEXES = {name: place for place, name in enumerate(_COLUMNS)}
@@ -36,7 +37,7 @@ Period = RunTotal.Period
 # The length of each period.
 _MINUTES = {Period.MINUTE: 1, Period.HOUR: 60, Period.DAY: 24 * 60}
 _RETENTION = {Period.MINUTE: timedelta(hours=48), Period.HOUR: timedelta(days=14)}
-# The number of recent minutes that can still be counted in. Older events, delayed by a database
+# The number of recent minutes whose counts can still change. Older events, delayed by a database
 # outage, are counted in the oldest of these minutes.
 _OPEN_MINUTES = 60
 # A day's rows are merged only after this time, when no node writes to them any more.
@@ -119,7 +120,7 @@ def per_day(now: datetime, days: int = 371) -> list[Totals]:
 
 
 def count_successes(since: datetime) -> int:
-    """Return how many runs have succeeded since a minute of the last 48 hours."""
+    """Return how many runs have succeeded since ``since``, at most 48 hours ago."""
     rows = RunTotal.objects.filter(period=Period.MINUTE, start__gte=since)
     return int(rows.aggregate(count=Sum("succeeded"))["count"] or 0)
 
@@ -186,7 +187,7 @@ class NodeTotals:
         self._first_open = 0
 
     def begin(self, node_id: UUID) -> None:
-        """Count for ``node_id`` from now on."""
+        """Attribute all further counts to ``node_id``. Earlier counts keep the previous id."""
         self._roll_up()
         self._node_id = node_id
 
@@ -202,7 +203,7 @@ class NodeTotals:
         self._first_open = first
 
     def claimed(self, count: int, at: datetime) -> None:
-        """Count claims."""
+        """Record that the node claimed ``count`` runs, for ``claimed_last_hour()``."""
         minute = _minute_of(at)
         self._claimed[minute] = self._claimed.get(minute, 0) + count
 
@@ -224,7 +225,10 @@ class NodeTotals:
             self._counts_at(at)[_COLUMN_INDEXES[state]] += count
 
     def write(self, *, force: bool = False) -> None:
-        """Upsert the changed rows when due. After a DatabaseError, the next call retries."""
+        """Store the changed totals, at most every ``WRITE_SECONDS`` unless ``force`` is set.
+
+        After a DatabaseError, the next call retries.
+        """
         if not force and self._clock.monotonic() < self._write_at:
             return
         self._roll_up()
@@ -250,7 +254,7 @@ class NodeTotals:
         return counts
 
     def _roll_up(self) -> None:
-        """Add the pending counts to their minute, hour and day rows."""
+        """Add the counts since the last write to the minute, hour and day rows in memory."""
         pending, self._pending = self._pending, {}
         for minute, counts in pending.items():
             for period, length in _MINUTES.items():
@@ -260,7 +264,7 @@ class NodeTotals:
                 self._unwritten.add(key)
 
     def _evict_closed(self) -> None:
-        """Drop the periods that ended before the oldest open minute from memory."""
+        """Drop from memory the periods that are too old to receive further counts."""
         newest = max(minute for _node, _period, minute in self._rows)
         self._first_open = max(self._first_open, newest - _OPEN_MINUTES)
         self._rows = {

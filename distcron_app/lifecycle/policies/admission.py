@@ -27,7 +27,10 @@ COUNT_FIELDS = ("runs_planned", "next_run_at", "state", "state_reason")
 
 
 class Admission(NamedTuple):
-    """The decision on a run. If it ``replaces`` others, pass its scope to ``replace_runs()``."""
+    """The decision whether a run starts, waits or is skipped, and the reason to store.
+
+    If ``replaces`` is true, the caller must pass the run's Scope to ``replace_runs()``.
+    """
 
     action: OverlapAction
     reason: str = ""
@@ -62,7 +65,11 @@ def count(
     next_run_at: datetime | None,
     state_reason: str,
 ) -> tuple[Any, ...]:
-    """Return the ``COUNT_FIELDS`` of an active schedule after these new scheduled runs."""
+    """Return an active schedule's new values for ``COUNT_FIELDS`` after it claims runs.
+
+    Each admission that is not a skip counts towards ``max_runs``. The schedule is finished if that
+    limit is reached or no scheduled time remains.
+    """
     runs_planned += sum([each.action != "skip" for each in admissions])
     if next_run_at is None or runs_left(max_runs, runs_planned) == 0:
         # The reason stays lazy here, so that it is translated only once, when the batch is written.
@@ -71,9 +78,10 @@ def count(
 
 
 def uncount(skipped: Iterable[Run], now: datetime) -> None:
-    """Stop counting queued runs that this transaction skipped, after it has inserted any new ones.
+    """Give back to ``max_runs`` the queued scheduled runs that this transaction has skipped.
 
-    A schedule that had reached its limit continues after its last scheduled time.
+    Call this after inserting any new runs. A schedule that had reached its limit continues after
+    its last scheduled time.
     """
     counts = Counter(
         run.schedule_id for run in skipped if run.schedule_id and run.trigger == "timetable"

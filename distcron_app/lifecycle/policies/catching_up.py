@@ -1,4 +1,4 @@
-"""Mark the runs that overlapped only because several periods were executed back to back.
+"""Mark the runs that were skipped as overlapping only because of a catch-up or backfill.
 
 After an outage, a node makes the runs of an ordinary job wait for each other. It cannot do that for
 chained runs and for Celery or Django tasks, so their overlap policy skips them. The mark makes
@@ -29,13 +29,13 @@ def task_jobs() -> set[str]:
 
 
 def blockers_of(skipped: Iterable[SkippedRun]) -> dict[int, int | None]:
-    """Return the argument of ``mark_skips`` for the runs that a claim skipped."""
+    """Map the id of each run that was skipped as overlapping to the run that blocked it."""
     overlapped = (run for run in skipped if run.reason == Run.Reason.OVERLAP)
     return {run.run_id: (run.details or {}).get("blocked_by") for run in overlapped}
 
 
 def mark_skips(blockers: Mapping[int, int | None]) -> None:
-    """Set ``Run.CATCHING_UP`` in the details of the skipped runs to which it applies.
+    """Set ``Run.CATCHING_UP`` on the skipped runs that a catch-up or backfill blocked.
 
     ``blockers`` maps the id of each run that was skipped as overlapping to the id of the run that
     blocked it. Takes one query, plus one for each level of their chains and one to write.

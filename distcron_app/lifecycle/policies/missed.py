@@ -32,9 +32,10 @@ def mark_missed(decisions: Sequence[Decision], skipped: Iterable[SkippedRun]) ->
 
 
 def _marks(run: Run, kept_count: int) -> tuple[str, ...]:
-    """Return the keys to set in the details of a misfire under the default catch-up window.
+    """Return the keys that mark a misfire as lost work, or () if no work was lost unasked.
 
-    ``kept_count`` is the number of scheduled times that the same claim runs or queues.
+    This applies only to schedules with the default catch-up window. ``kept_count`` is the number of
+    scheduled times that the same claim runs or queues.
     """
     schedule, last = run.schedule, last_occurrence(run)
     assert schedule is not None  # noqa: S101 - the claim has locked it

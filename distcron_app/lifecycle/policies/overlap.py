@@ -1,4 +1,7 @@
-"""Overlap policies: start, queue or skip a run, depending on the open runs in its scope."""
+"""Overlap policies: start, queue or skip a run, depending on the other open runs.
+
+The runs that count are those in its scope: its schedule, or its concurrency key.
+"""
 
 from __future__ import annotations
 
@@ -73,8 +76,9 @@ class ScopeIndex:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class OpenRuns:
-    """Counts of a scope's open runs, excluding queued backfill runs and those held by a pause.
+    """The numbers of unfinished runs of a schedule or concurrency key.
 
+    Queued backfill runs, and runs that wait for a paused schedule to resume, are left out.
     ``executing`` (claimed or running) and ``backfilling`` are subsets of ``active``. ``blocked_by``
     is the id of the oldest active run, or else of the oldest waiting one.
     """
@@ -203,7 +207,10 @@ def _count_open_runs(
 def _counts(
     column: str, values: frozenset[Any], groups: tuple[_Group, ...]
 ) -> models.QuerySet[Any, Any]:
-    """Select each group from its own range of an index, to avoid reading other queued runs."""
+    """Return the query for ``_count_open_runs()``, as a UNION with one part per group.
+
+    Each part reads its own range of an index, which avoids reading other queued runs.
+    """
     parts = [
         _runs_of(group, column, values)
         .order_by()
@@ -238,7 +245,8 @@ def _runs_of(group: _Group, column: str, values: frozenset[Any]) -> RunQuerySet:
     return runs.filter(state=group)
 
 
-# Chained runs that are not claimed yet are replaced too.
+# The "replace" policy skips the runs that wait in the queue, and also chained runs that are not
+# claimed yet.
 _IS_REPLACEABLE = _IN_QUEUE | models.Q(
     state=Run.State.QUEUED, attempt=0, reason=Run.Reason.NONE, trigger=Run.Trigger.CHAIN
 )

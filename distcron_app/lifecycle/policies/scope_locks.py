@@ -15,8 +15,8 @@ from distcron_app.models import ScopeLock, scope_bucket
 def lock_scopes(keys: Collection[str], *, wait: bool = False) -> set[str]:
     """Lock concurrency keys until the transaction ends, and return those that were locked.
 
-    Call this before locking any schedule. Keys held by others are skipped unless ``wait`` is set.
-    Takes no query without keys, and one unless a row is missing or held.
+    Call this before locking any schedule. Keys that another transaction has locked are skipped
+    unless ``wait`` is set. Takes no query without keys, and one unless a row is missing or locked.
     """
     buckets = {key: scope_bucket(key) for key in keys if key}
     if not buckets:

@@ -1,1 +1,1 @@
-"""Settle the runs that a fault or a deploy has left behind."""
+"""Repair or end the runs that a crash, a clock error or a deployment has left behind."""

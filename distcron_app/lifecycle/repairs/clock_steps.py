@@ -31,7 +31,10 @@ def last_occurrence(run: Run) -> datetime:
 
 
 def schedules_ahead(now: datetime) -> ScheduleQuerySet:
-    """Return the schedules that were planned or decided at a time that is still to come."""
+    """Return the schedules whose last run or planning time is wrongly in the future.
+
+    That happens if they were written while the database clock was ahead.
+    """
     limit = now + CLOCK_TOLERANCE
     # decided_at also finds a skipped range of times that began in the past but was recorded in the
     # future.
@@ -116,9 +119,10 @@ def _may_have_pruned_runs(schedule: Schedule, now: datetime) -> bool:
 
 
 def _jumped_to(schedule: Schedule, now: datetime) -> date:
-    """Return the last day of the skipped range that covers the next scheduled time.
+    """Return the day to which the clock jumped, or today if there is no sign of a jump.
 
-    Nothing ran before that day. Return today if there is no such range.
+    That is the last day of the skipped range that covers the next scheduled time. Nothing ran
+    before that day.
     """
     upcoming = schedule.first_after(now)
     covering = schedule.runs.filter(scheduled_at__lte=upcoming).order_by("-scheduled_at").first()
@@ -126,7 +130,10 @@ def _jumped_to(schedule: Schedule, now: datetime) -> date:
 
 
 def _reopen_skipped(schedule: Schedule, now: datetime) -> None:
-    """Delete the misfire rows after ``now``, and shorten a span that reaches beyond it."""
+    """Remove the records of missed runs for times after ``now``, so that those times run.
+
+    A skipped range that reaches beyond ``now`` is shortened.
+    """
     skipped = Run.objects.filter(_TOO_LATE, schedule=schedule)
     unprotected(skipped.filter(scheduled_at__gt=now)).delete()
     run = skipped.filter(scheduled_at__lte=now).order_by("-scheduled_at").first()

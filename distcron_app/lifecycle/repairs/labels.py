@@ -1,4 +1,7 @@
-"""Runs of an ENVIRONMENT label that is no longer in use; see ``notifications.handover``."""
+"""Release the runs of an ENVIRONMENT name that is no longer in use.
+
+See ``notifications.handover``.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from distcron_app.models import Run
 
 
 def remove_label(name: str, since: datetime) -> None:
-    """Clear the label on its open runs and on those that ended at or after ``since``.
+    """Clear the environment ``name`` from open runs, and from those that ended since ``since``.
 
     Any environment can then handle these runs.
     """

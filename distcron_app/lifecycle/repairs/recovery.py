@@ -96,8 +96,8 @@ def recover(
     """Recover a batch of runs from dead or stopped nodes.
 
     Claimed runs are requeued. Running ones are requeued if ``can_recover``, and otherwise marked as
-    lost. The node is already fenced and can start nothing more. Its late outcome is still accepted
-    for a lost run, but not once another attempt has begun.
+    lost. The database already refuses any further start by that node. Its late outcome is still
+    accepted for a lost run, but not once another attempt has begun.
 
     ``still_executing`` receives {run id: fencing token} for the running runs of dead nodes, and
     returns the ids to leave alone.
@@ -117,7 +117,10 @@ def recover(
 
 
 def adopt(runs: Sequence[ClaimedRun], node_id: UUID) -> None:
-    """Move running runs that were not recovered to the new id of their node."""
+    """Assign a node's running runs to the new id under which it has registered again.
+
+    Runs that were recovered in the meantime are left alone.
+    """
     tokens = {run.run_id: (run.fencing_token, run.owner_token) for run in runs}
     with atomic():
         running = lock_available(Run.objects.filter(pk__in=tokens, state=Run.State.RUNNING))
@@ -302,9 +305,10 @@ def _deadline_start(run: Run, schedule: Schedule) -> datetime:
 
 
 def recover_untracked(node_id: UUID, known: Collection[int], older_than: timedelta) -> Recovered:
-    """Recover runs that the database assigns to this node but that are not in ``known``.
+    """Recover the runs that the database assigns to this node, but that it does not know.
 
-    A COMMIT whose reply was lost can take effect even after ``committed_claims`` found nothing.
+    ``known`` has the ids of the node's runs. Others can exist because a claim's COMMIT, whose reply
+    was lost, can take effect even after ``committed_claims`` found nothing.
     """
     owned = _owned(node_id, older_than)
     if not owned.exists():
@@ -325,7 +329,10 @@ def _recover_abandoned(runs: QuerySet[Run], ids: Sequence[int]) -> Recovered:
 
 
 def _recover_part(rows: Sequence[Run]) -> Recovered:
-    """Recover runs of dead nodes, with an error if their node was killed while it drained."""
+    """Recover a group of runs whose node died.
+
+    If that node was killed while draining, the run's error says so.
+    """
     nodes = Node.objects.killed_while_draining().filter(pk__in={run.node_id for run in rows})
     killed = set(nodes.values_list("pk", flat=True))
     recovered = Recovered()
@@ -347,7 +354,10 @@ def _recover_runs(
     detail: str,
     fencing_token: int | None = None,
 ) -> Recovered:
-    """Requeue or end the runs. Setting ``fencing_token`` also rejects late outcomes."""
+    """Requeue interrupted runs, or end those that may not be repeated in ``final_state``.
+
+    If ``fencing_token`` is given, ended runs get it, so that their late outcomes are rejected.
+    """
     now = database_now()
     limits = _max_recoveries(rows)
     requeued: list[int] = []

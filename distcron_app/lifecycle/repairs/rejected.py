@@ -1,4 +1,4 @@
-"""Settle runs whose ordinary write the database rejects, for example because of its encoding."""
+"""End runs whose normal write the database rejects, for example because of its encoding."""
 
 from __future__ import annotations
 

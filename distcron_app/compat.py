@@ -1,6 +1,6 @@
-"""The names of earlier releases, which all keep working.
+"""Backward compatibility: keep the module, member and argument names of earlier releases.
 
-An old import path raises a DeprecationWarning. Old names of members and arguments are silent,
+An old import path emits a DeprecationWarning. Old names of members and arguments are silent,
 because Django and test runners inspect every attribute of a class.
 """
 
@@ -168,7 +168,10 @@ RENAMED = {
 
 
 def _write_claims(queryset: Any, claimed: Any, batch_size: int) -> None:
-    """Store the next run, counters and state of claimed schedules, without counting as an edit."""
+    """Store the next run, counters and state of claimed schedules, without counting as an edit.
+
+    This implements the removed method ``ScheduleQuerySet.write_claims()``.
+    """
     columns = ["next_run_at", "fencing_token", "runs_planned", "state", "state_reason"]
     queryset._plain().bulk_update(claimed, columns, batch_size)
 
@@ -208,7 +211,10 @@ RENAMED_MEMBERS: dict[str, dict[str, str | Callable[..., Any]]] = {
 
 
 def old_members(cls: type[T]) -> type[T]:
-    """Give a class its ``RENAMED_MEMBERS``. The old name of a field also works as an argument."""
+    """Decorate a class so that the old names in ``RENAMED_MEMBERS`` keep working.
+
+    The old name of a field also works as a constructor argument.
+    """
     is_tuple = issubclass(cls, tuple)
     fields = getattr(cls, "_fields" if is_tuple else "__dataclass_fields__", ())
     arguments = {}

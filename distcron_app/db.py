@@ -51,9 +51,9 @@ def is_separate() -> bool:
 
 
 def other_alias(label: str) -> str | None:
-    """Return a model's database alias if a router has moved distcron's tables elsewhere.
+    """Return the alias of the model ``label`` if it is not in distcron's separate database.
 
-    Return None if the model shares their database, or if they are in ``default``.
+    Return None if the model shares that database, or if distcron's tables are in ``default``.
     """
     if is_separate() and (alias := _ask_routers(label)) != db_alias():
         return alias
@@ -61,7 +61,7 @@ def other_alias(label: str) -> str | None:
 
 
 def database_option() -> str:
-    """Return what to append to a command such as ``migrate`` so that it reaches the tables."""
+    """Return " --database ALIAS" for commands in hints, or "" for the default database."""
     return f" --database {shlex.quote(db_alias())}" if is_separate() else ""
 
 
@@ -86,9 +86,10 @@ def _reserving(block: transaction.Atomic, alias: str) -> Iterator[None]:
 
 
 def reserve_write(using: str | None = None) -> None:
-    """In a transaction on SQLite, wait for the write lock. Call this before the first read.
+    """On SQLite, take the write lock for the current transaction, waiting if necessary.
 
-    A deferred transaction that has read fails at once if another connection is writing.
+    Call this before the first read. A transaction that has already read cannot wait for the lock,
+    and fails at once if another connection is writing.
     """
     wrapper = connections[using or db_alias()]
     driver = wrapper.connection

@@ -266,7 +266,7 @@ class StaleVersion(DistcronError):
 
 
 class CannotRevert(DistcronError):
-    """The previous values are no longer valid or no longer known."""
+    """A change cannot be reverted, because the previous values are invalid or unknown."""
 
 
 class ChainCycle(DistcronError):
@@ -328,7 +328,10 @@ class ScheduleBusy(DistcronError):
     """A run is active, and the overlap policy does not allow another."""
 
     def __init__(self, label: str, blocked_by: int, other: str = "") -> None:
-        """``other`` names the blocking schedule, if it is another with the same concurrency key."""
+        """Describe the schedule ``label`` as blocked by the run with the id ``blocked_by``.
+
+        ``other`` names that run's schedule, if it is a different one with the same concurrency key.
+        """
         text = _("Schedule %(label)r: busy, blocked by run %(run)s.")
         if other:
             text = _("Schedule %(label)r: busy, blocked by run %(run)s of %(other)r.")

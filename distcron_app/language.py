@@ -41,7 +41,11 @@ def site_language() -> str:
 
 
 def own_language(language: str = "") -> str:
-    """Return the given or active language if it has a catalogue, else the default or English."""
+    """Return the language in which distcron shows its own text.
+
+    That is ``language`` or the active one if distcron is translated into it. Otherwise it is
+    LANGUAGE_CODE if that is translated, or else English.
+    """
     language = language or translation.get_language() or ""
     if not language or language.startswith("en") or _overrides_need_site_language():
         return language
@@ -72,7 +76,11 @@ def in_site_language() -> contextlib.AbstractContextManager[None]:
 
 @in_own_language()
 def gettext(message: str) -> str:
-    """Translate a word that Django's catalogues also have, for use outside the dashboard."""
+    """Translate a word in ``own_language()``, for use outside the dashboard.
+
+    Use this for words that Django's catalogues also have, which Django would otherwise translate
+    into a language that distcron's other text lacks.
+    """
     return translation.gettext(message)
 
 
@@ -82,7 +90,7 @@ def _own_text(text: _StrPromise) -> str:
 
 
 gettext_lazy = cast("Callable[[str], _StrPromise]", lazy(gettext, str))
-# Each call of lazy() builds a class of about 30 kB, so all names share this one.
+# Each call of lazy() builds a class of about 30 kB, so all month and weekday names share this one.
 _own_text_lazy = lazy(_own_text, str)
 MONTHS, MONTHS_3, WEEKDAYS, WEEKDAYS_ABBR = (
     {number: _own_text_lazy(name) for number, name in names.items()}
@@ -91,9 +99,10 @@ MONTHS, MONTHS_3, WEEKDAYS, WEEKDAYS_ABBR = (
 
 
 def _overrides_need_site_language() -> bool:
-    """Return whether a project's own dashboard template needs the site's language.
+    """Return whether a project's overridden dashboard templates need the site's language.
 
-    That is so if URLs have language prefixes, because its links would get the wrong prefix.
+    That is so if URLs have language prefixes, because links in those templates would otherwise get
+    the wrong prefix.
     """
     folders = (folder for engine in settings.TEMPLATES for folder in engine.get("DIRS", ()))
     if not _has_overrides(*folders):

@@ -20,14 +20,14 @@ from typing import Any
 # holds one of Python's import locks can wait this long. Python resolves a deadlock among its own
 # locks, but not one that includes ``_first_use``.
 _WAIT_SECONDS = 5.0
-# preload() skips these. Nodes and their workers use them only through ordinary imports at the top
-# of a module, never through a deferred one.
+# Module prefixes that preload() skips. Nodes and their workers use these modules only through
+# ordinary imports at the top of a module, never through a deferred one.
 _NOT_FOR_NODES = (
     *(f"distcron_app.{name}." for name in ("admin", "checks", "forms", "transfer", "views")),
     "wcwidth.",
 )
-# preload() skips these unless Redis is used. They import redis-py, which takes a tenth of a node's
-# start-up time.
+# Module prefixes that preload() skips unless Redis is used. These modules import redis-py, which
+# takes a tenth of a node's start-up time.
 _FOR_REDIS = (
     *(
         f"distcron_app.locks.{name}."
@@ -46,9 +46,9 @@ _declared: set[str] = set()
 
 
 class Deferred:
-    """Stands in for what ``load()`` returns, and forwards calls and attribute access to it.
+    """A lazy proxy that forwards calls and attribute access to the result of ``load()``.
 
-    As a class attribute it is invisible: reading it gives the real object.
+    If it is stored as a class attribute, reading that attribute gives the real object.
     """
 
     __slots__ = ("_deferred_load",)
@@ -82,10 +82,10 @@ class Deferred:
 
 
 def deferred(path: str) -> Any:
-    """Return a stand-in for ``"package.module"`` or ``"package.module:name"``.
+    """Return a proxy that imports ``"package.module"`` or ``"package.module:name"`` on use.
 
-    Prefer the module. A stand-in for a name can be called or be a class attribute, but does not
-    work as a constant, or in ``isinstance()`` and ``except``.
+    Prefer the module. A proxy for a name can be called or be a class attribute, but does not work
+    as a constant, or in ``isinstance()`` and ``except``.
     """
     module, _, name = path.partition(":")
     _declared.add(module)
@@ -95,7 +95,7 @@ def deferred(path: str) -> Any:
 
 
 def resolve(value: Any) -> Any:
-    """Return the object that a stand-in stands for, and any other value unchanged."""
+    """Return the real object behind a Deferred proxy, and any other value unchanged."""
     return value._deferred_load() if isinstance(value, Deferred) else value
 
 

@@ -22,7 +22,7 @@ def has_private(owner: object, *names: str) -> bool:
 
 @functools.cache
 def warn_missing(api: str) -> None:
-    """Log, once per process, that a feature uses its fallback."""
+    """Log, once per process, that a private API is missing and a fallback is used instead."""
     logger.warning("private_api_missing api=%s see=docs/internals/patches.md", api)
 
 

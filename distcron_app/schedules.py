@@ -448,7 +448,7 @@ def _fields(entry: Entry, job_names: _JobNames) -> dict[str, Any]:
 
 
 def _plain(options: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return the options as the values of an export document."""
+    """Convert options to the plain values that an exported schedule document would have."""
     fields = {
         name: str(value) if isinstance(value, tzinfo | Promise) else value
         for name, value in option_values(options).items()

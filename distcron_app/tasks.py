@@ -54,7 +54,11 @@ def _execute(task: Any, run_id: int, owner_token: str) -> str:
 
 
 def _return(task: Any, run_id: int, *, is_certain: bool) -> str:
-    """Put a message back for the workers of another deployment, a limited number of times."""
+    """Requeue a message that may belong to another deployment using the same queue.
+
+    ``is_certain`` says whether that is known. After a limited number of tries, the message is
+    dropped and "" is returned.
+    """
     returns = task.request.retries
     queue = _bound_queue(task) or (task.request.delivery_info or {}).get("routing_key")
     if is_certain and returns % _QUICK_RETURNS == 0:

@@ -22,7 +22,7 @@ from distcron_app.models import Schedule
 def check_environments(
     app_configs: Sequence[AppConfig] | None, **kwargs: Any
 ) -> list[CheckMessage]:
-    """Report the restrictions in the settings and in code."""
+    """Report limits to environments in the settings or in code, if ENVIRONMENT is not set."""
     if not _is_unnamed():
         return []
     messages = [
@@ -45,7 +45,10 @@ def check_environments(
 def check_stored_environments(
     app_configs: Sequence[AppConfig] | None, databases: Sequence[str] | None = None, **kwargs: Any
 ) -> list[CheckMessage]:
-    """Report the restrictions in the database, for ``migrate`` and ``check --database``."""
+    """Report stored schedules that are limited to environments, if ENVIRONMENT is not set.
+
+    This runs for ``migrate`` and ``check --database``.
+    """
     if not databases or not _is_unnamed() or Schedule.objects.db not in databases:
         return []
     if not _has_column():

@@ -60,7 +60,8 @@ ALIAS_IGNORED = "distcron.W015"
 
 _REDIS_CACHE = "django_redis.cache.RedisCache"
 _CLUSTER_FACTORY = "distcron_app.locks.cluster.ClusterConnectionFactory"
-# Up to this socket timeout, a hung Redis delays a loop iteration by about one second.
+# Warn about a Redis socket timeout above this. Up to this value, a hung Redis delays an iteration
+# of the scheduler loop by only about one second.
 _TIMEOUT_LIMIT_SECONDS = 1.0
 # A lease is renewed every third of its TTL.
 _RENEWALS_PER_TTL = 3
@@ -125,9 +126,10 @@ def _check_ttl(config: Config) -> Iterator[CheckMessage]:
 
 
 def _check_lock_database(config: Config) -> Iterator[CheckMessage]:
-    """Check the database of levels that use database locks, without querying it.
+    """Check, without a query, that LOCK_DATABASE can hold the locks that need it.
 
-    The built-in "critical" level is simply not offered if the database has no session locks.
+    If the default database has no session locks, that is not an error for the built-in "critical"
+    level, which is then simply not offered.
     """
     alias = config.lock_database
     if alias not in settings.DATABASES:
@@ -158,8 +160,8 @@ def _check_lock_database(config: Config) -> Iterator[CheckMessage]:
 
 def _check_directory(config: Config) -> Iterator[CheckMessage]:
     if problem := directory_problem(config.lock_path):
-        # Only warn about the default directory. The project did not choose it, and an error would
-        # block the project's other commands.
+        # A problem with the default directory is only a warning. The project did not choose that
+        # directory, and an error would block the project's other commands.
         level = Error if config.lock_directory else Warning
         yield level(
             _("DISTCRON['LOCK_DIRECTORY']: %(problem)s. File locks will not work.")

@@ -37,7 +37,10 @@ def check_django_tasks(
 
 @register("distcron")
 def check_huey_tasks(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> list[CheckMessage]:
-    """Report jobs that are Huey tasks, as Info rather than Warning since that may be intended."""
+    """Report jobs that are Huey tasks, whose runs succeed as soon as the task is enqueued.
+
+    The message is Info rather than Warning, since that may be intended.
+    """
     return [
         Info(
             _("Job %r is a Huey task, so its runs succeed once the task is enqueued.") % job.name,

@@ -115,7 +115,10 @@ def _clean_webhook(path: str, name: str, options: Mapping[str, Any]) -> Channel:
 
 
 def _service_option(path: str, options: Mapping[str, Any], option: str, service: str) -> str:
-    """Return an option that one format requires and no other accepts."""
+    """Return the value of ``option``, which only the webhook format ``service`` takes.
+
+    Raise ConfigurationError if that format lacks the option, or if another format has it.
+    """
     value = options.get(option)
     if options.get("format") != service:
         if option in options:

@@ -21,7 +21,7 @@ def get_config() -> Config:
 
 
 def get_valid_config() -> Config:
-    """Return the settings, with defaults in place of invalid ones.
+    """Return the settings, or the defaults if a value is invalid, without raising an error.
 
     This is for pages that must work in order to report the invalid settings.
     """

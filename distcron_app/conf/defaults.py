@@ -66,7 +66,8 @@ class Config:
     celery_app: str = ""
     # Queues whose runs are sent to the Celery queue of the same name instead of run by a node.
     celery_queues: tuple[str, ...] = ()
-    # Resend a run that Celery has not started after this time, since brokers can lose messages.
+    # A run that Celery has not started after this time is sent again, since brokers can lose
+    # messages.
     celery_resend_seconds: int = 900
     # Names or patterns of the Celery tasks and Django tasks that schedules may send.
     celery_tasks: tuple[str, ...] = ()
@@ -145,7 +146,8 @@ class Config:
     notify_gather_seconds: int = 60
     # A schedule is blocked once this many runs in a row could not start; 0 disables the check.
     blocked_after_skips: int = 3
-    # Dead man's switch: a URL that the fleet pings at this interval, and URLs by schedule key.
+    # Dead man's switch: the nodes request ping_url every ping_seconds. ping_schedules has the URLs
+    # for single schedules, by key.
     ping_url: str = dataclasses.field(default="", repr=False)
     ping_seconds: int = 60
     ping_schedules: tuple[tuple[str, str], ...] = dataclasses.field(default=(), repr=False)
@@ -198,7 +200,7 @@ class Config:
 
     @property
     def strict_levels(self) -> list[str]:
-        """Return the levels at which nothing starts without its lock."""
+        """Return the lock levels whose runs must wait if their lock backend is unavailable."""
         return [name for name, parts in self.levels.items() if not STRICT_PARTS.isdisjoint(parts)]
 
     @property
@@ -213,7 +215,7 @@ class Config:
 
     @property
     def resolving_channels(self) -> set[str]:
-        """Return the channels whose alerts stay open until they are resolved."""
+        """Return the names of the PagerDuty channels, whose alerts stay open until resolved."""
         return {channel.name for channel in self.notify_channels if channel.format == "pagerduty"}
 
     def allowed_delay_seconds(self, grace_seconds: float | None = None) -> float:

@@ -35,16 +35,17 @@ class Environment(NamedTuple):
 
     @property
     def stamp(self) -> str:
-        """Return the name as it is stored with alerts."""
+        """Return the name, shortened to fit the columns that store it with alerts and nodes."""
         return self.name[:STAMP_LENGTH]
 
     def binding(self, environments: str, *, is_restricted: bool) -> str | None:
-        """Return the ``requested_in`` value that keeps a new run in this environment, or None.
+        """Return the environment name to which a new run must be tied, or None if there is none.
 
-        ``environments`` is the schedule's field. The result is None if that field already limits
-        the schedule to this environment. It is also None for a schedule that runs here, unless the
-        project ``is_restricted``: ENVIRONMENT is then only a label, which may differ between
-        servers.
+        The result is stored as ``requested_in``. ``environments`` is the schedule's field, and the
+        result is None if that already limits the schedule to this environment. It is also None for
+        a schedule that runs here if ``is_restricted`` is false, meaning that neither the project
+        nor any schedule lists environments. ENVIRONMENT is then only a label, which may differ
+        between servers.
         """
         if not self.runs(environments):
             return self.name
@@ -95,7 +96,7 @@ def environments_problem(names: Iterable[str]) -> str:
 
 
 def unnamed_problem() -> str:
-    """Return why a restriction cannot be applied by a process whose environment has no name."""
+    """Return the error message for a limit to environments while ENVIRONMENT is not set."""
     return _("DISTCRON['ENVIRONMENT'] is not set to a valid environment name.")
 
 

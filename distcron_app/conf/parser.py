@@ -31,7 +31,7 @@ _CHOICES = {
 
 
 _FIELDS = {field.name.upper(): field for field in dataclasses.fields(Config)}
-# (minimum, maximum), in the unit of the setting.
+# The minimum and maximum of each numeric setting, in the setting's own unit.
 _RANGES: dict[str, tuple[float, float]] = {
     "LOCK_TTL_SECONDS": (1, 3600),
     "NODE_LEASE_SECONDS": (1, 3600),
@@ -149,7 +149,7 @@ def _clean_scalar(key: str, value: Any) -> Any:
 
 
 def consistency_errors(config: Config) -> list[ConfigurationError]:
-    """Return the errors that are checked on the complete configuration."""
+    """Return the errors that involve several settings, or that have rules of their own."""
     errors = []
     if config.reserved_slots >= config.slots:
         errors.append(

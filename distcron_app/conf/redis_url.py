@@ -46,8 +46,8 @@ def reject_url_as_alias(key: str, value: object) -> None:
 def _is_valid(url: str) -> bool:
     try:
         parts = urlsplit(url)
-        # Ask redis-py only about a URL with options or an unusual scheme, because it is slow to
-        # import.
+        # redis-py is slow to import, so use its parser only for a URL with options or an unusual
+        # scheme.
         if parts.query or not url.startswith(("redis://", "rediss://", "unix://")):
             redis_connection.parse_url(url)  # type: ignore[no-untyped-call]
         elif parts.scheme != "unix":

@@ -31,7 +31,10 @@ def in_site(name: str) -> Iterator[None]:
 
 
 def admin_sites() -> list[str]:
-    """Return the names of the mounted admin sites: the current one, then those with distcron."""
+    """Return the names of the mounted admin sites, in order of preference for links.
+
+    The site of ``in_site()`` comes first, and then the sites that have distcron's models.
+    """
     names: list[str] = get_resolver(get_urlconf()).app_dict.get("admin", [])
     if len(names) < 2:
         return list(names)

@@ -25,7 +25,8 @@ _SYNONYMS = {
     "RECIPIENTS": "NOTIFY",
     "RETENTION_DAYS": "KEEP_DAYS",
 }
-# Options that are set on each schedule, with the name of their field.
+# Options that users may mistake for settings, although they are set on each schedule. Each maps to
+# the name of its field.
 _SCHEDULE_OPTIONS = {
     "LOCK_LEVEL": "lock_level",
     "MAX_ATTEMPTS": "max_attempts",
@@ -38,8 +39,8 @@ _SCHEDULE_OPTIONS = {
     "TIMEZONE": "timezone",
     "TIME_ZONE": "timezone",
 }
-# These get no suggestion. Each is one letter away from a setting, but is just as likely to mean a
-# different one.
+# These unknown keys get no suggestion. Each is one letter away from a setting, but is just as
+# likely to mean a different one.
 _AMBIGUOUS = frozenset({"PING_SCHEDULE", "PING_URLS", "REDIS_URLS"})
 
 

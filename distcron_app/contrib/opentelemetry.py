@@ -61,7 +61,7 @@ class OpenTelemetryMiddleware:
 
     @staticmethod
     def task_finished(run: Run, report: Finished) -> None:
-        """Record a sent task's outcome as a child of the span that sent it."""
+        """Record the outcome of a Celery or Django task, as a child of the span that sent it."""
         sent = SentTask.from_result(run.result)
         key = run.schedule.key if run.schedule else run.schedule_name
         span = trace.get_tracer("distcron", __version__).start_span(

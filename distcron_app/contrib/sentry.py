@@ -56,7 +56,7 @@ class SentryMiddleware:
 
     @staticmethod
     def task_finished(run: Run, report: Finished) -> None:
-        """Complete the check-in of an attempt that sent a task."""
+        """Complete the Sentry check-in of an attempt, now that the task it sent has ended."""
         if run.schedule is None or not sentry_sdk.get_client().is_active():
             return
         if schedule := monitored_schedule(run.schedule.key, run.pk):

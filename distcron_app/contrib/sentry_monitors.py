@@ -37,7 +37,8 @@ def monitored_schedule(key: str, run_id: int) -> Schedule | None:
         return None
     interval = schedule.interval_seconds if schedule.kind == Schedule.Kind.INTERVAL else None
     if interval and interval < _MIN_INTERVAL_SECONDS:
-        # Only the first started run of each window checks in. All nodes agree on which that is.
+        # Sentry limits the rate of check-ins, so only the first started run in each window of
+        # _WINDOW_SECONDS checks in. All nodes agree on which run that is.
         at = run.scheduled_at
         start = at - timedelta(seconds=at.second % _WINDOW_SECONDS, microseconds=at.microsecond)
         earlier = scheduled.filter(schedule=schedule, scheduled_at__gte=start, scheduled_at__lt=at)

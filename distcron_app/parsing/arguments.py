@@ -16,9 +16,10 @@ from distcron_app.parsing.numbers import AmbiguousNumber, parse_boolean, parse_i
 
 
 def parse_argument(kind: str, text: str, default_zone: tzinfo) -> object | None:
-    """Return the JSON value for a parameter of ``kind``, or None if no parser reads the text.
+    """Convert typed text to the JSON value for a job parameter, or return None if it fails.
 
-    Arguments are stored and displayed as JSON, so a point is always a decimal point.
+    ``kind`` is the name of the parameter's type, such as "int" or "date". Arguments are stored and
+    displayed as JSON, so a point is always a decimal point.
     """
     parsers: dict[str, Callable[[], object]] = {
         "bool": lambda: parse_boolean(text),
@@ -37,7 +38,7 @@ def parse_argument(kind: str, text: str, default_zone: tzinfo) -> object | None:
 
 
 def ambiguity(kind: str, text: str) -> str:
-    """Return why a number that was typed in a form has two readings, or "".
+    """Return an error message if a number that was typed in a form is ambiguous, or "".
 
     In a language with a decimal comma, the point of ``1.500`` may separate thousands.
     """

@@ -26,9 +26,9 @@ from distcron_app.parsing.flag_columns import BadFlag, holiday_flags, refuse_unk
 from distcron_app.timetable.events import FIRST_YEAR, LAST_YEAR, MAX_DATES, Event, Listing
 from distcron_app.timetable.typography import plain_text
 
-MAX_LINE = 2000  # characters
+MAX_LINE = 2000  # the maximum length of a line, in characters
 MAX_CELLS = 200_000
-MAX_SIZE = 2_000_000  # characters
+MAX_SIZE = 2_000_000  # the maximum size of the text, in characters
 MAX_SKIPPED = 200  # With more lines than this that have no date, the text is not a list of dates.
 _MAX_NOTES = 10
 
@@ -55,7 +55,8 @@ _SHORT_DATE = re.compile(
     rf"(?:{_MONTH}\.? )?(?P<day>\d\d?)(?:(?:st|nd|rd|th)? {_MONTH}|\b)",
     re.I,
 )
-# Headings are compared without separators, so "HolidayDate" equals "holiday_date".
+# Patterns for the heading of each kind of column. Headings are compared without separators, so
+# "HolidayDate" equals "holiday_date".
 _HEADINGS = {
     "first": r"(holiday)?(dates?|tanggal|tgl)(libur)?|(start|first|begin)(date|day)?|from|dari"
     r"|(tanggal)?(mulai|awal)",
@@ -199,8 +200,8 @@ def _apply_flags(rows: list[_Row], header: _Header | None) -> tuple[list[_Row], 
                 kept = [row.without(index) for row in rows if flags.get(row.number, True)]
                 return kept, len(rows) - len(kept)
         names = columns.get(header.name, {}) if header and header.name is not None else {}
-        # Reject an unknown yes/no column only if some days have no name. A table that names every
-        # day lists only holidays, whatever its other columns say.
+        # Reject a yes/no column of unknown meaning only if some days have no name. A table that
+        # names every day lists only holidays, whatever its other columns say.
         if sum(bool(name.strip("0123456789.")) for name in names.values()) < len(dated):
             for index, cells in columns.items():
                 refuse_unknown_flags(cells, is_first=index == 0)
@@ -289,7 +290,8 @@ def _read_cell(cell: str, order: DateOrder | None) -> Event | None:
     if (to := _RANGE.match(rest)) and (end := split_date(rest[to.end() :], order=order)):
         last, rest = end
     rest = "" if MIDNIGHT.fullmatch(rest) else rest
-    # An unfinished range or a time of day must not end up in the name.
+    # Reject the cell if an unfinished range or a time of day follows the date. That text would
+    # otherwise become the holiday's name.
     if re.match(rf"\w| \d\d?[:.]\d\d| ?{_TO} ?\d+(?:$|[-/.])|[-/.]\d", rest):
         raise _not_a_date(cell)
     if _starts_with_another_day(rest, last):

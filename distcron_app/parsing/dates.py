@@ -81,9 +81,10 @@ def parse_date(value: object, *, order: DateOrder | None = None) -> date:
 
 
 def split_date(text: str, *, order: DateOrder | None = None) -> tuple[date, str] | None:
-    """Return the date at the start of cleaned text and the rest, or None if there is no date.
+    """Split the date off the start of ``text``, and return it with the rest, or None.
 
-    Raise ValueError if the date is ambiguous, does not exist or contradicts its weekday.
+    ``text`` must be trimmed and single-spaced. Raise ValueError if the date is ambiguous, does not
+    exist or contradicts its weekday.
     """
     weekday = _WEEKDAY.match(text)
     found = _match_date(text[weekday.end() :] if weekday else text, order)
@@ -94,7 +95,10 @@ def split_date(text: str, *, order: DateOrder | None = None) -> tuple[date, str]
 
 
 def implied_order(text: str) -> set[DateOrder]:
-    """Return the orders that the dates in a text prove, as ``17/08/2027`` proves day first."""
+    """Return the day/month orders that the dates in a text prove.
+
+    For example, ``17/08/2027`` proves "dmy".
+    """
     return {
         "dmy" if int(first) > 12 else "mdy"
         for first, _separator, second, year in _YEAR_LAST.findall(text)

@@ -101,9 +101,9 @@ def to_utc(value: datetime, default_zone: tzinfo) -> datetime:
 
 
 def match_time(text: str, *, after_date: bool = False) -> time | None:
-    """Return the time of day that cleaned text names, or None. Raise ValueError for a bad zone.
+    """Parse ``text`` as a time of day, or return None. Raise ValueError for a bad zone.
 
-    Bare digits that could be a year or an amount count only ``after_date``.
+    Bare digits that could be a year or an amount are accepted only if ``after_date`` is true.
     """
     match = _TIME.fullmatch(_NAMED_TIMES.get(text.lower(), text))
     if match is None or not (after_date or _is_clearly_a_time(match)):

@@ -107,7 +107,8 @@ def _sum_parts(text: str, *, point_is_decimal: bool) -> Decimal:
         # In Indonesian, "hr" is also short for "hari" (day).
         if name == "hr" and (get_language() or "").startswith("id"):
             raise _ambiguous(text, f"{amount} hari", f"{amount} jam")
-        # Units must descend: in "5m 30d" the writer cannot have meant minutes and days.
+        # Require the units to go from large to small. In "5m 30d", for example, the writer cannot
+        # have meant minutes and days.
         if name not in _UNITS or _UNITS[name] >= previous:
             raise _invalid(text)
         previous = _UNITS[name]

@@ -60,7 +60,8 @@ def holiday_flags(
 def refuse_unknown_flags(cells: Mapping[int, str], *, is_first: bool) -> None:
     """Raise BadFlag for a yes/no column of unknown meaning that says no for some lines.
 
-    Those lines may not be holidays, and must not be imported unnoticed.
+    Those lines may not be holidays, and must not be imported unnoticed. ``is_first`` says whether
+    this is the table's first column, which may just number the rows.
     """
     if is_first and list(cells.values()) == [str(index) for index in range(len(cells))]:
         return  # the column only numbers the rows: 0, 1, ...

@@ -25,7 +25,7 @@ def read_datetime(text: str) -> datetime:
 
 
 def read_instant(text: str, default_zone: tzinfo) -> datetime:
-    """Return the result of ``parse_instant`` if the year is plausible. Raise ValueError."""
+    """Parse a date and time into UTC. Raise ValueError, also for an implausible year."""
     read_datetime(text)
     return parse_instant(text, default_zone)
 

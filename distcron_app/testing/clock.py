@@ -111,6 +111,6 @@ def _plan_from(schedules: ScheduleQuerySet, start: datetime) -> None:
         schedule.reactivate()
         schedule.replan(start - TICK)
         plan = {name: getattr(schedule, name) for name in PLAN_FIELDS}
-        # Use a plain queryset, so that this is not an edit: the version stays, and no dropped time
-        # is recorded.
+        # Use a plain queryset, so that this does not count as an edit. The version stays the same,
+        # and no skipped run is recorded for a time that was due.
         QuerySet(Schedule).filter(pk=schedule.pk).update(**plan)

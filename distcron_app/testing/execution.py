@@ -44,12 +44,17 @@ def execute(assignment: Assignment, context: JobContext) -> tuple[Outcome, BaseE
         )
     error = raised[0] if raised else None
     if error is not None and not isinstance(error, Exception | SystemExit):
-        raise error  # Ctrl-C and pytest.fail() are meant for the test runner.
+        # Ctrl-C and pytest.fail() are meant for the test runner, so do not treat them as the job's
+        # failure.
+        raise error
     return outcome, error
 
 
 def without_redis() -> contextlib.AbstractContextManager[object]:
-    """Keep ``lock()`` and wake-up messages away from the project's Redis."""
+    """Return a context manager that replaces the Redis lock backend with the memory one.
+
+    This keeps ``lock()`` and wake-up messages away from the project's Redis.
+    """
     if get_config().effective_lock_backend != "redis":
         return contextlib.nullcontext()
     return override_settings(
@@ -77,9 +82,10 @@ def _in_transaction() -> list[BaseDatabaseWrapper]:
 
 @contextlib.contextmanager
 def _surviving_errors(connection: BaseDatabaseWrapper) -> Iterator[None]:
-    """Roll back the block only if a database error has broken the test's transaction.
+    """Keep the test's transaction usable if the job breaks it with a database error.
 
-    This cannot use ``atomic()``, inside which a job's ``atomic(durable=True)`` would fail.
+    The block is rolled back to a savepoint only in that case. This cannot use ``atomic()``, inside
+    which a job's ``atomic(durable=True)`` would fail.
     """
     savepoint = connection.savepoint()
     yield

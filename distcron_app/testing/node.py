@@ -140,8 +140,8 @@ class _InlineNode:
             # Renew the lease, because a job may have moved the clock past its end.
             nodes.heartbeat(self._config, self.id, nodes.NodeStats())
             self._finish_tasks()
-            # Use a new sweeper each time, so that it does not prune. Report no database uptime, so
-            # that it sends no alerts.
+            # Create a new Sweeper each time, so that it never gets to prune the history. Pass a
+            # database uptime of 0, so that it sends no alerts.
             sweeper = Sweeper(config=self._config, clock=self._clock)
             while (swept := sweeper.sweep(self.id, (), database_up_seconds=0)).has_backlog:
                 pass
@@ -151,7 +151,11 @@ class _InlineNode:
                 return
 
     def next_events(self) -> Iterator[datetime]:
-        """Yield the next time of each kind of event that makes work due."""
+        """Yield the next times at which work may become due.
+
+        These are the next scheduled run, the next queued run, and the next end of a pause or of
+        maintenance mode.
+        """
         events: dict[str, QuerySet[Any]] = {
             "next_run_at": self._selected.here().filter(state=Schedule.State.ACTIVE),
             "paused_until": Schedule.objects.here(),

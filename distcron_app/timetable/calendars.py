@@ -25,7 +25,8 @@ ACTIONS = ("skip", "next", "previous")
 MAX_SHIFT_DAYS = 366  # an occurrence with no allowed day within this distance is skipped
 
 _DAY = timedelta(days=1)
-_SEARCH_LIMIT = timedelta(days=50 * 366)  # the same as for cron expressions
+# Searches give up after 50 years, as they do for cron expressions.
+_SEARCH_LIMIT = timedelta(days=50 * 366)
 # These bounds keep the search from overflowing the datetime range.
 _EARLIEST = datetime(60, 1, 1, tzinfo=UTC)
 _LATEST = datetime(9940, 1, 1, tzinfo=UTC)
@@ -113,7 +114,7 @@ class Exclusions:
 
 
 class _DateRanges:
-    """An immutable index of date ranges."""
+    """An immutable index of date ranges, for finding the range that contains a day."""
 
     __slots__ = ("_firsts", "_latest_ending")
 
@@ -199,11 +200,14 @@ class Excluding(Timetable):
                 yield at, reason
 
     def _days(self, day: date, sign: int) -> Iterator[date]:
-        """Yield the days with occurrences beyond ``day``, later for sign 1, earlier for -1."""
+        """Yield the days with occurrences after ``day`` if ``sign`` is 1, or before it if -1."""
         return (found for found in self._candidates(day, sign) if self._occurrences_on(found))
 
     def _candidates(self, day: date, sign: int) -> Iterator[date]:
-        """Yield the allowed days beyond ``day`` that may have occurrences, in order."""
+        """Yield the allowed days that may have occurrences, moving away from ``day``.
+
+        ``sign`` is 1 to search forward and -1 to search backward.
+        """
         last = min(max(day + sign * _SEARCH_LIMIT, _EARLIEST.date()), _LATEST.date())
         if self._shift == sign and not self.exclusions.allows(day):
             # The search starts on an excluded day. Occurrences of the excluded days that follow
@@ -239,9 +243,9 @@ class Excluding(Timetable):
         return self._nearest_allowed(day, self._shift) if self._shift else None
 
     def _nearest_allowed(self, day: date, sign: int) -> date | None:
-        """Return the nearest allowed day beyond ``day``, or None if it is too far away.
+        """Return the nearest allowed day after ``day`` if ``sign`` is 1, or before it if -1.
 
-        The search covers MAX_SHIFT_DAYS days.
+        Return None if there is none within MAX_SHIFT_DAYS days.
         """
         for distance in range(1, MAX_SHIFT_DAYS + 1):
             if self.exclusions.allows(day + sign * distance * _DAY):
@@ -249,7 +253,10 @@ class Excluding(Timetable):
         return None
 
     def _first_beyond(self, day: date, sign: int) -> datetime | None:
-        """Return the nearest occurrence of the timetable whose local day is beyond ``day``."""
+        """Return the wrapped timetable's nearest occurrence on a local day other than ``day``.
+
+        ``sign`` is 1 to search forward and -1 to search backward.
+        """
         midnight = day + _DAY if sign > 0 else day
         first, last = self._midnight_bounds(midnight)
         at: datetime | None
@@ -265,7 +272,7 @@ class Excluding(Timetable):
         return at
 
     def _occurrences_on(self, day: date) -> list[datetime]:
-        """Return the occurrences of one local day in order, those moved there included."""
+        """Return the sorted occurrences of a local day, including those moved to that day."""
         found = self._cache.get(day)
         if found is None:
             found = sorted(set(self._unmoved(day)) | set(self._moved(day)))
@@ -296,7 +303,7 @@ class Excluding(Timetable):
                 yield EPOCH + timedelta(seconds=found, microseconds=at.microsecond)
 
     def _base_occurrences(self, first: date, last: date) -> list[datetime]:
-        """Return the timetable's own occurrences of the local days first..last."""
+        """Return the occurrences on the local days ``first`` to ``last``, ignoring holidays."""
         start = EPOCH + timedelta(seconds=self._midnight_bounds(first)[0]) - MICROSECOND
         end = EPOCH + timedelta(seconds=self._midnight_bounds(last + _DAY)[1])
         return [
@@ -315,7 +322,10 @@ class Excluding(Timetable):
         return at.astimezone(zone(self.exclusions.timezone)).time()
 
     def _midnight_bounds(self, day: date) -> tuple[int, int]:
-        """Return the first and last UTC second at which the local day begins."""
+        """Return the earliest and latest Unix time at which the local day begins.
+
+        They differ only if a DST change repeats midnight.
+        """
         wall = (day - _NAIVE_EPOCH.date()).days * 86_400
         return zone_walk.utc_bounds(self.exclusions.timezone, wall)
 

@@ -30,10 +30,11 @@ _PATH_OR_OPTION = re.compile(r"(?:^|\s)(?:[.~]*/|--|\$\{?)[A-Za-z]|\w\.(?:sh|py|
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CrontabLine:
-    """A line that is neither blank, a comment nor a variable. ``command`` may be empty.
+    """A job line of a crontab: not blank, a comment or a variable. ``command`` may be empty.
 
-    ``given`` holds the command's input, the text after percent signs. ``variables`` are those
-    set above the line. ``is_disabled`` marks a line that an earlier import commented out.
+    ``rule`` is the cron expression. ``given`` holds the command's standard input, which is the text
+    after percent signs. ``variables`` are those set above the line. ``is_disabled`` marks a line
+    that an earlier import commented out.
     """
 
     number: int
@@ -142,7 +143,7 @@ def _split_at_percent_signs(command: str) -> list[str]:
 
 
 def _first_words(text: str, count: int) -> tuple[str, str]:
-    """Return ``count`` words joined by single spaces, and the rest unchanged."""
+    """Split off the first ``count`` words, joined by single spaces, from the rest."""
     parts = text.split(None, count)
     return " ".join(parts[:count]), parts[count].strip() if len(parts) > count else ""
 

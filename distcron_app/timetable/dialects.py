@@ -1,4 +1,4 @@
-"""Five-field equivalents for Quartz, Spring, AWS and Jenkins expressions and common slips.
+"""Suggest five-field expressions for Quartz, Spring, AWS and Jenkins syntax, and typos.
 
 Equivalents are only offered, never applied: six fields mean different times in different
 schedulers, and only the user knows where the text came from.
@@ -25,7 +25,8 @@ _RATE_SECONDS = {"minute": 60, "hour": 3600, "day": 86_400}
 _YEARS = re.compile(r"\*|\*/[0-9]+|[0-9]{4}[0-9,/-]*")
 _SECONDS = re.compile(r"[0-9*][0-9*,/-]*")
 _HASHED = re.compile(r"(?<![^,])[hr](?:\(([0-9]{1,2})-([0-9]{1,2})\))?(?:/([0-9]{1,2}))?(?![^,])")
-# Days stop at the 28th, so that the suggested one exists in every month.
+# The range of each field, from which a value is suggested for Jenkins' H. Days stop at the 28th, so
+# that the suggested day exists in every month.
 _HASH_RANGES = ((0, 59), (0, 23), (1, 28), (1, 12), (0, 6))
 _ZONE_PREFIX = re.compile(r"(?:cron_)?tz=(\S+) (.*)")
 _DAILY_AT = re.compile(r"@daily (?:at )?([0-9]{1,2})[:.]([0-9]{2})")
@@ -38,12 +39,16 @@ class Advice:
 
     message: str
     expression: str = ""
-    # The message for someone who can enter only a cron expression. See TimetableError.
+    # An alternative message for places that accept only a cron expression, where advice such as
+    # "choose an interval" cannot be followed. See TimetableError.
     cron_only: str = ""
 
 
 def advise(text: str, is_valid: Validator, *, spread_key: str = "") -> Advice | None:
-    """Return advice for a refused expression (single-spaced), or None if it is not recognized."""
+    """Return advice on how to rewrite an invalid expression, or None if there is none.
+
+    The fields of ``text`` must be separated by single spaces.
+    """
     lower = text.lower()
     return (
         _jenkins(lower, is_valid, spread_key)
@@ -71,7 +76,7 @@ def _jenkins(text: str, is_valid: Validator, spread_key: str) -> Advice | None:
 
 
 def _unhashed(part: str, bounds: tuple[int, int], key: str) -> str:
-    """Replace H, H(1-5), H/15 and H(0-29)/10 with values that depend only on ``key``."""
+    """Replace Jenkins' H, H(1-5), H/15 and H(0-29)/10 with values hashed from ``key``."""
     bottom, top = bounds
 
     def replace(hashed: re.Match[str]) -> str:
@@ -142,7 +147,10 @@ def _seconds_first(parts: list[str], is_valid: Validator) -> Advice | None:
 
 
 def _five_fields(parts: list[str], *, sunday: int) -> str:
-    """Translate the five common fields of a dialect in which Sunday has the number ``sunday``."""
+    """Translate another dialect's minute, hour, day, month and weekday to an expression.
+
+    ``sunday`` is the number that the dialect gives to Sunday.
+    """
     minute, hour, day, month, weekday = ("*" if part == "?" else part for part in parts)
     weekday = ",".join(_weekday_term(term, sunday) for term in weekday.split(","))
     # Spring requires both the day and the weekday to match, which "&" expresses.

@@ -1,4 +1,4 @@
-"""The days that a holiday source lists: the result of every calendar reader."""
+"""The result of reading a holiday source, such as an iCalendar file: its events."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _MAX_NAME = 200  # the length of CalendarEntry.summary
 
 
 class Event(NamedTuple):
-    """The days that an event touches, both included."""
+    """A named range of days, from ``first`` to ``last`` inclusive."""
 
     first: date
     last: date
@@ -21,9 +21,10 @@ class Event(NamedTuple):
 
 @dataclass(slots=True)
 class Listing:
-    """Events by category ("" for none), and ``notes`` about anything that was left out.
+    """The events that were read from a holiday source, by category ("" for none).
 
-    ``optional`` names the categories that are usually working days, such as observances.
+    ``notes`` describe anything that was left out. ``optional`` names the categories that are
+    usually working days, such as observances.
     """
 
     categories: dict[str, set[Event]] = field(default_factory=dict)

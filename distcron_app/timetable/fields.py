@@ -50,7 +50,7 @@ def fields(expression: str) -> grammar.CronFields:
 
 
 def _numbers(index: int, column: tuple[grammar.Term, ...]) -> frozenset[int]:
-    """Return the numbers of a field, without those that L, W and # stand for."""
+    """Return the plain numbers that field ``index`` matches, ignoring L, W and # terms."""
     text = ",".join(term.numeric for term in column if term.numeric)
     return _expanded(index, text) if text else frozenset()
 

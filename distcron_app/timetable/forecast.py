@@ -53,7 +53,10 @@ class Stretch(NamedTuple):
         return self.timetable.count(self.after, self.until)
 
     def end_of_first(self, count: int) -> datetime:
-        """Return an ``until`` that leaves exactly ``count`` occurrences, from 1 to ``size``."""
+        """Return the time up to which this stretch has exactly ``count`` occurrences.
+
+        ``count`` must be from 1 to ``size``.
+        """
         if count <= _MAX_WALKED:
             return max(self.timetable.between(self.after, self.until, limit=count))
 
@@ -66,7 +69,7 @@ class Stretch(NamedTuple):
         return until(bisect_left(span, count, key=lambda n: self._replace(until=until(n)).size))
 
     def without(self, exclusions: Exclusions | None) -> Iterable[Stretch]:
-        """Return the parts that are not on excluded days, in order."""
+        """Split this stretch into the parts that are not on excluded days, in order."""
         if exclusions is None:
             return (self,) if self.after < self.until else ()
         days = exclusions.allowed(self.after, self.until)
@@ -104,7 +107,11 @@ class MinuteCounter:
         self._walk = functools.cache(self._wall_bitmap)
 
     def add(self, stretches: Iterable[Stretch], times: Iterable[datetime] = ()) -> Starts:
-        """Add one schedule's stretches and single due times, which must all be in the range."""
+        """Count one schedule's runs, and return the minutes in which it starts.
+
+        The runs are those of ``stretches`` plus the single due ``times``. All must lie between
+        ``start`` and ``end``.
+        """
         bitmaps: list[int] = []
         listed = list(times)
         for stretch in stretches:
@@ -140,7 +147,11 @@ class MinuteCounter:
         return minutes
 
     def _interval_bitmaps(self, stretch: Stretch, seconds: int) -> list[int]:
-        """Return a bitmap for each second of the minute at which the interval has occurrences."""
+        """Return bitmaps, with one bit per minute, that add up to an interval's occurrences.
+
+        An interval can occur several times in a minute, so there is one bitmap for each second of
+        the minute at which it occurs.
+        """
         first = next(stretch.due_times(), None)
         if first is None:
             return []

@@ -64,7 +64,7 @@ AND = "&"  # A weekday field with this prefix requires both the day and the week
 _TERM = re.compile(r"(\*|[0-9a-z]+)(?:-([0-9a-z]+))?(?:/([0-9]+))?")
 _NEAREST = re.compile(r"([0-9]+|l)w|w([0-9]+)")
 _BEFORE_LAST = re.compile(r"l-([0-9]+)")
-MAX_BEFORE_LAST = 30  # as in Quartz
+MAX_BEFORE_LAST = 30  # The largest n in "L-n", which is the same as in Quartz.
 _EVERY = re.compile(r"@every (?:([0-9]{1,5})h)?(?:([0-9]{1,6})m)?(?:([0-9]{1,8})s)?")
 _SPECIAL = re.compile(r"l([0-7])?|([0-9a-z]+(?:-[0-9a-z]+)?)#([0-9]+)")
 
@@ -99,11 +99,11 @@ _DAY, _WEEKDAY = FIELDS[2], FIELDS[4]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Term:
-    """One checked term. ``numeric`` is its text in digits; empty for L, W, L5 and 5#3.
+    """One validated item of a cron field's comma-separated list.
 
-    ``nth`` is the n of ``5#3``, or 0 for the last (``L``, ``L5``); None otherwise.
-    ``oversized`` is the term as typed if its step was too large ever to be taken.
-    ``before_last`` is the 3 of ``L-3``.
+    ``numeric`` is its text with names replaced by digits, and is empty for L, W, L5 and 5#3.
+    ``nth`` is the n of ``5#3``, 0 for the last (``L``, ``L5``), and otherwise None. ``oversized``
+    is the term as typed if its step is larger than its range. ``before_last`` is the 3 of ``L-3``.
     """
 
     text: str
@@ -179,10 +179,11 @@ def canonical(expression: str, *, spread_key: str = "") -> str:
 
 
 def portable(text: str) -> str:
-    """Return cron text (one expression per line) in a spelling that the first 0.1.0 can read.
+    """Return cron text (one expression per line) in a spelling that release 0.1.0 can read.
 
-    Nodes of that version share the database during a deploy. Lines that they already
-    understand, and invalid lines, stay as typed. So do all lines if there are too many.
+    Nodes of that version, including its first build, share the database during a deploy. Lines that
+    they already understand, and invalid lines, stay as typed. So do all lines if there are too
+    many.
     """
     lines = list(filter(None, map(str.strip, text.splitlines())))
     return "\n".join(lines if len(lines) > MAX_CRON_LINES else map(_portable_line, lines))
@@ -486,7 +487,10 @@ def _range_terms(token: _Token, first: str, last: str, step: int | None) -> list
 
 
 def _run_term(token: _Token, values: list[int], *, named: bool) -> Term:
-    """Return the term for evenly spaced, ascending values: one half of a wrapping range."""
+    """Return one term for ``values``, which are evenly spaced and ascending.
+
+    A range that wraps around, such as ``22-2``, is split into two such terms.
+    """
     field = token.field
     words = [field.names[value - field.first] if named else str(value) for value in values]
     if len(values) == 1:

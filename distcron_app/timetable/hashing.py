@@ -8,7 +8,7 @@ _BITS = 53  # the number of bits that a float holds exactly
 
 
 def stable_number(key: str, below: int) -> int:
-    """Return a number from 0 to ``below`` - 1."""
+    """Hash ``key`` to an integer from 0 to ``below`` - 1."""
     return int(stable_fraction("number", key) * below)
 
 

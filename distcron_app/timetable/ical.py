@@ -26,7 +26,8 @@ from distcron_app.timetable.zones import zone
 
 UNTIL = date(2049, 12, 31)  # recurrence rules are expanded up to this day
 _MAX_DURATION = timedelta(days=3660)
-# A file with more distinct values than this has free text where the category would be.
+# The maximum number of distinct categories. A file with more probably has free text in that place,
+# so its events are not grouped by category.
 _MAX_CATEGORIES = 12
 _OBSERVANCE = re.compile(r"observances?|perayaan|peringatan", re.IGNORECASE)
 _DATES = ("DTSTART", "DTEND", "RECURRENCE-ID", "RDATE", "EXDATE")
@@ -40,9 +41,10 @@ class _Parsed(NamedTuple):
 
 
 def read_ical(text: str, *, timezone: str = "UTC", until: date = UNTIL) -> Listing:
-    """Return the days of a file; an event with times covers each day of ``timezone`` it touches.
+    """Return the events of an iCalendar file as ranges of days.
 
-    Raise TimetableError, whose ``position`` is the line at fault.
+    An event with times covers each day that it touches in ``timezone``. Raise TimetableError, whose
+    ``position`` is the line at fault.
     """
     source, home = split_source(text), zone(timezone)
     check_expansion(source.events, until)

@@ -94,7 +94,11 @@ def _check_rule(line: SourceLine, start: date, horizon: date, budget: _Budget) -
 
 
 def _search(parts: dict[str, str], start: date, horizon: date) -> tuple[int, int] | None:
-    """Return the number of matches and of days searched, or None if the search never ends."""
+    """Expand a recurrence rule up to ``horizon``, to measure what that costs.
+
+    Return the number of matches and of days searched, or None if the rule runs out of matches
+    before it reaches its COUNT or the horizon.
+    """
     count = min(int(parts.get("COUNT", MAX_DATES + 1)), MAX_DATES + 1)
     if count < 1 or not 1 <= int(parts.get("INTERVAL", 1)) <= 1000:
         raise ValueError(parts)

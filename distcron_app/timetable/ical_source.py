@@ -15,7 +15,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.errors import TimetableError
 
-MAX_FILE = 5_000_000  # characters
+MAX_FILE = 5_000_000  # the maximum size of a file, in characters
 MAX_LINES = 200_000
 MAX_EVENTS = 10_000
 MAX_DEPTH = 10
@@ -32,7 +32,10 @@ _SINGLE = frozenset({"DTSTART", "DTEND", "DURATION", "RECURRENCE-ID", "UID", "SE
 
 
 class SourceLine(NamedTuple):
-    """One unfolded content line; ``number`` is where it starts in the file."""
+    """One logical line of the file, with its continuation lines joined.
+
+    ``number`` is the line number at which it starts.
+    """
 
     number: int
     name: str
@@ -53,7 +56,7 @@ class SourceLine(NamedTuple):
 
 @dataclass(slots=True)
 class Block:
-    """The relevant lines of one VEVENT."""
+    """The lines of one VEVENT that a holiday calendar needs."""
 
     begin: SourceLine
     single: dict[str, SourceLine] = field(default_factory=dict)

@@ -21,7 +21,9 @@ FOLDS = ("first", "second", "both")
 UNITS = ("days", "weeks", "months")
 MICROSECOND = timedelta(microseconds=1)
 
-_CACHE_SIZE = 32_768  # (rule, zone, time) entries; less than 20 MB
+# The size of the cache of next occurrences, which is keyed by rule, zone and time. When full, it
+# takes less than 20 MB.
+_CACHE_SIZE = 32_768
 _DAY = 86_400
 _DIGITS = bytes.maketrans(b"01", b"\x00\x01")
 
@@ -223,7 +225,7 @@ class Union(Timetable):
 
     @property
     def is_plain(self) -> bool:
-        """Whether all rules are wall-clock rules, intervals or one-offs."""
+        """Whether all rules are cron expressions, calendar intervals, intervals or one-offs."""
         return all(isinstance(rule, (WallTimetable, Interval, Once)) for rule in parts(self))
 
 
@@ -334,8 +336,8 @@ def mark_seconds(rules: Iterable[Timetable], start: int, end: int) -> bytearray:
             for second, bits in zone_walk.masks(rule.rule, rule.timezone, start, end):
                 minute, phase = divmod(second - start - 1, 60)
                 by_phase[phase] = by_phase.get(phase, 0) | bits << minute
-    # A phase is a second of the minute. Each phase writes every 60th byte from its own offset, so
-    # the assignments do not overwrite each other.
+    # ``phase`` is the second within each minute at which a rule occurs. Each phase writes every
+    # 60th byte from its own offset, so the assignments do not overwrite each other.
     for phase, bits in by_phase.items():
         ones = f"{bits:b}"[::-1].encode().translate(_DIGITS)
         marks[phase : phase + 60 * (len(ones) - 1) + 1 : 60] = ones

@@ -81,10 +81,11 @@ POLICY_COLUMNS = tuple(
 
 
 class Step(NamedTuple):
-    """The planner's decision. ``next`` is the first scheduled time that is still undecided.
+    """The planner's decision on which due times run, wait or are skipped.
 
     ``run`` is the scheduled time to run now. ``queue`` holds the times to catch up, each with its
-    due time. ``skips`` holds the times that do not run, each with a ``Run.Reason``.
+    due time. ``skips`` holds the times that do not run, each with a ``Run.Reason``. ``next`` is the
+    first scheduled time that is left for a later step.
     """
 
     next: datetime | None
@@ -94,7 +95,10 @@ class Step(NamedTuple):
 
 
 class SchedulePlanner:
-    """Applies the rules of one schedule. ``exclusions`` are the days on which it skips its runs."""
+    """Decides which of one schedule's due times run, are caught up or are skipped.
+
+    ``exclusions`` are the holidays on which it skips its runs.
+    """
 
     def __init__(
         self,
@@ -111,7 +115,10 @@ class SchedulePlanner:
             self._allowed = Excluding(timetable=timetable, exclusions=exclusions)
 
     def step(self, due_from: datetime, now: datetime, runs_left: int | None = None) -> Step:
-        """Decide ``due_from``, and any later times that were missed with it."""
+        """Decide what happens to the due time ``due_from``, and to later times missed with it.
+
+        ``runs_left`` is how many more runs ``max_runs`` allows, or None if there is no limit.
+        """
         rules = self._rules
         if self._exclusions is not None and self._exclusions.excluded(due_from):
             span = self._excluded_span(due_from, now)

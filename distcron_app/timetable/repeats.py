@@ -24,14 +24,18 @@ from distcron_app.timetable.limits import MAX_CRON_LINES
 from distcron_app.timetable.text.outlines import Outline, even_step, outline
 from distcron_app.timetable.text.phrases import MIN_RANGE_LENGTH
 
-LAST = 0  # the last day, or the last of a weekday, in a month
+# In ``Repeat.days``, this stands for the last day of the month. As ``Repeat.nth``, it stands for
+# the last such weekday of the month.
+LAST = 0
 MAX_TIMES = MAX_CRON_LINES  # each time of day may need its own line
 WEEK = (1, 2, 3, 4, 5, 6, 7)
 
 _HOUR, _DAY = 60, 1440  # in minutes
 _MONTH_NAMES, _WEEKDAY_NAMES = FIELDS[3].names, FIELDS[4].names
 _LONGEST_MONTH = 31
-_MAX_STARTS = 8  # The maximum number of start times to try. A real period has only one.
+# The maximum number of start times that ``_periods()`` tries. If the runs really repeat from a
+# start time to an end time, there is only one.
+_MAX_STARTS = 8
 
 # A set of (days, minute of the day) pairs. ``days`` is a weekday number, or an Outline if the days
 # are not simply weekly.
@@ -40,11 +44,12 @@ _Runs = frozenset[tuple[Hashable, int]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Repeat:
-    """A run ``at`` a time of day, on the days that meet every condition that is set.
+    """A rule of the repeat dialog: run ``at`` a time of day, on certain days.
 
-    ``weekdays`` count from Monday = 1; with ``nth``, only that one of each month counts. ``days``
-    are days of the month, counted back from LAST if negative, and ``nearest`` moves the only one to
-    the nearest Monday to Friday. ``also_at`` holds more times on the same days.
+    The days must meet every condition that is set. ``weekdays`` count from Monday = 1; with
+    ``nth``, only the nth such weekday of each month counts. ``days`` are days of the month, counted
+    back from LAST if negative. ``nearest`` moves a single day to the nearest Monday to Friday.
+    ``also_at`` holds more times on the same days.
 
     With ``until``, the run repeats every ``step`` minutes up to and including that time. Such a
     period has no condition but ``weekdays``, which are the days on which it starts.
@@ -62,7 +67,10 @@ class Repeat:
 
     @property
     def text(self) -> str:
-        """The equivalent cron expressions, one per line. A period may need too many lines."""
+        """The equivalent cron expressions, one per line.
+
+        With ``until``, there may be more lines than a schedule accepts.
+        """
         hours_by_rest: dict[tuple[str, str], list[int]] = defaultdict(list)
         # Fixed times must not begin with *, which would turn off their DST policy.
         spell = _list_text if self.until is None else _minute_text
@@ -76,7 +84,7 @@ class Repeat:
 
     @property
     def length(self) -> int:
-        """The length of the period in minutes, or 0."""
+        """The minutes from ``at`` to ``until``, or 0 if ``until`` is not set."""
         return 0 if self.until is None else (_minute_of(self.until) - _minute_of(self.at)) % _DAY
 
     def _minutes(self) -> Sequence[int]:
@@ -106,14 +114,15 @@ class Repeat:
 
 
 def read_repeat(text: str) -> Repeat | None:
-    """Return the rule that has the same times as the cron expressions, or None."""
+    """Return the Repeat that has the same times as the cron expressions, or None."""
     runs = _runs(text)
     if not runs:
         return None
     minutes = sorted({minute for _days, minute in runs})
     listed = [_on_days(outline(_lines(text)[0]), minutes)] if len(minutes) <= MAX_TIMES else []
     periods = _periods(runs, minutes)
-    # Any two times can also be read as a period, so prefer a plain list for up to two.
+    # Any two times can also be read as a repetition from the first until the second, so prefer a
+    # plain list of times for up to two.
     candidates = chain(listed, periods) if len(minutes) <= 2 else chain(periods, listed)
     return next((each for each in candidates if _runs(each.text) == runs), None)
 
@@ -154,7 +163,10 @@ def _day_rules(found: Outline) -> Sequence[Hashable]:
 
 
 def _on_days(found: Outline, minutes: list[int]) -> Repeat:
-    """Return the only rule that could be equivalent to these times on the days of ``found``."""
+    """Build a Repeat that runs at ``minutes`` of the day, on the days of ``found``.
+
+    The result may not be equivalent, so the caller must compare their runs.
+    """
     at, *others = map(_time_of, minutes)
     repeat = Repeat(at=at, also_at=tuple(others), months=found.months)
     if found.dates == "all":
@@ -170,7 +182,7 @@ def _on_days(found: Outline, minutes: list[int]) -> Repeat:
 
 
 def _periods(runs: _Runs, minutes: list[int]) -> Iterator[Repeat]:
-    """Yield the periods that could be equivalent to the runs."""
+    """Yield the Repeats with ``until`` and ``step`` that might produce these runs."""
     week = sorted((day - 1) * _DAY + minute for day, minute in runs if isinstance(day, int))
     after_gaps = (
         now % _DAY

@@ -81,8 +81,9 @@ MAX_INTERVAL_SECONDS = 31_536_000  # 365 days
 MAX_RULES = 20  # per union
 MAX_CALENDAR_EVERY = {"days": 3660, "weeks": 520, "months": 120}  # ten years
 
-# Days since 1970. A fixed range makes validation independent of the current date. 2000 to 2030
-# contain every combination of date and weekday, including leap days.
+# The range of days, counted from 1970, in which a cron expression must match a date to be valid. A
+# fixed range makes validation independent of the current date. 2000 to 2030 contain every
+# combination of date and weekday, including leap days.
 _FIRST_OCCURRENCE_FROM = (date(2000, 1, 1) - EPOCH.date()).days
 _FIRST_OCCURRENCE_UNTIL = (date(2030, 1, 1) - EPOCH.date()).days
 _FIRST_YEAR, _LAST_YEAR = 1970, 2199  # a start outside this range is probably a typo
@@ -323,7 +324,10 @@ def _plan_run_all(
     limit: int,
     ends_at: datetime | None,
 ) -> Plan:
-    """Plan the latest ``limit`` occurrences in (cutoff, until], oldest first."""
+    """Apply the "run_all" policy: run the latest ``limit`` times in (cutoff, until].
+
+    They run oldest first. Earlier times after ``before`` are misfires.
+    """
     selected: list[datetime] = []
     occurrence = latest(timetable, after=cutoff, until=until)
     while occurrence is not None and len(selected) < limit:

@@ -38,7 +38,11 @@ def offset_seconds(kind: str, limit: float, key: str, scheduled_at: datetime) ->
 
 
 def with_jitter(options: Any, pk: int | None, at: datetime) -> datetime:
-    """Return the due time of ``at`` for the schedule with this id and these ``spread_*`` values."""
+    """Return the scheduled time ``at`` plus a schedule's start jitter.
+
+    ``options`` has the schedule's ``spread_*`` fields. Its id ``pk`` seeds the jitter if
+    ``spread_key`` is empty.
+    """
     key = options.spread_key or str(pk)
     return spread_instant(options.spread_by, options.spread_seconds, key, at)
 

@@ -138,7 +138,10 @@ def _is_portable(field: Field, term: str) -> bool:
 
 
 def _spelling(index: int, numbers: set[int], text: str) -> str:
-    """Return ``text`` if distcron reads it as ``numbers``; otherwise spell the numbers out."""
+    """Return ``text`` if, as cron field ``index``, it matches exactly ``numbers``.
+
+    Otherwise, return the numbers as a list or range.
+    """
     with contextlib.suppress(TimetableError):
         if re.fullmatch(r"[\w*,/-]+", text) and _numbers(index, text) == numbers:
             return text

@@ -29,10 +29,10 @@ _MonthKey = tuple[int, int, int]  # month 1..12, weekday of its first day, numbe
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DstPolicy:
-    """The policy for clock changes of less than three hours.
+    """How a rule handles local times that a clock change of under three hours affects.
 
-    ``shifts`` moves times in a gap to its end. ``first_pass`` and ``second_pass`` select which of
-    the two equal times in a fold run.
+    ``shifts`` moves skipped times to the end of the gap. A repeated time occurs twice, and
+    ``first_pass`` and ``second_pass`` select which of the two run.
     """
 
     shifts: bool
@@ -41,10 +41,13 @@ class DstPolicy:
 
 
 class WallRule(Protocol):
-    """A rule that matches wall minutes. Compared by identity."""
+    """A rule that matches wall minutes: naive local times, in minutes since 1970.
+
+    Rules are compared by identity.
+    """
 
     def __hash__(self) -> int:
-        """Rules are used as cache keys."""
+        """Return a hash, so that the rule can be used as a cache key."""
 
     @property
     def policy(self) -> DstPolicy:
@@ -60,7 +63,10 @@ class WallRule(Protocol):
         """Return how many wall minutes of the rule are in first..last, both included."""
 
     def day_times(self, day: int) -> int:
-        """Return the wall minutes of one day as bits 0..1439."""
+        """Return a bitmap of the minutes at which the rule matches on ``day``.
+
+        ``day`` is counted from 1970, and bit 0 is midnight.
+        """
 
 
 class CronRule:
@@ -79,7 +85,8 @@ class CronRule:
         self._times = array("H", [hour * 60 + minute for hour in hours for minute in minutes])
         hour_mask = sum(1 << minute for minute in minutes)
         self._times_mask = sum(hour_mask << hour * 60 for hour in hours)
-        self._masks: dict[_MonthKey, int] = {}  # days as bits; at most 91 keys
+        # Caches the bitmap of matching days for each kind of month. There are at most 91 kinds.
+        self._masks: dict[_MonthKey, int] = {}
 
     def next_wall(self, minute: int) -> int | None:
         """Return the first matching wall minute >= ``minute``; None if 50 years have none."""
@@ -138,7 +145,7 @@ class CronRule:
         return whole - self._count_before(*start) + self._count_before(*end)
 
     def day_times(self, day: int) -> int:
-        """Return the matching minutes of one day as bits 0..1439."""
+        """Return a bitmap of the matching minutes of ``day``, in which bit 0 is midnight."""
         return self._times_mask if self._has_day(day) else 0
 
     def _count_before(self, day: int, rest: int) -> int:
@@ -157,7 +164,10 @@ class CronRule:
         return self._mask(key) >> number & 1
 
     def _mask(self, key: _MonthKey) -> int:
-        """Return the matching days of a month with this key, as bits 1..31."""
+        """Return a bitmap of the matching days of a month, in which bit 1 is the first day.
+
+        ``key`` is the month's number, its first weekday and its length.
+        """
         mask = self._masks.get(key)
         if mask is None:
             month, weekday, length = key
@@ -167,7 +177,10 @@ class CronRule:
 
 
 class _Every(abc.ABC):
-    """A numbered sequence of wall minutes that begins with number 0 at ``start``."""
+    """The base of rules that repeat at a fixed step from the wall minute ``start``.
+
+    Their occurrences are numbered from 0.
+    """
 
     __slots__ = ("_every", "_start", "policy")
 
@@ -190,7 +203,7 @@ class _Every(abc.ABC):
         return max(0, self._number(last) - self._number(first - 1))
 
     def day_times(self, day: int) -> int:
-        """Return the minutes of one day as bits 0..1439: one bit at most."""
+        """Return a bitmap with a bit for the minute at which ``day`` has its occurrence, or 0."""
         wall = self.next_wall(day * DAY_MINUTES)
         return 0 if wall is None or wall // DAY_MINUTES != day else 1 << wall % DAY_MINUTES
 

@@ -27,7 +27,9 @@ def next_second(rule: WallRule, timezone: str, after: int) -> int | None:
         found = _walk(rule, changes, after)
         if found is None or found < changes.until:
             return found
-        second = found  # beyond the loaded changes: retry with a wider range
+        # The result lies beyond the clock changes that were loaded, so search again with a wider
+        # range.
+        second = found
     return None
 
 
@@ -82,7 +84,10 @@ def masks(rule: WallRule, timezone: str, start: int, end: int) -> Iterator[tuple
 
 
 def moved_wall(rule: WallRule, timezone: str, second: int) -> int | None:
-    """Return the skipped wall second that was shifted to ``second``, or None."""
+    """Return the local time that a DST gap skipped and that runs at ``second`` instead.
+
+    ``second`` is in UTC. Return None if the rule moves no time there.
+    """
     changes = changes_around(timezone, second, second)
     index = bisect_left(changes.at, second)
     if (
@@ -96,9 +101,9 @@ def moved_wall(rule: WallRule, timezone: str, second: int) -> int | None:
 
 
 def repeated_wall(rule: WallRule, timezone: str, second: int) -> int | None:
-    """Return the wall second of ``second`` if it lies in a fold, and otherwise None.
+    """Return the local time of the UTC ``second`` if DST repeats that time, or else None.
 
-    The result is also None if ``rule`` runs in both passes of a fold.
+    The result is also None if ``rule`` runs both times.
     """
     policy = rule.policy
     if policy.first_pass and policy.second_pass:
@@ -185,7 +190,10 @@ def _walk_back(rule: WallRule, changes: Changes, before: int) -> int | None:
 
 
 def _low(policy: DstPolicy, changes: Changes, index: int) -> int:
-    """Return the first wall second of segment ``index`` in which the rule runs."""
+    """Return the first local second at which the rule applies in segment ``index``.
+
+    A segment is the time between two clock changes.
+    """
     if index == 0:
         return FIRST_SECOND - _DAY
     start, end = changes.starts[index - 1], changes.ends[index - 1]
@@ -195,7 +203,7 @@ def _low(policy: DstPolicy, changes: Changes, index: int) -> int:
 
 
 def _high(policy: DstPolicy, changes: Changes, index: int) -> int:
-    """Return the wall second at which the rule stops running in segment ``index``."""
+    """Return the local second at which the rule stops applying in segment ``index``."""
     if index == len(changes.at):
         return LAST_SECOND + _DAY
     start, end = changes.starts[index], changes.ends[index]
@@ -219,7 +227,7 @@ def _clipped(
 
 
 def _shifts_from_gap(rule: WallRule, changes: Changes, index: int) -> bool:
-    """Return whether change ``index`` is a gap out of which the rule shifts an occurrence."""
+    """Return whether clock change ``index`` skips a time that the rule moves to its end."""
     if not rule.policy.shifts or not _is_gap(changes, index):
         return False
     skipped = rule.next_wall(_minute_from(changes.ends[index]))
@@ -227,7 +235,10 @@ def _shifts_from_gap(rule: WallRule, changes: Changes, index: int) -> bool:
 
 
 def _gap_adds_occurrence(rule: WallRule, changes: Changes, index: int) -> bool:
-    """Return whether a shifted occurrence lands on a time that would not run otherwise."""
+    """Return whether a time moved out of a DST gap adds an occurrence at the gap's end.
+
+    It adds none if the rule matches that time anyway.
+    """
     start = changes.starts[index]
     is_real = start % 60 == 0 and rule.next_wall(start // 60) == start // 60
     return not is_real and _shifts_from_gap(rule, changes, index)

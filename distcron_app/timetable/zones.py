@@ -179,7 +179,10 @@ def changes_around(name: str, first: int, last: int) -> Changes:
 
 @functools.lru_cache(maxsize=1024)
 def changes(name: str, first_block: int, last_block: int) -> Changes:
-    """Return the changes of whole blocks of time."""
+    """Return a zone's clock changes from ``first_block`` to ``last_block``, inclusive.
+
+    A block is a period of eight years, numbered from 1970.
+    """
     since, until = _block_start(first_block), _block_start(last_block + 1)
     at: list[int] = []
     offsets = [_offset(zone(name), since)]

@@ -18,8 +18,8 @@ from distcron_app.queries.scheduling.dropped_work import (
 )
 
 _CODE = "schedules.catching_up"
-# The length of a catch-up is unknown, so assume this many runs. Only an overlap policy that queues
-# several runs can take them all.
+# The number of runs that are assumed to arrive back to back, since the real length of a catch-up is
+# unknown. Only an overlap policy that queues several runs can take them all.
 _BURST = 10
 _WITHOUT_PERIODS = (Schedule.Kind.ONCE, Schedule.Kind.MANUAL)
 

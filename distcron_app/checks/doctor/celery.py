@@ -12,7 +12,10 @@ from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
 
 
 def check_celery(config: Config) -> list[Finding]:
-    """Return the findings, or none if distcron does not use Celery. This connects to nothing."""
+    """Check the Celery app and its broker URL, without connecting to the broker.
+
+    Return no findings if distcron does not use Celery.
+    """
     if not (config.celery_app or config.celery_tasks or config.celery_queues):
         return []
     try:

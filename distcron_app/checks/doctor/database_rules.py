@@ -95,8 +95,9 @@ def evaluate_connections(
 ) -> list[Finding]:
     """Warn if the nodes could exceed the connection limit. ``slots`` has one entry per node.
 
-    Workers may keep ``idle_count`` more connections while all slots are busy, at most one per slot.
-    With ``has_alerts``, each node keeps one more connection for sending alerts.
+    Each busy slot needs a connection. ``idle_count`` is how many idle connections workers may keep
+    in addition, up to one per slot. With ``has_alerts``, each node keeps one more connection for
+    sending alerts.
     """
     limit = info.number("max_connections") - info.number("superuser_reserved_connections")
     if limit <= 0:

@@ -11,7 +11,10 @@ from distcron_app.queries.findings import OK, PROBLEM, Finding
 
 
 def check_environment() -> list[Finding]:
-    """Count the schedules that do not run here. They are a problem only without ENVIRONMENT."""
+    """Report how many schedules are limited to other environments.
+
+    That is a problem only if ENVIRONMENT is not set.
+    """
     count = Schedule.objects.elsewhere().count()
     if not count:
         return []

@@ -15,10 +15,10 @@ from distcron_app.queries.findings import OK, WARNING, Finding
 
 
 def check_groups(config: Config) -> Iterator[Finding]:
-    """List the other groups with these permissions, and warn if one replaced a default group.
+    """Report the other groups that have any of the default groups' permissions.
 
-    A fixture that reuses a default group's primary key renames that group and keeps its
-    permissions.
+    Warn if such a group seems to have replaced a default group: a fixture that reuses a default
+    group's primary key renames that group and keeps its permissions.
     """
     if not has_groups():
         return

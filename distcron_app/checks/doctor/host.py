@@ -19,7 +19,7 @@ from distcron_app.timetable.text.phrases import group_digits
 _MIN_FREE_BYTES = 100 * 1024 * 1024
 # A node's own open files: the interpreter, libraries, logs, worker pipes and server connections.
 _FILES_PER_NODE = 128
-# The allowance for each job: its connections and a few files.
+# The open files to allow for each running job: its connections and a few files.
 _FILES_PER_JOB = 8
 
 
@@ -85,10 +85,10 @@ def evaluate_open_files(limit: int, needed: int) -> Finding:
 def evaluate_start_method(
     method: str, hazards: Sequence[str], *, load_seconds: float, megabytes: float
 ) -> Finding:
-    """Describe how workers start with ``WORKER_START_METHOD`` set to ``method``.
+    """Report whether workers are forked or spawned, given ``WORKER_START_METHOD``.
 
-    Spawning is slow but correct, so it is reported as OK and does not change the exit code of
-    ``--strict``.
+    ``hazards`` are the reasons why forking is unsafe. Spawning is slow but correct, so it is
+    reported as OK and does not change the exit code of ``--strict``.
     """
     if method == "fork" or (method == "auto" and not hazards):
         return Finding(code="host.start_method", level=OK, text=_("workers are forked"))

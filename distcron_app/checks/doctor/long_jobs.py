@@ -16,14 +16,18 @@ from distcron_app.queries.history.durations import with_longest_recent
 
 
 def check_long_jobs(config: Config, alive: Sequence[Node]) -> list[Finding]:
-    """Compare recent durations with the drain periods of the nodes without ``--hot-restart``."""
+    """Warn about jobs whose recent runs took longer than a node's drain period.
+
+    Nodes with ``--hot-restart`` are left out.
+    """
     periods = {
         node: node.drain_seconds
         for node in alive
         if node.is_here and node.takes_runs and not node.parent_id
         if node.drain_seconds is not None
     }
-    # Skip the check if a trigger starts the nodes, because a deploy does not restart those.
+    # Skip the check if cron or a platform starts the nodes periodically, because a deploy does not
+    # restart those.
     if not periods or config.trigger_interval_seconds:
         return []
     tasks = [job.name for job in registry.all_jobs() if job.django_task]
@@ -52,7 +56,7 @@ def check_long_jobs(config: Config, alive: Sequence[Node]) -> list[Finding]:
 
 
 def check_killed_drains() -> list[Finding]:
-    """Warn about nodes that were killed while draining, which are remembered for a day."""
+    """Warn about nodes that were killed while draining. Their rows are kept for a day."""
     killed = Node.objects.killed_while_draining().here().order_by("name")
     names = list(killed.values_list("name", flat=True).distinct())
     finding = Finding(

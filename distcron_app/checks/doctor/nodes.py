@@ -46,7 +46,7 @@ def check_nodes(config: Config, members: Membership, *, vendor: str) -> list[Fin
 
 
 def evaluate_trigger(members: Membership, config: Config) -> Finding:
-    """Evaluate whether the last trigger has started a node."""
+    """Report whether cron or the platform has recently started ``runscheduler --once``."""
     if members.has_scheduler:
         return Finding(code="nodes.alive", level=OK, text=_("waiting for the next trigger"))
     return Finding(
@@ -70,7 +70,7 @@ def _separate_hosts(alive: Sequence[Node], celery_workers: Sequence[Node]) -> se
 
 
 def _host_local_backend(config: Config) -> str:
-    """Return the backend of a lock level that does not reach other hosts, or "" if all do."""
+    """Return "file" or "memory" if a lock level uses only such host-local backends, or ""."""
     local = (parts[0] for parts in config.levels.values() if set(parts) <= {"file", "memory"})
     return next(local, "")
 
@@ -85,8 +85,8 @@ def evaluate_nodes(alive: Sequence[Node], *, suspect: Sequence[str] = ()) -> lis
                 level=PROBLEM,
                 text=_("no nodes are running"),
                 consequence=_("No jobs can run."),
-                # If only retired nodes are alive, their parent process is already trying to start a
-                # new node.
+                # If nodes are alive here, a hot restart has retired them all, and their parent
+                # process is already trying to start a new node.
                 fix=_("Check the node's log.")
                 if alive
                 else _("Start a node: python manage.py runscheduler"),

@@ -65,7 +65,10 @@ def _unsent() -> list[tuple[str, int, str]]:
 
 
 def evaluate_unsent(unsent: Sequence[tuple[str, int, str]]) -> list[Finding]:
-    """Report each (recipient, undelivered event count, last error)."""
+    """Report the recipients to whom notifications could not be delivered.
+
+    Each item of ``unsent`` is (recipient, number of undelivered events, last error).
+    """
     return [
         Finding(
             code="notifications.unsent",

@@ -30,7 +30,7 @@ from distcron_app.locks.redis import RedisLockBackend
 from distcron_app.locks.redis_clients import get_client, is_url, setting_name, take_connection
 from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
 
-# Called during a long latency sample with the subject and the completed fraction.
+# A callback for a long latency sample. It receives the server's label and the completed fraction.
 Progress = Callable[[str, float], None]
 
 _PINGS = 200
@@ -79,7 +79,10 @@ class _UnusableAlias(Exception):
 
 @dataclasses.dataclass(kw_only=True)
 class _Prober:
-    """Probes Redis sources one by one. ``reachable`` collects the servers that responded."""
+    """Checks Redis servers, each given as a URL or a cache alias, which is its "source".
+
+    ``reachable`` collects the servers that responded.
+    """
 
     namespace: str
     database_offset: float | None
@@ -89,7 +92,10 @@ class _Prober:
     reachable: dict[str, RedisServer] = dataclasses.field(default_factory=dict)
 
     def check(self, source: str, *, is_needed: bool) -> list[Finding]:
-        """Return one source's findings, including those collected before a failure."""
+        """Return the findings for one Redis URL or cache alias, even if it fails midway.
+
+        ``is_needed`` is false for a quorum instance, whose loss alone is not an outage.
+        """
         findings: list[Finding] = []
         try:
             for subject, client in _servers(source):
@@ -174,7 +180,7 @@ class _Prober:
 
 
 def _servers(source: str) -> Iterator[tuple[str, Any]]:
-    """Yield (subject, client) for the server, or for each primary of a Cluster."""
+    """Yield a label and a client for the server, or for each primary of a Redis Cluster."""
     client = _client(source)
     if not isinstance(client, RedisCluster):
         yield _subject(source), client

@@ -20,7 +20,7 @@ _NEARLY_FULL = 0.9
 _REPLICA_LAG_SECONDS = 10
 # The client library needs the Redis 6.0 protocol, and the scripts need nothing newer.
 _MIN_VERSION = (6, 0)
-# Older versions no longer receive security fixes.
+# Redis versions older than this no longer receive security fixes.
 _MIN_MAINTAINED_VERSION = (6, 2)
 _LOOPBACK = re.compile(r"-?(127\.[\d.]+|::1|localhost)")
 
@@ -398,7 +398,10 @@ def evaluate_stuck(subject: str, names: Sequence[str]) -> Finding:
 def evaluate_quorum(
     instances: Mapping[str, RedisServer | None], ttl_seconds: float
 ) -> list[Finding]:
-    """Evaluate the quorum as a whole. An unreachable instance is None."""
+    """Check that a quorum's servers are reachable, distinct and not just restarted.
+
+    ``instances`` maps each cache alias to its server, or to None if that is unreachable.
+    """
     reachable = {alias: server for alias, server in instances.items() if server is not None}
     return [
         _reachability(len(reachable), len(instances)),

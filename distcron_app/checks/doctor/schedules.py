@@ -34,10 +34,10 @@ from distcron_app.transfer.from_code.deploy_problems import sync_advice
 _MAX_RETENTION_CHECKS = 200
 _MAX_LISTED = 5  # The findings listed per code; the rest are only counted.
 _RECENT = timedelta(hours=24)
-# Only the latest runs are searched, to bound the cost of the query.
+# The search for lost runs covers only this many of the latest runs, to bound its cost.
 _RECENT_RUNS = 500_000
 _MAX_CELERY_WAIT = timedelta(minutes=5)
-_MANY_RUNS = 100_000  # A schedule with more runs should have a retention limit.
+_MANY_RUNS = 100_000  # Warn about a schedule that has more runs than this and no retention limit.
 _MANY_ONE_OFFS = 1000
 
 
@@ -175,7 +175,7 @@ def _piled_up_one_offs(config: Config) -> list[Finding]:
 
 
 def _session_problem(level: str, config: Config) -> str:
-    """Probe the database and return why it cannot hold the locks of ``level``, or ""."""
+    """Return why the database cannot hold advisory locks for a lock level, or ""."""
     if "database" not in config.levels[level]:
         return ""
     try:
@@ -218,7 +218,10 @@ def _has_many_runs(schedule: Schedule) -> bool:
 def evaluate_invalid(
     invalid: Sequence[tuple[str, str]], fixes: Mapping[str, str] | None = None
 ) -> list[Finding]:
-    """Report invalid schedules, given as (key, reason). ``fixes`` has special advice by key."""
+    """Report invalid schedules, given as (key, reason).
+
+    ``fixes`` maps a schedule's key to advice that replaces the default advice.
+    """
     findings = [
         Finding(
             code="schedules.invalid",

@@ -19,7 +19,10 @@ from distcron_app.queries.locks.types import SESSION_BACKENDS
 
 
 def check_shared_locks(config: Config, clock: Clock) -> Iterator[Finding]:
-    """Yield a warning for each backend with a foreign lock. May block for two seconds each."""
+    """Warn about each lock backend that has run locks without a run in this database.
+
+    This may block for two seconds per backend.
+    """
     backends: dict[str, LockBackend] = {}
     # Ignore a backend that is misconfigured or unavailable, because other checks report it.
     for level in level_names(config):

@@ -11,7 +11,7 @@ from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
 
 
 def run_system_checks() -> list[Finding]:
-    """Run distcron's system checks, without network access."""
+    """Run distcron's system checks, without network access, and return them as findings."""
     return list(evaluate_messages(checks.run_checks(tags=["distcron"])))
 
 

@@ -1,4 +1,7 @@
-"""Health checks for schedules that the trigger of ``runscheduler --once`` is too slow for."""
+"""Health checks for schedules that ``runscheduler --once`` is started too rarely for.
+
+The "trigger" is the cron entry or platform timer that starts it.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +44,10 @@ def check_trigger(config: Config) -> list[Finding]:
 
 
 def more_frequent_than_trigger(schedules: ScheduleQuerySet, config: Config) -> dict[int, str]:
-    """Return the keys, by id, of the schedules that can be due twice between two triggers."""
+    """Map id to key for the schedules that can be due twice between two starts of a node.
+
+    Nodes start every TRIGGER_INTERVAL_SECONDS. The result is empty if that is 0.
+    """
     seconds = config.trigger_interval_seconds
     if not seconds:
         return {}

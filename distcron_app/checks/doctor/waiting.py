@@ -19,11 +19,11 @@ _POLL_SECONDS = 0.5
 
 
 def wait_for_nodes(seconds: float, clock: Clock, on_wait: Callable[[], None]) -> list[Finding]:
-    """Block until the nodes are ready, or for ``seconds``. ``on_wait`` is called at most once.
+    """Block until the nodes are ready, or for ``seconds``.
 
-    Return a finding only for the problem that a wait can show: all live nodes are stopping, or
-    belong to other environments. The other checks report everything else, including invalid
-    settings and database errors.
+    ``on_wait`` is called once if they are not ready at first. Return a finding only for the problem
+    that a wait can show: all live nodes are stopping, or belong to other environments. The other
+    checks report everything else, including invalid settings and database errors.
     """
     if setting_errors():
         return []

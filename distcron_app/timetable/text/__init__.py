@@ -234,7 +234,10 @@ def _cron_sentence(summary: Outline) -> str:
 
 
 def _with_days(summary: Outline, time: str) -> str:
-    """Add the days to ``time``. Months are included only for plain days of the month."""
+    """Add the days on which a rule runs to ``time``, the phrase for its times of day.
+
+    The months are added too if the rule selects only days of the month.
+    """
     params = {"time": time, "days": "", "weekdays": "", "months": ""}
     if summary.dates == "all":
         is_obvious = not isinstance(summary.time, Times)

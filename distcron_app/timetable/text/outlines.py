@@ -36,7 +36,7 @@ class Steps:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Grid:
-    """Each of ``minutes`` in each of ``hours``."""
+    """Times of day that combine each of ``minutes`` with each of ``hours``."""
 
     minutes: tuple[int, ...]
     hours: tuple[int, ...]

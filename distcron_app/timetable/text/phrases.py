@@ -30,7 +30,11 @@ def format_ranges(
     *,
     more: Sequence[str] = (),
 ) -> str:
-    """List the numbers by name, with ranges as "1 to 3", then ``more``; up to MAX_ITEMS items."""
+    """Format numbers as a list in words, with consecutive ones as a range such as "1 to 3".
+
+    ``name`` formats a number, ``join`` joins the items, and ``more`` has extra items for the end.
+    Beyond MAX_ITEMS items, the list ends in "and N more".
+    """
     ranges = _ranges(numbers)
     kept = (
         ranges[: max(0, MAX_ITEMS - len(more))] if len(ranges) + len(more) > MAX_ITEMS else ranges
@@ -150,7 +154,10 @@ def nth_weekday(nth: int, weekday: int) -> str:
 
 
 def clock_time(minute: int) -> str:
-    """Return "09:30" in every language, as timestamps, charts and time inputs show it."""
+    """Format a minute of the day as "09:30".
+
+    The format is the same in every language, to match timestamps, charts and time inputs.
+    """
     return f"{minute // 60:02d}:{minute % 60:02d}"
 
 
@@ -164,7 +171,7 @@ def long_date(day: datetime) -> str:
 
 
 def describe_interval(seconds: int) -> str:
-    """Return "Every 5 minutes" in the largest unit that fits."""
+    """Describe an interval, such as "Every 5 minutes", in the largest unit that divides it."""
     if seconds % 86_400 == 0:
         one, count = _("Every day"), seconds // 86_400
         many = ngettext("Every %(count)d day", "Every %(count)d days", count)

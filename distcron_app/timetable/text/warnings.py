@@ -55,13 +55,13 @@ def timetable_warnings(
     p95: timedelta | None = None,
     timezone: str = "UTC",
 ) -> list[TimetableWarning]:
-    """Return the warnings for the occurrence ``at``, or for the whole timetable without it.
+    """Return the warnings for the occurrence ``at``, or for the whole timetable if it is None.
 
     An occurrence can have the codes "gap", "fold" and "moved". A timetable can have "either",
-    "both", "uneven" and "missing_days". With ``after`` it can also have "never", "rare", "drift",
-    and "overlap" if the ``p95`` duration exceeds an upcoming period. ``herd`` is the number of
-    other schedules that start in the same second. ``timezone`` is the schedule's time zone, in
-    which an interval is checked for DST drift.
+    "both", "uneven" and "missing_days". With ``after``, the time from which to look ahead, it can
+    also have "never", "rare", "drift", and "overlap" if the job's ``p95`` duration exceeds an
+    upcoming period. ``herd`` is the number of other schedules that start in the same second.
+    ``timezone`` is the schedule's time zone, in which an interval is checked for DST drift.
     """
     warnings = (
         _check_timetable(timetable, after, p95) if at is None else _check_occurrence(timetable, at)
@@ -72,7 +72,10 @@ def timetable_warnings(
 
 
 def drift_warning(timetable: Timetable, timezone: str, after: datetime) -> str:
-    """Describe how DST moves an interval of whole days in its next year of runs, or return ""."""
+    """Warn if DST will change the local time of an interval of whole days, or return "".
+
+    The runs of the year that follows ``after`` are checked.
+    """
     rule = timetable.timetable if isinstance(timetable, Excluding) else timetable
     if not isinstance(rule, Interval) or rule.seconds % _DAY:
         return ""
@@ -96,7 +99,10 @@ def dst_warning(timetable: Timetable, at: datetime) -> str:
 
 
 def spelling_warnings(text: str) -> list[TimetableWarning]:
-    """Return the warnings about how valid cron text is spelled, which normalizing would hide."""
+    """Return the warnings that depend on how valid cron text was typed.
+
+    An example is a step that is larger than its range, which normalizing removes.
+    """
     return [warning for line in _lines(text) for warning in _check_spelling(line)]
 
 

@@ -20,7 +20,7 @@ SYNC_FIELDS = ("defined_in", "updated_at")
 
 
 def is_newly_synced(synced_at: datetime | None, now: datetime, config: Config) -> bool:
-    """Return whether a sync changed the schedule so recently that new code may still be due.
+    """Return whether a sync changed the schedule so recently that nodes may lack its code.
 
     That period is the deploy allowance. ``synced_at`` is None for a schedule that is not in code.
     """

@@ -82,7 +82,7 @@ class AuditEntry(PrimaryModel):
         return f"{self.actor}: {self.get_verb_display()} {self.object_label}"
 
     def save(self, *args: Any, **options: Any) -> None:
-        """Save the entry, or raise an error if its user belongs to a tenant's schema.
+        """Save the entry. Raise PermissionDenied if its user has a tenant's permissions.
 
         The error also rolls back the change that the entry describes.
         """

@@ -37,7 +37,7 @@ class Program:
         self.pid = _spawn(list(argv), env, output)
 
     def has_exited(self) -> bool:
-        """Check for an exit without reaping the child, so that its group id is not reused."""
+        """Return whether the child has exited. It is not reaped, so its group id is not reused."""
         # Before Python 3.13, macOS has no os.waitid(), so the check has to reap the child.
         if self._status is not None or not hasattr(os, "waitid"):
             return self._reap(os.WNOHANG) is not None
@@ -72,7 +72,10 @@ class Program:
 
 
 class Wakeup:
-    """Ends a wait on a selector. ``set`` is safe from any thread and from signal handlers."""
+    """Lets another thread end a wait on a selector, in which this object is registered.
+
+    ``set`` is safe from any thread and from signal handlers.
+    """
 
     def __init__(self) -> None:
         self._reader, self._writer = open_pipe()

@@ -19,7 +19,7 @@ _PATH_OPTION = "--pythonpath"
 
 
 class ReleaseLink(NamedTuple):
-    """A link to a directory, and its real path at one time."""
+    """A symbolic link to a directory. ``target`` is its real path at the time it was read."""
 
     path: str
     target: str
@@ -47,9 +47,10 @@ class ReleaseLinks(NamedTuple):
         return tuple(link.read_again() for link in self.followed)
 
     def pin(self, command: Invocation, release: Iterable[ReleaseLink]) -> Invocation:
-        """Return ``command`` with the real paths of ``release``, a result of ``read_again()``.
+        """Return ``command`` with each path through a link replaced by the link's target.
 
-        Its processes then keep importing from that release after the links have moved on.
+        ``release`` is a result of ``read_again()``. The command's processes then keep importing
+        from that release after the links have moved on.
         """
         moves = {}
         for first, chosen in zip(self.followed, release, strict=True):
@@ -66,11 +67,17 @@ class ReleaseLinks(NamedTuple):
         return Invocation(arguments, environment, directory)
 
     def unpin(self, command: Invocation) -> Invocation:
-        """Return ``command`` with paths through the links, so that it outlives its release."""
+        """Return ``command`` with paths through the links, instead of paths into one release.
+
+        The command then still works after that release has been deleted.
+        """
         return self.pin(command, [ReleaseLink(link.path, link.path) for link in self.followed])
 
     def missed_by(self, command: Invocation) -> ReleaseLink | None:
-        """Return a link that has moved on while ``command`` would still load its former target."""
+        """Return a link that now points elsewhere, although ``command`` loads its old target.
+
+        Return None if there is no such link.
+        """
         paths = [Path(os.path.realpath(path)) for path in _code_paths(command)]
         for link in self.bypassed:
             if link.has_moved and any(path.is_relative_to(link.target) for path in paths):

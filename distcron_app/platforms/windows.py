@@ -27,8 +27,8 @@ from distcron_app.lazy import Deferred
 
 KILLED = "killed"
 SHELL_EXAMPLE = "cmd /c '...'"
-# Set for child processes. Python would otherwise write to a pipe in the ANSI code page, and fail on
-# any character outside it.
+# These variables are set for child processes. Python would otherwise write to a pipe in the ANSI
+# code page, and fail on any character outside it.
 UTF8_OUTPUT = {"PYTHONIOENCODING": "utf-8"}
 
 _POLL_SECONDS = 0.02
@@ -170,7 +170,8 @@ class Interrupt:
         def watch() -> None:
             while True:
                 win32event.WaitForSingleObject(handle, win32event.INFINITE)
-                signal.raise_signal(signal.SIGINT)  # the only signal that ends time.sleep()
+                # SIGINT is the only signal that ends time.sleep().
+                signal.raise_signal(signal.SIGINT)
                 then()
 
         # Ignore the console's Ctrl-Break. The parent forwards it up to one polling interval later,
@@ -193,7 +194,7 @@ class SocketOffer:
         self.handles: list[int] = [msvcrt.get_osfhandle(end) for end in self._their_ends]
 
     def give(self, sock: socket.socket) -> None:
-        """Wait until the process asks for the socket, or exits."""
+        """Share ``sock`` with the child. Blocks until the child asks for it or exits."""
         for end in self._their_ends:
             os.close(end)
         with (

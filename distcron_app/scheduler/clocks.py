@@ -58,7 +58,10 @@ class DatabaseClock:
             self._error_seconds = error + min(abs(step), error)
 
     def take_steps(self) -> list[float]:
-        """Return the steps since the last call, in seconds; negative ones went backwards."""
+        """Return the clock's jumps since the last call, in seconds.
+
+        A negative value means that the clock went backwards.
+        """
         with self._lock:
             steps, self._steps = self._steps, []
         return steps
@@ -82,7 +85,10 @@ class ClockRepair:
         self._search_at, self._pending = -math.inf, []
 
     def repair(self) -> tuple[str, ...]:
-        """Repair a batch if one is due; return the keys of the schedules that moved back."""
+        """Repair a batch of schedules, after a search if one is due.
+
+        Return the keys of the schedules whose next run time was moved back.
+        """
         if not self._pending and self._clock.monotonic() >= self._search_at:
             self._search()
         if not self._pending:

@@ -39,10 +39,11 @@ def locked_runs(run_ids: Collection[int]) -> set[int]:
 
 
 class BlockedRows:
-    """Remembers, by key, which writes wait for a lock. Not thread-safe.
+    """Writes batches, and defers the items whose row is locked or rejected. Not thread-safe.
 
-    ``find_locked`` returns the locked keys without waiting. If it finds none after a lock timeout,
-    the lock is on a related row, and the batch is bisected.
+    Items are identified by a key, such as a run id. ``find_locked`` returns the locked keys without
+    waiting. If it finds none after a lock timeout, the lock is on a related row, and the batch is
+    bisected.
     """
 
     def __init__(
@@ -51,7 +52,8 @@ class BlockedRows:
         self._clock = clock
         self._find_locked = find_locked
         self._retry_at: dict[Any, float] = {}
-        # The keys that could be neither written nor settled since the last successful write.
+        # The keys of the items that the database has rejected since the last successful write, and
+        # that no ``settle`` callback could resolve.
         self.rejected: set[Any] = set()
 
     def waiting(self) -> set[Any]:
@@ -70,10 +72,11 @@ class BlockedRows:
         key: Callable[[T], Any] = _RUN_ID,
         settle: Settle[T] | None = None,
     ) -> list[T]:
-        """Call ``write`` with the items that are not blocked, in parts; return the others.
+        """Call ``write`` with the items that are not blocked; return the items left unwritten.
 
-        ``write`` must be safe to repeat after an error. An item that the database rejects goes to
-        ``settle``, and is deferred if that fails too. Other errors are raised.
+        ``write`` may get the items in several parts, and must be safe to repeat after an error. If
+        the database rejects an item, ``settle`` is called with it and the cause, to store something
+        else instead. The item is deferred if that fails too. Other errors are raised.
         """
         batches = collections.deque([items])
         blocked: list[T] = []
@@ -102,7 +105,10 @@ class BlockedRows:
         return blocked + untried
 
     def call(self, key: Any, action: Callable[[], T], default: T) -> T:
-        """Return the result of ``action``, or ``default`` while it is blocked."""
+        """Return the result of ``action``, or ``default`` if it meets a lock or is rejected.
+
+        After such a failure, calls with the same ``key`` return ``default`` until a retry is due.
+        """
         results = [default]
         self.write([key], lambda _batch: results.append(action()), key=lambda item: item)
         return results[-1]
@@ -115,7 +121,11 @@ class BlockedRows:
         settle: Settle[T] | None,
         done: list[T],
     ) -> list[T]:
-        """Add the written and settled items to ``done``; defer and return the rejected ones."""
+        """Write the batch, splitting it to find any items that the database rejects.
+
+        Add the items that were written, or resolved by ``settle``, to ``done``. Defer and return
+        the rest.
+        """
 
         def write_part(part: Sequence[T]) -> None:
             write(part)

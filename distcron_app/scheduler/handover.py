@@ -30,10 +30,11 @@ class Handover:
         self._seen_at: datetime | None = None
 
     def watch(self, node_id: UUID, now: datetime) -> datetime | None:
-        """Take over from the node's predecessors; return when to check again, or None if never.
+        """Look for nodes on other hosts; return when to check again, or None if never.
 
-        After ``OVERLAP``, the sleeps grow longer, so that a permanent stranger eventually costs
-        nothing.
+        A result of ``now`` keeps this node awake. An older node with the same queues that has
+        stopped is marked as dead. After ``OVERLAP``, the sleeps grow longer, so that a permanent
+        stranger eventually costs nothing.
         """
         others = {node.pk: node for node in Node.objects.leased().scheduling().defer("jobs")}
         own = others.pop(node_id, None)

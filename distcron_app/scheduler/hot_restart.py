@@ -72,7 +72,10 @@ class RestartRelay:
 
     @property
     def is_candidate(self) -> bool:
-        """Return whether the parent may still kill this node for not being ready."""
+        """Return whether this node was started for a restart, and has not yet reported as ready.
+
+        Until it does, the parent may still kill it.
+        """
         return self._link.restart_id is not None and not self._has_begun
 
     @property

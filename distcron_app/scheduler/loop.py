@@ -115,7 +115,7 @@ class Scheduler:
         self._housekeeping_seconds = 0.0
 
     def report_code(self, state: CodeState) -> None:
-        """Store ``state`` with the next heartbeat. Safe from any thread."""
+        """Report whether the code on disk has changed, with the next heartbeat. Thread-safe."""
         self._heartbeat.code = state
 
     def run(self, watchdog: Watchdog, on_ready: Callable[[], None] = lambda: None) -> int:
@@ -251,7 +251,7 @@ class Scheduler:
         return min(timeout, SLICE_SECONDS) if self._has_backlog else timeout
 
     def _finish_jobs(self) -> float:
-        """Run one iteration of a retired node, and return the next poll timeout.
+        """Run one iteration of a node that a hot restart has replaced; return the poll timeout.
 
         Waiting runs are requeued each time, because workers may return unstarted runs at any
         moment.
@@ -342,7 +342,8 @@ class Scheduler:
         # With a backlog, pause for as long as the sweep took, which gives it half of the loop's
         # time.
         self._sweeper.postpone(seconds if self._has_backlog else SWEEP_SECONDS)
-        # The estimate rises at once but falls slowly, because only some sweeps write the totals.
+        # Update the estimate of how long a sweep takes. It rises at once but falls slowly, because
+        # only some sweeps write the totals.
         self._housekeeping_seconds = max(seconds, (seconds + 3 * self._housekeeping_seconds) / 4)
 
     def _reconcile(self) -> None:
@@ -425,7 +426,7 @@ class Scheduler:
         return min(timeout, FLUSH_SECONDS) if self._session.outcomes.pending_count else timeout
 
     def _is_still_idle(self) -> bool:
-        """After polls that found nothing, ask in one query whether any lane has work."""
+        """Return True if the last polls found nothing, and one cheap query still finds no work."""
         dispatchers = [claimer.dispatcher for claimer in self._claimers]
         return all(each.is_idle for each in dispatchers) and not dispatchers[0].may_have_work()
 

@@ -33,10 +33,11 @@ from distcron_app.scheduler.runs.outcomes import FLUSH_SECONDS
 
 logger = logging.getLogger("distcron.scheduler")
 
-# A node that has executed a run waits this long for a retry, rather than leave it to a trigger.
+# A node that has executed a run stays for a retry that becomes due within this time, instead of
+# leaving it to the next start.
 RETRY_WAIT_SECONDS = 5.0
-# Due work that nobody claims for this long, and this many polls, is left to the next trigger. Its
-# lock is held or unavailable, or its broker is down.
+# If no node claims the due work for this long, and for this many polls, it is left to the next
+# start. The usual cause is that its lock is held or unavailable, or its broker is down.
 _PATIENCE_SECONDS = 2.0
 _PATIENCE_POLLS = 3
 _POLL_SECONDS = 0.2

@@ -125,7 +125,8 @@ class NodeSession:
         """Continue under a new id after other nodes have declared this one dead.
 
         Running jobs continue, because their outcomes are guarded by their own tokens. The new id
-        adopts the runs that were not recovered.
+        adopts the runs that were not recovered. ``dropped``, the ids of the waiting runs that were
+        requeued, is only logged.
         """
         with atomic():
             node_id = self._register()
@@ -204,7 +205,10 @@ class NodeSession:
         return stops.gone
 
     def resend_stops(self, run_ids: Iterable[int]) -> None:
-        """Repeat stop requests, which the executor ignores until it has received the job."""
+        """Send the runs' stop requests again, after their jobs were given to the executor.
+
+        The executor ignores a request for a job that it has not received yet.
+        """
         for run_id in run_ids:
             run = self.runs[run_id]
             if run.stop_reason:

@@ -32,7 +32,10 @@ _POLL_SECONDS = 0.05
 
 
 class Sleep(NamedTuple):
-    """The values that the parent needs to wake a node. ``seconds`` count from now."""
+    """The values that the parent process needs to wake a sleeping node.
+
+    It starts the node again after ``seconds``, or when a wake-up arrives on ``pipe``.
+    """
 
     node_id: UUID
     seconds: float
@@ -127,8 +130,8 @@ class SleepingScheduler(Scheduler):
         if self._restarts and self._restarts.is_waiting:
             return True
         if self._is_paused:
-            # A paused node stays awake, as in maintenance mode, because the process that resumes it
-            # may be unable to wake it.
+            # A paused node stays awake, as it does in maintenance mode, because the process that
+            # resumes it may be unable to wake it.
             return True
         return bool(self._session.runs or self._session.outcomes.pending_count or self._has_backlog)
 
@@ -140,7 +143,10 @@ class SleepingScheduler(Scheduler):
         return before != (self._noted_wakeups, self._noted_outcomes)
 
     def _prepare_sleep(self) -> None:
-        """Go through the stages, one step per iteration, so that the loop keeps claiming."""
+        """Take the next step towards sleep: sweep, send alerts, clean up, and then fall asleep.
+
+        There is only one step per iteration, so that the loop keeps claiming.
+        """
         notifier = self._sweeper.notifier
         if self._stage is _Stage.WORKING:
             self._look_for_work()

@@ -51,7 +51,7 @@ _CONNECT_POLL_SECONDS = 0.5
 _READ_BACK_SECONDS = 60.0
 _READ_BACK_POLL_SECONDS = 0.5
 
-# Turn synchronous_commit on unless it already has a stronger setting. With the keepalives, the
+# Turn synchronous_commit on if it is off, and keep any other setting. With the keepalives, the
 # server notices a dead host within 20 s and rolls back its writes.
 _PREPARE_POSTGRES = f"""
 SELECT {SERVER_SQL["postgresql"]},
@@ -69,7 +69,10 @@ class _Rollback(Exception):
 
 
 class _ConnectionWatch:
-    """Finds out whether a transaction lost the primary, even if the job hides the error."""
+    """Detects whether a transaction lost its connection to the primary database.
+
+    It sees the errors of all queries, so it works even if the job catches them.
+    """
 
     def __init__(self) -> None:
         self._connection: Any = connections[db_alias()]

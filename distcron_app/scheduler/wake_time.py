@@ -60,7 +60,7 @@ def next_wake(config: Config) -> Wake:
 
 
 def _schedules(_config: Config, now: datetime) -> datetime | None:
-    """Return the next run time of any schedule, or now if one is unplanned.
+    """Return the earliest next run time, or now if a schedule still has to be planned.
 
     The queues and jobs of other nodes are included, because this node reports it if they are late.
     """

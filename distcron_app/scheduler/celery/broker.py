@@ -112,6 +112,7 @@ class Broker:
         connection = self._connection
         self._connection = self._confirming = None
         if connection is not None:
-            # collect() raises if the transport is not installed, as connecting already did.
+            # Ignore errors: collect() raises if the transport is not installed, but connecting has
+            # already reported that.
             with contextlib.suppress(Exception):
                 connection.collect()

@@ -60,7 +60,7 @@ _RETRY_SECONDS = 2.0
 
 
 class Consumer:
-    """One Celery process as a member of the cluster, from ``start`` to ``stop``."""
+    """Runs jobs in one Celery process, which counts as a node from ``start`` to ``stop``."""
 
     def __init__(
         self,
@@ -141,9 +141,10 @@ class Consumer:
         close_backends()
 
     def is_foreign(self, run_id: int, owner_token: str, sender: Sender | None) -> bool | None:
-        """Return whether a message that was not executed here is another deployment's.
+        """Return whether a message that was not executed here came from another deployment.
 
-        Return None if the message names no sender, because it could also be a duplicate.
+        Return None if that is unknown. A message without a sender could also be a duplicate of one
+        from this deployment.
         """
 
         def decide() -> bool | None:
@@ -321,7 +322,10 @@ def _close_connection_on_error(action: Callable[[], T]) -> T:
 
 
 def _recover(runs: Sequence[ClaimedRun], reason: str) -> None:
-    """Recover runs whose job was interrupted. Runs that have not started are left unchanged."""
+    """Recover the runs whose job this process interrupted; ``reason`` says why.
+
+    Runs that have not started are left unchanged.
+    """
     lifecycle.recover_owned(
         runs, reason=reason, final_state=Run.State.LOST, detail="Celery stopped"
     )

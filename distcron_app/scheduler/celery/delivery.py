@@ -26,10 +26,11 @@ def lenient_levels(config: Config) -> list[str]:
 
 
 class Delivery:
-    """One copy of a message. The run starts under a token that no other copy shares.
+    """Starts the run of one received message. Celery may deliver a message more than once.
 
-    After ``start``, the caller must release ``grant`` if it is set. ``obstacle`` says why the run
-    did not start. It is empty if no run in this database is waiting for the message.
+    The run starts under a new token, which no other copy of the message shares. ``grant`` is the
+    run's lock; after ``start``, the caller must release it if it is set. ``obstacle`` says why the
+    run did not start. It is empty if no run in this database is waiting for the message.
     """
 
     def __init__(
@@ -84,12 +85,13 @@ class Delivery:
         return None
 
     def _prepare(self, run: Run) -> str:
-        """Return why the run cannot start yet, or ""."""
+        """Return why the run cannot start yet, or "". At a strict level, also take its lock."""
         if run.job not in registry.names():
             return f"job {run.job!r} is not registered in this worker"
         if run.schedule is None:
             return "its schedule was deleted"
-        # Leave the run to newer code only if it has the schedule's current job and arguments.
+        # During a deploy, this worker's job may reject arguments that newer code has just synced.
+        # Leave the run to a newer worker only if it has the schedule's current job and arguments.
         # Different ones date from before the sync, so a newer worker may not accept them either.
         is_new = awaits_new_code(run.schedule, utc_now(), self._config)
         if is_new and run.job == run.schedule.job and run.arguments == run.schedule.arguments:

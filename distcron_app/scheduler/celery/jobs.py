@@ -48,7 +48,7 @@ class _Attempt:
     assignment: Assignment
     context: JobContext
     job: PoolJob
-    # Monotonic times.
+    # The monotonic times at which the job is asked to stop, interrupted and killed.
     timeout_at: float = math.inf
     interrupt_at: float = math.inf
     kill_at: float = math.inf
@@ -133,7 +133,7 @@ class CeleryJobs:
             attempt.kill_at = self._clock.monotonic()
 
     def placement(self, run_id: int) -> Placement | None:
-        """Return where a job is executing, or None if it is not."""
+        """Return the kind of process that executes the job and its pid, or None if none does."""
         if run_id not in self._attempts:
             return None
         return Placement("celery_process" if self._is_prefork else "celery_shared", os.getpid())
@@ -173,7 +173,8 @@ class CeleryJobs:
             return
         try:
             attempt.job.kill_processes()
-            # A fenced process cannot reach the database, and has no time left to try.
+            # A fenced job is killed because this process has lost its database and other nodes are
+            # about to recover the run. There is then no time left to try to store the outcome.
             if not attempt.is_fenced:
                 _call_within(_REPORT_SECONDS, lambda: self._report_kill(attempt))
                 _call_within(_CANCEL_SECONDS, self._statements.cut_off)

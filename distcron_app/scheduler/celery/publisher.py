@@ -202,7 +202,8 @@ class CeleryPublisher:
             if unsent and not self._failures:
                 self._dispatcher.defer_runs((run.run_id for run in unsent), _REFUSED_SECONDS)
         finally:
-            # After a database error, the sweep recovers the claims that are no longer in flight.
+            # Clear this even after a database error. The sweep then finds the remaining claims
+            # untracked, and recovers them.
             self.in_flight = frozenset()
         if sent:
             self._log("handed_over", count=len(sent))

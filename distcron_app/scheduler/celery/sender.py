@@ -51,10 +51,10 @@ class Sender(NamedTuple):
         return {_HEADER: ",".join(map(str, self))}
 
     def is_in_this_environment(self) -> bool:
-        """Return whether a worker here may start the run, if its database has it.
+        """Return whether the sender is in this worker's environment, so its runs may start here.
 
-        Finding the run is not enough: a restored copy of the database can contain the same run with
-        the same token.
+        Finding the run in the database is not enough: a restored copy of the database can contain
+        the same run with the same token.
         """
         name = current_environment().name
         if self.environment == name:

@@ -1,4 +1,7 @@
-"""Decide when one lane of a node polls for work, and claim as much as its slots allow."""
+"""Decide when one lane of a node polls for work, and claim as much as its slots allow.
+
+A node has a lane for its event loops and a lane for all other work; see ``due.lanes``.
+"""
 
 from __future__ import annotations
 
@@ -83,7 +86,8 @@ class Claimer:
         may_block = session.leases.schedules() or self.dispatcher.has_backlog_at_limit
         if session.outcomes.pending_count and may_block and not in_burst:
             # A finished run blocks its successors until its outcome is written, so write it now.
-            # The rest of a burst does not depend on any run, so it is claimed without this step.
+            # Skip this during a burst of schedules that are due together: the remaining ones do not
+            # depend on any run.
             session.flush(force=True)
         started_at = self._clock.monotonic()
         ahead = self._claim_ahead_of_backlog()
@@ -99,7 +103,10 @@ class Claimer:
         return queued, tick
 
     def queue_overflow(self) -> Tick | None:
-        """While workers load, queue the due runs that no node takes, so that none misfires."""
+        """While workers load the project, queue the due runs that no node has taken.
+
+        Those runs would otherwise count as missed. Return None if no worker is loading.
+        """
         if not self._slots.is_loading:
             return None
         session = self._session
@@ -115,7 +122,7 @@ class Claimer:
         return tick
 
     def wait_seconds(self, tick: Tick) -> float:
-        """Return the time until the poll that follows ``tick``."""
+        """Return the seconds until the next poll, given ``tick``, the result of the last one."""
         if self._slots.can_start:
             return 0.0
         return self._timer.wait_seconds(
@@ -149,7 +156,10 @@ class Claimer:
         return queued
 
     def _claim_ahead_of_backlog(self) -> Tick | None:
-        """Claim due schedules before a backlog that fills every slot. Return None if none was."""
+        """Claim due schedules first if a backlog of queued runs keeps taking every free slot.
+
+        Return None if there is no such backlog, or if no schedule was handled ahead of it.
+        """
         turns = self.dispatcher.turns
         if not turns.is_backlog_filling_slots or self._slots.capacity()[0] <= 0:
             return None
@@ -201,7 +211,10 @@ class PollTimer:
         return True
 
     def mark_caught_up(self) -> None:
-        """Pause polling once everything due is claimed, so that its outcomes form one batch."""
+        """Record that all due work is claimed, so that polling can pause for a moment.
+
+        The pause applies only while short jobs run. It lets their outcomes be written in one batch.
+        """
         self._caught_up_until = self._clock.monotonic() + FLUSH_SECONDS
 
     def defer_queue_poll(self) -> bool:

@@ -38,8 +38,8 @@ from distcron_app.scheduler.due.lanes import ALL_WORK, Lane
 from distcron_app.scheduler.housekeeping.replanning import REJECTED, mark_invalid
 from distcron_app.scheduler.liveness.leases import FindLevel, Grant, LeaseRegistry
 
-# The wait after finding locked rows, or losing every lock race in a backlog. It is short, because
-# other work is available right away.
+# The wait before the next poll if this one met locked rows, or lost every lock race while many
+# schedules were due. It is short, because other work is available right away.
 BACKLOG_BACKOFF_SECONDS = 0.02
 # How long a late run waits for its predecessor before the overlap policy applies.
 OVERLAP_GRACE_SECONDS = 0.5
@@ -63,12 +63,14 @@ class Tick:
 class Dispatcher:
     """Claims due schedules and queued runs for one node.
 
-    Without ``may_start``, no run starts together with its claim, so others can still execute it.
-    The dispatchers of a node's lanes share one ``gate``. ``ended_runs`` returns the ids of this
-    node's runs whose job has ended and whose outcome is about to be written.
+    If ``may_start`` is False, a claim never also marks its run as running, so another process can
+    still execute the run. ``gate`` acquires the locks, and is shared by all dispatchers of a node's
+    lanes. ``ended_runs`` returns the ids of this node's runs whose job has ended and whose outcome
+    is about to be written.
 
-    The methods that claim leave the run ids in ``active_here`` to other nodes, so that this one
-    never executes two attempts with one id at once.
+    The methods that claim take ``active_here``, the ids of the runs that this node already has.
+    They leave those ids to other nodes, so that this one never executes two attempts with one id at
+    once.
     """
 
     def __init__(
@@ -266,7 +268,10 @@ class Dispatcher:
         )
 
     def _due_and_wait(self, rows: Sequence[DueSchedule]) -> tuple[list[DueSchedule], float]:
-        """Return the rows that can be decided now, and the seconds until another one can."""
+        """Return the schedules that are due now, and the seconds until the next poll.
+
+        A schedule is left out if its lock is about to be released by a job that has ended here.
+        """
         now = rows[0].now
         due = [row for row in rows if row.next_run_at <= now]
         upcoming = [row.next_run_at for row in rows if row.next_run_at > now]
@@ -313,9 +318,11 @@ class Dispatcher:
         return overlapping + urgent + others
 
     def _prefer_own_shard(self, rows: list[DueSchedule], shard: Shard) -> list[DueSchedule]:
-        """Return this node's shard or, if that is empty, the rows that other nodes have left.
+        """Return the due schedules in this node's shard, so that nodes rarely race for a lock.
 
-        Rows above the lowest priority do not wait for a particular node.
+        Schedules above the lowest priority are included from any shard. If that gives none, return
+        all rows if they fit the node's slots, or else those that have been due for longer than
+        ``HEAD_START``.
         """
         index, lowest = shard.part(self._database_time), min(row.priority for row in rows)
         own = [row for row in rows if row.pk % shard.nodes == index or row.priority > lowest]
@@ -324,7 +331,10 @@ class Dispatcher:
         return [row for row in rows if row.now - row.next_run_at > HEAD_START]
 
     def _select_overlapping(self, due: Sequence[QueuedRun]) -> list[QueuedRun]:
-        """Return the first run of each scope whose start jitter ended during a run on this node."""
+        """Return the queued runs whose start jitter ended while this node held their lock.
+
+        The overlap policy has to be applied to them. Only the first run of each lock is returned.
+        """
         pending = [row for row in due if row.is_jitter_pending]
         held = self._leases.names() if pending else {}
         pending = [row for row in pending if row.lock_name in held]
@@ -416,9 +426,10 @@ class Dispatcher:
         node_id: UUID,
         active_here: Collection[int],
     ) -> tuple[Claimed, tuple[str, ...], tuple[str, ...], bool]:
-        """Return the claims, the keys whose lock race was lost, and those that became invalid.
+        """Acquire the locks for the planner's decisions, and write the claims.
 
-        The last value is True if locked rows were left out.
+        Return the claims, the keys of the schedules whose lock race was lost, the keys of those
+        that became invalid, and whether rows that another transaction has locked were left out.
         """
         gate, held = self.gate, self._leases.names()
         requests = [
@@ -456,8 +467,8 @@ class Dispatcher:
                 {decision.schedule_id: REJECTED % cause}
             ),
         )
-        # Mark them before _confirm(). If marking fails, the claims are then still unconfirmed, and
-        # reconcile_claims() finds them.
+        # Mark the rejected schedules as invalid before _confirm(). If marking fails, the claims are
+        # then still unconfirmed, and reconcile_claims() finds them.
         invalid = self._mark_invalid(rows, rejected)
         met_locks = self._locked_schedules.examine(_unclaimed(admitted, rows, parts))
         if met_locks:
@@ -469,8 +480,8 @@ class Dispatcher:
         requests = {row: request for row in rows if (request := self.gate.request_for_run(row))}
         acquired = self._acquire([(request, row.due_at) for row, request in requests.items()])
         tokens: dict[QueuedRun, str] = {}
-        # The scopes in which a run did not get its lock. Their later runs are not claimed either,
-        # because they would take that run's place.
+        # The scopes (concurrency keys, or else schedules) in which a run did not get its lock.
+        # Their later runs are not claimed either, because they would overtake that run.
         refused: set[tuple[int, str]] = set()
         for row, request in requests.items():
             grant = acquired.get(request.owner_token)
@@ -555,7 +566,11 @@ def _waits_for_predecessor(
 
 
 def _after_trying(rows: Sequence[QueuedRun], tried: Sequence[QueuedRun]) -> list[QueuedRun]:
-    """Return the untried runs, except those in a tried scope that has a limit or takes turns."""
+    """Return the queued runs that are still worth trying after the batch ``tried``.
+
+    If a tried run has a concurrency limit or must keep its order, the other runs of its concurrency
+    key or schedule are left out too, so that they do not overtake it.
+    """
     ids = {row.pk for row in tried}
     scopes = {row.scope for row in tried if row.active_limit is not None or row.takes_turns}
     return [row for row in rows if row.pk not in ids and row.scope not in scopes]
@@ -568,7 +583,7 @@ def _highest_priority(rows: Iterable[DueSchedule], count: int) -> list[DueSchedu
 def _unclaimed(
     decisions: Sequence[Decision], rows: Mapping[int, DueSchedule], parts: Sequence[Claimed]
 ) -> dict[int, str]:
-    """Return the concurrency key by schedule id for the decisions without a reported result."""
+    """Return the schedules that the claim neither ran nor skipped, as id to concurrency key."""
     if sum(len(part.runs) for part in parts) == len(decisions):
         return {}
     claimed = {run.schedule.schedule_id for part in parts for run in part.runs}

@@ -21,7 +21,8 @@ from distcron_app.scheduler.liveness.leases import FindLevel, Grant
 
 logger = logging.getLogger("distcron.dispatch")
 
-# A lock that delays a run for its TTL plus this margin is stuck, or was not set by a node.
+# A lock counts as stuck, or as not set by a node, once it has delayed a run for its TTL plus this
+# margin. At a non-strict level, it is then bypassed.
 STUCK_MARGIN_SECONDS = 2.0
 # How long a schedule is left alone after a lost lock race, before jitter.
 BACKOFF_SECONDS = 0.3
@@ -74,7 +75,7 @@ class LockGate:
         return Grant(level, row.lock_name, new_owner_token(), is_exclusive=row.is_exclusive)
 
     def acquire(self, requests: Iterable[Grant]) -> dict[str, Grant]:
-        """Make one call per level; return the acquired locks by owner token."""
+        """Try to acquire the locks, in one call per level. Return those won, by owner token."""
         by_level: dict[str, list[Grant]] = {}
         for request in requests:
             by_level.setdefault(request.level.name, []).append(request)
@@ -88,7 +89,10 @@ class LockGate:
         return acquired
 
     def record_refusals(self, refused: Iterable[tuple[Grant, datetime]]) -> None:
-        """Record refused locks with their due times, to detect those of another database."""
+        """Record the locks that another owner held, each with its run's due time.
+
+        ``RefusedLocks`` uses them to detect locks that belong to another database.
+        """
         self.refused.record(each for each in refused if each[0].level.name not in self.unavailable)
 
     def may_bypass(self, request: Grant, late_seconds: float) -> bool:
@@ -121,10 +125,11 @@ class LockGate:
         return blocked
 
     def recheck(self) -> None:
-        """Probe the levels whose circuit breaker disagrees with ``unavailable``.
+        """Ping the lock levels whose circuit breaker disagrees with ``unavailable``, and update it.
 
-        A single failed claim does not open the breaker, and failed renewals open it without a
-        claim. Either way, the next claim may be a day away.
+        The two can disagree because a single failed claim does not open the breaker, and failed
+        renewals open it without a claim. The next claim would correct that, but it may be a day
+        away.
         """
         for name, level in self._levels.items():
             if "file" in level.parts:

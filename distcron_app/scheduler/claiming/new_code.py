@@ -15,7 +15,7 @@ from distcron_app.lifecycle.new_code import is_newly_synced, refuses_arguments
 from distcron_app.models import Node, Run, Schedule
 from distcron_app.scheduler.due import DueSchedule, QueuedRun
 
-# How long this node leaves such work out of its polls before it checks again.
+# How long a node leaves work that waits for new code out of its polls, before it checks again.
 RECHECK_SECONDS = 2.0
 
 

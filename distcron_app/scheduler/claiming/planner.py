@@ -34,10 +34,10 @@ class Planner:
         self._next_times: dict[tuple[SchedulingRules, datetime], datetime | None] = {}
 
     def for_other_nodes(self, rows: Sequence[DueSchedule]) -> set[int]:
-        """Return the schedules whose job is not registered here, but may be on another node.
+        """Return the ids of the schedules to leave to other nodes, as their job is unknown here.
 
-        They stay due during their grace period, during the deploy allowance after a sync, and for
-        as long as an active node has the job.
+        Such a schedule stays due during its grace period, during the deploy allowance after a sync,
+        and for as long as an active node has the job. After that, it is marked as invalid.
         """
         unknown = {row.cached.snapshot.job for row in rows}.difference(registry.names())
         if not unknown:

@@ -30,14 +30,18 @@ class _Refusal:
     checked_at: float
     # The time since which no lookup for this run has found the holder in this database.
     unowned_since: float | None = None
-    # Kept for later runs, so that those of a frequent schedule do not wait for the lock at all.
+    # Whether the lock belongs to another database. The flag is kept for later runs, so that those
+    # of a frequent schedule do not wait for the lock at all.
     is_foreign: bool = False
     is_finishing: bool = False
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Sharing:
-    """A foreign lock that blocked a run at the monotonic time ``seen_at``."""
+    """Evidence that another database shares the lock backend: one of its locks blocked a run.
+
+    ``seen_at`` is the monotonic time at which that was last seen.
+    """
 
     level: Level
     holder: str
@@ -45,7 +49,10 @@ class Sharing:
 
 
 class RefusedLocks:
-    """Tracks refused locks. Not thread-safe, except that any thread may read ``sharing``."""
+    """Tracks the locks that this node could not acquire, to find those of another database.
+
+    Not thread-safe, except that any thread may read ``sharing``.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -57,7 +64,10 @@ class RefusedLocks:
         return refusal is not None and refusal.is_foreign
 
     def is_finishing(self, request: Grant) -> bool:
-        """Return whether the holder is retired or paused, and so leaves its overlaps to others."""
+        """Return whether the lock is held by a run on a retired or paused node.
+
+        That node no longer polls, so other nodes must apply the overlap policy for it.
+        """
         refusal = self._refusals.get((request.level.name, request.name))
         return refusal is not None and refusal.is_finishing
 

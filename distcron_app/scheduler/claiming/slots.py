@@ -12,7 +12,8 @@ from distcron_app.lifecycle import ClaimedRun
 from distcron_app.scheduler.workers import ProcessPool
 from distcron_app.scheduler.workers.node_side.fresh_pool import FreshPool
 
-# Runs are claimed for at most this much time ahead, at the recent execution rate.
+# Besides filling its slots, a node claims as many runs as it can execute in this time, at its
+# recent rate.
 CLAIM_AHEAD_SECONDS = 0.5
 # Workers get this much work beyond their threads, so that short jobs do not wait for the loop. It
 # also bounds the unstarted work that a crash of the node interrupts.
@@ -20,8 +21,9 @@ SUBMIT_AHEAD_SECONDS = 0.05
 # If no job ends for this long, the runs that wait for a slot return to the shared queue.
 REQUEUE_SECONDS = 2.0
 MAX_CLAIM_SECONDS = 0.5
-# Smaller claims are dominated by the fixed cost of the statement. Until a larger one has been
-# measured, the time per run is assumed to be that of SQLite.
+# The smallest claim whose duration is used to estimate the time per claimed run. Smaller claims are
+# dominated by the fixed cost of the statement. Until a claim of this size has been measured, the
+# estimate is INITIAL_CLAIM_SECONDS, which is the time on SQLite.
 MIN_SAMPLE_SIZE = 32
 INITIAL_CLAIM_SECONDS = 0.001
 
@@ -179,7 +181,10 @@ class LoopSlots(Slots):
 
 
 class FreshSlots(Slots):
-    """The slots of a fresh node. It claims only runs that can begin to load the project now."""
+    """The slots of a ``--fresh`` node, which starts a new process for each run.
+
+    The node claims only the runs whose process can begin to load the project now.
+    """
 
     _pool: FreshPool
 

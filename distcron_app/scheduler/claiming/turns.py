@@ -19,7 +19,10 @@ _MAX_TURNS = 1000
 
 @dataclasses.dataclass(slots=True)
 class _Turn:
-    """A schedule's last turn. The runs that were waiting then count as due at ``back_at``."""
+    """The last time that a schedule's queued runs were claimed (``taken_at``).
+
+    Its runs that were left waiting then are sorted as if they had become due at ``back_at``.
+    """
 
     taken_at: datetime
     # None until a slot is free again.
@@ -30,7 +33,7 @@ class Turns:
     def __init__(self) -> None:
         # Each schedule's last turn by schedule id, the oldest first.
         self._turns: dict[int, _Turn] = {}
-        # A run of the backlog that took the last free slot.
+        # The last claimed run of a schedule with a backlog, if that claim took all free slots.
         self._last: QueuedRun | None = None
         self._scopes: set[tuple[int, str]] = set()
 
@@ -39,10 +42,11 @@ class Turns:
         return self._last is not None
 
     def order(self, due: Sequence[QueuedRun], *, backfills: Collection[int]) -> list[QueuedRun]:
-        """Return the runs that may start together, by priority and then one schedule at a time.
+        """Return the queued runs that may start together, in the order in which to claim them.
 
-        The runs of a scope keep their order. Those with an id in ``backfills`` have no more than
-        the lowest priority.
+        Higher priorities go first. Within a priority, the schedules alternate. The runs of one
+        concurrency key or schedule keep their order. Those with an id in ``backfills`` get the
+        lowest priority among the due runs.
         """
         lowest = min((row.priority for row in due), default=0)
         rounds = Counter[int]()
@@ -76,7 +80,8 @@ class Turns:
     def ahead_of_backlog(self, due: list[DueSchedule]) -> list[DueSchedule]:
         """Return the due schedules that go before the backlog which took the last free slot.
 
-        A schedule with queued runs in its scope is left out, because it would overtake them.
+        A schedule is left out if it or its concurrency key has queued runs, which it would
+        overtake.
         """
         last = self._last
         if last is None or not due or (turn := self._turns.get(last.schedule_id)) is None:
@@ -104,7 +109,10 @@ class Turns:
 
 
 def _by_scope(due: Sequence[QueuedRun]) -> list[list[QueuedRun]]:
-    """Group the runs by scope. A retry goes first, because it still occupies its scope."""
+    """Group the runs by concurrency key, or else by schedule.
+
+    In each group, retries go first, because a waiting retry still counts towards the group's limit.
+    """
     scopes: dict[tuple[int, str], list[QueuedRun]] = {}
     for row in due:
         scopes.setdefault(row.scope, []).append(row)
@@ -112,7 +120,10 @@ def _by_scope(due: Sequence[QueuedRun]) -> list[list[QueuedRun]]:
 
 
 def _starting_together(rows: Sequence[QueuedRun]) -> list[QueuedRun]:
-    """Return the first runs of a scope, up to its limit or to a run that waits for its turn."""
+    """Return the leading runs of one ``_by_scope()`` group that may start at the same time.
+
+    The list ends at the concurrency limit, or at a run that has to wait for the ones before it.
+    """
     together = [rows[0]]
     for row in rows[1:]:
         is_at_limit = row.active_limit is not None and len(together) >= row.active_limit

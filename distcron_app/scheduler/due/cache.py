@@ -34,7 +34,8 @@ from distcron_app.models.schedule_queryset import synced_at
 from distcron_app.scheduler.due.types import CachedSchedule, from_microseconds
 from distcron_app.timetable.planning import SchedulingRules
 
-# If more schedules than this are due all the time, each is read again on every poll.
+# The cache is cleared once it exceeds this size. If more schedules than this are due all the time,
+# each is therefore read again on every poll.
 MAX_CACHED = 50_000
 # Entries expire to free the memory of schedules that are no longer due.
 CACHE_SECONDS = 300.0

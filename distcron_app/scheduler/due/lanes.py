@@ -15,7 +15,10 @@ from distcron_app.models import IsolatedSchedule, Schedule
 
 
 class Lane(NamedTuple):
-    """Selects the work that runs on the event loops or, unless ``is_loop``, all other work."""
+    """Selects one of a node's two kinds of work: that for its event loops, or all the rest.
+
+    ``is_loop`` chooses the first kind. ``loop_jobs`` names the jobs that may run on a loop.
+    """
 
     loop_jobs: tuple[str, ...] = ()
     is_loop: bool = False

@@ -37,12 +37,13 @@ class LockedWork:
         self.writes = BlockedRows(clock)
         self._find_locked = find_locked
         self._watched: set[int] = set()
-        # The locked buckets of concurrency keys.
+        # The ids of the ScopeLock rows that another transaction has locked. Each concurrency key is
+        # hashed to one such row, its bucket.
         self._buckets: set[int] = set()
 
     @property
     def wait_seconds(self) -> float:
-        """Return the longest time until the next poll."""
+        """Return how long the node may wait before its next poll; infinity without locks."""
         is_waiting = self._watched or self._buckets or self.writes.waiting()
         return RECHECK_SECONDS if is_waiting else math.inf
 

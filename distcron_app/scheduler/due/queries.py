@@ -57,7 +57,11 @@ _QUEUED_COLUMNS = tuple(_RENAMED_COLUMNS.get(name, name) for name in QueuedRun._
 
 
 class ScheduleFilter(NamedTuple):
-    """Selects the due schedules in a node's queues whose lock level is available."""
+    """Selects the due schedules in a node's queues whose lock level is available.
+
+    ``without`` names the unavailable levels. ``within_seconds`` adds the schedules that become due
+    that soon.
+    """
 
     queues: tuple[str, ...]
     celery_queues: tuple[str, ...]
@@ -162,7 +166,10 @@ class RunFilter(NamedTuple):
         return annotated.values_list(*_QUEUED_COLUMNS)
 
     def candidates(self, queued: RunQuerySet) -> RunQuerySet:
-        """Apply the conditions that need no lookup for each run."""
+        """Filter the runs by environment, queue, job, priority and ``without_lines``.
+
+        These conditions are cheap, because they need no lookup for each run.
+        """
         queued = queued.here(self.environment).exclude(queue__in=self.celery_queues)
         if self.queues:
             queued = queued.filter(queue__in=self.queues)
@@ -183,7 +190,10 @@ def queued_runs(startable: RunFilter) -> QuerySet[Any, Any]:
 def delayed_runs(
     wanted: RunFilter, schedule_ids: Collection[int], *, scopes: bool
 ) -> Compiled[Any]:
-    """Select these schedules' runs with start jitter and, with ``scopes``, those of any key."""
+    """Select the queued runs of these schedules that are delayed by start jitter.
+
+    With ``scopes``, also select such runs of any schedule if they have a concurrency key.
+    """
     own = Q(schedule__in=inline_ids(schedule_ids))
     delayed = Run.objects.queued_due(wanted.within_seconds).filter(IS_JITTER_PENDING)
     return Compiled(wanted.columns(delayed.filter(own | ~Q(concurrency_key="") if scopes else own)))
@@ -202,9 +212,10 @@ def heads_of_backfills(environment: Environment) -> QuerySet[Any, Any]:
 def queued_among(
     wanted: RunFilter, ids: list[int], *, of_backfills: bool = False
 ) -> Callable[..., list[tuple[Any, ...]]]:
-    """Return the ``rows`` method of ``queued_runs``, limited to runs from ``head_of_queue``.
+    """Return a function that fetches the runs among ``ids`` that could start.
 
-    With ``of_backfills``, the ids come from ``heads_of_backfills`` instead.
+    It works like the ``rows`` method of ``queued_runs``. The ids come from ``head_of_queue`` or,
+    with ``of_backfills``, from ``heads_of_backfills``.
     """
     if connection.vendor == "postgresql":
         return functools.partial(_queued_by_ids(wanted, of_backfills).rows, ids=array_literal(ids))
@@ -244,7 +255,12 @@ def _candidates_among(wanted: RunFilter, ids: list[int] | Placeholder) -> QueryS
 
 @compiled
 def behind_head(wanted: RunFilter, line: Line, keys: tuple[str, ...]) -> QuerySet[Any, Any]:
-    """Select the runs of a line that have none of these concurrency keys, or have start jitter."""
+    """Select the runs of ``line`` that could start although its first runs are blocked.
+
+    A line is the queued runs of one schedule with the same trigger and attempt. ``keys`` are the
+    concurrency keys of the first runs. Runs with one of them are left out, unless they are delayed
+    by start jitter.
+    """
     runs = Run.objects.queued_due(wanted.within_seconds).filter(line.condition)
     if not keys:
         return wanted.runs(runs)

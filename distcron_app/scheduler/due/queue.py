@@ -1,4 +1,8 @@
-"""Choose the queries that find the queued runs that could start."""
+"""Choose the queries that find the queued runs that could start.
+
+A line is the queued runs of one schedule with the same trigger and attempt number. A poll normally
+reads only the first runs of a long line, its head; see ``queue_lines``.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +39,8 @@ from distcron_app.scheduler.due.types import QueuedRun
 
 # The share of its time that a node may spend on fruitless searches of a long line.
 _SEARCH_SHARE = 0.05
-# How many runs are read from a long line for each of its runs that could start at the last poll.
+# The size of a long line's head: this many runs are read for each one that could start at the last
+# poll.
 _HEAD_GROWTH = 4
 
 
@@ -83,7 +88,7 @@ class QueueReader:
         return sorted(rows, key=_place_in_queue)
 
     def fetch(self, read: Callable[..., list[tuple[Any, ...]]], limit: int) -> list[QueuedRun]:
-        """Call the ``rows`` method of a query of runs, leaving out the locked ones."""
+        """Return up to ``limit`` unlocked runs. ``read`` is the ``rows`` method of a run query."""
 
         def fetch(size: int, skip_locked: bool) -> list[QueuedRun]:
             rows = read(size, unlocked=(Run, Schedule) if skip_locked else ())
@@ -105,7 +110,10 @@ class QueueReader:
         return bool(found)
 
     def _read_others(self, wanted: RunFilter, limit: int) -> list[QueuedRun]:
-        """Examine only the head of a long queue, unless too few of the runs there can start."""
+        """Return up to ``limit`` startable runs that are outside the long lines.
+
+        If there are many, examine only the first ones, unless too few of those can start.
+        """
         if self._is_long:
             # Read one extra batch, because another node may claim that many between the two
             # queries.
@@ -118,7 +126,10 @@ class QueueReader:
         return rows
 
     def _read_heads(self, wanted: RunFilter, sample: Sample, limit: int) -> list[QueuedRun]:
-        """Return the startable runs of the sample, and any hidden behind the head of a line."""
+        """Return the runs in ``sample`` that can start.
+
+        If runs in the head of a long line are blocked, also search the rest of that line.
+        """
         ids = [entry.pk for entry in sample.others if entry.is_near]
         for head in sample.heads.values():
             ids += [entry.pk for entry in head if entry.is_near]
@@ -164,7 +175,10 @@ def _may_hide_runs(head: Sequence[Entry], candidates: Sequence[QueuedRun], start
 
 
 def _within_limits(rows: Sequence[QueuedRun]) -> list[QueuedRun]:
-    """Keep as many runs of each scope as it has room for. The claim checks again, under a lock."""
+    """Drop the runs that would exceed the limit of their concurrency key or schedule.
+
+    The claim checks the limit again, under a lock.
+    """
     # A waiting retry keeps its place in its scope, so drop the new runs for which the retries among
     # these rows leave no room. Counting the retries in the database would mean reading a whole bulk
     # retry.

@@ -57,8 +57,9 @@ _MARGIN = timedelta(milliseconds=1)
 _FEW_ROWS = 64
 # After meeting a job that it does not know, a node reads only its own jobs for this long.
 _OWN_JOBS_SECONDS = 2.0
-# A few preloaded schedules are read again if the node is later than this. Another node may already
-# have finished them, so the lock would be free and the claim wasted.
+# If the node gets to a few preloaded schedules later than this after they became due, it reads them
+# again. Another node may already have finished them, so the lock would be free and the claim
+# wasted.
 _PRELOAD_MAX_DELAY = timedelta(milliseconds=10)
 # If the database is slow to reach, the maximum delay above grows to the time of this many queries,
 # which is what another poll would take.
@@ -67,7 +68,8 @@ _POLL_QUERIES = 3
 # loop may poll other lanes, write outcomes and sweep.
 _ITERATION_QUERIES = 20
 _MAX_ITERATION_SECONDS = 5
-# For this long, each schedule of a burst is left to the node that has it in its shard.
+# When many schedules become due together, each is left for this long to the node that has it in its
+# shard. After that, any node may claim it.
 HEAD_START = timedelta(milliseconds=250)
 
 
@@ -204,7 +206,10 @@ class DueReader:
 
     @property
     def _lookahead_seconds(self) -> float:
-        """Return the time until the next read. It grows in whole seconds, to reuse the SQL."""
+        """Return how far ahead to read schedules: the estimated time until the next read.
+
+        The estimate grows in whole seconds, so that the compiled SQL can be reused.
+        """
         iteration = _ITERATION_QUERIES * self._round_trip.total_seconds()
         return self._config.poll_seconds + min(round(iteration), _MAX_ITERATION_SECONDS)
 
@@ -246,7 +251,11 @@ class DueReader:
     def queued_when_full(
         self, schedule_ids: Collection[int], *, scopes: bool, without: Sequence[str]
     ) -> list[QueuedRun]:
-        """Like ``schedules_when_full``, but for the runs whose start jitter is ending."""
+        """Read the queued runs that a node must handle even without a free slot.
+
+        These are the runs whose start jitter is ending, because they may overlap with a run on this
+        node. The arguments are as in ``schedules_when_full``.
+        """
         if not (scopes or any(map(self._cache.may_have_jitter, schedule_ids))):
             return []
         delayed = delayed_runs(self._run_filter(1, without), schedule_ids, scopes=scopes)

@@ -33,10 +33,11 @@ logger = logging.getLogger("distcron.maintenance")
 # The pause between passes, before jitter. The shorter one follows a pass that filled a batch.
 PAUSE_SECONDS = 30.0
 BUSY_PAUSE_SECONDS = 10.0
-# The pause is this many times longer if no run was created or deleted since the previous pass.
+# The pause is multiplied by this factor if no run was created or deleted since the previous pass.
 IDLE_PAUSES = 4
 _MAX_PAUSE_SECONDS = 3600.0
-# The seconds of searching that are allowed per second of waiting, per new run and per deleted run.
+# The time that a pass may spend searching. Each second of waiting since the last pass, each new run
+# and each deleted run adds this many seconds to the budget.
 _BUDGET_PER_SECOND = 0.002
 _BUDGET_PER_NEW_RUN = 20e-6
 _BUDGET_PER_DELETED_RUN = 500e-6
@@ -52,7 +53,8 @@ _MAX_REPEATS = 20
 # retry at least this often, so they get their turn.
 _SQLITE_YIELD_SECONDS = 0.1
 _JOIN_SECONDS = 0.5
-# A single pass ends early once it has searched this long beyond its budget, or has taken this long.
+# The limits of the single pass that a --once or --sleep node makes before it exits. The pass ends
+# early once it has searched this long beyond its budget, or has taken this long in total.
 _SINGLE_SEARCH_SECONDS = 0.3
 _SINGLE_PASS_SECONDS = 30.0
 _MYSQL_STATEMENT_SECONDS = 10
@@ -77,7 +79,10 @@ class PruningPass:
 
     @property
     def is_too_long(self) -> bool:
-        """Return whether a single pass should leave the other schedules to the next process."""
+        """Return whether the pass of an exiting node has used up its time.
+
+        The remaining schedules are then left to the next process.
+        """
         budget = _SINGLE_SEARCH_SECONDS + self.deleted_count * _BUDGET_PER_DELETED_RUN
         return self.seconds - self.delete_seconds > budget or self.seconds > _SINGLE_PASS_SECONDS
 
@@ -157,9 +162,10 @@ class Pruner:
         return self._make_pass(current, self._from_random_schedule(current)).pause_seconds
 
     def _from_random_schedule(self, current: PruningPass) -> Iterator[Search]:
-        """Start at a random schedule and wrap around.
+        """Yield the searches for all schedules, starting at a random one and wrapping around.
 
-        No process remembers where the previous single pass ended.
+        The start is random because a single pass may end early, and no process remembers where the
+        previous one ended.
         """
         ids = Schedule.objects.order_by("pk").values_list("pk", flat=True)
         offset = random.randrange(ids.count() or 1)  # noqa: S311

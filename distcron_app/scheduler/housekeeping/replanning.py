@@ -75,7 +75,10 @@ def plannable(schedules: ScheduleQuerySet) -> ScheduleQuerySet:
 def _store_plans(
     planned: Sequence[Schedule], among: ScheduleQuerySet, slices: TimeSlices
 ) -> list[Schedule]:
-    """Store the plans, except of rows that are locked or have changed; return the stored ones."""
+    """Store the schedules' new next run times, and return the schedules that were stored.
+
+    Rows that are locked, have changed since the read or have left ``among`` are skipped.
+    """
     stored: list[Schedule] = []
 
     def write(part: Sequence[Schedule]) -> None:
@@ -146,7 +149,7 @@ class Reactivator:
         return _keys(_store_plans(planned, invalid, slices), Schedule.State.ACTIVE)
 
     def _due(self, now: float) -> list[tuple[Any, ...]]:
-        """Return the rows of ``_invalid`` that are to be checked, the longest overdue first."""
+        """Return the invalid schedules that are due for another check, longest overdue first."""
         invalid = _invalid(self._config.queues, tuple(registry.names()), current_environment())
         rows = invalid.rows() if invalid.exists() else []
         self._recheck_at = {row: self._recheck_at.get(row, now + _delay(row[-1])) for row in rows}
@@ -181,7 +184,10 @@ def _delay(reason: str) -> float:
 
 
 def _with_last_occurrence(schedules: ScheduleQuerySet) -> dict[int, tuple[Schedule, datetime]]:
-    """Return each schedule by id, with the time up to which every occurrence has been decided."""
+    """Return each schedule by id, with the time from which its planning continues.
+
+    Every scheduled run up to that time has already been created or skipped.
+    """
     newest_id = Run.objects.filter(schedule=OuterRef("pk")).last_scheduled("pk")
     rows: list[Any] = list(schedules.annotate(newest_id=newest_id).prefetch_related("calendar"))
     newest = Run.objects.in_bulk([row.newest_id for row in rows if row.newest_id])

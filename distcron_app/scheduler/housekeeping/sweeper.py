@@ -48,13 +48,15 @@ logger = logging.getLogger("distcron.maintenance")
 SWEEP_SECONDS = 2.0
 # Old nodes, totals and notifications are deleted once in this many sweeps.
 _CLEANUP_EVERY = 300
-# After this time, an unconfirmed COMMIT has either been applied or never will be.
+# A run that this node owns but does not track is recovered only after this time. By then, an
+# unconfirmed COMMIT of its claim has either been applied or never will be.
 _STRAY_AFTER = timedelta(seconds=10)
-# The search for schedules planned with older time zone data reads every schedule. While it finds
-# any, each sweep replans a batch.
+# The interval between searches for schedules that were planned with older time zone data. It is
+# long because the search reads every schedule. While it finds any, each sweep replans a batch.
 _ZONES_SECONDS = 60.0
 _PARTITIONS_SECONDS = 600.0
-# Resuming this many schedules takes about one time slice.
+# The most expired pauses that one sweep ends. Resuming this many schedules takes about as long as a
+# step of the sweep may (SLICE_SECONDS).
 _RESUME_BATCH = 200
 
 _active_maintenance = compiled(Maintenance.objects.on)

@@ -33,5 +33,8 @@ class TimeSlices:
             deadline = deadline or self._clock.monotonic() + SLICE_SECONDS
 
     def record(self, changed_count: int) -> None:
-        """End a step. A step that changed nothing has no backlog, as it would only repeat."""
+        """End a step, and set ``has_backlog`` if ``take()`` had to leave items out.
+
+        A step that changed nothing does not count, because it would only repeat the same items.
+        """
         self.has_backlog |= self._was_cut and changed_count > 0

@@ -1,4 +1,7 @@
-"""Keep ``Node.unsynced`` current, because another release may sync at any time."""
+"""Keep ``Node.unsynced`` current, because another release may sync at any time.
+
+That field lists the schedules whose definition in this node's code differs from the database.
+"""
 
 from __future__ import annotations
 

@@ -28,7 +28,10 @@ _POLL_SECONDS = 1.0
 def wait_for_database(
     node_id: UUID, clock: Clock, *, log: EventLog, on_poll: Callable[[], None]
 ) -> None:
-    """Block for up to a minute. The node's start reports any error that remains."""
+    """Wait up to a minute while the database is temporarily unavailable.
+
+    This does not raise an error that remains; the node's start reports it.
+    """
     ends_at = clock.monotonic() + _WAIT_SECONDS
     cause = _transient_error(node_id)
     if not cause:

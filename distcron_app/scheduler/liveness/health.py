@@ -54,7 +54,7 @@ class NodeHealth:
         self._failure_count = 0
         self._is_unreachable = False
         self._unavailable_locks: dict[str, str] = {}
-        # The latest foreign lock of each lock level.
+        # By lock level, the latest lock of another database that blocked a run.
         self._sharing: dict[str, Sharing] = {}
         self.database_error = ""
 
@@ -113,7 +113,7 @@ class NodeHealth:
             self._log("locks_back", level=name)
 
     def update_sharing(self, *sightings: Sharing | None) -> None:
-        """Record the foreign locks that recently blocked runs. Each is reported for a minute."""
+        """Record the locks of another database that blocked runs. Each is reported for a minute."""
         oldest, before = self._clock.monotonic() - REMEMBER_SECONDS, self._sharing
         latest = [*before.values(), *filter(None, sightings)]
         self._sharing = {each.level.name: each for each in latest if each.seen_at > oldest}

@@ -51,7 +51,11 @@ class LoopStats(TypedDict, total=False):
 
 
 class CodeState(NamedTuple):
-    """Whether the host's code has changed since the node loaded, and whether its runs follow it."""
+    """Whether the code on disk has changed since the node loaded it.
+
+    ``is_followed`` says that runs load the code on disk instead of the node's, as under
+    ``--fresh``.
+    """
 
     has_changed: bool = False
     is_followed: bool = False
@@ -158,10 +162,10 @@ class Heartbeat:
         return self._acknowledged_at
 
     def check_clock(self, read: Callable[[], datetime]) -> list[float]:
-        """Return the steps of the database's clock since the last call. Raise DatabaseError.
+        """Measure the database's clock, and return its jumps in seconds since the last call.
 
-        A step forwards ends every lease at once, so it counts as an outage: other nodes get a
-        full lease to renew theirs.
+        A jump forwards ends every lease at once, so it counts as an outage: other nodes get a full
+        lease to renew theirs. Raise DatabaseError.
         """
         self._database_clock.measure(read)
         steps = self._database_clock.take_steps()
@@ -257,7 +261,10 @@ class Heartbeat:
         return True
 
     def _abandon_locked_row(self, node_id: UUID) -> None:
-        """Ask for a new id if a lock on the node's own row would keep it from claiming."""
+        """Have the node register under a new id if another transaction keeps its row locked.
+
+        The lock blocks every heartbeat, so the node could otherwise not claim until it is released.
+        """
         with contextlib.suppress(DatabaseError, InterfaceError):
             if not self.may_claim and nodes.is_locked(node_id):
                 with self._lock:

@@ -1,11 +1,11 @@
-"""Keep a job on a node without a database from running beside its successor.
+"""Keep a job on a node that has lost its database from overlapping with its own recovery.
 
 Such a node cannot tell a network partition from an outage that affects every node, so the lock
 backend acts as a witness:
 
 1. While its heartbeat is late, the node holds a liveness lock for each job that it executes.
-2. Other nodes do not recover a run whose liveness lock they see. The run stays ``running``,
-   so the overlap policy still counts it.
+2. Other nodes do not recover a run whose liveness lock they see. The run stays ``running``, so the
+   overlap policy still counts it.
 3. If the node can renew neither its lease nor the lock, it stops the job before both expire.
 
 A healthy node takes no liveness locks. ``docs/reference/guarantees.md`` lists the limits.
@@ -30,8 +30,9 @@ from distcron_app.locks.none import NoLockBackend
 logger = logging.getLogger("distcron.keeper")
 
 CAUSE = "the node can reach neither the database nor the lock backend"
-# Shares of the node lease. Jobs are cancelled only after the node has stopped starting new
-# ones (heartbeat.SELF_FENCE_SHARE), which leaves time to take the lock of the last one.
+# These four values are fractions of the node lease. The margins say how long before its protection
+# expires a job is cancelled or killed. Jobs are cancelled only after the node has stopped starting
+# new ones (heartbeat.SELF_FENCE_SHARE), which leaves time to take the lock of the last one.
 _CANCEL_MARGIN = 0.15
 _KILL_MARGIN = 0.07
 _CHECK_INTERVAL = 1 / 60
@@ -98,7 +99,7 @@ class PartitionGuard:
         self._finished.set()
 
     def renew_locks(self) -> None:
-        """Hold the liveness locks of the jobs at risk, and release all others."""
+        """While the heartbeat is late, hold a liveness lock for each job. Release all others."""
         runs = self._at_risk()
         if not runs and not self._leases:
             return
@@ -168,7 +169,8 @@ class RecoveryGate:
     def __init__(self, config: Config, clock: Clock) -> None:
         self._config = config
         self._clock = clock
-        # The time at which each lock in doubt was first missing; None if the last check saw it.
+        # For each liveness lock that delays a recovery, the time since which it has been missing or
+        # unreadable. The value is None if the last check saw the lock.
         self._unseen_since: dict[str, float | None] = {}
 
     def still_executing(self, fencing_tokens: Mapping[int, int]) -> set[int]:

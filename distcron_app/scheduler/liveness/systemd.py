@@ -35,7 +35,10 @@ def notify(address: str, *lines: str) -> None:
 
 
 class LivenessNotifier:
-    """Uses the socket and the file if the environment names them. Never raises."""
+    """Reports liveness through systemd's socket and the alive file. Never raises.
+
+    Each is used only if its environment variable is set.
+    """
 
     def __init__(self, clock: Clock, log: EventLog) -> None:
         self._address = os.environ.get(NOTIFY_VARIABLE, "")

@@ -124,7 +124,7 @@ class Watchdog:
         return max(min(longest, HANG_SECONDS - self._stalled_seconds), _STOPPING_TICK_SECONDS)
 
     def _read_signals(self) -> bool:
-        """Wait for signals for one tick; return False once the block has been left."""
+        """Wait for signals until the timeout; return False once the ``with`` block has ended."""
         with contextlib.suppress(TimeoutError):
             received = self._reader.recv(64)
             if not received:

@@ -112,7 +112,7 @@ class JsonConsole:
             self._stream.flush()
 
     def format(self, event: str, fields: Fields) -> str:
-        """Return the line of an event, for another stream."""
+        """Return an event as a JSON line, so that the caller can write it to another stream."""
         return self._line(_to_json(self._clock.now()), event, fields)
 
     def _line(self, at: str, event: str, fields: Fields) -> str:

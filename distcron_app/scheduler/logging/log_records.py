@@ -41,7 +41,7 @@ class RecordHandler(logging.Handler):
 
 
 def decode(line: bytes) -> dict[str, Any] | None:
-    """Return the fields of a record without its mark, or None if this is other output."""
+    """Parse the JSON after ``MARK`` into a record's fields; return None if it is no record."""
     with contextlib.suppress(ValueError, RecursionError):
         fields = json.loads(line)
         is_record = isinstance(fields, dict) and fields.keys() == _FIELDS
@@ -51,7 +51,7 @@ def decode(line: bytes) -> dict[str, Any] | None:
 
 
 def are_failures_unhandled() -> bool:
-    """Return whether the node's events are the only trace of a failed attempt."""
+    """Return whether no log handler gets job failures, so only the node's events show them."""
     is_installed = isinstance(logging.lastResort, RecordHandler)
     return is_installed and not logging.getLogger(_FAILURE_LOGGER).hasHandlers()
 

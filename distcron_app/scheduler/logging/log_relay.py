@@ -35,10 +35,10 @@ Format = Callable[[str, dict[str, Any]], str]
 
 
 class LogRelay:
-    """Holds descriptors 1 and 2 from ``install`` to ``close``. It writes only after ``start``.
+    """Redirects standard output and error to pipes, from ``install`` until ``close``.
 
-    With ``as_json``, other output becomes ``output`` events, unless the project's own log handlers
-    share the stream.
+    Nothing is written to the real streams before ``start``. With ``as_json``, lines that are not
+    JSON become ``output`` events, unless the project's own log handlers share the stream.
     """
 
     def __init__(self, *, as_json: bool) -> None:

@@ -56,7 +56,10 @@ class LogWriter:
         """Do nothing: lines are written as soon as possible anyway."""
 
     def wait(self, patience_seconds: float) -> bool:
-        """Wait for the pending lines while the stream accepts any; return whether it works."""
+        """Wait until the pending lines are written; return whether none was lost.
+
+        Give up and return False if the stream accepts nothing for ``patience_seconds``.
+        """
         with self._changed:
             # Wake the writer thread, so that it reports any dropped lines.
             self._pending.append(b"")

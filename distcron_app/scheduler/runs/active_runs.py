@@ -77,7 +77,7 @@ class ActiveRuns:
             self._runs[claim.run_id].is_starting = is_starting
 
     def mark_submitted(self, claims: Iterable[ClaimedRun], now: float) -> list[ClaimedRun]:
-        """Return the claims that are being submitted for the first time."""
+        """Record that the runs go to a worker; return those for which it is the first time."""
         first_time = []
         for claim in claims:
             run = self._runs[claim.run_id]
@@ -87,7 +87,10 @@ class ActiveRuns:
         return first_time
 
     def mark_returned(self, run_id: int) -> ClaimedRun:
-        """Return the claim, updated so that its start is not committed a second time."""
+        """Record that a run whose start is committed has to wait for a worker again.
+
+        Return its claim, updated so that the start is not committed a second time.
+        """
         run = self._runs[run_id]
         run.claim = run.claim._replace(state=Run.State.RUNNING, attempt=run.claim.attempt_number)
         return run.claim
@@ -107,7 +110,7 @@ class ActiveRuns:
         run.is_overdue = run.unsaved_timeout = True
 
     def mark_ended(self, run_id: int, seconds: float, now: float) -> ClaimedRun | None:
-        """Return the claim, or None if the run is no longer active.
+        """Record the job's duration; return the run's claim, or None if it is no longer active.
 
         ``seconds`` is 0 if the worker was killed before it could report a duration.
         """

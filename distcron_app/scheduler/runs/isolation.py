@@ -27,7 +27,11 @@ ISOLATION_PERIOD = timedelta(days=35)
 
 
 class IsolationPolicy:
-    """One node's view of ``IsolatedSchedule``. Only ``sync`` uses the database."""
+    """Decides which runs on this node need a separate process.
+
+    The findings are shared with other nodes as ``IsolatedSchedule`` rows. Only ``sync`` uses the
+    database.
+    """
 
     def __init__(self) -> None:
         self._isolated: set[int] = set()
@@ -54,10 +58,11 @@ class IsolationPolicy:
         return assignment
 
     def apply_on_loop(self, assignment: Assignment) -> Assignment:
-        """Like ``apply``, but isolate a run only if its schedule is already isolated here.
+        """Like ``apply``, but for a run that was claimed for an event loop.
 
-        The loop lane's queries already exclude the suspects that other nodes have stored. Other
-        recovered runs stay on the loop, because no thread slot was claimed for them.
+        Isolate it only if this node has already isolated its schedule. The queries for such runs
+        exclude the schedules that other nodes have isolated. Other recovered runs stay on the loop,
+        because no thread slot was claimed for them.
         """
         return self.apply(assignment) if assignment.schedule_id in self._isolated else assignment
 

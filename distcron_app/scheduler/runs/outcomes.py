@@ -37,8 +37,9 @@ _INTERRUPTIONS = (*Run.SYSTEM_STOP_REASONS, Run.Reason.WORKER_DIED, Run.Reason.C
 class OutcomeWriter:
     """Buffers outcomes until they are written, also across a database outage. Not thread-safe.
 
-    With ``blocked``, the outcome of a locked run waits while the others are written; without it,
-    ``flush`` raises. An outcome that the database rejects is stored in a reduced form.
+    If ``blocked`` is given, the outcome of a run whose row is locked waits while the others are
+    written. Otherwise, ``flush`` raises. An outcome that the database rejects is stored in a
+    reduced form.
     """
 
     def __init__(
@@ -215,7 +216,11 @@ class OutcomeWriter:
                 self._send_signal(report, late=report.run_id in result.late)
 
     def _log_rejected(self, report: Finished, result: FinishResult) -> None:
-        """Log a takeover, unless it was this process's own recovery that superseded the report."""
+        """Log an outcome that was not stored because the attempt no longer owned the run.
+
+        If this process's own recovery was the cause, log the run as finished instead, or log
+        nothing if it was requeued.
+        """
         recovered_state = self._runs[report.run_id].recovered_state
         if not recovered_state:
             self._log("report_rejected", **self._fields(report, result))

@@ -60,7 +60,8 @@ class RunSupervisor:
         self.slots = (FreshSlots if self.is_fresh else Slots)(session.config, pool, self.prefetch)
         self.loop_slots = LoopSlots(session.config, pool, session.clock)
         self.all_slots = (self.slots, self.loop_slots)
-        # The slots of the last start, which ``reconcile_starts`` may have to complete.
+        # The Slots object (threads or event loops) of the last batch that was started. If the
+        # connection broke, reconcile_starts() puts the batch's runs back there.
         self._starting_in = self.slots
         self.isolation = IsolationPolicy()
 
@@ -94,7 +95,7 @@ class RunSupervisor:
         started: set[int] = set()
         self._starting_in = slots
         self._runs.set_starting(batch, True)
-        # A locked run counts as refused; the sweep requeues it once its row is free.
+        # A run whose row is locked counts as refused. The sweep requeues it once the row is free.
         self._session.blocked.write(
             batch,
             lambda runs: started.update(lifecycle.start(runs, self._session.node_id)),

@@ -21,7 +21,8 @@ from distcron_app.database.deadline import response_deadline
 from distcron_app.database.failover import close_if_outdated
 
 DEADLINE_SECONDS = 5.0
-# After this time the next call starts in another thread, until _MAX_SLOW calls are waiting.
+# If a call takes longer than this, the next one starts in another thread without waiting for it. At
+# most _MAX_SLOW slow calls are in progress at once.
 _PATIENCE_SECONDS = 0.25
 _MAX_SLOW = 3
 # The limit on hanging threads, each of which holds a connection. Beyond it, one thread is added

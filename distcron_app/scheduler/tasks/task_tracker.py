@@ -60,7 +60,10 @@ class _Written(NamedTuple):
 
 
 class TaskTracker:
-    """Every node tracks all tasks, in a thread so that a slow backend cannot delay its loop."""
+    """Polls for the outcomes of sent tasks, and ends their runs. Every node tracks all tasks.
+
+    Polling has its own thread, so that a slow backend cannot delay the node's loop.
+    """
 
     def __init__(self, session: NodeSession) -> None:
         self._session = session
@@ -83,7 +86,7 @@ class TaskTracker:
         return self._thread is not None and self._thread.is_alive() and not self._has_checked_all
 
     def expect_leftovers(self) -> None:
-        """Look for waiting runs in the next sweep, even if this node sends no tasks."""
+        """Make the next sweep look for tasks of earlier processes, even if this one sends none."""
         self._leftovers_at = 0.0
 
     def sweep(self) -> None:
@@ -183,7 +186,7 @@ class TaskTracker:
             )
 
     def _observe(self, run: Run, report: Finished) -> None:
-        """Give the outcome to the middleware that has left the attempt open."""
+        """Pass the task's outcome to the middleware that observes tasks, and log any errors."""
         for observer in task_observers():
             try:
                 observer.task_finished(run, report)

@@ -13,7 +13,8 @@ from distcron_app.jobs.execution.runner import Assignment, Outcome
 
 Fault = Literal["loop_blocked", "no_descriptors"]
 _MAX_SUSPECTS = 3
-# Precedes ``describe_growth()`` in a node's alert, in every language.
+# This untranslated mark precedes the text of describe_growth() in a node's alert, so that doctor
+# can find that text in any language.
 GROWTH_MARK = "[worker_growing] "
 
 
@@ -65,7 +66,8 @@ class Died:
 
     run_ids: tuple[int, ...]
     cause: str
-    # False if these runs are not suspects: the node killed the worker, or no job had begun.
+    # False if these runs cannot have caused the exit: the node killed the worker, or no job had
+    # begun.
     is_crash: bool = True
 
 

@@ -67,7 +67,10 @@ class PoolJob:
                 self._raise_in_thread()
 
     def freeze(self) -> bool:
-        """Stop the main thread for good; return False if the job has already ended."""
+        """Block the job's thread forever, in preparation for killing the process.
+
+        Return False if the job has already ended.
+        """
         with self._mutex:
             if self._is_running:
                 self._is_frozen = True

@@ -51,7 +51,7 @@ _parse_datetime = functools.lru_cache(256)(datetime.fromisoformat)
 
 
 class _Format:
-    """Reads the positional and the named fields of one kind of record."""
+    """Splits an ``Assignment`` or ``Outcome`` into fields sent by position and by name."""
 
     def __init__(
         self,
@@ -80,7 +80,7 @@ class _Format:
         return found
 
     def known(self, extras: Mapping[str, Any]) -> dict[str, Any]:
-        """Drop the fields that only a later release has."""
+        """Return ``extras`` without the fields that this release does not know."""
         return {name: value for name, value in extras.items() if name in self._named}
 
 

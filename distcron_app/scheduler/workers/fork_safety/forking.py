@@ -4,9 +4,10 @@ Forked workers start in milliseconds and share memory. But a fork loses the proj
 duplicates its sockets and exit handlers, so a node that has any of these starts its workers as new
 interpreters instead (see ``workers.spawning``).
 
-A library's exit handler is first run in a trial fork. If it has no effect outside that fork, it has
-no inherited data to deliver, so it is harmless and every worker runs it. The project's own handlers
-get no trial: after a job has run, they may delete something that all workers share.
+A library's exit handler is first run in a trial fork, a child that is thrown away. If it has no
+effect outside that fork, it has no inherited data to deliver, so it is harmless and every worker
+runs it. The project's own handlers get no trial: after a job has run, they may delete something
+that all workers share.
 """
 
 from __future__ import annotations
@@ -67,7 +68,7 @@ _RESTARTED_THREADS = frozenset({"OtelBatchSpanRecordProcessor", "OtelBatchLogRec
 # How long to wait for a native thread to disappear. The kernel still lists a thread for a moment
 # after it has been joined.
 _THREAD_EXIT_SECONDS = 0.1
-# The exit handlers that have passed their trial.
+# The exit handlers that had no outside effect in a trial fork, so that workers may run them.
 _harmless_handlers: list[object] = []
 # The inherited files and event loops, found once in the fork server and renewed in every worker.
 _renewable: list[IdleLoop | InputFile] = []
@@ -93,7 +94,10 @@ def unsafe_to_fork() -> list[str]:
 
 
 def fork_hazards() -> list[str]:
-    """Describe what a forked worker would lose or share with the node. This takes trial forks."""
+    """Return the reasons against forking: what a worker would lose or share with the node.
+
+    Some checks fork this process to see what happens.
+    """
     hazards = evident_hazards()
     if sys.platform != "linux" or {"gevent", "OpenBLAS"}.intersection(hazards) or _lost_threads():
         return hazards  # Skip the trial forks, which could hang or repeat the work of a thread.
@@ -105,7 +109,7 @@ def fork_hazards() -> list[str]:
 
 
 def evident_hazards() -> list[str]:
-    """Describe the hazards that are found without a fork."""
+    """Return the reasons against forking that can be found without a trial fork."""
     if sys.platform != "linux":
         return [f"platform {sys.platform}"]  # the system libraries of macOS are not fork-safe
     gc.collect()  # closes the sockets of unreachable clients
@@ -134,7 +138,7 @@ def flush_buffers() -> None:
     kinds = (logging.Handler, io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)
     for each in gc.get_objects():
         if issubclass(type(each), kinds):
-            with contextlib.suppress(TypeError):  # not hashable
+            with contextlib.suppress(TypeError):  # A WeakSet rejects unhashable objects.
                 _buffers.add(each)
     _flush(_buffers)
 

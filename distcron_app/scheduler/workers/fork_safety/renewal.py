@@ -32,7 +32,7 @@ class InputFile(NamedTuple):
 
 
 class IdleLoop(NamedTuple):
-    """The descriptors of a loop that watches nothing but the channels with which it is woken."""
+    """The descriptors of an asyncio loop that watches only its own wake-up sockets and pipes."""
 
     epoll: int
     watched: list[int]
@@ -52,7 +52,7 @@ class IdleLoop(NamedTuple):
 
 
 def find_input_files() -> list[InputFile]:
-    """Return the files that can be renewed, except for the standard input."""
+    """Return the regular files that are open only for reading, except for standard input."""
     import fcntl  # Imported here, because Windows has no fcntl.
 
     found = []
@@ -65,7 +65,7 @@ def find_input_files() -> list[InputFile]:
 
 
 def find_idle_loops() -> list[IdleLoop]:
-    """Return the asyncio loops that can be renewed."""
+    """Return the asyncio loops that are not running and watch only their wake-up channels."""
     if sys.platform != "linux":
         return []
     loops = [each for each in gc.get_objects() if issubclass(type(each), asyncio.SelectorEventLoop)]

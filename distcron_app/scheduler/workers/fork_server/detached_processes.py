@@ -25,8 +25,9 @@ class SparedProcesses:
         self._reports, self._write_end = os.pipe()
         os.set_blocking(self._reports, False)
         self._sessions: set[int] = set()
-        # The workers that have reported detached processes. After a clean exit, a worker's pid
-        # moves to _marks, which also spares the processes with its mark that daemonize later.
+        # The pids of the workers that have reported detached processes. After a clean exit, a
+        # worker's pid moves to _marks. Processes that have that pid in their environment are then
+        # spared too, even if they daemonize later.
         self._reporters: set[int] = set()
         self._marks: set[int] = set()
         self._was_unused = False
@@ -43,7 +44,10 @@ class SparedProcesses:
         os.environ[_PIPE_VARIABLE] = str(self._write_end)
 
     def read_reports(self, workers: Collection[int]) -> None:
-        """Spare the detached processes of the workers that reported, and unmarked orphans."""
+        """Read the workers' reports, and spare the sessions of their detached processes.
+
+        Orphans that belong to no other live worker are spared too. ``workers`` are the live pids.
+        """
         try:
             lines = os.read(self._reports, 65536).splitlines()
         except BlockingIOError:
@@ -73,7 +77,7 @@ class SparedProcesses:
         return self._sessions_of.pop(worker, set())
 
     def note_start(self, worker: int) -> None:
-        """Forget an earlier owner of this pid."""
+        """Forget the records of any earlier process that had this new worker's pid."""
         self._sessions.discard(worker)
         self._marks.discard(worker)
 
@@ -83,7 +87,10 @@ class SparedProcesses:
         self._reporters.discard(worker)
 
     def among(self, table: ProcessTable) -> set[int]:
-        """Return the spared processes, and forget the sessions and marks that have ended."""
+        """Return the processes in ``table`` that must not be killed.
+
+        The records are cleared once they no longer match any process.
+        """
         members = table.in_sessions(self._sessions)
         spared = table.descendants(members) | table.started_by(self._marks)
         spared -= table.in_sessions(self._marks)

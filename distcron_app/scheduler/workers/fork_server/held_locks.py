@@ -18,7 +18,7 @@ class HeldLocks:
         self._reports, self._write_end = os.pipe()
         os.set_blocking(self._reports, False)
         self._address = f"/proc/{os.getpid()}/fd/{self._write_end} {os.fstat(self._reports).st_ino}"
-        # The reports of each live worker, by owner token.
+        # The locks that each live worker has reported, by its pid and then by owner token.
         self._held: dict[int, dict[str, dict[str, Any]]] = {}
 
     def fileno(self) -> int:
@@ -43,7 +43,8 @@ class HeldLocks:
     def take(self, worker: int, has_survivors: Callable[[int, set[int]], bool]) -> list[Any]:
         """Forget an exited worker, and return its locks if it is safe to release them.
 
-        ``has_survivors`` gets the worker and the processes that held the locks.
+        ``has_survivors`` gets the worker's pid and the pids that held the locks. If it returns
+        True, a process may still rely on the locks, so none is returned.
         """
         reports = list(self._held.pop(worker, {}).values())
         return (

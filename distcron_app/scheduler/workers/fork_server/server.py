@@ -37,7 +37,8 @@ from distcron_app.scheduler.workers.fork_server.held_locks import HeldLocks
 WorkerKind = Literal["shared", "loop", "dedicated", "own", "unlock"]
 WorkerMain = Callable[[WorkerKind, socket.socket], None]
 
-# Holds a spawned worker's kind, link and options.
+# The environment variable that gives a spawned worker its kind, its socket's descriptor and its
+# options.
 SPAWN_VARIABLE = "DISTCRON_SPAWNED_WORKER"
 # Time to load the project and release locks after the node has died.
 _UNLOCK_SECONDS = 60.0

@@ -76,10 +76,11 @@ class FreshPool(ProcessPool):
 
 
 def _failed_outcome(assignment: Assignment, stderr: str, exit_code: int) -> Outcome:
-    """Return an ordinary failure, so that the retry policy can bridge a deploy.
+    """Return the outcome of a run whose worker could not load the project.
 
-    Users without ``view_output`` can see the error text, so it contains only the exception line
-    from the worker's output.
+    It is an ordinary failure, so that the retry policy can bridge a deploy. Users without
+    ``view_output`` can see the error text, so it contains only the exception line from the worker's
+    output.
     """
     text = clean_text(hide_credentials(assignment.masker()(stderr)))
     cause = UPGRADED if UPGRADED in text else exception_line(text) or _("exit code %s") % exit_code

@@ -20,12 +20,13 @@ FURTHER_MB = 150
 STEP_MB = 25
 # Measure less often outside Linux, where each measurement starts a program.
 SAMPLE_SECONDS = 0.25 if sys.platform == "linux" else 10.0
-# A job is named if it accounts for this part of the growth.
+# Besides the job with the largest share of the growth, the warning names those whose share exceeds
+# this fraction.
 _NAMED_SHARE = 0.2
 
 
 class GrowthMonitor:
-    """Measures one reusable worker when its runs end."""
+    """Measures the memory of one reusable worker when its runs end, to detect steady growth."""
 
     def __init__(self, pid: int) -> None:
         self._pid = pid
@@ -49,7 +50,10 @@ class GrowthMonitor:
         return Growing(self._pid, round(grown), (first, *named))
 
     def note_end(self, job: str, running: Mapping[int, Assignment], now: float) -> list[Growing]:
-        """Record the end of a run while ``running`` continue. Report growth once per worker."""
+        """Measure the worker after a run of ``job`` has ended. ``running`` are its other runs.
+
+        Return a ``Growing`` event the first time that the worker counts as growing.
+        """
         self._recent_jobs.add(job)
         if now < self._sampled_at + SAMPLE_SECONDS or (size := resident_mb(self._pid)) is None:
             return []

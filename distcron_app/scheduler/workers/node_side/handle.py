@@ -149,7 +149,10 @@ class WorkerHandle:
         self.connection.send("return")
 
     def returned(self, run_ids: list[int]) -> Returned:
-        """Return the event for unstarted runs that have not been released yet."""
+        """Return the ``Returned`` event for runs that the worker has given back unstarted.
+
+        Call it before ``release()``, which forgets their assignments.
+        """
         self.is_recalling = False
         self.run_count -= len(run_ids)
         return Returned(tuple(self.running[pk] for pk in run_ids), from_loop=self.kind == "loop")
@@ -176,7 +179,11 @@ class WorkerHandle:
         self.retire()
 
     def ended(self, outcome: Outcome) -> Ended:
-        """Return the event for the outcome of a run that has not been released yet."""
+        """Return the ``Ended`` event for an outcome.
+
+        Call it before ``release()``, which resets the time from which the run's duration is
+        measured.
+        """
         if self.kind in SHARED_KINDS:
             return Ended(outcome)
         outcome = with_kill_note(outcome, self.killed_programs)

@@ -33,9 +33,10 @@ class LoopHandle(WorkerHandle):
         return self._blocked_at < math.inf
 
     def probe(self) -> Broken | None:
-        """Check that the event loop responds.
+        """Send the event loop a message to check that it responds, or follow up on the last one.
 
-        Return an event if the loop is blocked and the worker has not named the cause in time.
+        If the loop does not answer, ask the worker which job blocks it. Return a ``Broken`` event
+        if the worker has not named that job in time.
         """
         now = self._clock.monotonic()
         if self._probed_at == math.inf:
@@ -53,7 +54,10 @@ class LoopHandle(WorkerHandle):
         return None
 
     def blame(self, schedules: list[str]) -> Broken | None:
-        """Record the possible causes of the blockage; return an event the first time."""
+        """Record the keys of the schedules that may be blocking the loop.
+
+        Return a ``Broken`` event the first time for each blockage, and None after that.
+        """
         if self.blockage or not (self.is_blocked and schedules):
             return None
         self.blockage = Broken(self.pid, "loop_blocked", tuple(schedules))
@@ -78,7 +82,10 @@ class LoopHandle(WorkerHandle):
         self._stuck.discard(run_id)
 
     def mark_stuck(self, run_id: int) -> bool:
-        """Retire the worker and check that it responds. Return True the first time for a run."""
+        """Record that a job has outlasted its grace period; return True the first time for it.
+
+        The worker gets no more runs, and is pinged to check that it still responds.
+        """
         is_new = run_id not in self._stuck
         self._stuck.add(run_id)
         self.retire()

@@ -55,7 +55,7 @@ from distcron_app.scheduler.workers.spawning import loading_limit, run_worker
 from distcron_app.scheduler.workers.wire import assignment_commands, decode_outcome
 from distcron_app.scheduler.workers.worker_options import WorkerOptions
 
-# Single-use processes that are kept ready once one has been needed: a fork costs milliseconds,
+# How many single-use processes are kept ready once one has been needed. A fork costs milliseconds,
 # and several runs may become due together.
 SPARE_PROCESSES = 2
 # The most separate processes that may be starting at once, so that a burst of short jobs reuses the
@@ -71,7 +71,8 @@ CHECK_SECONDS = 2.0
 PROBE_SECONDS = 0.5
 # How long the node's alert names a worker that ran out of file descriptors.
 LEAK_ALERT_SECONDS = 600.0
-# The longest that ``poll`` delays an outcome; about as much work as the node submits ahead.
+# The longest that poll() delays an outcome in order to batch it. Workers get about this much work
+# in advance, so they do not become idle meanwhile.
 BATCH_SECONDS = 0.05
 
 P = ParamSpec("P")
@@ -103,7 +104,7 @@ class _Reservation:
 class ProcessPool:
     """``processes`` shared workers with ``threads`` threads each, plus separate processes.
 
-    ``transact`` executes the attempts of transactional runs. A worker is recycled after
+    ``transact`` executes the attempts of transactional runs. A worker is replaced after
     ``max_runs`` runs or above ``max_memory_mb``; 0 means never.
     """
 
@@ -138,7 +139,7 @@ class ProcessPool:
         self._waiting = ProcessQueue(self._clock)
         self._pending_events: list[WorkerEvent] = []
         self._is_spawning = False
-        # The runs that are not sent to their worker until ``begin``.
+        # The reserved runs. They may already have a worker, but are not sent to it until begin().
         self._reserved: dict[int, _Reservation] = {}
         # The events of reserved runs that were cancelled, or whose worker could not load the
         # project.
@@ -186,7 +187,7 @@ class ProcessPool:
 
     @property
     def run_ids(self) -> list[int]:
-        """Return the submitted runs that have not been reported."""
+        """Return the ids of the submitted runs whose end the pool has not reported yet."""
         with self._mutex:
             return [pk for pk in (*self._worker_by_run, *self._waiting) if pk not in self._reserved]
 
@@ -196,13 +197,16 @@ class ProcessPool:
 
     @property
     def ready_runs(self) -> list[int]:
-        """Return the reserved runs whose worker is ready, or that need none any more."""
+        """Return the ids of the reserved runs that can be passed to ``begin``.
+
+        Either their worker has loaded the project, or they were cancelled or their worker failed.
+        """
         workers = ((pk, self._worker_by_run.get(pk)) for pk in self._reserved)
         return [*self._early_ends, *(pk for pk, each in workers if each and each.is_ready)]
 
     @property
     def in_flight(self) -> int:
-        """Return how many submitted or reserved runs have not been reported."""
+        """Return the number of submitted or reserved runs whose end has not been reported yet."""
         return len(self._worker_by_run) + len(self._waiting) + len(self._early_ends)
 
     @property
@@ -299,7 +303,11 @@ class ProcessPool:
 
     @_synchronized
     def begin(self, assignments: Iterable[Assignment]) -> list[WorkerEvent]:
-        """Send ready runs to their workers; return the events of those that have ended."""
+        """Send runs from ``ready_runs`` to their workers.
+
+        Return the events of those that ended while reserved, by a cancellation or a failure to
+        load.
+        """
         batches: dict[WorkerHandle, list[Assignment]] = {}
         ends = []
         for each in assignments:
@@ -398,7 +406,7 @@ class ProcessPool:
 
     @_synchronized
     def placement(self, run_id: int) -> Placement | None:
-        """Return where a job is executing, or None if no worker has it."""
+        """Return the job's kind of worker and its pid, or None if no worker has the job."""
         worker = self._worker_by_run.get(run_id)
         if worker is None:
             return None
@@ -592,7 +600,10 @@ class ProcessPool:
                 self._spawn("own")
 
     def _assign_to_failed(self, worker: WorkerHandle) -> None:
-        """Make a waiting run share a worker's failure to load, so it does not wait forever."""
+        """Give one waiting run to a worker that failed to load the project, so that it fails too.
+
+        If no worker can load the project, the run would otherwise wait forever.
+        """
         for assignment in self._waiting.first(len(self._waiting)):
             if _process_kind(assignment) == worker.kind:
                 self._assign(worker, self._waiting.pop(assignment.run_id))
@@ -620,7 +631,7 @@ class ProcessPool:
             worker.connection.send(command, payload)
 
     def _unplace(self, run_id: int) -> None:
-        """Take a reserved run from wherever it waits."""
+        """Remove a reserved run from its worker or the waiting list, and drop any end event."""
         self._early_ends.pop(run_id, None)
         if run_id in self._waiting:
             self._waiting.pop(run_id)
@@ -635,7 +646,11 @@ class ProcessPool:
     # Handling messages
 
     def _may_delay(self, events: Sequence[WorkerEvent], refill_at: int) -> bool:
-        """Return True if these are outcomes from workers that have enough runs to go on with."""
+        """Return whether ``poll`` may hold back these events to collect a larger batch.
+
+        It may if all of them are outcomes, and the workers have enough waiting runs to stay busy.
+        Shared workers have enough while each has more than ``refill_at``.
+        """
         threads_are_busy = self._workers.shortest_backlog() > refill_at
         return all(
             isinstance(event, Ended)

@@ -51,7 +51,7 @@ def fork_server(main: WorkerMain) -> ForkServerClient:
 
     def serve() -> None:
         forking.detach_from_node(keep=theirs.fileno())
-        capture.install()  # Install once here instead of in every worker.
+        capture.install()  # Install the output capture once here, instead of in every worker.
         theirs.sendall(b"\n")
         Server(theirs, work).serve()
 

@@ -29,7 +29,10 @@ Step = Literal["limit", "terminate", "kill", "interrupt", "evict"]
 
 
 class TimeoutEnforcer:
-    """``find_worker`` returns the worker of a run; ``send_signal`` takes a pid and a signal."""
+    """Stops jobs in steps, at their timeout or after a stop request.
+
+    ``find_worker`` returns the worker of a run; ``send_signal`` takes a pid and a signal.
+    """
 
     def __init__(
         self,
@@ -88,7 +91,10 @@ class TimeoutEnforcer:
             self._deadlines.put(assignment.run_id, "kill", now + grace)
 
     def force(self, worker: WorkerHandle, run_id: int, request: StopRequest) -> None:
-        """Kill the retired worker of a job in a thread, once its other runs have ended."""
+        """Stop a job in a thread by killing its worker, once the worker's other runs have ended.
+
+        The caller must have retired the worker, so that it gets no new runs.
+        """
         worker.stops[run_id] = request
         self._deadlines.put(run_id, "evict", self._clock.monotonic())
 

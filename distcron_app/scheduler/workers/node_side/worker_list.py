@@ -9,7 +9,8 @@ from distcron_app.scheduler.workers.fork_server.server import WorkerKind
 from distcron_app.scheduler.workers.node_side.handle import WorkerHandle
 from distcron_app.scheduler.workers.node_side.loop_handle import LoopHandle
 
-# Prefetched runs are recalled if their worker ends no job, or they get no process, for this long.
+# A run that was submitted in advance is taken back if its worker ends no job for this long, or if
+# it waits this long for a separate process.
 RECALL_SECONDS = 0.25
 # With this many blocked loops, the jobs that block them are kept away from the remaining ones.
 _MAX_BLOCKED_LOOPS = 2
@@ -40,7 +41,10 @@ class WorkerList(list[WorkerHandle]):
         return [worker for worker in self.loops() if not (worker.is_retired or worker.is_blocked)]
 
     def blocking_jobs(self) -> set[str]:
-        """Return the jobs that would otherwise block one new worker after another."""
+        """Return the jobs that may be blocking event loops, once too many loops are blocked.
+
+        They get a separate process, or they would block one new worker after another.
+        """
         blocked = [worker for worker in self.loops() if worker.is_blocked]
         if len(blocked) < _MAX_BLOCKED_LOOPS:
             return set()

@@ -69,7 +69,10 @@ class ChildTracker:
         return run_id in self._threads
 
     def may_have_leftovers(self) -> bool:
-        """Return False if a search, which takes milliseconds, would find nothing new."""
+        """Return False if no job can have left a process behind since the last search.
+
+        This check is cheap, whereas a search takes milliseconds.
+        """
         import resource  # Imported here, because Windows has no resource module.
 
         if not has_children() and not resource.getrusage(resource.RUSAGE_CHILDREN).ru_minflt:

@@ -150,7 +150,11 @@ class DedicatedWorker(Worker):
                     self._cancel_statements()
 
     def _is_meant_for(self, run_id: int) -> bool:
-        """Return whether a SIGTERM comes from the node, or was sent to this process only."""
+        """Return whether a SIGTERM should stop this run.
+
+        It should if the node sent it, or if it reached only this process. It should not if it was
+        sent to every process of the node, which then drains.
+        """
         deadline = self._clock.monotonic() + stop_signal.SPREAD_SECONDS
         while self._stoppable_run != run_id and self._clock.monotonic() < deadline:
             # Wait briefly, because the node's signal can arrive before its cancel command.

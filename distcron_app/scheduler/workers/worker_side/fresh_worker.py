@@ -1,4 +1,4 @@
-"""The single-use worker of a fresh node. All output of the process belongs to its run."""
+"""The single-use worker of a ``--fresh`` node. All of its output belongs to its run."""
 
 from __future__ import annotations
 
@@ -22,7 +22,9 @@ class FreshWorker(DedicatedWorker):
     def _run_one(self, assignment: Assignment) -> bool:
         context = self._contexts[assignment.run_id]
         if assignment.delivery == TRANSACTIONAL:
-            resolve(self._options.transact)  # Import it before the timeout begins.
+            # Import the transaction code now, so that the import does not count towards the
+            # timeout.
+            resolve(self._options.transact)
         super()._run_one(assignment)
         self._events.send(["final_output", final_output(context)])
         return False

@@ -14,14 +14,15 @@ from distcron_app.clock import Clock
 _SPARE = 8
 # This limit keeps the checks cheap for short jobs. A failed run is always followed by a check.
 _CHECKS_PER_SECOND = 20
-# A schedule is the culprit if it has opened this part of all descriptors.
+# A schedule is named as the cause if it has opened this fraction of the process's descriptor limit.
 _CULPRIT_SHARE = 0.25
 
 
 class LeakDetector:
-    """Detects descriptor exhaustion by duplicating ``link``.
+    """Detects that the process is running out of file descriptors, and which schedule has them.
 
-    It takes no lock, because races between threads only make the counts imprecise.
+    It tests for free descriptors by duplicating the socket ``link``. It takes no lock, because
+    races between threads only make the counts imprecise.
     """
 
     def __init__(self, link: socket.socket, clock: Clock) -> None:
@@ -33,7 +34,11 @@ class LeakDetector:
         self._checks = 0
 
     def note_open(self, schedule_key: str) -> None:
-        """Record that a job is about to open a file or socket, which gets the lowest descriptor."""
+        """Record that a job of this schedule is about to open a file or socket.
+
+        The new file will get the lowest free descriptor, so that number is attributed to the
+        schedule.
+        """
         try:
             descriptor = os.dup(self._link.fileno())
         except OSError:
@@ -62,7 +67,10 @@ class LeakDetector:
         return False
 
     def culprit(self) -> str:
-        """Return the key of the schedule that has opened the most, or "" if none stands out."""
+        """Return the key of the schedule that has opened the most descriptors.
+
+        Return "" if no schedule has opened a large share of them.
+        """
         for key, count in Counter(list(self._owners.values())).most_common(1):
             if count >= _CULPRIT_SHARE * os.sysconf("SC_OPEN_MAX"):
                 return key

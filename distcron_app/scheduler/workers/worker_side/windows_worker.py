@@ -41,7 +41,9 @@ class WindowsWorker(Worker):
 
     def _run(self, assignment: Assignment, context: JobContext) -> None:
         if assignment.delivery == TRANSACTIONAL:
-            resolve(self._options.transact)  # Import it before the timeout begins.
+            # Import the transaction code now, so that the import does not count towards the
+            # timeout.
+            resolve(self._options.transact)
         signal.signal(signal.SIGINT, lambda *_signal: self._stop_job(context))
         handle = int(os.environ.pop(INTERRUPT_VARIABLE))
         # Also cancel the running statement: until the database driver returns, the signal handler

@@ -26,7 +26,10 @@ _UNSAFE_COMMANDS = frozenset({"shell", "shell_plus", "dbshell", "runscript", "lo
 
 
 def missing_entries(job: object, arguments: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-    """Yield the setting and the entry for everything in the arguments that is not allowed."""
+    """Yield a (setting, entry) pair for each allowlist entry that a job's arguments lack.
+
+    Examples are a management command, a program, or an environment variable.
+    """
     config = get_config()
     if job == MANAGEMENT_COMMAND and arguments["command"] not in config.management_commands:
         yield "MANAGEMENT_COMMANDS", arguments["command"]

@@ -71,7 +71,7 @@ class InvalidEntries(ValidationError):
 
 @dataclasses.dataclass(slots=True)
 class _Plan:
-    """The outcome of each entry, and the stored schedules that the outcomes depend on."""
+    """What ``apply()`` has to write (``pending``), and the outcome of each entry by key."""
 
     outcomes: dict[str, Outcome] = dataclasses.field(default_factory=dict)
     pending: list[ImportEntry] = dataclasses.field(default_factory=list)
@@ -127,7 +127,10 @@ def apply_entries(
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class _Call:
-    """One ``apply()`` call. ``earlier`` has the ids of the prefix's schedules at its start."""
+    """The steps of one ``apply()`` call.
+
+    ``earlier`` has the ids of the schedules that had the prefix when the call began.
+    """
 
     entries: Mapping[str, ImportEntry]
     author: Actor
@@ -135,7 +138,10 @@ class _Call:
     earlier: Collection[int]
 
     def plan(self, keys: Iterable[str], errors: dict[str, ValidationError]) -> _Plan:
-        """Check these entries without locks."""
+        """Validate the entries with these keys, without locks, and plan what to write.
+
+        Raise InvalidEntries if any is invalid, or if ``errors`` is not empty.
+        """
         plan, now = _Plan(), functools.cache(database_now)
         for result in self._results(map(self.entries.__getitem__, keys), errors, dry_run=True):
             key, row = result.wanted.key, result.before
@@ -143,8 +149,8 @@ class _Call:
             if plan.outcomes[key] == "unchanged":
                 plan.unchanged[key] = (row.pk, row.version) if row else None
             else:
-                # Keep the entry as it was given. The admitted entry depends on the stored row, so
-                # it is admitted again for the write.
+                # Store the entry as it was given, and not the result of admit(). That result
+                # depends on the stored row, so admit() has to run again for the write.
                 plan.pending.append(dataclasses.replace(self.entries[key], checked=result.checked))
                 plan.ids += [row.pk] if row else []
         # Write in a fixed order, so that two calls that create the same keys cannot deadlock.
@@ -152,7 +158,7 @@ class _Call:
         return plan
 
     def preview_removal(self, others: Sequence[Schedule]) -> _Removal:
-        """Return what ``write`` would do with these schedules."""
+        """Return the keys that ``write`` would delete from ``others``, and the protected ones."""
         actions.DELETE.check(self.author.user if others else None, others)
         refusals = related_rows.protections(others)
         protected = {row.key: refusals[row.pk] for row in others if row.pk in refusals}
@@ -183,7 +189,10 @@ class _Call:
     def _results(
         self, entries: Iterable[ImportEntry], errors: dict[str, ValidationError], *, dry_run: bool
     ) -> Iterator[ImportResult]:
-        """Yield the accepted entries, then raise InvalidEntries for any given or new errors."""
+        """Import the entries in batches, and yield the result of each accepted one.
+
+        Add the errors of the others to ``errors``. At the end, raise InvalidEntries if it has any.
+        """
         check = upserts.admission(self.author)
 
         def admit(entry: ImportEntry, stored: Schedule | None) -> ImportEntry:
@@ -208,8 +217,9 @@ class _Call:
     def _others(self) -> list[Schedule]:
         """Return the schedules to delete: those with the prefix that are not among the entries.
 
-        A schedule that was created after this call began is kept, unless a rival call created it. A
-        rival also replaces all schedules with this prefix, so the two sets must not be mixed.
+        A schedule that was created after this call began is kept, unless a rival created it. A
+        rival is a concurrent ``apply()`` that also replaces all schedules with this prefix, so the
+        two calls' schedules must not be mixed.
         """
 
         def is_of_rival(row: Schedule) -> bool:
@@ -268,7 +278,7 @@ def _with_prefix(prefix: str | None) -> list[Schedule]:
 
 
 def _take_turn(keys: Iterable[str]) -> None:
-    """Wait for concurrent calls that may affect the same schedules.
+    """Lock out concurrent ``apply()`` calls that may affect these keys or prefixes.
 
     There is one lock per first letter, which a key has in common with all its prefixes.
     """

@@ -22,7 +22,10 @@ _MAX_REPORTED_DAYS = 10
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class CalendarPlan:
-    """A calendar in a document, and its differences from the stored one, which is not changed."""
+    """A calendar read from a document. An import creates it only if it ``is_new``.
+
+    Otherwise the stored calendar stays unchanged, and ``differences`` describes how the two differ.
+    """
 
     calendar: Calendar
     events: Sequence[Event]

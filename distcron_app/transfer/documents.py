@@ -59,7 +59,8 @@ def export_document(
     """Return the schedules and the calendars that they use, as JSON values.
 
     A link from a parent that the export leaves out, such as one in code, is listed under its
-    follower's ``after``, unless that parent is not ``visible``. A lost parent is listed there too.
+    follower's ``after``, unless that parent is not in ``visible``, the schedules that the user may
+    see. A follower's former parent (``lost_parent``) is listed there too.
     """
     ids = {schedule.pk for schedule in schedules}
     chains = read_chains(list(ids))
@@ -216,7 +217,7 @@ def read_document(document: Any) -> list[ImportEntry]:
 
 
 def _is_exported(document: Mapping[str, Any], row: Mapping[str, Any]) -> bool:
-    """Return whether a schedule and its document have every key that an export writes."""
+    """Return whether an entry looks exported: it and its document have an export's keys."""
     return {"version", "calendars"} <= document.keys() and {*_ALWAYS} <= row.keys()
 
 
@@ -307,7 +308,8 @@ def _read_entry(
         if KIND_BY_FIELD[name] != kind
     )
     if kind == "cron" and isinstance(columns.get("cron"), str):
-        with contextlib.suppress(TimetableError):  # Reported when the schedule is validated.
+        # Ignore an invalid expression here. It is reported when the schedule is validated.
+        with contextlib.suppress(TimetableError):
             notes += tuple(warnings(columns["cron"][:MAX_CRON_TEXT]))
     return ImportEntry(origin=origin, columns=columns, is_replacement=True, notes=notes, **parts)
 
@@ -319,7 +321,10 @@ def _key(value: object) -> str:
 
 
 def pause_reason(value: object) -> str:
-    """Return the reason for a pause, which is given as text or as a boolean."""
+    """Convert the value of a "paused" key to a pause reason, or "" for an active schedule.
+
+    The value may be a boolean or the reason itself.
+    """
     with contextlib.suppress(ValueError):
         return _("paused") if parse_boolean(value) else ""
     return "" if value is None else as_text(value)

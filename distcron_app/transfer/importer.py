@@ -150,7 +150,7 @@ class ImportResult:
 
     @property
     def job_warning(self) -> str:
-        """Return a warning about a newly given job name, or ""."""
+        """Return a warning if a newly given management command has shell syntax, or ""."""
         name = self.wanted.columns.get("job")
         is_new = self.outcome == "created" or "arguments" in self.changed
         return shell_warning(str(name)) if is_new and is_command(name) else ""
@@ -269,7 +269,8 @@ def import_batch(
 ) -> list[ImportResult]:
     """Save up to 500 entries with distinct keys, without their links, in one transaction.
 
-    An entry is refused if ``admit`` raises ValidationError, or if the database rejects its row.
+    ``admit`` checks each entry against its stored schedule, and refuses it by raising
+    ValidationError. ``refuse`` builds the result for an entry whose row the database rejects.
     """
 
     def prepare(entry: ImportEntry, stored: Schedule | None, lookups: _Lookups) -> _Prepared:
@@ -342,7 +343,7 @@ def _prepare(
     *,
     dry_run: bool,
 ) -> _Prepared:
-    """Return the outcome of an entry, and its write unless it is refused."""
+    """Validate an entry; return its result and the write to save, or None if it is refused."""
     if stored is not None and stored.is_in_code:
         if refused := _refuse_fields_in_code(entry, stored):
             return refused, None
@@ -379,8 +380,8 @@ def _prepare(
 def _accepted(entry: ImportEntry, write: Write, words: str) -> ImportResult:
     row, stored, changed = write.schedule, write.stored, set(write.changed)
     if row.calendar is None and field_value(COLUMNS["calendar"], entry.columns.get("calendar")):
-        # The calendar is one of the ``coming_calendars``, which the row cannot refer to yet. Report
-        # it as a change anyway.
+        # The calendar is one that the same import will create (``coming_calendars``), so the row
+        # cannot refer to it yet. Report it as a change anyway.
         changed.add("calendar")
     columns = tuple(name for name in COLUMNS if name in changed)
     return ImportResult(
@@ -406,7 +407,10 @@ def _refuse_fields_in_code(entry: ImportEntry, stored: Schedule) -> ImportResult
 
 
 def _as_override(entry: ImportEntry, stored: Schedule) -> ImportEntry:
-    """Fill the fields that a complete entry omits with their values from code."""
+    """Adapt an entry for a schedule defined in code, where it can only override fields.
+
+    If the entry replaces the whole schedule, the fields that it omits get their values from code.
+    """
     columns = {**(stored.code_values if entry.is_replacement else {}), **entry.columns}
     return dataclasses.replace(entry, columns=columns, is_replacement=False, starts=None)
 

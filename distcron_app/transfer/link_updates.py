@@ -58,8 +58,9 @@ class _Listing:
         self._created = {e.wanted.key: i for i, e in enumerate(results) if e.outcome == "created"}
         self.wanted: dict[Link, list[_Place]] = defaultdict(list)
         self._optional: set[Link] = set()
-        # Entry indexes by key. The entries in _replacing list all of a schedule's followers. Those
-        # in _complete also give all of its fields.
+        # Entry indexes by key. The entries in _replacing list all of a schedule's followers, so a
+        # stored link that they omit is removed. Those in _complete also give all of the schedule's
+        # fields.
         self._replacing: dict[str, int] = {}
         self._complete: dict[str, int] = {}
         # The ``after`` of each skipped entry, by key.

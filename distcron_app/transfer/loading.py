@@ -72,7 +72,10 @@ def parse_document(text: str) -> Any:
 
 
 def _check_size(text: str, *, is_json: bool) -> None:
-    """Estimate the size from the punctuation, which is much faster than parsing."""
+    """Raise ValueError if the document has too many items or schedules.
+
+    The counts are estimated from the punctuation, which is much faster than parsing.
+    """
     if sum(map(text.count, ",[{" if is_json else ",[{\n")) > MAX_ITEMS:
         raise ValueError(_("The document has more than %d lines or items. Split it.") % MAX_ITEMS)
     if sum(map(text.count, ("{", "[", "- "))) > MAX_ENTRIES:

@@ -23,8 +23,8 @@ def plan_import(
 ) -> list[ImportResult]:
     """Return the outcome of each entry, without writing anything.
 
-    If an entry has a problem, the other entries of its group are refused too. If that entry is new,
-    so is every entry that links to it.
+    If an entry has a problem, the other entries of its group are refused too. If it would have
+    created a schedule, every entry that links to that schedule is also refused.
     """
     if if_missing:
         entries = [dataclasses.replace(each, if_missing=True) for each in entries]

@@ -15,7 +15,11 @@ _values = attrgetter(*_NAMES)
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Checked:
-    """The valid values of an entry, for the stored schedule with this id and version."""
+    """An entry's values after a dry run has validated them.
+
+    ``base`` is the id and version of the stored schedule that they are valid for, or None for a new
+    one.
+    """
 
     base: tuple[int, int] | None
     values: tuple[Any, ...]
@@ -36,7 +40,10 @@ class Checked:
         return cls(base=_base(before), values=values, calendar_id=calendar_id, words=words)
 
     def fill(self, row: Schedule, stored: Schedule | None) -> bool:
-        """Assign the values to ``row``, whose calendar is set. Return False if they are stale."""
+        """Assign the validated values to ``row``, whose calendar must already be set.
+
+        Return False instead if the stored schedule or the calendar has changed since the dry run.
+        """
         if _base(stored) != self.base or row.calendar_id != self.calendar_id:
             return False
         vars(row).update(zip(_NAMES, self.values, strict=True))

@@ -100,7 +100,10 @@ def unknown_keys(given: Collection[str], known: Collection[str]) -> list[str]:
 
 
 def job_arguments(job: str, arguments: Any) -> Any:
-    """Resolve ambiguous scalars by the job's signature. Raise ValueError if one stays ambiguous."""
+    """Convert YAML values that could be text, numbers or booleans to the job's types.
+
+    Raise ValueError if the job's signature does not decide between them.
+    """
     parameters = registry.get(job).parameters if job in registry.names() else ()
     return _resolve(arguments, ValueType(fields=parameters))
 

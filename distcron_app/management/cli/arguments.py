@@ -20,17 +20,17 @@ from distcron_app.management.cli.exits import USAGE
 from distcron_app.models import AuditEntry
 from distcron_app.parsing import parse_duration, parse_integer, parse_zone
 
-MAX_ID_DIGITS = 18  # fits a 64-bit integer on every database
+MAX_ID_DIGITS = 18  # An ID with this many digits fits a 64-bit integer on every database.
 WATCH_SECONDS = 2.0
 SCHEDULE_STATES = {
     "active": "active",
     "paused": "paused",
     "exhausted": "exhausted",
-    "finished": "exhausted",  # the label shown in tables
+    "finished": "exhausted",  # Tables show the exhausted state as "finished".
     "invalid": "invalid",
 }
-# Listed so that they are in the app's catalogue. argparse translates them with the standard
-# library's gettext, bypassing Django.
+# argparse's own messages, listed here so that they get into the app's catalogue. argparse
+# translates them with the standard library's gettext, bypassing Django.
 ARGPARSE_MESSAGES = (
     gettext_noop("usage: "),
     gettext_noop("options"),
@@ -229,7 +229,10 @@ def filter_text(text: str) -> str:
 
 
 def add_shared_filters(parser: CommandParser) -> None:
-    """Add the filters that select schedules, and runs through their schedule."""
+    """Add the filters on a schedule's tag, owner, key prefix and pause reason.
+
+    Run commands use them too, to filter runs by their schedule.
+    """
     for flag, metavar, text in (
         ("--tag", "TAG", _("Filter by the schedule's tag.")),
         ("--owner", "NAME", _("Filter by the schedule's owner.")),

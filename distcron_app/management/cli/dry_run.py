@@ -11,7 +11,10 @@ from distcron_app.management.cli.output.console import Console
 
 @contextlib.contextmanager
 def rollback_if_dry_run(console: Console, dry_run: bool) -> Iterator[None]:
-    """Roll the block back in a dry run, which therefore fails whenever the real run would."""
+    """In a dry run, execute the block in a transaction and roll it back.
+
+    The dry run therefore fails whenever the real run would.
+    """
     if not dry_run:
         yield
         return

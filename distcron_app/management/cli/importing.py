@@ -94,7 +94,10 @@ def read_input(name: str, limit: int) -> bytes:
 
 
 def import_valid_entries(console: Console, options: dict[str, Any], source: ImportSource) -> None:
-    """Import the valid entries of another scheduler, which keeps running the rest."""
+    """Plan, confirm and apply an import from a crontab or another scheduler.
+
+    Invalid entries are skipped and stay enabled at the source, which keeps running them.
+    """
     actor = import_actor(options, source)
     if options["pause_removed"]:
         actions.PAUSE.check(actor.user)
@@ -161,8 +164,8 @@ def apply_with_progress(
 
         def should_continue(count: int) -> bool:
             progress.show(count)
-            # Stop only between origins, so that the schedules of one crontab line are imported
-            # together.
+            # After Ctrl-C, stop only before an entry from another place in the source, so that the
+            # schedules of one crontab line are imported together.
             origins = [item.origin for item in source.wanted[count - 1 : count + 1]]
             return not stopped.is_set() or origins[0] == origins[-1]
 

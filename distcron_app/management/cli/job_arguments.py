@@ -48,7 +48,7 @@ def _json_object(job: registry.Job, text: str) -> dict[str, Any]:
     try:
         arguments = json.loads(text)
     except (ValueError, RecursionError):
-        return job.parse(text)  # raises an error that includes the position
+        return job.parse(text)  # This raises an error that includes the position of the mistake.
     return arguments if isinstance(arguments, dict) else job.dump(arguments)
 
 
@@ -62,7 +62,8 @@ def _convert(parameter: Parameter | None, text: str, tz: tzinfo) -> Any:
         return None
     if (value := parse_argument(kind, text, tz)) is not None:
         return value
-    if kind in TEXT_KINDS and kind != "Path":  # a path may be given as a JSON string
+    # A path goes on to the JSON parser below, because it may be given as a JSON string.
+    if kind in TEXT_KINDS and kind != "Path":
         return text
     if parameter and kind == "choice":
         forms = (form for form, _member in parameter.type.choices)

@@ -118,9 +118,9 @@ def actor_name(user: AbstractBaseUser | None = None) -> str:
 def authorize(
     options: dict[str, Any], action: Action[..., Any], target: Any = None, **action_options: Any
 ) -> AbstractBaseUser | None:
-    """Check ``--reason`` and ``--user`` against an action, and return the user.
+    """Check that ``--reason`` and ``--user`` satisfy the action, and return the user.
 
-    ``perform()`` repeats these checks, but a dry run or a prompt can come before it.
+    The action's ``perform()`` repeats these checks, but a dry run or a prompt can come before it.
     """
     if action.requires_reason and not options["reason"]:
         raise Exit(USAGE, _("--reason is required and must not be empty."))

@@ -69,7 +69,8 @@ def _executing() -> RunQuerySet:
 
 
 def _warn_of_dead_nodes(console: Console) -> None:
-    # These runs are not waited for, because without a live node nothing would ever recover them.
+    # The wait leaves out the runs of nodes without a lease. If no live node is left, nothing would
+    # ever recover them, and the wait would never end.
     if runs := _list_active(Run.objects.exclude(node=None).exclude(node__in=Node.objects.leased())):
         message = _("Did not wait for these runs, because their nodes do not respond: %s")
         console.info(message % name_runs(runs), "yellow")

@@ -22,13 +22,13 @@ def find_node(query: str) -> Node:
 
 
 def find_nodes(query: str) -> list[Node]:
-    """Find nodes by name or ID prefix, and retired ones only if there are no others.
+    """Return the nodes that match a name or ID prefix. Raise Exit if none does.
 
-    Raise Exit if none matches.
+    Retired nodes are returned only if no other node matches.
     """
     members = list(Node.objects.scheduling().registered().order_by("name"))
-    # Fall back to nodes with a lease: a sleeping node that was replaced may still be running on its
-    # own host.
+    # If no registered node matches, try the nodes with a valid lease. A sleeping node that a new
+    # node has marked as dead may still be running on its own host.
     matches = _matching(members, query) or _matching(Node.objects.scheduling().leased(), query)
     if matches:
         return [node for node in matches if not node.retired_at] or matches

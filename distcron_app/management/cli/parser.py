@@ -21,7 +21,11 @@ from distcron_app.management.cli.registry import ALIASES, GROUPS, NAMES, Subcomm
 
 
 def add_subcommands(parser: CommandParser, words: Collection[str] | None = None) -> None:
-    """Add all subcommands. Given a command line's ``words``, import only those that it names."""
+    """Add all subcommands to the parser.
+
+    If the command line's ``words`` are given, import only the subcommands among them, to start
+    faster. The others get a stub.
+    """
     parser.description = lazy(_description, str)()
     parser.epilog = _exit_codes()
     parser.formatter_class = HelpFormatter

@@ -58,7 +58,10 @@ _FILTERS = (
 def add_run_filters(
     parser: CommandParser, run_states: Collection[str], text: Callable[[str], str] = str
 ) -> None:
-    """Add the filter flags. ``text`` is the argument type of the free-text ones."""
+    """Add the flags that filter runs.
+
+    ``text`` is the argparse ``type`` of the flags that accept free text.
+    """
     parser.add_argument(
         "--search",
         type=text,
@@ -132,7 +135,10 @@ def run_search(console: Console, options: dict[str, Any]) -> tuple[RunSearch, st
 
 
 def selects_all(options: dict[str, Any]) -> bool:
-    """Return whether the command is for all matching runs. Raise Exit if that is unclear."""
+    """Return True for ``--all`` with filters, and False for a single run ID.
+
+    Raise Exit for any other combination.
+    """
     has_filters = any(options.get(name) for name in _FILTERS)
     if (options["run"] is not None) == options["all"]:
         raise Exit(USAGE, _("specify either a run ID or --all."))

@@ -55,7 +55,7 @@ def add_set_flag(parser: CommandParser) -> None:
 
 
 def assignments(options: dict[str, Any]) -> list[tuple[str, str]]:
-    """Return the ``--set`` pairs, with ``--timezone`` as one of them."""
+    """Return the (name, value) pairs of ``--set``, plus one for ``--timezone`` if given."""
     pairs = list(options["set"])
     if options["timezone"]:
         if "timezone" in dict(pairs):
@@ -65,7 +65,10 @@ def assignments(options: dict[str, Any]) -> list[tuple[str, str]]:
 
 
 def describe_timing(schedule: Schedule) -> str:
-    """Describe when a schedule runs, naming its time zone once if it has times."""
+    """Describe when a schedule runs, and add its time zone if the text lacks it.
+
+    A schedule that runs only when triggered gets no time zone.
+    """
     description, suffix = schedule.in_words(), f"({schedule.timezone})"
     is_complete = suffix in description or not schedule.has_timetable
     return description if is_complete else f"{description} {suffix}"
@@ -87,13 +90,17 @@ def warn_about_job(console: Console, result: ImportResult) -> None:
 
 
 def warn_about_old_nodes(console: Console, result: ImportResult) -> None:
-    """Print a warning if a live node cannot read the schedule."""
+    """Warn if a live node runs a release that is too old to read the schedule."""
     if result.after and result.is_accepted and (warning := old_node_warning(result.after)):
         console.info(f"⚠ {warning}", "yellow")
 
 
 def warn_about_zones(console: Console, result: ImportResult) -> None:
-    """Warn of an interval that DST moves, and of times that differ in the project's zone."""
+    """Warn about an interval or a time whose time zone may surprise the user.
+
+    That is an interval whose time of day moves with DST, or a time without an offset that would
+    mean something else in the project's time zone.
+    """
     schedule, project = result.after, default_timezone()
     if schedule is None or not result.is_accepted:
         return
@@ -122,7 +129,7 @@ def warn_without_runs(console: Console, result: ImportResult, *, dry_run: bool) 
         return
     schedule = copy.copy(result.after)
     if dry_run:
-        schedule.prepare_insert(database_now())  # Computes the next run without saving.
+        schedule.prepare_insert(database_now())  # This computes the next run time, without saving.
     if warning := no_run_warning(schedule, is_new=result.before is None):
         console.info(f"⚠ {warning}", "yellow")
 
@@ -143,7 +150,11 @@ def parse_assignments(key: str, pairs: Sequence[tuple[str, str]]) -> ImportEntry
 
 
 def next_run_time(schedule: Schedule, *, is_planned: bool) -> datetime | None:
-    """Return the next scheduled time, computing it if the schedule was not saved."""
+    """Return the next scheduled time.
+
+    Unless ``is_planned`` says that ``next_run_at`` is up to date, compute it for an active
+    schedule.
+    """
     planned: datetime | None = schedule.next_run_at
     if is_planned or schedule.state != Schedule.State.ACTIVE:
         return planned

@@ -1,4 +1,4 @@
-"""Warn that nothing runs, under the same conditions as the dashboard's banners."""
+"""Warn on the command line if no runs can start, as the dashboard's banners do."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ else:
 
 @contextlib.contextmanager
 def delays_reported(console: Console) -> Iterator[None]:
-    """Warn after a subcommand whose changes could not wake the node, even if it then failed."""
+    """After the block, warn if its changes could not wake a sleeping node.
+
+    The warning says when the node wakes. It is printed even if the block raised after a commit.
+    """
     with wakeups.reported_by_caller() as changes:
         try:
             yield
@@ -35,7 +38,12 @@ def delays_reported(console: Console) -> Iterator[None]:
 
 
 def warn_of_standstill(console: Console, *, has_queued_run: bool = False) -> None:
-    """Write a line to stderr for maintenance mode, and one for a missing or unreachable node."""
+    """Warn on stderr if runs cannot start now.
+
+    The causes are maintenance mode, paused nodes, a sleeping node that cannot be woken, and the
+    lack of any node. ``has_queued_run`` words the warning for a run that the command has just
+    queued.
+    """
     members = nodes.read_membership()
     if members.maintenance:
         headline = _("Maintenance mode: no new runs start.")

@@ -109,7 +109,10 @@ def change_state(
 
 
 def selected_schedules(options: dict[str, Any]) -> list[Schedule]:
-    """Return the schedules that the keys or filters select. Only a catch-up needs whole rows."""
+    """Return the schedules that the keys, or ``--all`` and its filters, select.
+
+    With ``--all``, only ``_COLUMNS`` are loaded, unless a resume has to catch up on missed runs.
+    """
     keys, select_all = options["keys"], options["all"]
     if bool(keys) == select_all:
         raise Exit(USAGE, _("specify either schedule keys or --all."))
@@ -143,7 +146,10 @@ def _change_all(
     schedules: Sequence[Schedule],
     action_options: dict[str, Any],
 ) -> tuple[set[int], bool]:
-    """Return the ids that changed, and whether Ctrl-C stopped the work."""
+    """Pause or resume the schedules in batches, showing the progress.
+
+    Return the ids that changed, and whether Ctrl-C stopped the work.
+    """
     rows = [(schedule.pk, schedule.state_at) for schedule in schedules]
     batch = selections.batch_of(rows, options["pause_reason"] or "")
     batch.is_by_filter = True

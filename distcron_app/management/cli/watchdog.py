@@ -19,13 +19,14 @@ _IGNORED_SIGNALS = ("SIGTERM", "SIGINT", "SIGHUP")
 
 
 class CommandWatchdog:
-    """The holder's handle on the watchdog process.
+    """Starts and controls the watchdog process, from the process that runs the command.
 
     Start the command with ``environment``, then call ``watch()``.
     """
 
     def __init__(self, environment: Mapping[str, str] = os.environ) -> None:
-        # Identifies the command's processes on Linux even after they have daemonized.
+        # This environment variable identifies the command's processes on Linux, even after they
+        # have daemonized.
         marker = f"DISTCRON_LOCKED_{os.urandom(8).hex()}"
         self.environment = {**environment, marker: "1"}
         self._process = subprocess.Popen(  # noqa: S603
@@ -38,7 +39,7 @@ class CommandWatchdog:
         )
 
     def watch(self, pid: int) -> None:
-        """Register the command's process."""
+        """Tell the watchdog the pid of the command."""
         self._send(b"%d" % pid)
 
     def dismiss(self) -> None:
@@ -61,7 +62,8 @@ def _main(marker: bytes) -> None:
     words = sys.stdin.buffer.read().split()
     if _DISMISSED in words:
         return
-    # Stop all before killing any: a killed parent's children can no longer be traced to it.
+    # Suspend all processes before killing any, because a killed parent's children can no longer be
+    # traced to it.
     stopped = set(map(int, words))
     _signal(stopped, signal.SIGSTOP)
     try:

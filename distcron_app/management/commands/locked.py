@@ -199,8 +199,8 @@ class _ChildProcess:
         try:
             yield
             for requests in self._stops.values():
-                # A repeated signal after the handlers are restored would end this process before it
-                # releases the lock.
+                # Wait for any duplicate of a stop signal. If one arrived after the handlers are
+                # restored, it would end this process before it releases the lock.
                 requests.wait_for_repeats()
         finally:
             for signum in caught:
@@ -310,7 +310,7 @@ def _busy_message(error: LockNotAcquired) -> str:
 
 def _seconds(text: str) -> float:
     try:
-        return float(text)  # includes "inf", to wait without a limit
+        return float(text)  # float() also accepts "inf", which means to wait without a limit.
     except ValueError:
         return duration(text)
 

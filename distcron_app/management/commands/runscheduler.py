@@ -66,7 +66,11 @@ class Command(BaseCommand):
     _relay: LogRelay | None = None
 
     def run_from_argv(self, argv: list[str]) -> None:
-        """Dispatch on the process's role: workers and a parent's children repeat this command."""
+        """Run as a node, unless this process was started for another purpose.
+
+        Spawned workers and the parent's helper processes are started with the same command line.
+        Environment variables tell them their role.
+        """
         run_if_worker()
         if self._role.is_probe:
             return
@@ -255,7 +259,10 @@ class Command(BaseCommand):
 
     @property
     def _owns_process(self) -> bool:
-        """Return False in a script, which may have other work to do after the command."""
+        """Return whether this process was started only to run this command.
+
+        That is not so in a script, which may have other work to do after the command.
+        """
         return self._from_command_line and "runscheduler" in sys.orig_argv
 
     def _writes_to_standard_streams(self, parsed: dict[str, Any]) -> bool:
@@ -266,7 +273,10 @@ class Command(BaseCommand):
 
     @contextlib.contextmanager
     def _relayed_log(self, options: NodeOptions) -> Iterator[None]:
-        """Relay all output from the system checks on, including an error that ends the command."""
+        """Route standard output and error through a ``LogRelay`` during the block.
+
+        This covers the system checks, and also an error that ends the command.
+        """
         stderr = self.stderr
         self._relay = relay = LogRelay(as_json=options.log == "json")
         self._log = assembly.create_console(self.stdout, options, options.name or "", relay.events)

@@ -126,7 +126,7 @@ def _given_language(argv: list[str]) -> str | None:
     try:
         known, _others = parser.parse_known_args(argv[2:])
     except argparse.ArgumentError:
-        return None  # the main parser reports the error
+        return None  # The main parser reports the error.
     return str(known.lang) if known.lang else None
 
 

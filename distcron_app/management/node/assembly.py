@@ -125,8 +125,8 @@ def errors_reported(role: Role) -> Iterator[None]:
         text = str(error)
         if not isinstance(error, CommandError | SystemExit):
             text = f"{type(error).__name__}: {text}"
-        # Mask the error here, because the old node that stores it does not know this release's new
-        # secrets.
+        # In a hot restart, mask the secrets here. The old node stores the error, but does not know
+        # the secrets that are new in this release.
         if role.restart_id:
             text = alert_sender.hide_secrets(get_valid_config(), text)
         if not text.isdigit():
@@ -135,7 +135,10 @@ def errors_reported(role: Role) -> Iterator[None]:
 
 
 def stop_sleeper(node_id: str) -> int:
-    """Record that a sleeping node's command has stopped, and return the exit code."""
+    """Mark a sleeping node as stopped in the database, and return the exit code.
+
+    The parent starts a process for this if ``runscheduler`` is stopped while its node sleeps.
+    """
     try:
         with response_deadline():
             nodes.stop_sleeping(UUID(node_id))
@@ -202,7 +205,10 @@ def _run_loop(
 
 
 def _listen_to_parent(config: Config, role: Role, wake: Callable[[], None]) -> ParentLink | None:
-    """Stop with the parent, if any. Under ``--hot-restart``, return the link for its messages."""
+    """Arrange for this node to drain when its parent process ends, if it has a parent.
+
+    Under ``--hot-restart``, return the link through which the two exchange messages.
+    """
     if role.link is None:
         return None
     if not role.parent_id:
@@ -226,7 +232,7 @@ def _listen_to_parent(config: Config, role: Role, wake: Callable[[], None]) -> P
 
 
 def _introduce(config: Config, console: TextConsole | JsonConsole, options: NodeOptions) -> None:
-    """Print the banner and the warnings of a new node, after the sync of ``--reload``."""
+    """Print a new node's banner and warnings. Under ``--reload``, sync schedules first."""
     if options.reload:
         sync_after_migrate(using=db_alias(), verbosity=1, stdout=sys.stderr, actor="runscheduler")
     banner = JsonConsole(io.StringIO()) if options.is_quiet else console
@@ -265,7 +271,10 @@ def _report_ready(config: Config, options: NodeOptions) -> None:
 
 
 def _report_audiences(config: Config, link: int | None) -> None:
-    """Tell the parent whom to alert if the next node cannot start. It keeps the last list."""
+    """Send the parent the recipients to alert if the next node cannot start.
+
+    If the database is unavailable, the parent keeps the previous list.
+    """
     with contextlib.suppress(DatabaseError, InterfaceError):
         audiences = [each.to_json() for each in find_audiences(config.queues)]
         system.report_to_parent(link, audiences=audiences)
@@ -282,9 +291,10 @@ def _tune_gc() -> None:
 
 
 def _use_persistent_connections() -> None:
-    """Keep the loop from reconnecting in every iteration, just when runs are due.
+    """Set ``CONN_MAX_AGE`` to None, so that the loop does not reconnect in every iteration.
 
-    A connection pool does not allow this setting, and does not need it.
+    Reconnecting would delay the runs that are due. A connection pool does not allow this setting,
+    and does not need it.
     """
     if not connection.settings_dict["OPTIONS"].get("pool"):
         connection.settings_dict["CONN_MAX_AGE"] = None

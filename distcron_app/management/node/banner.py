@@ -34,7 +34,8 @@ from distcron_app.transfer.from_code.deploy_problems import DeployProblem, find_
 
 logger = logging.getLogger("distcron.sync")
 
-_MAX_INVALID_SHOWN = 5  # the banner also shows their total
+# The most invalid schedules that the banner lists. It also shows their total.
+_MAX_INVALID_SHOWN = 5
 
 
 def print_banner(
@@ -131,7 +132,7 @@ def require_migrations() -> None:
 
 
 def _find_advice(config: Config) -> dict[str, str]:
-    """Return a line for each default that a production site should change, by a stable code."""
+    """Return advice for each default that a production site should change, keyed by a code."""
     advice = {}
     if text := options_advice():
         advice["database.options"] = f"SQLite: {text}"
@@ -142,7 +143,7 @@ def _find_advice(config: Config) -> dict[str, str]:
 
 
 def _find_problems(config: Config) -> list[DeployProblem]:
-    """Return the problems, the fatal ones first."""
+    """Return the mismatches between the schedules and this node's code, fatal ones first."""
     try:
         return sorted(find_problems(config.queues), key=lambda problem: not problem.is_fatal)
     except Exception:

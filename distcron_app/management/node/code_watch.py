@@ -24,9 +24,10 @@ SCAN_SECONDS = 20.0
 
 
 class CodeWatch:
-    """Detects moved release links and changed files.
+    """Detects that code files have changed, or that a symbolic link to the release has moved.
 
-    ``pinned`` holds the links that a parent has already resolved.
+    ``pinned`` holds the links that the parent process has already resolved for this node, and that
+    therefore do not appear in ``command``.
     """
 
     def __init__(
@@ -52,7 +53,10 @@ class CodeWatch:
 def code_watched(
     config: Config, options: NodeOptions, report: Callable[[CodeState], None]
 ) -> Iterator[None]:
-    """Call ``report`` at once, and then from a thread after each scan."""
+    """During the block, pass the state of the code on disk to ``report``.
+
+    It is called at once, and then from a thread after each scan.
+    """
     if options.once or options.reload:
         report(CodeState(is_followed=True))
         yield

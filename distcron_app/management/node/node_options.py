@@ -17,7 +17,10 @@ _RELOAD_DRAIN_SECONDS = 2.0
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class NodeOptions:
-    """The role of the process, followed by the flags under their names in the parser."""
+    """The flags of ``runscheduler``, under their names in the parser.
+
+    ``role`` says why a parent has started this process, if one has.
+    """
 
     role: Role = dataclasses.field(default_factory=Role)
     from_command_line: bool = False
@@ -87,7 +90,10 @@ class NodeOptions:
 
     @property
     def is_service(self) -> bool:
-        """Return whether the command has a parent that does more than reload the node."""
+        """Return whether ``--with``, ``--sleep`` or ``--hot-restart`` is in effect.
+
+        The node then has a parent process that does more than reload it.
+        """
         return bool(self.servers) or self.sleeps or self.hot_restart
 
     @property
@@ -97,12 +103,18 @@ class NodeOptions:
 
     @property
     def is_quiet(self) -> bool:
-        """Return whether to log only problems. A continuous node logs at every verbosity."""
+        """Return whether to log only problems, which ``--once`` does at verbosity 0.
+
+        Other nodes log their usual events at every verbosity.
+        """
         return self.once and self.verbosity == 0
 
     @property
     def is_repeated(self) -> bool:
-        """Return whether to leave out the banner and the warnings that every start would repeat."""
+        """Return True for a node that starts often: a woken one, or ``--once`` at verbosity 0.
+
+        Such a node leaves out the banner and the warnings that every start would repeat.
+        """
         return self.is_quiet or bool(self.role.sleeper_id)
 
     def override(self, config: Config) -> Config:

@@ -40,7 +40,10 @@ def code_directories() -> set[str]:
 
 
 class ProjectFiles:
-    """Reads a file or a directory again only if its size or times have changed."""
+    """Detects changes to the Python files in the given directories.
+
+    A file or a directory is read again only if its size or times have changed.
+    """
 
     def __init__(self, directories: Iterable[str]) -> None:
         self._roots = frozenset(directories)
@@ -51,7 +54,10 @@ class ProjectFiles:
         self._first: int | None = None
 
     def have_changed(self) -> bool:
-        """Return whether any name or content differs from the first call's. Raise OSError."""
+        """Return whether any Python file was added, removed or edited since the first call.
+
+        Raise OSError if a file cannot be read.
+        """
         found = {}
         for root in self._roots:
             for path in self._walk(root):

@@ -17,16 +17,18 @@ from distcron_app.platforms.origin import Invocation
 _FAILING_SECONDS = 60
 # How long a node must stay ready to count as recovered, since it may crash right after starting.
 _RECOVERED_SECONDS = 10
-# The sender runs again after these delays, for the reminders and for failed deliveries.
+# The process that sends alerts is run again after a delay that doubles between these limits, to
+# send reminders and to retry failed deliveries.
 _FIRST_DELAY_SECONDS = 30
 _MAX_DELAY_SECONDS = 300
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class AlarmPlan:
-    """The sender's command, and what it needs to know if the project no longer loads.
+    """How to start the process that sends a node's alerts (``sender``).
 
-    ``state_file`` is a descriptor. The file is empty unless a recipient has an open alert.
+    ``request`` has what that process needs to know if the project no longer loads. ``state_file``
+    is the descriptor of a file that is empty unless a recipient has an open alert.
     """
 
     sender: Invocation
@@ -36,7 +38,7 @@ class AlarmPlan:
 
 
 class NodeAlarm:
-    """Starts the sender while restarts keep failing, and when a node works again."""
+    """Starts the process that sends alerts while a node keeps failing, and when it recovers."""
 
     def __init__(self, plan: AlarmPlan, clock: Clock, log: Callable[..., None]) -> None:
         self._plan = plan

@@ -61,7 +61,10 @@ _NOT_SECRET = {"AUTH_USER_MODEL": False, "PWD": False}
 def plan_alarm(
     config: Config, node: Invocation, log: ParentLog, *, topic: str = "node", parent_id: str = ""
 ) -> AlarmPlan:
-    """Collect what the sender needs, while the project is loaded. See ``NodeAlert.topic``."""
+    """Collect what the parent needs to send alerts later, while the project is still loaded.
+
+    ``topic`` is "node" for a node that cannot start, or "restart" for a failed hot restart.
+    """
     project = (config.namespace, config.environment, settings.SETTINGS_MODULE, database_name())
     identity = repr((*project, log.node_name))
     name = f"distcron-{topic}-{hashlib.sha256(identity.encode()).hexdigest()[:32]}"
@@ -108,7 +111,11 @@ def secrets_in(*namespaces: dict[str, Any]) -> list[str]:
 
 
 def main() -> None:
-    """Run in a new interpreter, with the request on standard input."""
+    """Send the alert described by the JSON request on standard input.
+
+    This runs in a new interpreter. It first tries the project's own command, and sends the alert
+    itself only if that fails.
+    """
     text = sys.stdin.buffer.read()
     request = json.loads(text)
     stderr = b""
@@ -133,7 +140,10 @@ def main() -> None:
 
 
 def send_from_project() -> int:
-    """Run in the project that ``main`` has started, and return the exit code."""
+    """Send the alert with the project's current settings, and return the exit code.
+
+    This runs in the ``runscheduler`` process that ``main`` has started.
+    """
     request = json.load(sys.stdin.buffer)
     # Ignore any error. Whatever keeps the node from starting, such as the project's database
     # router, must not also stop its alert.
@@ -246,7 +256,11 @@ def _plain(value: Any, depth: int) -> Any:
 
 
 def _secrets(config: Config) -> list[str]:
-    """Return the values that an error may quote without the name that marks them as secret."""
+    """Return the secret values in the settings, environment and notification channels.
+
+    They are masked by value, because an error may quote one without the name that marks it as
+    secret.
+    """
     found = set(secrets_in(project_settings()))
     for channel in config.notify_channels:
         found.update(http.url_secrets(channel.webhook), (channel.secret, channel.routing_key))

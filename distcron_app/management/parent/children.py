@@ -8,10 +8,12 @@ from typing import TYPE_CHECKING, Any, Literal
 if TYPE_CHECKING:
     from distcron_app.management.parent import system
 
-# A node goes through the first three. A "recording" process only marks a sleeping node as stopped.
+# A node's state goes from "loading" to "ready" to "draining". A "recording" process is not a node:
+# it only marks a sleeping node as stopped.
 State = Literal["loading", "ready", "draining", "recording"]
-# The child's part in a hot restart; without --hot-restart, it is always "current". A "probe" finds
-# out why a candidate has failed.
+# The child's part in a hot restart; without --hot-restart, it is always "current". A "candidate" is
+# a new node that is loading to replace the current one, which then becomes "retired". A "probe"
+# loads the project again to find out why a candidate has failed.
 Part = Literal["current", "candidate", "retired", "probe"]
 
 
@@ -38,7 +40,7 @@ class ChildRecord:
         return self.load_seconds is not None
 
     def poll(self, now: float) -> None:
-        """Read the report, and enforce the deadline."""
+        """Read the child's latest report, and kill the child if it has missed its deadline."""
         self.report = self.process.report()
         if self.report.get("ready") and not self.has_loaded:
             self.load_seconds, self.deadline = now - self.started_at, None
@@ -54,7 +56,7 @@ class ChildRecord:
         return None if self._taken[field] == before else self._taken[field]
 
     def drain(self) -> None:
-        """Signal a node only once, because a second signal would cut off its jobs."""
+        """Send SIGTERM, unless the node is already draining: a second would cut off its jobs."""
         if self.state in ("loading", "ready"):
             self.interrupt(signal.SIGTERM)
 

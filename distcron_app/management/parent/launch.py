@@ -62,7 +62,7 @@ def parse_server(commands: Sequence[str]) -> list[str]:
 
 
 def run_reloader(sources: SourceWatcher) -> int:
-    """Be the parent of a node alone, and return the exit code."""
+    """Run as the node's parent under ``--reload`` without a server; return the exit code."""
     log = ParentLog(messages=_messages(), as_json=False, node_name="")
     return Parent(Plan(node=original_invocation(), log=log), sources).run()
 
@@ -76,7 +76,11 @@ def run_site(
     sleeps: bool = False,
     restarts_hot: bool = False,
 ) -> int:
-    """Be the parent of a node and any server. Without ``sources``, this replaces the process."""
+    """Run as the node's parent under ``--with``, ``--sleep`` or ``--hot-restart``.
+
+    ``sources`` is the file watcher of ``--reload``. Without it, on POSIX, this process is replaced
+    with a smaller one that has no Django, and the call does not return.
+    """
     connections.close_all()
     # Only Windows needs an explicit zone. Elsewhere, Django puts TIME_ZONE in the environment.
     zone = None if IS_POSIX else timezone.get_default_timezone()
@@ -88,7 +92,8 @@ def run_site(
     node = original_invocation()
     for name in SERVER_ONLY_VARIABLES:
         node.environment.pop(name, None)
-    is_slim = IS_POSIX and not sources  # Windows cannot replace a process
+    # A slim parent replaces this process through exec(), which Windows cannot do.
+    is_slim = IS_POSIX and not sources
     parent_id = str(uuid.uuid4()) if restarts_hot else ""
     plan = Plan(
         node=node,

@@ -1,4 +1,7 @@
-"""The variables that tell a process why a parent has repeated the command line."""
+"""The environment variables that tell a child of the parent process what it is for.
+
+Nodes and helper processes need them, because they all repeat the ``runscheduler`` command line.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,8 @@ from typing import NamedTuple
 from distcron_app.platforms.origin import take_variable
 from distcron_app.platforms.releases import ReleaseLink
 
-# Set for a node. Holds the argument of ``system.stop_with_parent`` and ``system.report_to_parent``.
+# Set for a node. Holds the descriptor (on Windows, the event handle) of its link to the parent,
+# which is passed to system.stop_with_parent() and system.report_to_parent().
 VARIABLE = "DISTCRON_RELOADER_PIPE"
 # Set for the process that only sends the node's alert.
 ALERT_VARIABLE = "DISTCRON_NODE_ALERT"
@@ -24,7 +28,10 @@ PROBE_VARIABLE = "DISTCRON_LOAD_PROBE"
 
 
 class Role(NamedTuple):
-    """The values of the variables. A process without a parent has the defaults."""
+    """The purpose of this process, as read from the variables above.
+
+    A process without a parent has the defaults.
+    """
 
     link: int | None = None
     sends_alert: bool = False

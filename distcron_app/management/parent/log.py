@@ -14,7 +14,10 @@ _SYMBOLS = {"info": "·", "warning": "⚠", "error": "✖"}
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class ParentLog:
-    """``messages`` has the template of each event, translated while Django was still loaded."""
+    """Prints the parent's log events as text or JSON.
+
+    ``messages`` has the template of each event, translated while Django was still loaded.
+    """
 
     messages: dict[str, str]
     as_json: bool

@@ -35,7 +35,7 @@ _HANGUP_SECONDS = 3
 
 
 class Parent:
-    """The parent in every mode. ``sources`` is given under ``--reload``."""
+    """Supervises the nodes and any web server. ``sources`` is the watcher of ``--reload``."""
 
     def __init__(
         self,
@@ -128,8 +128,8 @@ class Parent:
             return self._nodes.code
         if not self._stops.count or self._server.code not in _STOPPED_CODES:
             return self._server.code
-        # Any other code counts as success. It means that a node that was still starting died of the
-        # signal, or that a node failed with no job running.
+        # A node's exit code outside DRAINED_CODES counts as success. It means that a node that was
+        # still starting died of the signal, or that a node failed with no job running.
         return self._nodes.code if self._nodes.code in DRAINED_CODES else 0
 
     def _poll_alarms(self) -> None:

@@ -88,7 +88,10 @@ class NodeSupervisor:
         return self.is_asleep or bool(self.current and self.current.has_loaded)
 
     def poll(self) -> bool:
-        """Update each record, and start any process that is due. Return False after the stop."""
+        """Update each child's record, and start any process that is due.
+
+        Return False once a stop was requested and all children have exited.
+        """
         for child in list(self.children):
             self._poll_child(child)
         if not self.is_stopping:
@@ -121,12 +124,14 @@ class NodeSupervisor:
         if self.replacer and not self.is_stopping:
             self.replacer.poll(child)
         if child.part == "current" and child.take_new("ready"):
-            # Cancel any planned restart, because a candidate also replaces a node that has exited.
+            # Cancel any planned restart. The node that is ready now may come from a hot restart,
+            # and then also takes the place of one that has exited.
             if self.replacer:
                 self._start_at = None
             self.policy.note_load(child.load_seconds or 0.0)
             self.policy.has_worked = True
-            self._forget_sleeper()  # The node now has its own row and its own pipe.
+            # The sleep is over: the node that is ready has its own database row and wake-up pipe.
+            self._forget_sleeper()
         if child.process.code is not None:
             self.children.remove(child)
             self._on_exit(child, child.process.code)

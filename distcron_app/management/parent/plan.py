@@ -20,7 +20,8 @@ class HotRestartPlan(NamedTuple):
     parent_id: str
     links: ReleaseLinks
     alarm: AlarmPlan | None = None
-    # When the links were read, by the monotonic clock, which the host's processes share.
+    # The monotonic time at which the release links were read. The host's processes share that
+    # clock.
     started_at: float | None = None
 
 
@@ -38,5 +39,8 @@ class Plan(NamedTuple):
 
     @property
     def is_service(self) -> bool:
-        """Return False for ``--reload`` alone, which leaves signals and systemd to the node."""
+        """Return True under ``--with``, ``--sleep`` or ``--hot-restart``.
+
+        With ``--reload`` alone, the parent leaves signal handling and systemd to the node.
+        """
         return self.server is not None or self.sleeps or self.hot_restart is not None

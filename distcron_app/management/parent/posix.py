@@ -68,7 +68,10 @@ class Child:
 
 
 class Node(Child):
-    """A node process, with a link on which it reports and learns of the parent's death."""
+    """A node process, with a socket on which it reports to the parent.
+
+    The node also learns of the parent's death when that socket closes.
+    """
 
     def __init__(self, command: Invocation, **options: Any) -> None:
         self._link, theirs = socket.socketpair()
@@ -138,7 +141,10 @@ class Server(Child):
         self.send(signal.SIGTERM)
 
     def send_if_handled(self, signum: int) -> bool:
-        """Send a signal unless it might kill or suspend the server, and return whether it was."""
+        """Send a signal only if the server has a handler for it; return whether it was sent.
+
+        Without a handler, the signal might kill or suspend the server.
+        """
         with contextlib.suppress(OSError), open(f"/proc/{self.process.pid}/status", "rb") as status:
             for line in status:
                 if line.startswith(b"SigCgt:") and int(line.split()[1], 16) >> (signum - 1) & 1:
@@ -226,7 +232,10 @@ def replace_process(command: list[str], environment: Mapping[str, str]) -> NoRet
 
 @contextlib.contextmanager
 def handling(handlers: Mapping[str, Callable[[int, Any], None]]) -> Iterator[None]:
-    """Handle signals by name. After the block, a late signal cannot change the exit code."""
+    """Install the handlers, given by signal name, and unblock the signals for the block.
+
+    They are blocked again afterwards, so that a late signal cannot change the exit code.
+    """
     for name, handler in handlers.items():
         signal.signal(signal.Signals[name], handler)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, _held_signals())
@@ -276,9 +285,13 @@ def _filled(file: BinaryIO, data: bytes) -> BinaryIO:
 
 
 def _enter_environment(environment: Mapping[str, str], parent: int) -> None:
-    """Set the server's environment between fork and exec, when its pid is first known."""
+    """Set the server's environment between fork and exec, when its pid is first known.
+
+    systemd's variables that name the parent's pid are changed to the server's.
+    """
     os.environ.update(environment)
-    # LISTEN_PIDFDID is an optional second check of LISTEN_PID, and still identifies the parent.
+    # Remove LISTEN_PIDFDID, systemd's optional second check of LISTEN_PID, because it still
+    # identifies the parent.
     os.environ.pop("LISTEN_PIDFDID", None)
     for name in PID_VARIABLES:
         if environment.get(name) == str(parent):

@@ -15,7 +15,10 @@ from distcron_app.management.parent import alert_sender, lifeline, posix
 
 
 def report_error() -> None:
-    """Call this under ``python -i``, after the main script has raised an exception."""
+    """Send the main script's exception to the parent, with its secrets masked.
+
+    Call this under ``python -i``, after that script has failed.
+    """
     error = sys.last_value
     if isinstance(error, SystemExit) and not isinstance(error.code, str):
         # The reason is already on standard error, as for a flag that the release does not know.

@@ -88,7 +88,7 @@ class Replacer:
         return self._command(self._tried, None)
 
     def poll(self, child: ChildRecord) -> None:
-        """Act on a child's report or exit."""
+        """Advance a hot restart, according to a child's latest report or its exit."""
         code = child.process.code
         if child.part == "candidate":
             if child.has_loaded and (code is None or "sleep" in child.report):

@@ -15,16 +15,18 @@ _FIRST_DELAY_SECONDS = 1
 _MAX_DELAY_SECONDS = 30
 # A node that has lived this long resets the backoff.
 _STABLE_SECONDS = 60
-# The highest load limit, which bounds how long a hung load can delay the first start after a fix.
+# The most time that a node is ever allowed for loading. It bounds how long a hung load can delay
+# the first start after a fix.
 _MAX_LOAD_SECONDS = 960
 
 Verdict = Literal["end_command", "stay_stopped", "await_edit", "restart"]
 
 
 class RestartPolicy:
-    """Decides what follows a node's exit. A node's exit never ends a command with a server.
+    """Decides whether to restart a node that has exited, and after which delay.
 
-    ``has_worked`` is True once any node has been ready.
+    With a web server, a node's exit never ends the command. ``has_worked`` is True once any node
+    has been ready.
     """
 
     def __init__(self, plan: Plan, *, reloads: bool) -> None:

@@ -21,8 +21,8 @@ _SLOW_STOP_SECONDS = 35
 class ServerSupervisor:
     """Starts and stops the server. Does nothing without a ``command``.
 
-    At the deadline, a server that is still serving is stopped, and one that is already stopping is
-    reported but not killed.
+    At the deadline set by ``stop_within()``, a server that is still serving is asked to stop. If it
+    was asked already, a warning is logged, but it is not killed.
     """
 
     def __init__(

@@ -14,7 +14,8 @@ import sys
 from distcron_app.clock import Clock
 from distcron_app.scheduler.liveness.systemd import NOTIFY_VARIABLE, notify
 
-# These name the process that the sockets, the watchdog and the journal's stream are meant for.
+# systemd's variables that hold the pid for which its sockets, its watchdog and the journal's stream
+# are meant.
 PID_VARIABLES = ("LISTEN_PID", "WATCHDOG_PID", "SYSTEMD_EXEC_PID")
 SERVER_ONLY_VARIABLES = (
     *(NOTIFY_VARIABLE, "WATCHDOG_USEC", "WATCHDOG_PID"),
@@ -52,7 +53,10 @@ class ServiceRelay:
     def poll(
         self, server_pid: int | None, *, is_stopping: bool, is_ready: bool | None = None
     ) -> None:
-        """Call this at least once a second. Pass ``is_ready`` if there is no server to say so."""
+        """Relay the server's messages to systemd. Call this at least once a second.
+
+        Pass ``is_ready`` if there is no server to report readiness.
+        """
         lines = self._receive(server_pid)
         self._sent.update(lines)
         if "WATCHDOG=1" not in self._sent:

@@ -21,7 +21,7 @@ _LOADING_SECONDS = 30.0
 
 
 class Sleeper:
-    """A sleeping node, from its report that it sleeps until the next node is ready.
+    """The parent's record of a sleeping node, kept until the woken node is ready.
 
     ``report`` is from ``describe_sleep()``, and ``pipe`` is the node's wake-up pipe.
     """
@@ -45,7 +45,7 @@ class Sleeper:
         return self._woken_at < math.inf
 
     def take_wakeup(self) -> bool:
-        """Return True once, when the node is to be started."""
+        """Return True if it is time to start the node. Only one call returns True."""
         if self.is_woken or not self._is_needed():
             return False
         self._woken_at = self._clock.monotonic()

@@ -11,7 +11,8 @@ import sys
 from pathlib import Path
 from types import ModuleType
 
-# Holds the descriptor of a pickled ``Plan``, which has secrets and can be too large for a variable.
+# The environment variable that holds the descriptor of a file with the pickled Plan. The plan is
+# not passed directly, because it has secrets and can be too large for a variable.
 VARIABLE = "DISTCRON_PARENT"
 
 

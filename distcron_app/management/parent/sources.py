@@ -70,7 +70,7 @@ def source_roots() -> list[Path]:
 
 
 def _is_reached(directory: Path, roots: Collection[Path]) -> bool:
-    """Return whether walking another of the roots leads to the directory."""
+    """Return whether the directory is already scanned as part of another of the ``roots``."""
     parent = directory.parent
     return may_hold_code(directory) and (parent in roots or _is_reached(parent, roots))
 

@@ -1,4 +1,4 @@
-"""The parent's system calls on Windows, with the names of ``posix``.
+"""The parent's system calls on Windows. Defines the same names as ``posix``.
 
 The stop requests are Ctrl-C and Ctrl-Break. The server gets them from the console, and the node
 from its parent. Both are killed if the parent dies.
@@ -89,7 +89,8 @@ terminal_restored = contextlib.nullcontext
 
 
 def wait(wakeups: queue.SimpleQueue[None], seconds: float) -> None:
-    time.sleep(seconds)  # Waiting on the queue would delay the Ctrl-C handler.
+    # Sleep instead of waiting on the queue, which would delay the Ctrl-C handler.
+    time.sleep(seconds)
 
 
 def reap(children: Iterable[Child]) -> None:

@@ -103,7 +103,10 @@ def as_management_commands(line: CrontabLine) -> Translation | None:
 
 
 def as_program(line: CrontabLine) -> Translation:
-    """Return ``[cd DIRECTORY &&] [NAME=value] program arguments``, or raise NeedsShell."""
+    """Translate a line that runs one program without a shell, or raise NeedsShell.
+
+    The line must have the form ``[cd DIRECTORY &&] [NAME=value] program arguments``.
+    """
     if line.given is not None:
         raise NeedsShell("%")
     if "BASH_ENV" in line.variables and line.variables.get("SHELL", "").endswith("bash"):
@@ -212,7 +215,8 @@ class _ManagementReader:
         self._assigned: dict[str, str] = {}
         self._wrappers = 0
         self._has_sourced = False
-        # The operators of the commands that were dropped since the last step.
+        # The operators of the commands that were dropped since the last step, and the names of
+        # those that affect the control flow.
         self._skipped: set[str] = set()
 
     def read(self, script: str, operator: str, policies: Mapping[str, Any]) -> None:
@@ -247,7 +251,7 @@ class _ManagementReader:
         return [note.replace(UNKNOWN, "…") for note in dict.fromkeys(notes)]
 
     def _drop_setup(self, words: Sequence[str], command: SimpleCommand) -> bool:
-        """Consume a command that only prepares the shell or writes a line to the log."""
+        """Drop a command that only prepares the shell or logs a line; return whether it did."""
         assigned, words = _split_assignments(words)
         name = posixpath.basename(words[0]) if words else "export"
         if name == "export":

@@ -141,7 +141,11 @@ def _is_launcher(word: str) -> bool:
 
 
 def _without_user_column(line: CrontabLine) -> CrontabLine:
-    """Accept an undeclared user column before ``manage.py``. Anywhere else, ask for --system."""
+    """Return the line with its user name split off, if it has one although --system is unset.
+
+    This is done only before a ``manage.py`` call. If another command seems to follow a user name,
+    raise an error that suggests --system.
+    """
     user, *rest = line.command.split(None, 1)
     if line.user or not rest or not _USER_NAME.fullmatch(user) or user in SHELL_WORDS:
         return line

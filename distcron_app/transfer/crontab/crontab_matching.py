@@ -49,9 +49,10 @@ def source_record(entry: Entry, source: str) -> dict[str, Any]:
 
 
 def keeps_positions(entry: Entry, stored: Mapping[int, Schedule]) -> bool:
-    """Return whether the line's commands are unchanged since the import, apart from appended ones.
+    """Return whether each stored schedule still matches the command at its place in the line.
 
-    ``stored`` has the line's schedules by position.
+    Commands may have been appended to the line since the import. ``stored`` has the line's
+    schedules by position.
     """
     steps, first = entry.translations[0].steps, stored[0]
     imported = (first.imported_from or {}).get("command") or _command_of_row(first)
@@ -130,7 +131,11 @@ class Matches:
         of_row: Callable[[_Stored], Sequence[Hashable]],
         of_entry: Callable[[Entry], Sequence[Hashable]],
     ) -> dict[int, Schedule]:
-        """Pair each unmatched line with the oldest unmatched schedule that shares a signature."""
+        """Pair each unmatched line with the oldest unmatched schedule that shares a signature.
+
+        ``of_row`` returns the signatures of a schedule, and ``of_entry`` those of a line. The
+        result is by line number.
+        """
         index: dict[Hashable, list[_Stored]] = defaultdict(list)
         for stored in reversed(self._free):
             for signature in of_row(stored):

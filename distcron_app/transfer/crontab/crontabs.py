@@ -36,11 +36,12 @@ _KEY_WORD = re.compile(r"-{0,2}[A-Za-z][A-Za-z_-]{1,24}")
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class ParsedCrontab:
-    """The schedules of a crontab. ``lines`` has the line number of each.
+    """The import entries of a crontab (``wanted``). ``lines`` has the line number of each.
 
     ``not_allowed`` lists programs that are missing from the settings, ``ignored`` lists variables
-    that have no effect, and ``warnings`` has other problems of the file as a whole. ``removed``
-    holds the schedules whose lines are gone, or are among the ``unreadable`` ones.
+    that have no effect, and ``warnings`` has other problems of the file as a whole. ``unreadable``
+    has the numbers of the lines that could not be parsed. ``removed`` holds the schedules whose
+    lines are gone or unreadable.
     """
 
     wanted: tuple[ImportEntry, ...]
@@ -231,7 +232,10 @@ class _ScheduleBuilder:
 
 
 def _chain_links(steps: Sequence[Step], keys: Sequence[str]) -> list[list[tuple[str, str]]]:
-    """Return the (event, follower) pairs of each step: the next step that the shell would run."""
+    """Return the chain links of each step, as (event, key) pairs.
+
+    For success and for failure, the link leads to the next step that the shell would run.
+    """
     links: list[list[tuple[str, str]]] = [[] for _step in steps]
     for index in range(len(steps)):
         for event, skipped in (("succeeded", "||"), ("failed", "&&")):

@@ -22,7 +22,8 @@ _SCRIPT_BYTES = 65_536
 def manage_call(words: Sequence[str]) -> Sequence[str]:
     """Return the words from ``manage.py`` on, or nothing if they start another program.
 
-    An entry point with another name is only recognized if one of the project's commands follows it.
+    A script or module with a name other than Django's usual ones is only recognized if one of the
+    project's management commands follows it.
     """
     is_module = False
     if words and _PYTHON.fullmatch(posixpath.basename(words[0])):

@@ -54,7 +54,10 @@ def find_problems(queues: Collection[str] = ()) -> list[DeployProblem]:
 
 
 def jobs_missing_after_deploy() -> list[DeployProblem]:
-    """Return the unknown jobs that remain once this code has replaced its running nodes."""
+    """Return a problem for each scheduled job that no node will have after this deploy.
+
+    Running nodes count only if this code does not replace them.
+    """
     schedules = Schedule.objects.here().filter(
         state__in=[Schedule.State.ACTIVE, Schedule.State.INVALID]
     )
@@ -62,7 +65,10 @@ def jobs_missing_after_deploy() -> list[DeployProblem]:
 
 
 def problems_of(schedule: Schedule) -> list[DeployProblem]:
-    """Return one schedule's problems. Takes no query if a user created it and its job exists."""
+    """Return one schedule's problems.
+
+    This makes no query if a user created the schedule and its job is registered.
+    """
     row = Schedule.objects.filter(pk=schedule.pk)
     problems: list[DeployProblem] = []
     # Check the job only if the schedule may run. An invalid schedule already shows its own reason,
@@ -168,7 +174,10 @@ def _active_nodes() -> list[Node]:
 
 
 def _unknown_jobs(schedules: ScheduleQuerySet, nodes: Sequence[Node]) -> Iterator[DeployProblem]:
-    """Yield the jobs that are neither registered here nor on one of ``nodes`` in their queue."""
+    """Yield a problem for each job of these schedules that is registered nowhere.
+
+    A job counts as registered if this process has it, or one of ``nodes`` that serves its queue.
+    """
     unknown = schedules.exclude(job__in=registry.names()).order_by("job", "queue")
     for job, queue, count in unknown.values_list("job", "queue").annotate(Count("pk")):
         if any(node.may_run(job, queue) for node in nodes):

@@ -45,7 +45,8 @@ class Draft:
     counts_down: bool = False
     # Whether the entry is defined in the settings.
     is_static: bool = False
-    # The source's own values, without those that change with every run.
+    # The row's values in the source, without those that change with every run. Their digest shows
+    # whether the row has changed since an import.
     definition: dict[str, Any] = dataclasses.field(default_factory=dict)
     columns: dict[str, Any] = dataclasses.field(default_factory=dict)
     # Columns for a new schedule only, so that a repeated import keeps later edits.
@@ -67,7 +68,7 @@ class Draft:
         return hashlib.sha256(json.dumps(given, sort_keys=True).encode()).hexdigest()[:32]
 
     def drop(self, names: Sequence[str]) -> None:
-        """Report fields that have no equivalent."""
+        """Add a note that these fields of the source have no equivalent and are not imported."""
         if names:
             self.notes.append(_("Not carried over: %s.") % ", ".join(names))
 
@@ -164,7 +165,11 @@ def _words(value: object) -> list[str]:
 
 
 def _with_options(name: str, words: list[str], options: dict[str, Any]) -> list[str]:
-    """Spell keyword options as a command line, and verify it with the command's own parser."""
+    """Return a management command's ``words``, plus flags for ``call_command()`` options.
+
+    The result is verified with the command's own parser. Raise UnsupportedRow if an option has no
+    command-line form.
+    """
     app = get_commands()[name]
     try:
         command = app if isinstance(app, BaseCommand) else load_command_class(app, name)
@@ -203,11 +208,12 @@ def _with_options(name: str, words: list[str], options: dict[str, Any]) -> list[
 def _actions(
     parser: argparse.ArgumentParser, words: Sequence[str]
 ) -> Iterator[tuple[argparse.Action, bool]]:
-    """Yield each action, and whether it belongs to a subcommand named in ``words``."""
+    """Yield each argparse action, and whether it belongs to a subcommand named in ``words``."""
     # argparse has no public list of actions, so use the private attribute, as call_command() does.
     for action in parser._actions:
         if isinstance(action.type, argparse.FileType):
-            action.type = str  # With FileType, parsing would open the file, and could truncate it.
+            # Replace FileType, with which parsing would open the file and could truncate it.
+            action.type = str
             action.default = None
         if action.nargs == argparse.PARSER and isinstance(action.choices, dict):
             for word in action.choices.keys() & set(words):
@@ -221,7 +227,7 @@ def _option_names(action: argparse.Action) -> set[str]:
 
 
 def _spell(action: argparse.Action, value: Any) -> list[str] | None:
-    """Return the words that make the action store the value, or None."""
+    """Return the command-line words that give an argparse action this value, or None."""
     if value == action.default and not action.required:
         return []
     if not action.option_strings:

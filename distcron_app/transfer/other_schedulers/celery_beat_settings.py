@@ -44,12 +44,15 @@ def static_entries() -> dict[str, Any]:
 
 
 def has_settings() -> bool:
-    """Return whether the project has a ``beat_schedule``, even an empty one."""
+    """Return whether ``beat_schedule`` can be read, from a Celery app or from the settings."""
     return project_app() is not None or hasattr(settings, "CELERY_BEAT_SCHEDULE")
 
 
 def translate_entry(draft: Draft, row: Mapping[str, Any], jobs: Mapping[str, str]) -> None:
-    """Fill in the draft from ``row["entry"]``, which overrides the row as it does in beat."""
+    """Fill in the draft from the ``beat_schedule`` entry in ``row["entry"]``.
+
+    The entry's values override those of the database row, as they do in beat.
+    """
     entry = row["entry"]
     if not draft.function or not isinstance(entry.get("options") or {}, Mapping):
         raise UnsupportedRow(_("The entry must be a dict with a task, and its options a dict."))

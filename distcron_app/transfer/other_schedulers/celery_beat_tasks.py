@@ -47,7 +47,10 @@ _MICROSECONDS = {
 
 
 def translate_task(draft: Draft, task: Mapping[str, Any], jobs: Mapping[str, str]) -> None:
-    """Fill in the draft. ``task`` includes its interval, crontab or clocked row."""
+    """Fill in the draft from a periodic task, or raise UnsupportedRow.
+
+    ``task`` is its database row, and includes its interval, crontab or clocked row.
+    """
     draft.definition = _definition(task)
     if draft.function == BACKEND_CLEANUP and not needs_backend_cleanup():
         draft.is_unneeded = True

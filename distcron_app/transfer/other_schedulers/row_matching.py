@@ -11,9 +11,9 @@ from typing import Any
 from distcron_app.models import AuditEntry, Schedule
 from distcron_app.transfer.other_schedulers.calls import Draft
 
-# The sets of traits on which rows are matched, from the most to the least certain. An id alone is
-# not enough, because a rebuilt table reuses ids. The last four sets also find schedules that were
-# imported without a source record.
+# The combinations of values on which a source row is matched with a schedule, from the most to the
+# least certain. An id alone is not enough, because a rebuilt table reuses ids. The last four also
+# find schedules that were imported without ``imported_from``.
 _PASSES = (
     ("name", "id", "function"),
     ("name", "function"),
@@ -32,7 +32,10 @@ def source_record(draft: Draft, source: str) -> dict[str, Any]:
 
 
 def settings_id(name: object) -> int:
-    """Return the id of an entry in the settings. It is negative, and so matches no row."""
+    """Return a stand-in id for a ``beat_schedule`` entry, derived from its name.
+
+    It is negative, so that it differs from the id of every database row.
+    """
     return -1 - zlib.crc32(str(name).encode())
 
 

@@ -97,7 +97,10 @@ _QSchedule = _table(
 @compat.old_members
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class SchedulerSource:
-    """Another scheduler's table. ``switch_off`` disables its rows by id."""
+    """Another scheduler from which schedules can be imported.
+
+    ``read`` translates its entries, and ``switch_off`` disables its rows by id.
+    """
 
     name: str
     table: str
@@ -105,7 +108,8 @@ class SchedulerSource:
     switch_off: Callable[[Collection[int]], None]
     static_entries: Callable[[], Collection[str]] = tuple
     has_settings: Callable[[], bool] = bool
-    # Advice for entries that stay enabled, if --disable-source is not the remedy.
+    # Returns the warning for imported entries that stay enabled and so would run twice. None
+    # selects the default warning, which suggests --disable-source, and "" omits it.
     twice_warning: Callable[[], str | None] = lambda: None
     # The package's name in INSTALLED_APPS.
     app: str = ""
@@ -117,7 +121,10 @@ class SchedulerSource:
 
     @property
     def is_present(self) -> bool:
-        """Return whether the table exists, or the settings define entries or once did."""
+        """Return whether there is anything to import or to report as removed.
+
+        That is so if the table exists, or if the settings define entries or once did.
+        """
         if self.has_table or self.static_entries():
             return True
         return bool(self.removed(imported_schedules(self.name), {}, has_table=False))
@@ -156,10 +163,10 @@ class SchedulerSource:
     def removed(
         self, imported: Iterable[Schedule], stored: Mapping[int, Schedule], *, has_table: bool
     ) -> tuple[Schedule, ...]:
-        """Return the imported schedules that are not in ``stored``.
+        """Return the imported schedules whose entry is gone from the source.
 
-        If the table or the Celery app is missing, the entries that came from it do not count as
-        removed.
+        ``stored`` has the schedules that still match an entry. If the table or the Celery app is
+        missing, the entries that came from it do not count as removed.
         """
         matched, has_settings = set(stored.values()), self.has_settings()
         return removed_schedules(

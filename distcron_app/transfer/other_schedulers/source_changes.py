@@ -43,9 +43,10 @@ class SourceChanges:
 
 
 def find_changes(source: SchedulerSource) -> SourceChanges:
-    """Return the changes, or none if the project has moved off the source.
+    """Return how the source's entries have changed since they were imported.
 
-    The source is only read if a schedule was imported from it.
+    The result is empty if the project has moved off the source: no entry is new, and all imported
+    ones are disabled or gone. The source is only read if a schedule was imported from it.
     """
     imported = imported_schedules(source.name)
     if not imported:
@@ -109,7 +110,11 @@ def _differs_from_record(draft: Draft, row: Schedule) -> bool:
 def _changed_by_history(
     source: SchedulerSource, pairs: Sequence[tuple[Draft, Schedule]]
 ) -> Iterator[str]:
-    """Yield the keys of the schedules to which an import would give a value they never had."""
+    """Yield the keys of the changed schedules among those imported without a digest.
+
+    A schedule counts as changed if an import would give it a value that its audit log has never
+    shown.
+    """
     stored = {draft.pk: row for draft, row in pairs if not draft.is_disabled}
     # An entry that has a schedule but cannot be translated was imported with --job. Repeat that
     # mapping.

@@ -98,7 +98,10 @@ def _deploy_warnings(*, compares: bool) -> list[str]:
 
 
 def _is_up_to_date(using: str) -> bool:
-    """Return False after a migration to an older state, which may lack columns or tables."""
+    """Return whether all of distcron's migrations are applied.
+
+    After a migration to an older state, columns or tables may be missing.
+    """
     connection = connections[using]
     loader = MigrationLoader(connection)
     leaves = loader.graph.leaf_nodes(Schedule._meta.app_label)

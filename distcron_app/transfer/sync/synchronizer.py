@@ -160,7 +160,10 @@ def sync(author: SyncActor, *, adopt: Collection[str] = (), dry_run: bool = Fals
 
 
 def _with_links(entries: Sequence[SyncResult], plan: LinkPlan) -> Iterator[SyncResult]:
-    """Add the changes and problems of each ``after()``, and the followers of removed schedules."""
+    """Yield the results, with the link changes and problems of each ``after()`` added.
+
+    A schedule that was removed from code gets a warning that names its followers.
+    """
     changes, followers = defaultdict(list), defaultdict(set)
     for change in describe_changes(plan):
         changes[change.link.follower].append(change)

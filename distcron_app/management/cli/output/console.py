@@ -74,8 +74,8 @@ class Stream:
         self.encoding = getattr(file, "encoding", None) or "utf-8"
         if self.is_tty and not supports_utf8():
             self.encoding = "ascii"
-        # If the stream is not UTF-8, as in a pipe on Windows, a document such as JSON must use its
-        # own escapes, or write() would replace some of its characters.
+        # If the stream is not UTF-8, as in a pipe on Windows, callers must write JSON or YAML with
+        # ASCII escapes. write() would otherwise replace the characters that it cannot encode.
         self.is_utf8 = codecs.lookup(self.encoding).name == "utf-8"
 
     def write(self, line: str, *, end: str = "\n") -> None:
@@ -143,7 +143,8 @@ class Console:
         rows = first if isinstance(first, list) and not others else [data]
         for row in rows:
             self._write_json(envelope | row)
-        self.out.flush()  # a consumer may be waiting for the line
+        # Flush now, because a program that reads the output may be waiting for the line.
+        self.out.flush()
 
     def confirm(self, question: str, otherwise: str, *, confirmed: bool) -> None:
         """Prompt for confirmation and raise Exit unless the answer is yes.

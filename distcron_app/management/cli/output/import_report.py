@@ -57,11 +57,12 @@ _OUTCOMES = {
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class ImportSource:
-    """The parsed input of an import. ``switch_off`` disables source entries by index.
+    """The entries (``wanted``) and other results of reading an import's input.
 
-    ``removed`` holds the schedules whose entries are gone, and ``pauses`` those of them that the
-    import pauses. ``twice_warning`` replaces the warning about entries that stay enabled; "" omits
-    it.
+    ``switch_off`` disables entries at the source, given their indexes. ``removed`` holds the
+    schedules whose entries are gone from the source, and ``pauses`` those of them that the import
+    pauses. ``twice_warning`` replaces the warning that entries which stay enabled will run twice;
+    "" omits it.
     """
 
     verb: str

@@ -75,7 +75,7 @@ class Progress:
             self._is_open = False
 
     def _text(self, count: int) -> str:
-        # The total can grow after the initial count.
+        # Raise the total if necessary, because more work may have appeared since it was counted.
         total = max(self._total, count)
         percent = count * 100 // total
         rate = count / max(self._clock.monotonic() - self._started_at, 0.001)

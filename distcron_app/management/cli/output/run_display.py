@@ -15,7 +15,8 @@ from distcron_app.models import Run
 from distcron_app.queries import run_explanations
 from distcron_app.queries.documents.runs import RUN
 
-# Length of the printed suffix to search for after the stored output was truncated.
+# If a run's stored output was truncated, this many characters from the end of the printed text are
+# searched for in it, to find where to continue.
 _ANCHOR_LENGTH = 400
 
 

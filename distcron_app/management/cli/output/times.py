@@ -16,7 +16,7 @@ _MINUTE, _HOUR, _DAY = 60, 3_600, 86_400
 
 
 def local(at: datetime, zone_name: str) -> datetime:
-    """Convert to the named time zone, or to UTC if it is unknown."""
+    """Convert ``at`` to the named time zone; see ``zone_for_times()`` for the fallbacks."""
     return at.astimezone(zone_for_times(zone_name))
 
 
@@ -42,7 +42,10 @@ def format_log_time(at: datetime, zone_name: str) -> str:
 
 
 def format_utc_time(at: datetime, zone_name: str) -> str:
-    """Format the UTC equivalent of a local time, with the weekday if it differs."""
+    """Format a time in UTC, with the weekday if the local date differs.
+
+    Return "" if the named zone is UTC itself.
+    """
     local_at, utc = local(at, zone_name), at.astimezone(UTC)
     if local_at.tzname() == "UTC":
         return ""

@@ -181,7 +181,10 @@ def _import_entry(key: str, options: dict[str, Any]) -> ImportEntry:
 
 
 def _reject_interval(text: str) -> None:
-    """Raise Exit with the right option for a text such as "every 90 minutes"."""
+    """Raise Exit if the text is an interval, such as "every 90 minutes", instead of cron.
+
+    The error names the options that create such a schedule.
+    """
     match = _INTERVAL.fullmatch(text)
     try:
         seconds = parse_seconds(match[1] or match[2]) if match else 0
@@ -203,7 +206,7 @@ def _reject_interval(text: str) -> None:
 
 
 def _target(job: str, timezone: str) -> Schedule:
-    """Return an unsaved schedule to which ``--arg`` applies."""
+    """Return an unsaved schedule with the job and time zone, for parsing ``--arg``."""
     if not is_command(job):
         return Schedule(job=job, timezone=timezone)
     try:

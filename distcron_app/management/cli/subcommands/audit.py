@@ -93,7 +93,10 @@ def audit_row(entry: AuditEntry, zone_name: str, now: datetime) -> list[Cell | s
 
 
 def _describe_change(entry: AuditEntry, zone_name: str) -> str:
-    """Describe the changed fields, or list the values if the entry has only one side."""
+    """Describe each changed field of an audit entry as "before → after".
+
+    If the entry has only old or only new values, list those.
+    """
     before, after = entry.before or {}, entry.after or {}
     results = audit.differences(before, after, zone(zone_name), entry.object_type)
     if entry.before is None or entry.after is None:

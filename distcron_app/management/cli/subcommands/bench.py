@@ -36,7 +36,7 @@ SCHEMAS: Schemas = {
 }
 
 _LOCK_TTL_MS = 5_000
-_BATCH = 50  # locks that a node acquires per round trip
+_BATCH = 50  # The number of locks that a node acquires per round trip.
 _COLUMNS = (
     Column(title=gettext_lazy("OPERATION"), flexible=True),
     Column(title=gettext_lazy("PER SECOND"), right=True),

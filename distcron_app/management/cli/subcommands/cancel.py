@@ -53,8 +53,8 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
-    # If --force does not apply, it is ignored instead of rejected. Until 0.4.0 it was short for
-    # --force-color, so existing commands must still cancel.
+    # If --force does not apply, it is ignored instead of rejected. Until 0.4.0, argparse took it as
+    # short for --force-color, and scripts that pass it must keep working.
     force = options.get("force")
     if selects_all(options):
         if force:

@@ -46,7 +46,10 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
-    """Delete the schedules that are not protected, unless any is unknown or defined in code."""
+    """Delete the schedules, except those that the project's own objects protect.
+
+    Delete nothing if any key is unknown or belongs to a schedule defined in code.
+    """
     schedules = find_schedules(options["keys"])
     user = authorize(options, actions.DELETE, schedules)
     for schedule in schedules:

@@ -131,10 +131,10 @@ def _wait(console: Console, limit: float) -> list[Finding]:
 
 
 def _check_start_method() -> list[Finding]:
-    """Check this process for fork hazards as a node would. Call it before opening connections.
+    """Return a finding on whether a node could fork its workers, judging by this process.
 
-    The check is skipped under ``call_command()``, where the process has done more than load the
-    project and the result would be meaningless.
+    Call it before opening connections. The check is skipped under ``call_command()``, where the
+    process has done more than load the project and the result would be meaningless.
     """
     if not IS_POSIX or "schedulerctl" not in sys.orig_argv or setting_errors():
         return []

@@ -109,7 +109,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         result = _edit_interactively(console, schedule, actor, dry_run=options["dry_run"])
     _show(console, result, dry_run=options["dry_run"])
     for change in result.links:
-        # Do not report incoming links that were kept, because the editor's text never lists them.
+        # Do not report that a link from another schedule to this one was kept, because the editor's
+        # text never lists such links.
         if change.outcome != "kept" or change.link.parent == schedule.key:
             console.info(str(change))
     warn_about_job(console, result)

@@ -40,7 +40,7 @@ EXAMPLES = (
 
 SCHEMAS: Schemas = {"import-crontab": [IMPORT_REPORT]}
 
-# System crontabs have a user column.
+# The crontabs at these paths have a user column, so they are read as with --system.
 _SYSTEM_CRONTABS = (Path("/etc/crontab"), Path("/etc/cron.d"))
 
 

@@ -30,7 +30,7 @@ EXAMPLES = ("--failing", "--job demo --json")
 
 SCHEMAS: Schemas = {"list": [record(schedules=array(SCHEDULE))]}
 
-_MAX_STREAK = 5  # longer streaks end in a plus sign
+_MAX_STREAK = 5  # The STREAK column shows this many failures at most, and a plus sign for more.
 _COLUMNS = (
     Column(title=gettext_lazy("STATE")),
     Column(title=gettext_lazy("KEY"), flexible=True),

@@ -225,7 +225,10 @@ def _find_lock(options: dict[str, Any]) -> HeldLock:
 
 
 def _expected_locks(name: str, held: LockReport) -> list[HeldLock]:
-    """Return the lock that an active run should hold but the backend did not list."""
+    """Return the lock that an active run should hold, for a name that no listed lock has.
+
+    ``name`` is a schedule key or a full lock name.
+    """
     schedule = Schedule.objects.filter(key=name).first()
     now = database_now()
     found = (

@@ -142,7 +142,7 @@ def _with_final_newline(text: str) -> str:
 
 
 def _load_run(run_id: int) -> Run:
-    # A single query keeps the state and output consistent.
+    # Join the output in the same query, so that it is consistent with the run's state.
     run = Run.objects.select_related("schedule", "node", "text").filter(pk=run_id).first()
     return run or find_run(run_id)
 

@@ -175,7 +175,8 @@ def _scheduled_times(schedule: Schedule, start: str | None, now: datetime) -> It
         # before that time is unknown.
         after = _start(start, schedule.timezone) - timedelta(microseconds=1)
         return times_from(schedule, schedule.first_after(after), runs=None)
-    # Start from the stored next run if there is one, even if it is due and not yet claimed.
+    # Start from the schedule's stored next run time if it has one, even if that run is due and not
+    # yet claimed.
     return Prediction(schedule, now, from_now=not schedule.upcoming(1))
 
 

@@ -184,7 +184,7 @@ def _prune(console: Console, options: dict[str, Any]) -> None:
 
 
 class _Change(NamedTuple):
-    """A planned partition change. A non-empty ``question`` requires confirmation."""
+    """A planned partition change. If ``question`` is set, the user has to confirm it."""
 
     verb: Literal["made", "dropped", "joined"]
     planned: Sequence[Partition]

@@ -111,7 +111,10 @@ def handle(console: Console, options: dict[str, Any]) -> None:
 
 
 def _warn_of_unsynced(console: Console) -> None:
-    """Compare the schedules with this command's code, which the nodes are about to load."""
+    """Warn about schedules that do not match their definitions in code.
+
+    The comparison uses this command's code, which the nodes are about to load.
+    """
     try:
         problems = code_problems()
     except Exception:
@@ -141,9 +144,10 @@ def _describe_no_nodes() -> str:
 
 
 def _select_nodes(console: Console, queries: list[str]) -> list[Node]:
-    """Return one node for each parent process.
+    """Return the nodes to restart, at most one for each ``runscheduler`` parent process.
 
-    A name selects another environment's node only if it matches none in this environment.
+    ``queries`` are names or ID prefixes; without any, all nodes of this environment are selected. A
+    query selects another environment's node only if it matches none in this environment.
     """
     running = Node.objects.registered().exclude(state=Node.State.DRAINING)
     here = list(running.scheduling().here())

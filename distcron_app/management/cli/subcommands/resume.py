@@ -31,7 +31,7 @@ EXAMPLES = (
 
 SCHEMAS: Schemas = {"resume": [STATE_CHANGE]}
 
-# --missed values that the operation names differently.
+# Maps the --missed values to their names in the resume operation, where those differ.
 _MISSED = {"skip": Schedule.OnResume.FROM_NOW, "policy": Schedule.OnResume.MISFIRE}
 
 
@@ -52,8 +52,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     missed = _MISSED.get(options["missed"], options["missed"] or "")
     paused = [each for each in selected_schedules(options) if actions.RESUME.applies_to(each)]
     is_catch_up = missed in Schedule.CatchUp.values
-    # A catch-up needs permission for every selected schedule. Without one, --all skips the
-    # schedules that the user may not resume.
+    # Catching up on missed runs needs permission for every selected schedule. In a plain resume,
+    # --all instead skips the schedules that the user may not resume.
     required = paused if is_catch_up or not options["all"] else None
     user = authorize(options, actions.RESUME, required, missed=missed)
     if is_catch_up:
@@ -68,7 +68,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
 
 
 def _advice(options: dict[str, Any]) -> str:
-    """Say how to run a dropped one-off.
+    """Return advice on running a one-off whose missed run the resume would skip.
 
     ``--missed`` is suggested only if the user can still back out, in a dry run or at the prompt.
     """

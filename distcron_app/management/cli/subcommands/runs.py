@@ -49,7 +49,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     search, zone_name = run_search(console, options)
     page = search.page(before=options["before"], size=options["count"])
     if console.options.as_json:
-        # Without the paging keys, --jsonl prints one run per line.
+        # Leave out the paging keys under --jsonl, so that it prints one run per line.
         paging = {} if console.options.is_jsonl else {"older": page.older, "truncated": page.is_cut}
         console.json("runs", runs=RUN.serialize_all(page.rows), **paging)
     elif page.rows:

@@ -87,7 +87,7 @@ class Failure:
 
     error: FailureKey
     schedule: Schedule | None
-    # The keyword arguments that describe the user.
+    # The keyword arguments of the operation: its reason, and who performs it.
     actor: dict[str, Any]
 
     @property
@@ -111,7 +111,7 @@ class Failure:
 
 
 def find_failure(options: dict[str, Any], action: actions.Action[..., Any]) -> Failure:
-    """Check the user's permission, and return the error of the run on the command line."""
+    """Return the error of the run that the command line names, after checking permissions."""
     user = authorize(options, action)
     run, by_job = find_run(options["run"]), options["by_job"]
     if not (by_job or run.schedule) or run.state not in Run.BROKEN_STATES or not run.fingerprint:

@@ -83,7 +83,7 @@ SCHEMAS: Schemas = {
     ]
 }
 
-_MAX_LISTED = 5  # schedules named for each check
+_MAX_LISTED = 5  # The most schedules that are named for each check.
 
 
 def add_arguments(parser: CommandParser) -> None:

@@ -93,7 +93,10 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
-    """Show recent runs and their output. Following a single run exits with its outcome."""
+    """Show recent runs and their output.
+
+    With ``--follow`` and a single run, exit when it ends, with an error unless it succeeded.
+    """
     follow = options["follow"]
     if follow and console.options.as_json and not console.options.is_jsonl:
         raise Exit(USAGE, _("--follow cannot be combined with --json. Use --jsonl."))
@@ -178,7 +181,10 @@ class _Tail:
         self._console.out.flush()
 
     def _ignore_earlier_runs(self, selected: Sequence[Run]) -> None:
-        """Mark unselected runs that finished before the first poll as already printed."""
+        """Mark the recent finished runs that are not in ``selected`` as already printed.
+
+        Later polls reread recent IDs, and would otherwise print those runs.
+        """
         newest = Run.objects.order_by("-id").values_list("id", "state")[:_ID_OVERLAP]
         shown = {run.pk for run in selected}
         self._ended = {pk for pk, state in newest if state not in Run.OPEN_STATES} - shown

@@ -109,7 +109,9 @@ def use_the_admin(page, steps):
     row = page.get_by_role("row").filter(has=page.get_by_role("link", name=schedules, exact=True))
     row.get_by_role("link", name=add).click()
     page.get_by_label(f"{name}:").fill(title)
-    page.get_by_label(f"{job}:").select_option(job_name)
+    page.wait_for_load_state()  # A script replaces the list of jobs with a search box.
+    page.get_by_role("combobox", name=job).fill(job_name)
+    page.get_by_role("option", name=job_name).click()
     expect(page.get_by_text(repeats, exact=False).first).to_be_visible()
     page.get_by_role("radio", name=interval).check()
     page.locator("#id_interval_seconds").fill(seconds)

@@ -44,7 +44,11 @@ def sessionless(view: V) -> V:
 
 
 def login_url() -> str:
-    """Return ``LOGIN_URL``, or another login page if it is Django's default and has no page."""
+    """Return the URL of the login page, which is normally ``LOGIN_URL``.
+
+    If that setting has Django's default value and no URL pattern serves it, fall back to the
+    admin's login page, or else to the URL named "login".
+    """
     url = str(settings.LOGIN_URL)
     if url != global_settings.LOGIN_URL:
         return url
@@ -58,7 +62,7 @@ def login_url() -> str:
 
 
 def in_admin(view: Callable[..., Any], site: AdminSite) -> Callable[..., Any]:
-    """Return a copy of ``view`` for the URLs of an admin site."""
+    """Wrap ``view`` for the URLs of an admin site, so that it uses that site's login rules."""
 
     @functools.wraps(view)
     def wrapper(request: Any, *args: Any, **kwargs: Any) -> Any:

@@ -13,7 +13,7 @@ from distcron_app.models.zones import zone_or_default
 from distcron_app.queries.scheduling.changes import read_changes
 from distcron_app.views.pagination import PagedList
 
-# Routes by object type. Nodes and locks have only list pages.
+# The URL name that an audit entry links to, by object type. Nodes and locks have only list pages.
 _PAGES = {"schedule": "schedule", "run": "run", "backfill": "backfill"}
 _LISTS = {"node": "nodes", "lock": "locks"}
 

@@ -16,7 +16,11 @@ T = TypeVar("T")
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class CacheEntry(Generic[T]):
-    """A cached value, with the monotonic time and ``Membership.changed`` at which it was loaded."""
+    """A cached value, and when it was loaded.
+
+    ``at`` is a monotonic time. ``changed`` is the cluster's change number (``Membership.changed``)
+    at that time.
+    """
 
     value: T
     at: float
@@ -79,9 +83,10 @@ _caches: weakref.WeakSet[QueryCache[Any]] = weakref.WeakSet()
 
 
 def clear_caches() -> None:
-    """Clear every cache after a user action.
+    """Clear every ``QueryCache`` of this process, so that a user sees their action's result.
 
-    The change number alone is not enough: concurrent changes can commit out of order.
+    Comparing ``Membership.changed`` alone could miss the action, because concurrent changes can
+    commit out of order.
     """
     for cache in tuple(_caches):
         cache.clear()

@@ -35,10 +35,10 @@ class ScheduleKey(StringConverter):
 
 
 class UnknownPath(StringConverter):
-    """The rest of a path under ``api/``.
+    """A converter for unknown paths under ``api/``, which get a JSON 404.
 
-    A project that includes distcron's URLs without a prefix may have its own ``api/`` routes
-    further down, which this converter does not match.
+    A project that includes distcron's URLs without a prefix may have its own ``api/`` routes later
+    in its URLconf. This converter does not match those paths, so that they stay reachable.
     """
 
     regex = r"[\s\S]*"

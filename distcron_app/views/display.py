@@ -84,7 +84,10 @@ class Display:
         return cls(**form.cleaned_data)
 
     def seconds(self, default: float) -> float:
-        """Return the poll interval for a page. A ``default`` of 0 means that it never polls."""
+        """Return a page's poll interval in seconds: the user's choice, or else ``default``.
+
+        A page whose ``default`` is 0 never polls, whatever the user has chosen.
+        """
         return float(self.every) if self.every and default else default
 
     @property

@@ -25,7 +25,10 @@ _MAX_CANDIDATES, _MAX_RECENT_SKIPS = 100, 8
 
 
 class ExplainPage(Page):
-    """Explain ``?schedule=`` at ``?at=``, or help the user select them."""
+    """Explain why the schedule in ``?schedule=`` did or did not run at the time in ``?at=``.
+
+    If either is missing, suggest schedules or recently skipped runs.
+    """
 
     permission = "view_schedule"
     section = "schedules"
@@ -65,7 +68,7 @@ class ExplainPage(Page):
         }
 
     def _recent_skips(self, schedule: Schedule) -> dict[str, Any]:
-        """Return recently skipped runs as suggestions."""
+        """Return the template context with recently skipped runs, to suggest times to explain."""
         if not self.request.user.has_perm("distcron.view_run"):
             return {}
         skipped = recent_runs(schedule.pk, [Run.State.SKIPPED])
@@ -73,14 +76,14 @@ class ExplainPage(Page):
         return {"recent_skips": planned[:_MAX_RECENT_SKIPS]}
 
     def _candidates(self, name: str) -> dict[str, Any]:
-        """Return the schedules that match ``name``."""
+        """Return the template context with the schedules found by a search for ``name``."""
         problem = _("No schedule has “%s” in its name, key, job, tags or owner.") % name
         candidates = list(search_schedules(name)[:_MAX_CANDIDATES])
         return {"candidates": candidates, "problem": "" if candidates or not name else problem}
 
 
 def _setting(schedule: Schedule, answer: TimeExplanation) -> dict[str, Any] | None:
-    """Return the schedule field that caused the outcome, with its current value."""
+    """Return the name, label and current value of the field that caused ``answer``, if any."""
     if not answer.field:
         return None
     field = Schedule._meta.get_field(answer.field)

@@ -10,7 +10,7 @@ from distcron_app.queries.history import failures
 from distcron_app.views.cache import QueryCache
 from distcron_app.views.page import DEFAULT_POLL_SECONDS, Page
 
-# One cache per period, in days.
+# One cache of failure groups for each selectable period, keyed by its length in days.
 _groups = {
     days: QueryCache(failures.job_groups, DEFAULT_POLL_SECONDS * 0.75)
     for days in failures.PERIOD_DAYS

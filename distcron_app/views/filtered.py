@@ -1,7 +1,8 @@
 """The base view of pages whose filters have date pickers or take a schedule's name.
 
-A submitted form is redirected to ``since``, ``until`` and the schedule's id. Bookmarks, exports,
-bulk actions and the API therefore share one query string, which survives a rename.
+A submitted form is redirected to a canonical URL, in which ``since`` and ``until`` replace the
+pickers' fields and the schedule's id replaces its name. Bookmarks, exports, bulk actions and the
+API therefore share one query string, which survives a rename.
 """
 
 from __future__ import annotations
@@ -37,7 +38,11 @@ class FilteredPage(Page):
         return super().get(request, **kwargs)
 
     def filter_context(self, form: OneScheduleFilters) -> dict[str, Any]:
-        """Put the schedule's name in the form, and return the suggestions for its fields."""
+        """Return the template context with autocomplete suggestions for the filter fields.
+
+        Also show the selected schedule's name in the form, instead of its id. If the entered text
+        does not identify one schedule, report that and offer the schedules that match.
+        """
         if self.is_poll:
             return {}
         if form.has_error("schedule"):
@@ -74,7 +79,7 @@ class FilteredPage(Page):
         return f"?{urlencode(pairs)}"
 
     def _candidates(self, text: str) -> list[tuple[str, str, str]]:
-        """Return the name, key and filter URL of the schedules that the text may mean."""
+        """Return the name, key and filter URL of each schedule found by a search for ``text``."""
         if not self.request.user.has_perm("distcron.view_schedule"):
             return []
         rows = search_schedules(text).values_list("name", "key", "pk")[:_MAX_CANDIDATES]

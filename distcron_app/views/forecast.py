@@ -21,11 +21,11 @@ from distcron_app.views.charting.forecast import MINUTE_COLUMNS, hour_rows, load
 from distcron_app.views.charting.labels import period_text
 from distcron_app.views.page import SingleZonePage
 
-# More runs than fit on a page are grouped by job.
+# Rows per page. By default, a period with more runs than this is grouped by job.
 _PAGE_SIZE = 50
 _MAX_PEAKS, _MAX_FREQUENT, _NAMES_PER_PEAK, _NAMES_PER_JOB = 8, 10, 4, 3
 _DURATION_SAMPLE = 12  # schedules sampled to estimate the delay at a peak
-# Announce DST changes ahead of the 24-hour forecast.
+# How far ahead the page announces DST changes, which is longer than its 24-hour forecast.
 _DST_LOOKAHEAD = timedelta(days=14)
 
 
@@ -80,7 +80,11 @@ class ForecastPage(SingleZonePage):
         frequent: Sequence[tuple[int, int]],
         schedules: Mapping[int, Schedule | None],
     ) -> dict[str, Any]:
-        """Return the busiest minutes and frequent schedules. A deleted schedule is None."""
+        """Return the template context for the busiest minutes and the most frequent schedules.
+
+        ``frequent`` has (schedule id, run count) pairs. ``schedules`` maps ids to schedules, or to
+        None if the schedule was deleted.
+        """
         slots, newest = self.membership.slots, newest_runs(list(schedules))
         medians = {pk: median_duration_seconds(runs) for pk, runs in newest.items()}
         return {
@@ -110,7 +114,10 @@ class ForecastPage(SingleZonePage):
 def _agenda(
     form: ForecastFilters, planned: Iterable[PlannedRuns]
 ) -> tuple[list[Entry], dict[str, Any]]:
-    """Return a page of the upcoming runs that the valid form selects, and its context."""
+    """Return one page of the upcoming runs that ``form`` selects, and the list's context.
+
+    The form must be valid.
+    """
     data = form.cleaned_data
     job, pk, page = data["job"], data["schedule_id"], data["page"] or 1
     matching = (runs for runs in planned if job in ("", runs.job) and pk in (None, runs.pk))
@@ -163,9 +170,10 @@ def _periods(form: ForecastFilters) -> list[tuple[str, bool, str]]:
 
 
 def _wait_ms(peak: forecast.Peak, medians: Mapping[int, float | None], slots: int) -> int | None:
-    """Estimate the longest wait for a slot at a peak, rounded up to a second, or None.
+    """Estimate how long the last run of a busy minute waits for a free slot, in ms.
 
-    The durations of the sampled schedules stand in for the rest.
+    The result is rounded up to a second, and is None without durations or slots. ``medians`` has
+    the median durations of only a sample of the schedules; they are reused for the rest.
     """
     durations = [seconds for pk in peak.schedules if (seconds := medians.get(pk)) is not None]
     if not durations or not slots:

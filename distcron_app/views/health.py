@@ -21,7 +21,7 @@ diagnosis = QueryCache(_run_checks, _CACHE_SECONDS)
 
 
 class HealthPage(Page):
-    """Findings with their consequences and fixes, most severe first."""
+    """Show the health checks' findings with their consequences and fixes, most severe first."""
 
     permission = "view_dashboard"
     section = "health"

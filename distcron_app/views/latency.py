@@ -57,11 +57,11 @@ class LatencyPage(Page):
         try:
             return _locks.get((), self.membership.now).value
         except ConfigurationError:
-            return None  # The locks page reports the configuration error.
+            return None  # Ignore invalid settings here; the locks page shows the error.
 
 
 def _latency_bucket(milliseconds: float | None) -> int | None:
-    """Round a latency up to its bucket."""
+    """Round a latency up to one of ``_LATENCY_BUCKETS_MS``, at most the largest."""
     if milliseconds is None:
         return None
     index = bisect.bisect_left(_LATENCY_BUCKETS_MS, milliseconds)

@@ -38,7 +38,7 @@ class _LevelSnapshot:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class _Locks:
-    """The current locks, and the last snapshots of unavailable levels."""
+    """The locks held now, and the last known locks of each lock level that is unavailable."""
 
     held: LockReport
     earlier: tuple[_LevelSnapshot, ...]

@@ -46,7 +46,10 @@ def zone_name(schedule: Schedule | None) -> str:
 
 
 def requested_output(request: HttpRequest, run_id: int) -> tuple[Run, str]:
-    """Return a run and the output of ``?attempt=``, the latest by default. Raise Http404."""
+    """Return a run and the output of the attempt in ``?attempt=``, by default the latest.
+
+    Raise Http404 if the run or the attempt does not exist.
+    """
     run = with_schedule_and_node(Run.objects.filter(pk=run_id)).first()
     if run is None:
         raise run_not_found(run_id)

@@ -44,7 +44,8 @@ _REDIS_CACHE_SECONDS = 60
 _SAMPLE_SECONDS = 0.02
 # Checks that determine whether Redis can lose a granted lock.
 _REDIS_CHECKS = ("redis.answers", "redis.eviction", "redis.memory", "redis.persistence")
-# These headers indicate a proxy, whose IP address does not identify the client.
+# A request with one of these headers came through a proxy. It is never authorized by IP address,
+# because REMOTE_ADDR is then the proxy's address.
 _FORWARDED = ("HTTP_FORWARDED", "HTTP_X_FORWARDED_FOR", "HTTP_X_REAL_IP")
 
 

@@ -24,7 +24,10 @@ from distcron_app.views.page import Page
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class _NodeRow:
-    """A node and its computed state. ``is_lapsed`` means expired but not yet marked dead."""
+    """A row of the nodes page: a node and its computed state.
+
+    ``is_lapsed`` means that the node's lease has expired, but the node is not yet marked as dead.
+    """
 
     node: Node
     state: str

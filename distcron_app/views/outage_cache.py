@@ -1,7 +1,7 @@
-"""Per-session page snapshots, served during a database outage.
+"""Copies of recently rendered pages ("snapshots"), served during a database outage.
 
-Permissions cannot be checked without the database, so a session only gets pages that this process
-has already served to it.
+Snapshots are kept per session. Permissions cannot be checked without the database, so a session
+only gets pages that this process has already served to it.
 """
 
 from __future__ import annotations
@@ -33,7 +33,10 @@ _snapshots: OrderedDict[tuple[str, ...], Snapshot] = OrderedDict()
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Snapshot:
-    """A rendered region with its base context. ``at`` is database time."""
+    """A copy of a page's auto-refreshed HTML, with the context that all pages share.
+
+    ``at`` is when it was rendered, by the database's clock; ``shown_at`` is by the monotonic clock.
+    """
 
     html: str
     context: Mapping[str, Any]
@@ -46,7 +49,10 @@ class Snapshot:
 
 
 def store(request: HttpRequest, html: str, context: Mapping[str, Any]) -> None:
-    """Save a snapshot. ``context`` is the page's base context, including ``now``."""
+    """Save ``html`` as this session's snapshot of the requested URL.
+
+    ``context`` is the page's base context, including ``now``.
+    """
     key = _key(request)
     if key is None:
         return

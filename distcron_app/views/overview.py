@@ -46,5 +46,5 @@ class OverviewPage(Page):
         try:
             return _possibly_stuck_locks.get(claimed, now, changed=self.membership.changed).value
         except ConfigurationError:
-            # The locks page reports the configuration error.
+            # Ignore invalid settings here; the locks page shows the error.
             return LockReport(levels=(), locks=())

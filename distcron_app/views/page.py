@@ -65,11 +65,13 @@ CONTENT_SECURITY_POLICY = (
     "connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
 )
 FAST_POLL_SECONDS, DEFAULT_POLL_SECONDS, SLOW_POLL_SECONDS = 2, 5, 15
-# Caches refresh within ten seconds, so older data means that a refresh is stuck.
+# Pages show the age of cached data that is older than this. Caches normally refresh within ten
+# seconds, so such data means that a refresh is stuck.
 STALE_SECONDS = 20
 DATABASE_AWAY = (OperationalError, InterfaceError)
 
-# Splits a region in two, so that static content can stand between the parts. See distcron.js.
+# A marker that splits a page's auto-refreshed HTML in two, so that static content can stand between
+# the parts. See distcron.js.
 _REGION_BREAK = "<!--dc-break-->"
 
 _ViewFunction = Callable[..., HttpResponseBase]
@@ -138,7 +140,7 @@ class Page(View):
     template: ClassVar[str]
     region: ClassVar[str] = ""
     poll_seconds: float = DEFAULT_POLL_SECONDS
-    # Whether to serve the session's last snapshot during a database outage.
+    # Whether to show the session's last rendered copy of this page during a database outage.
     survives_outage: ClassVar[bool] = False
 
     @classmethod
@@ -192,9 +194,10 @@ class Page(View):
         return self.request.GET.get("fragment") == "live"
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:
-        """Return the page's own context.
+        """Return the template context that is specific to this page.
 
-        ``status`` sets the response status, and ``poll_params`` is added to the poll URL.
+        Two optional keys are special: ``status`` sets the response status, and ``poll_params`` has
+        query parameters to add to the poll URL.
         """
         raise NotImplementedError
 
@@ -266,7 +269,7 @@ class Page(View):
 
     @in_own_language()
     def _outage_response(self) -> HttpResponse:
-        """Return the session's last snapshot with its age, or the outage page.
+        """Return a 503 with the session's last copy of this page and its age, or the outage page.
 
         Render without the request, because loading its user would query the database.
         """
@@ -327,7 +330,7 @@ def _environment() -> dict[str, str]:
     try:
         config = get_config()
     except ConfigurationError:
-        # The system checks report the configuration error.
+        # Render the page despite invalid settings; the system checks report the error.
         return {"environment": "", "environment_color": ""}
     return {"environment": config.environment, "environment_color": config.environment_color}
 

@@ -1,4 +1,4 @@
-"""The response of pages whose tables or columns ``migrate`` has yet to create."""
+"""The 503 page shown while ``migrate`` has not yet created a table or column."""
 
 from __future__ import annotations
 

@@ -45,7 +45,10 @@ class DeferredPattern(URLPattern):
 
 
 def route(pattern: str, view: str, *, name: str) -> URLPattern:
-    """Like ``path()``, given the dotted path of a view function or class within ``views``."""
+    """Like ``path()``, but import the view only when a request first matches.
+
+    ``view`` is the dotted path of a function or class, relative to ``distcron_app.views``.
+    """
     dotted_path = f"{__package__}.{view}"
     target = lazy.deferred(":".join(dotted_path.rsplit(".", 1)))
 

@@ -54,7 +54,8 @@ def log_context(run: Run, output: str, query: QueryDict) -> dict[str, Any]:
     form = LogFilters(query)
     form.is_valid()  # invalid filters are ignored
     params = form.cleaned_data
-    # Each attempt has its own output, so line numbers restart.
+    # Ignore ``since`` (a line number) if the run has moved on to another attempt. Each attempt has
+    # its own output, so line numbers restart.
     is_same_attempt = params.get("attempt") == run.attempt
     since = (params.get("since") or 0) if is_same_attempt else 0
     level, find = params.get("level", ""), params.get("find", "")

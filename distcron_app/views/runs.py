@@ -46,7 +46,10 @@ _MAX_SCHEDULES = 5
 
 
 class RunsPage(FilteredPage):
-    """The searchable run list. Polls announce new runs without moving the visible rows."""
+    """The searchable run list.
+
+    Auto-refresh keeps the visible rows in place, and shows a link with the number of newer runs.
+    """
 
     permission = "view_run"
     section = "runs"
@@ -111,7 +114,10 @@ class RunsPage(FilteredPage):
 
 
 def _bulk_actions(form: RunFilters) -> dict[str, bool]:
-    """Return which actions could apply to the runs that match a filter."""
+    """Return whether to offer "retry" and "cancel" for all runs that match the filters.
+
+    An action is offered if the list is filtered, and may contain runs in a state that it accepts.
+    """
     states = set(form.cleaned_data["state"] or Run.State.values) if form.is_narrowed else set()
     return {
         "retry": not states.isdisjoint(actions.RETRY_RUN.states),
@@ -120,7 +126,11 @@ def _bulk_actions(form: RunFilters) -> dict[str, bool]:
 
 
 def _rerun_context(run: Run) -> dict[str, Any]:
-    """Return the rerun of this run, if any, and how both compare with their schedule."""
+    """Return the template context about this run's rerun, if any.
+
+    Its flags tell the page whether the work is still undone, and whether the run or the rerun used
+    other arguments than the schedule has now.
+    """
     rerun, schedule = find_rerun(run), run.schedule
     if schedule is None:
         return {"rerun": rerun}
@@ -137,7 +147,7 @@ def _rerun_context(run: Run) -> dict[str, Any]:
 
 
 class RunPage(Page):
-    """One run's state and error, then its arguments, output, attempts and claim details."""
+    """The run page, with state, error, arguments, output, attempts and claim details."""
 
     permission = "view_run"
     section = "runs"
@@ -197,7 +207,7 @@ class RunPage(Page):
         try:
             return locks.lock_for_run(run, self.membership.now)
         except ConfigurationError:
-            return None  # The locks page reports the configuration error.
+            return None  # Ignore invalid settings here; the locks page shows the error.
 
     def _can_retry(self, run: Run) -> bool:
         return actions.RETRY_RUN.applies_to(run) and self._can_run(run)

@@ -66,10 +66,11 @@ from distcron_app.views.page import SLOW_POLL_SECONDS, Page
 from distcron_app.views.stalls import cached_verdicts
 
 _UPCOMING_COUNT = 3
-# Frequent schedules chart fewer days, to bound the number of runs counted.
+# The outcome chart covers up to _DAYS days. It covers fewer for a frequent schedule, so that it
+# counts at most about _MAX_RUNS_COUNTED runs.
 _DAYS, _MAX_RUNS_COUNTED = 90, 150_000
 _RUNS_SHOWN = 10
-# Run states by value of ``?show=``.
+# The tabs of the schedule page's run list: the states that each value of ``?show=`` selects.
 _RUN_TABS: dict[str, list[str]] = {
     "ran": [state for state in Run.State.values if state != Run.State.SKIPPED],
     "skipped": [Run.State.SKIPPED],
@@ -90,9 +91,10 @@ _MAX_COUNT = 500
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class ScheduleRow:
-    """A row of the schedule list. ``last`` is the run with the latest outcome.
+    """A row of the schedule list.
 
-    ``hindrance`` is the state that keeps the schedule from running on time, or "".
+    ``last`` is the run whose outcome the row shows. ``hindrance`` is the state that keeps the
+    schedule from running on time, such as "paused" or "blocked", or "" if there is none.
     """
 
     schedule: Schedule
@@ -127,9 +129,9 @@ class ScheduleRow:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Change:
-    """An audit entry and the deployments that followed it, newest first.
+    """An item of a schedule's change history: an audit entry and the deployments after it.
 
-    Deployments older than every entry form a final item without an entry.
+    Deployments are newest first. Those older than every entry form a final item without an entry.
     """
 
     deployments: Sequence[Deployment]
@@ -320,7 +322,7 @@ class SchedulePage(Page):
         try:
             return locks.lock_for_schedule(schedule, self.membership.now)
         except ConfigurationError:
-            return None  # The locks page reports the configuration error.
+            return None  # Ignore invalid settings here; the locks page shows the error.
 
 
 def _hindrance(schedule: Schedule, verdicts: Verdicts, now: datetime) -> str:
@@ -335,7 +337,10 @@ def _hindrance(schedule: Schedule, verdicts: Verdicts, now: datetime) -> str:
 
 
 def _health(schedule: Schedule, last: LastOutcomes) -> str:
-    """Return the state of a schedule that runs on time. Only a successful run makes it healthy."""
+    """Return "failed", "dropped", "healthy" or "waiting" for a schedule that runs on time.
+
+    A schedule is "waiting" until a run has succeeded or failed.
+    """
     if last.is_failing:
         return "failed"
     if schedule.distcron_parents and find_dropped([schedule.pk]):
@@ -405,7 +410,7 @@ def _chart_days(runs: Sequence[Run]) -> int:
 
 
 def _first_rows(page: RunListPage) -> RunListPage:
-    """Return the first rows of the page. The full run list shows the rest."""
+    """Return ``page`` cut down to the ``_RUNS_SHOWN`` runs that the schedule page lists."""
     shown = page.rows[:_RUNS_SHOWN]
     has_more = len(page.rows) > len(shown)
     return dataclasses.replace(page, rows=shown, older=shown[-1].pk if has_more else None)

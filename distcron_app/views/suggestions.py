@@ -16,7 +16,7 @@ from distcron_app.queries.scheduling.schedule_names import looks_like_id, with_i
 from distcron_app.views.cache import QueryCache
 from distcron_app.views.page import Page
 
-# Limit the options, because more of them would be larger than the rest of the page.
+# Suggest at most this many schedules. More options would be larger than the rest of the page.
 _MAX_SCHEDULES = 1000
 _CACHE_SECONDS = 60
 
@@ -40,9 +40,9 @@ def _options(values: Iterable[str]) -> SafeString:
 
 
 def suggestions(page: Page) -> dict[str, Any]:
-    """Return the schedules, jobs and live nodes for ``_suggestions.html``.
+    """Return the autocomplete options of schedules, jobs and nodes for ``_suggestions.html``.
 
-    Costs one query per minute or per change.
+    The schedules are cached, and queried again after a minute or after a change.
     """
     can_view = page.request.user.has_perm("distcron.view_schedule")
     members = page.membership

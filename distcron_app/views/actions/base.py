@@ -23,7 +23,7 @@ Target = TypeVar("Target")
 
 
 class ActionView(Page, Generic[Target]):
-    """GET describes an action and shows its form; POST performs it."""
+    """The base view of confirmation pages. GET shows an action's form; POST performs it."""
 
     action: ClassVar[actions.Action[..., Any]]
     is_destructive: ClassVar[bool] = False
@@ -86,7 +86,7 @@ class ActionView(Page, Generic[Target]):
         return str(self.action.label)
 
     def back_url(self) -> str:
-        """Return the URL to go to after the action, or instead of it."""
+        """Return the URL to go to after the action, or if the user cancels it."""
         return page_url(self.section)
 
     @in_own_language()

@@ -14,9 +14,10 @@ from distcron_app.views.actions.results import show_results, summarize
 
 
 class BatchView(ActionView[Batch]):
-    """GET counts the selection. Each POST works on it for a few seconds and shows the progress.
+    """An action on a selection of runs or schedules, which may take several requests.
 
-    The form posts ids instead of filters, so only the objects that were counted change.
+    GET counts the selection. Each POST works on it for a few seconds and shows the progress. The
+    form posts ids instead of filters, so only the objects that were counted change.
     """
 
     def select(self) -> Batch:
@@ -24,7 +25,7 @@ class BatchView(ActionView[Batch]):
         raise NotImplementedError
 
     def perform_batch(self, options: dict[str, Any]) -> None:
-        """Perform the action on the next objects of ``target``."""
+        """Perform the action on as many of the remaining objects as this request allows."""
         raise NotImplementedError
 
     def filter_errors(self) -> list[tuple[str, str]]:
@@ -32,7 +33,7 @@ class BatchView(ActionView[Batch]):
         return []
 
     def next_values(self, form: ActionForm) -> dict[str, Any]:
-        """Return the form values that the next request needs."""
+        """Return the form values to post again in the request that continues the batch."""
         return form.cleaned_data
 
     def get(self, request: HttpRequest, **kwargs: Any) -> HttpResponse:

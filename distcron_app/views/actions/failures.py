@@ -88,7 +88,8 @@ class RetryJobFailures(_GroupView, RunBatchView):
 class RetryGroup(RetryJobFailures):
     """Retry the runs of one schedule that failed with the same error.
 
-    The form of earlier releases posts no ids. Such a request retries all runs that match.
+    A POST without ``ids`` retries all matching runs. That keeps the form of earlier releases
+    working, which did not send the ids.
     """
 
     def get_target(self) -> Batch:

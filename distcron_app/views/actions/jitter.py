@@ -56,7 +56,10 @@ class AddJitter(ActionView[Peak]):
         return self.finish(" ".join([text % group_digits(count), *skipped.describe_skipped()]))
 
     def _select(self) -> tuple[list[Schedule], Batch]:
-        """Return the schedules that the user may change, and a batch that counts the rest."""
+        """Return the schedules due in this minute to which the user may add start jitter.
+
+        The second value is a ``Batch`` that counts those skipped for lack of permission.
+        """
         batch, rows = Batch(ids=[]), operations.spreadable(self.target.schedules)
         allowed = self.action.permitted(self.request.user, rows.only("name", "job"), batch)
         return allowed, batch

@@ -20,7 +20,7 @@ from distcron_app.queries import run_explanations
 from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.views.page import add_message
 
-# A level of django.contrib.messages, and the text.
+# A result message: its django.contrib.messages level and its text.
 Message = tuple[int, str]
 
 # Results beyond this number are reported only as counts.
@@ -28,10 +28,10 @@ _MAX_MESSAGES = 20
 
 
 def warn_about_options(request: HttpRequest) -> None:
-    """Warn if the submitted command options contain shell syntax.
+    """Warn if the submitted options of a management command contain shell syntax.
 
-    The warning is shown even if nothing is saved, because the redisplayed form has the options in
-    quotes.
+    Warn even if the form is invalid. The redisplayed form has the options in quotes, so its next
+    submission would not cause the warning.
     """
     if warning := options_warning(request.POST):
         add_message(request, warning, level=messages.WARNING)
@@ -109,7 +109,7 @@ def why_unchanged(
 
 
 def summarize(action: actions.Action[..., Any], batch: Batch) -> list[Message]:
-    """Return the results of all of the batch's requests so far."""
+    """Return messages that report the batch's results, over all of its requests so far."""
     counts = zip((messages.SUCCESS, messages.INFO), action.summarize(batch), strict=True)
     results: list[Message] = [(level, text) for level, text in counts if text]
     results += [(messages.WARNING, text) for text in batch.describe_skipped()]
@@ -125,13 +125,16 @@ def summarize(action: actions.Action[..., Any], batch: Batch) -> list[Message]:
 
 
 def show_results(request: HttpRequest, action: actions.Action[..., Any], batch: Batch) -> None:
-    """Show the batch's results on the next page."""
+    """Add the batch's results to Django's messages, which the next page displays."""
     for level, text in summarize(action, batch):
         add_message(request, text, level=level)
 
 
 def _keep_results(batch: Batch, results: Iterable[Message]) -> None:
-    """Keep messages for the last page. If there are too many, problems take precedence."""
+    """Store result messages in the batch, so that they can be shown when it has finished.
+
+    Beyond ``_MAX_MESSAGES``, messages are only counted. Successes are dropped before problems.
+    """
     shown = batch.notes.setdefault("shown", [])
     shown += [(level, str(text), isinstance(text, SafeData)) for level, text in results]
     if len(shown) > _MAX_MESSAGES:

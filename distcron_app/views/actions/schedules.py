@@ -46,7 +46,11 @@ from distcron_app.views.page import add_message
 
 
 def selected_schedules(query: QueryDict) -> ScheduleQuerySet:
-    """Return the selection of the schedule list: an ``id`` per row, or ``all`` and the filters."""
+    """Return the schedules that the user selected on the list page.
+
+    ``query`` has an ``id`` for each selected row, or ``all`` together with the list's filters.
+    Invalid filters select nothing.
+    """
     filters = ScheduleListFilters(query)
     if _filter_errors(filters):
         return Schedule.objects.none()
@@ -136,7 +140,10 @@ class BatchActionView(BatchView):
         change_schedules(self.action, self.target, options)
 
     def _list_query(self) -> str:
-        """Return the list's filters, which the form posts back in one field."""
+        """Return the schedule list's filters as a query string, for the link back to the list.
+
+        On a POST, they come from the form's ``list`` field.
+        """
         is_post = self.request.method == "POST"
         filters = ScheduleListFilters(
             QueryDict(self.request.POST.get("list", "")) if is_post else self.request.GET
@@ -190,7 +197,10 @@ class RunSchedules(BatchActionView):
 
     @functools.cached_property
     def earlier_run(self) -> Run | None:
-        """Return the schedule's run named by ``?like=``, if the user may see it."""
+        """Return the run to repeat, whose id is in ``?like=``, or None.
+
+        The run must belong to this schedule, and the user must be allowed to view runs.
+        """
         run_id = self.request.GET.get("like", "")
         is_id = run_id.isascii() and run_id.isdigit() and len(run_id) < 19
         if is_id and self.schedule and self.request.user.has_perm("distcron.view_run"):
@@ -207,9 +217,10 @@ class RunSchedules(BatchActionView):
 
     @functools.cached_property
     def is_new_work(self) -> bool:
-        """Return whether the form omits the earlier run's scheduled time.
+        """Return whether the form omits the scheduled time of the run that is being repeated.
 
-        Without that time, the new run gets a new idempotency key.
+        The new run then gets a new idempotency key, so the job treats it as new work.
+        ``?same_time`` keeps the time.
         """
         run = self.earlier_run
         if run is None or "same_time" in self.request.GET:

@@ -75,13 +75,14 @@ class Endpoint(PublicEndpoint):
     """A view that requires a token. Each write request is one transaction."""
 
     permission: ClassVar[str]
-    # Replaces ``permission`` for some HTTP methods.
+    # Maps an HTTP method to the permission that it requires instead of ``permission``.
     method_permissions: ClassVar[Mapping[str, str]] = {}
     # Whether a write ignores query parameters instead of rejecting them. Ignoring "?dry_run=1" is
     # dangerous, so only endpoints that already did so in the first 0.1.0 release set this.
     ignores_query: ClassVar[bool] = False
 
-    # False for a view that commits in steps and has its own protection against repeated requests.
+    # Whether a write request runs in one transaction and honours the Idempotency-Key header. False
+    # for a view that commits in steps and has its own protection against repeated requests.
     is_atomic: ClassVar[bool] = True
 
     # These attributes describe the view in the OpenAPI document. A view with several methods
@@ -90,7 +91,7 @@ class Endpoint(PublicEndpoint):
     response_schema: ClassVar[Schema]
     # The form that validates the query or the body.
     form: ClassVar[type[forms.Form] | None] = None
-    # Keys of the request that the form lacks, or describes less exactly.
+    # JSON Schemas of request parameters, which add to or replace those derived from ``form``.
     request_keys: ClassVar[Mapping[str, Schema]] = {}
 
     body: dict[str, Any]
@@ -103,7 +104,7 @@ class Endpoint(PublicEndpoint):
 
     @classmethod
     def describe(cls) -> list[Operation]:
-        """Return the view's operations. Their help texts are in the active language."""
+        """Return the view's OpenAPI operations, with help texts in the active language."""
         query = optional(form_schema(cls.form or forms.Form), **cls.request_keys)
         return [Operation("GET", cls.operation_id, cls.response_schema, query)]
 
@@ -171,8 +172,8 @@ class Endpoint(PublicEndpoint):
         except IntegrityError:
             if not self.is_replay:
                 raise
-            # The first request's audit entry still holds the idempotency key, but its run has been
-            # pruned.
+            # The repeated request could not find its earlier run, which has been pruned. It then
+            # violated the unique idempotency key of the first request's audit entry.
             raise Http404(
                 _("This request has already succeeded, and its run was pruned.")
             ) from None

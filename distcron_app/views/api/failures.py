@@ -41,7 +41,7 @@ _EXAMPLE = {
 
 
 class FailureList(Endpoint):
-    """One page of the groups on the dashboard's failures page."""
+    """List one page of failures, grouped by job and error as on the dashboard."""
 
     permission = "view_run"
     operation_id = "list_failures"
@@ -73,7 +73,8 @@ class SilenceFailures(ActionEndpoint):
 
     def post(self, request: HttpRequest) -> HttpResponse:
         if self.is_replay:
-            # A replay is not validated again, because ``until`` may have passed.
+            # Do not validate a repeated request (same Idempotency-Key) again, because its ``until``
+            # may have passed by now.
             key = _pop_key({"target": ""} | self.body)
         else:
             options = self.valid_options(SilenceBody, ())

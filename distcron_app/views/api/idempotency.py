@@ -1,8 +1,8 @@
-"""The Idempotency-Key header.
+"""Support for the Idempotency-Key header, with which a client can safely retry a write.
 
-An action finds its earlier result through the key in its audit entry. This module adds the check
-that the body is the same apart from its reason, and recognizes repeated requests that create,
-update or delete.
+Actions such as "run now" already find their earlier result through the key in their audit entry.
+This module also checks that a retry has the same body, apart from ``reason``, and recognizes
+repeated requests that create, update or delete.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _MAX_AUDIT_ENTRIES = 100
 
 
 def request_key(request: HttpRequest) -> str | None:
-    """Return the request's key, scoped to its user, or None if it has none."""
+    """Return a hash of the Idempotency-Key header and the user's id, or None if no header."""
     text = request.headers.get("Idempotency-Key")
     if text is None:
         return None
@@ -40,10 +40,11 @@ def request_key(request: HttpRequest) -> str | None:
 
 
 def register(request: HttpRequest, body: Mapping[str, Any]) -> bool:
-    """Store the request's key. Return whether the same request has succeeded before.
+    """Store the request's Idempotency-Key. Return whether the request has succeeded before.
 
     Call this in the transaction that makes the change: a failure then frees the key, and a
-    concurrent duplicate waits for the outcome. Raise ApiError if the key had another body.
+    concurrent duplicate waits for the outcome. Raise ApiError if the key was used with a different
+    body.
     """
     key, route = request_key(request), request.resolver_match
     if key is None or route is None:
@@ -74,10 +75,11 @@ def register(request: HttpRequest, body: Mapping[str, Any]) -> bool:
 
 
 def _first_reasons(request: HttpRequest, stored: IdempotencyKey) -> list[str | None]:
-    """Return the reasons that the first request with this key may have given.
+    """Return the values that ``reason`` may have had in the first request with this key.
 
-    Release 0.1.0 stored only a digest of the whole body, so the candidates come from the user's
-    audit entries of that time.
+    Release 0.1.0 stored only a digest of the whole body. To accept a retry that differs only in its
+    reason, the caller tries each value against that digest. The values come from the user's audit
+    entries written just after the key was stored.
     """
     entries = AuditEntry.objects.filter(
         user=request.user.pk,

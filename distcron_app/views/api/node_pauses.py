@@ -24,7 +24,8 @@ class PauseNode(ActionEndpoint):
         if node is None:
             raise Http404(node_pauses.describe_unknown(name))
         unserved = node_pauses.queues_left_unserved(node, read_membership())
-        # A replay is not validated again, because ``until`` may have passed.
+        # Do not validate a repeated request (same Idempotency-Key) again, because its ``until`` may
+        # have passed by now.
         if not self.is_replay:
             self.perform(self.action, node)
         pause = node_pauses.find_pause(name)

@@ -1,4 +1,4 @@
-"""The OpenAPI 3.1 document, assembled from the routes and what each view says about itself."""
+"""The OpenAPI 3.1 document, assembled from the routes and each view's ``describe()``."""
 
 from __future__ import annotations
 

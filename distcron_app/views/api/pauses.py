@@ -39,6 +39,7 @@ class ResumeSchedule(ActionEndpoint):
 
 def _change_state(view: ActionEndpoint, verb: str, key: str, **extra: int) -> HttpResponse:
     batch = [find_schedule(key)]
-    # A replay is not validated again, because ``until`` may have passed.
+    # Do not validate a repeated request (same Idempotency-Key) again, because its ``until`` may
+    # have passed by now.
     changed = not view.is_replay and bool(view.perform(view.action, batch, batch).changed)
     return json_response(verb, schedules=[serialize_state(find_schedule(key), changed)], **extra)

@@ -104,7 +104,10 @@ class Problem:
 
 
 def invalid_input(problems: Sequence[Problem], code: str = "invalid_input") -> ApiError:
-    """Return the error for invalid fields, truncated so that a large request cannot inflate it."""
+    """Return the ApiError that reports ``problems``.
+
+    Their number and length are limited, so that a large request cannot cause a large response.
+    """
     items: list[dict[str, Any]] = [
         {
             "field": _shorten(problem.field, _MAX_VALUE_LENGTH),

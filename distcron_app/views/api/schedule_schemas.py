@@ -18,7 +18,8 @@ from distcron_app.views.api.schemas import field_schema, optional
 # These fields appear in a schedule's ``settings``. An update may send them back, but not change
 # them.
 READ_ONLY_FIELDS = tuple(name for name in EDITABLE_FIELDS if name not in COLUMNS)
-# The optional keys depend on the user's permissions.
+# The response for a stored schedule. "schedule" and "settings" are optional, because they require
+# the view_schedule permission.
 _STORED = optional(record(key=STRING, etag=STRING), schedule=SCHEDULE, settings=OBJECT)
 SAVED = optional(_STORED, warnings=array(STRING))
 UPDATED = optional(SAVED, changed=array(STRING))
@@ -30,7 +31,10 @@ SCHEDULE_DETAILS = optional(
 
 
 def schedule_body(*required: str) -> Schema:
-    """Describe the body that creates a schedule (if "key" is required) or updates one."""
+    """Return the JSON Schema of the request body that creates or updates a schedule.
+
+    ``required`` names the required properties. If it includes "key", the body is for creation.
+    """
     properties = {name: _column_schema(column) for name, column in COLUMNS.items()}
     properties["job"] = STRING | {"description": "A job's name, or manage.py NAME OPTIONS."}
     properties["starts"] = array(record(event=enum(*ChainLink.Event.values), key=STRING))
@@ -57,7 +61,7 @@ def _column_schema(column: Any) -> Schema:
     if column.is_relation:
         schema = STRING | {"description": "The name of a holiday calendar."}
     elif isinstance(column, models.URLField):
-        # Django 5.2 warns unless the scheme is given.
+        # Pass assume_scheme to avoid a deprecation warning in Django 5.2.
         schema = field_schema(column.formfield(assume_scheme="https"))
     else:
         schema = field_schema(column.formfield())

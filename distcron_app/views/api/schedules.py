@@ -158,7 +158,7 @@ class ScheduleDetail(Endpoint):
         return _schedule_response(self, "edit", find_schedule(key), **payload)
 
     def _lock(self, key: str) -> Schedule:
-        """Lock the schedule until the request ends, and check If-Match."""
+        """Lock the schedule's row until the transaction ends, check If-Match, and return it."""
         schedule = Schedule.objects.select_for_update().filter(pk=find_schedule(key).pk).first()
         # Compare the key again, because MySQL also finds a key that differs in case.
         if schedule is None or schedule.key != key:
@@ -207,7 +207,8 @@ def _writable_fields(body: Mapping[str, Any], schedule: Schedule) -> dict[str, A
     writable = OVERRIDABLE_FIELDS if schedule.is_in_code else COLUMNS
     fixed = {name: value for name, value in _settings(schedule).items() if name not in writable}
     if schedule.interval_anchor is None:
-        # Also drop a null anchor that is unchanged, because saving it would restart the interval.
+        # A null ``interval_anchor`` is writable, but saving it would restart the interval. Drop it
+        # too if the stored value is already null.
         fixed["interval_anchor"] = None
     fields = {
         name: value for name, value in body.items() if name not in fixed or value != fixed[name]

@@ -1,4 +1,4 @@
-"""The parts from which an endpoint describes its requests and responses for OpenAPI."""
+"""Helpers with which endpoints describe their requests and responses for OpenAPI."""
 
 from __future__ import annotations
 
@@ -31,7 +31,11 @@ REASON_EXAMPLE = {"reason": "Vendor outage"}
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Operation:
-    """One method of an endpoint. ``request`` is the query of GET and DELETE, otherwise the body."""
+    """The OpenAPI description of one HTTP method of an endpoint.
+
+    ``request`` is the schema of the query string for GET and DELETE, and of the body for other
+    methods.
+    """
 
     method: str
     name: str
@@ -47,7 +51,10 @@ def optional(schema: Schema, **properties: Schema) -> Schema:
 
 
 def form_schema(form: type[forms.Form], *required: str) -> Schema:
-    """Describe the object that a form accepts. A field with a default is optional."""
+    """Return the JSON Schema of a form's input. A field with a default is optional.
+
+    ``required`` names fields that are required regardless of the form.
+    """
     fields = {name: field for name, field in form.base_fields.items() if name != "idempotency_key"}
     return {
         "type": "object",

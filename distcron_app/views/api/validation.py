@@ -1,4 +1,4 @@
-"""Parse request bodies, and convert validation errors to problems."""
+"""Parse request bodies, and convert validation errors to ``Problem`` objects."""
 
 from __future__ import annotations
 
@@ -24,7 +24,8 @@ from distcron_app.views.api.responses import ApiError, Problem, invalid_input
 _STRING = re.compile(r'"(?:[^"\\]++|\\.)*+"?')
 # The nesting limit is above that of job arguments, and far below Python's recursion limit.
 _MAX_DEPTH = 32
-# This limit allows the largest arguments and thousands of chain links, but keeps validation quick.
+# The maximum number of JSON values in a body. It allows the largest job arguments and thousands of
+# chain links, but keeps validation quick.
 _MAX_VALUES = 25_000
 
 
@@ -83,7 +84,10 @@ def _parse(body: bytes) -> Any:
 
 
 def _check_size(data: Mapping[str, Any]) -> None:
-    """Raise ApiError, naming the field at which the body has too many values to validate."""
+    """Raise ApiError if the body has more than ``_MAX_VALUES`` values, counting nested ones.
+
+    The error names the field at which the limit was exceeded.
+    """
     remaining = _MAX_VALUES - len(data)
     for name, value in data.items():
         pending = [value]
@@ -165,7 +169,7 @@ def validate(form: forms.Form, data: Mapping[str, Any], problems: list[Problem])
 
 
 def field_problems(error: ValidationError, data: Mapping[str, Any]) -> list[Problem]:
-    """Convert the errors of ``upsert_schedule()``."""
+    """Convert a ValidationError from ``upsert_schedule()`` to a list of ``Problem`` objects."""
     return [
         Problem(
             name,

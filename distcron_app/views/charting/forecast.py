@@ -23,10 +23,11 @@ _MAX_LOAD_HEIGHT = 110
 def load_chart(
     intervals: Sequence[Load], slots: int, tz: tzinfo, chosen: tuple[datetime, datetime] | None
 ) -> SafeString:
-    """Return a column per interval that links to its runs. The ``chosen`` period is shaded.
+    """Return the SVG bar chart of expected starts. Each interval's column links to its runs.
 
-    ``slots`` is the cluster's capacity, or 0 if unknown. If more schedules start together, their
-    column has a triangle, and the capacity is drawn as a line.
+    The ``chosen`` period is shaded. ``slots`` is the cluster's capacity, or 0 if unknown. If more
+    than ``slots`` schedules start together, their column has a triangle, and the capacity is drawn
+    as a line.
     """
     top = max([1, *(period.most for period in intervals)])
     width = 100 / len(intervals)
@@ -82,7 +83,7 @@ def load_chart(
 
 
 def _band(intervals: Sequence[Load], start: datetime, end: datetime) -> str:
-    """Return a background for the columns that overlap the period, or "" if none does."""
+    """Return the SVG rectangle that shades the columns from ``start`` to ``end``, or ""."""
     inside = [n for n, period in enumerate(intervals) if period.start < end and start < period.end]
     if not inside:
         return ""

@@ -44,9 +44,10 @@ class Day:
 
 
 def heatmap(weeks: Sequence[Sequence[Day | None]], schedule: str = "") -> SafeString:
-    """Return a column per week, Monday at the top, with each day linked to its runs.
+    """Return the heatmap as SVG, with a column per week and Monday at the top.
 
-    The fill height shows the failure rate. ``None`` is a future day.
+    Each day links to its runs, limited to the schedule with the key ``schedule`` if given. The fill
+    height shows the failure rate. ``None`` in ``weeks`` is a future day.
     """
     width = 100 / len(weeks)
     cells, months = [], []
@@ -81,9 +82,9 @@ def heatmap(weeks: Sequence[Sequence[Day | None]], schedule: str = "") -> SafeSt
 def weeks_table(
     monday: date, weeks: Sequence[Sequence[Day | None]], schedule: str = ""
 ) -> SafeString:
-    """Return the rows of the equivalent data table, newest week first.
+    """Return the HTML rows of the table that is the heatmap's accessible alternative.
 
-    ``monday`` is the first day of the oldest week.
+    The newest week comes first. ``monday`` is the first day of the oldest week.
     """
     none, names = SafeString('<span class="dc-none">–</span>'), [*map(str, WEEKDAYS_ABBR.values())]
     runs = daily_runs_urls((day.day for week in weeks for day in week if day), schedule)
@@ -112,7 +113,7 @@ def _day_counts(day: Day) -> tuple[str, str]:
 
 
 def day_legend() -> list[tuple[SafeString, str]]:
-    """Return a sample cell and a label for each step."""
+    """Return the heatmap's legend: a sample cell and a label for each range of failure rates."""
     labels = [_("no runs"), _("none failed")]
     labels += [_("up to %d %% failed") % round(100 * share) for share in _FAILURE_RATES[1:]]
     labels.append(_("higher failure rate"))

@@ -1,4 +1,7 @@
-"""The charts of the last hour. Each is a table with a row per minute, which overview.js draws."""
+"""The charts of the last hour.
+
+The server renders a table with a row per minute, from which overview.js draws each chart.
+"""
 
 from __future__ import annotations
 

@@ -21,7 +21,8 @@ from distcron_app.queries.history.timeline import Bar, Period, Row, Timeline, Ti
 from distcron_app.views.charting.labels import LEGEND_SVG, outcome_text
 
 _AXIS, _GAP = 24, 9  # height of the time axis; space below each row
-_NAME, _LANE, _THICKNESS = 19, 12, 8  # heights of a row's name, a lane and a bar
+# Heights in pixels of a row's name, of a lane (one line of bars within a row) and of a bar.
+_NAME, _LANE, _THICKNESS = 19, 12, 8
 _COLUMN = 30  # maximum column height in an aggregated row
 _MIN_BAR_PERCENT = 0.25  # keeps short runs visible and clickable
 # The axis uses the first interval that gives at most _MAX_TICKS ticks.
@@ -90,7 +91,7 @@ class Caption:
 
 
 def captions(data: Timeline, tz: tzinfo) -> Iterator[tuple[Row, list[Caption]]]:
-    """Yield each row with the captions of its bars or columns."""
+    """Yield each timeline row with a ``Caption`` for each of its bars or columns."""
     runs = page_url("runs")
     # Cache the labels, because most of them repeat.
     outcome_label, state_label = functools.cache(_outcome), functools.cache(_state)
@@ -137,7 +138,7 @@ def _outcome(count: int, bad: int) -> SafeString:
 
 
 def table(captioned_rows: Iterable[tuple[Row, list[Caption]]]) -> SafeString:
-    """Return the rows of the equivalent data table."""
+    """Return the HTML rows of the table that is the timeline's accessible alternative."""
     return format_html_join(
         "\n",
         '<tr><th scope="row"><bdi>{}</bdi></th><td><a href="{}"><bdi>{}</bdi></a></td>'
@@ -228,7 +229,10 @@ def _columns(
 
 
 def _column_segment(style: str, x: float, y: int, width: float, height: int) -> SafeString:
-    """Return one segment of a column. The values need no escaping."""
+    """Return the SVG rectangle for the failed or other runs of an aggregated column.
+
+    The values are numbers and constants, so they need no escaping.
+    """
     box = f'x="{x:.2f}%" y="{y}" width="{width:.2f}%" height="{height}"'
     return SafeString(f'<rect class="dc-bar--{style}" {box}/>')
 

@@ -26,7 +26,8 @@ from distcron_app.timetable.text.phrases import format_day
 # A run is slow if it takes longer than this multiple of the median.
 _SLOW_FACTOR = 3
 _WIDTH, _HEIGHT, _PADDING = 600, 220, 9
-# Cap the y axis, so that outliers do not flatten the other points.
+# The y axis is scaled to at most this multiple of the p95, so that outliers do not flatten the
+# other points.
 _MAX_P95_FACTOR = 3
 _ROUND_COUNTS = (1, 2, 3, 5, 10, 15, 20, 30, 45, 60, 100, 200, 300, 500, 1000)
 _DAY_HEIGHT = 44
@@ -42,7 +43,7 @@ _MARKS = {
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class TimedRun:
-    """A run and the releases deployed since the previous run started."""
+    """One run in the duration chart, with the releases deployed since the previous run."""
 
     run: Run
     is_slow: bool
@@ -122,7 +123,10 @@ class Durations:
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Drift:
-    """The trend of a schedule's median duration. ``points`` has two or more, oldest first."""
+    """The trend of a schedule's median duration.
+
+    ``points`` has the medians of at least two periods, oldest first.
+    """
 
     points: Sequence[PeriodMedian]
 
@@ -162,7 +166,11 @@ class _Scale:
         return round(_HEIGHT - _PADDING - share * (_HEIGHT - 2 * _PADDING), 1)
 
     def chart(self, name: str, label: str, content: SafeString, longest: float = 0.0) -> SafeString:
-        """Return the content with grid lines and their labels."""
+        """Wrap the SVG shapes in ``content`` in a chart with grid lines and axis labels.
+
+        ``name`` is its CSS class and ``label`` its accessible name. If ``longest`` (in seconds) is
+        beyond the axis, the top label starts with "≥".
+        """
         ticks = (self.top, self.top / 2)
         top, middle = (
             format_approximate(each) if 1 <= each < 60 else format_duration(each) for each in ticks
@@ -180,7 +188,10 @@ class _Scale:
 
 
 def durations(runs: Sequence[Run], deployments: Sequence[Deployment] = ()) -> Durations:
-    """Return statistics for finished runs (newest first) and deployments (oldest first)."""
+    """Return the duration statistics of finished ``runs``, which are newest first.
+
+    ``deployments`` are oldest first, and provide the chart's release markers.
+    """
     seconds = sorted(map(_seconds, runs)) or [0.0]
     median, p95 = (seconds[(len(seconds) * share - 1) // 100] for share in (50, 95))
     slow_threshold = median * _SLOW_FACTOR
@@ -250,9 +261,10 @@ def releases_by_day(
 def daily_strip(
     days: Sequence[DayCounts], schedule_id: int, releases: Mapping[date, str] | None = None
 ) -> SafeString:
-    """Return a stacked column per day, linked to its runs. Triangles mark releases.
+    """Return an SVG chart of outcomes, with a stacked column per day that links to its runs.
 
-    The days share a fixed width, so that the chart's height does not depend on their number.
+    Triangles mark releases. The days share a fixed width, so that the chart's height does not
+    depend on their number.
     """
     pitch = _WIDTH / len(days)
     marked, runs = releases or {}, daily_runs_urls((day.day for day in days), schedule_id)

@@ -72,7 +72,7 @@ def offered_actions(
     schedules: Sequence[Schedule],
     names: Iterable[str] = tuple(ADMIN_ACTIONS),
 ) -> dict[int, list[AdminAction]]:
-    """Return the permitted actions that apply to each schedule, by its id."""
+    """Map each schedule's id to the actions that apply to it and that the user may perform."""
     offered: dict[int, list[AdminAction]] = {each.pk: [] for each in schedules}
     for item in (ADMIN_ACTIONS[name] for name in names):
         forbidden = item.forbidden(model_admin, request, schedules)
@@ -86,7 +86,7 @@ def offered_actions(
 def object_tools(
     model_admin: ScheduleListAdmin, request: HttpRequest, schedule: Schedule
 ) -> list[dict[str, str]]:
-    """Return the change form's buttons."""
+    """Return the URL and label of each action button on the schedule's change form."""
     site = model_admin.admin_site.name
     return [
         {"url": f"{_url(action, site)}?ids={schedule.pk}", "label": str(action.label)}
@@ -167,7 +167,7 @@ class _ConfirmationPage:
     @functools.cached_property
     def return_url(self) -> str:
         """Return the page on which the action was started, with its filters, if it is known."""
-        # The request comes from the change list's action form.
+        # The change list's action form posts to the list's own URL, which has its filters.
         if ACTION_CHECKBOX_NAME in self.request.POST:
             return self.request.get_full_path()
         return self.model_admin.return_url(self.request)
@@ -222,8 +222,8 @@ class _ConfirmationPage:
                 return self._render({"next_form": next_form, "results": summarize(action, batch)})
         show_results(self.request, action, batch)
         if batch.total == 1 and submission.created:
-            # If the copy cannot be opened, go to the list. The user could mistake the original's
-            # form for that of the copy.
+            # If the user cannot open the duplicated schedule, go to the list. On the original's
+            # form, they could believe that they were editing the copy.
             fallback = _list_url(self.site) if action is actions.DUPLICATE else self._back_url()
             return HttpResponseRedirect(self._url_of_new(submission.created[0]) or fallback)
         return HttpResponseRedirect(self._back_url())
@@ -302,7 +302,7 @@ class _ConfirmationPage:
         return preview.notes[schedule.pk] if preview else self.admin_action.note(schedule, now)
 
     def _url_of_new(self, created: Any) -> str:
-        """Return the page of a new copy, run or backfill, or "" if the user cannot open it."""
+        """Return the URL of a new schedule, run or backfill, or "" if the user cannot open it."""
         site, model = self.model_admin.admin_site, type(created)
         if model is Backfill and self.request.user.has_perm("distcron.view_run"):
             with contextlib.suppress(NoReverseMatch), in_site(self.site):

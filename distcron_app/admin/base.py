@@ -40,7 +40,7 @@ else:
     _FormSet = forms.BaseInlineFormSet
 
 
-# Django 6.1 made the breadcrumbs of the admin a list.
+# The HTML tag of the admin's breadcrumbs, which Django 6.1 changed to a list.
 BREADCRUMBS_TAG = "ol" if django.VERSION >= (6, 1) else "div"
 # A formset row posts at least this many inputs: two values, its id and its parent's id.
 _INPUTS_PER_ROW = 4
@@ -115,7 +115,10 @@ class LabelledFormSet(_FormSet):
     """
 
     def total_form_count(self) -> int:
-        """Refuse more rows than a browser could post: Django would build up to 2,000 of them."""
+        """Return the number of forms, but reject a POST that claims more than it could contain.
+
+        Otherwise a forged TOTAL_FORMS value would make Django build up to 2,000 forms.
+        """
         count, limit = super().total_form_count(), settings.DATA_UPLOAD_MAX_NUMBER_FIELDS
         if self.is_bound and limit is not None and count * _INPUTS_PER_ROW > limit:
             raise TooManyFieldsSent("The rows exceed settings.DATA_UPLOAD_MAX_NUMBER_FIELDS.")

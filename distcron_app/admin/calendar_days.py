@@ -53,7 +53,7 @@ class EntryInline(_EntryInline):
 
 @dataclass(frozen=True, slots=True)
 class DayPage:
-    """The position of the displayed entries among all ``total`` entries of a calendar."""
+    """One page of a calendar's entries: its ``offset`` among all ``total`` entries."""
 
     request: HttpRequest
     calendar: Calendar
@@ -62,7 +62,7 @@ class DayPage:
 
     @classmethod
     def of(cls, request: HttpRequest, calendar: Calendar) -> DayPage:
-        """Return the requested page; by default the one that starts today."""
+        """Return the page at the offset in ``?days=``, or else the page of the upcoming entries."""
         total, requested = calendar.entries.count(), request.GET.get(_OFFSET, "")
         if total <= PAGE_SIZE:
             return cls(request, calendar, 0, total)

@@ -1,6 +1,6 @@
 """The preview of a calendar import, in which the user selects the events to keep.
 
-The events travel in a signed form field, so any web node can take the confirmation.
+The events are kept in a signed form field, so that any web server can handle the confirmation.
 """
 
 from __future__ import annotations
@@ -35,7 +35,10 @@ class _Choice:
 
 @dataclass(frozen=True, slots=True)
 class PendingImport:
-    """Events that were read but not yet stored. ``is_new`` if the calendar was just added."""
+    """The events of a calendar import that await the user's confirmation.
+
+    ``is_new`` is true if the calendar was created by the request that read them.
+    """
 
     choices: list[_Choice]
     notes: list[str]
@@ -43,7 +46,11 @@ class PendingImport:
 
     @classmethod
     def of(cls, listing: Listing, *, is_new: bool) -> PendingImport:
-        """Group the events by name, or by year if Django would refuse that many form fields."""
+        """Build the preview from the events in ``listing``, with one checkbox per event name.
+
+        If that would exceed the limit on form fields, use one checkbox per year, or else per
+        category.
+        """
         allowed = (settings.DATA_UPLOAD_MAX_NUMBER_FIELDS or _MAX_CHOICES) - _OTHER_FIELDS
         labels: tuple[Callable[[Event], str], ...] = (
             lambda event: event.summary or _days(event),

@@ -51,11 +51,16 @@ else:
 
 _MAX_AUDITED = 50  # An audit entry lists at most this many removed days, and as many added days.
 _MAX_LISTED = 200
-_LISTING = "distcron_listing"  # the request attribute that carries an import to the response
+# The request attribute in which save_related() passes the events to import to response_add() and
+# response_change(), which show the preview.
+_LISTING = "distcron_listing"
 
 
 class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, _CalendarAdmin):
-    """Add, edit and import calendars. Each change is audited and replans their schedules."""
+    """Add, edit and import holiday calendars.
+
+    Each change is audited, and recomputes the next runs of the schedules that use the calendar.
+    """
 
     form = deferred("distcron_app.forms.calendars:CalendarForm")
     list_display = (
@@ -267,12 +272,16 @@ class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, _Ca
     # --- add, change, delete ---
 
     def save_model(self, request: HttpRequest, obj: Calendar, form: Any, change: bool) -> None:
-        # Saving replans the schedules, so skip it if nothing changed.
+        # Skip the save if no field changed, because saving a calendar recomputes the next runs of
+        # its schedules.
         if not change or set(calendar_forms.COLUMNS).intersection(form.changed_data):
             obj.save()
 
     def save_related(self, request: HttpRequest, form: Any, formsets: Any, change: bool) -> None:
-        """Store the typed days and audit the change. Imported days wait for their preview."""
+        """Save the days entered in the inline, and audit the change.
+
+        Imported days are not saved until the user confirms their preview.
+        """
         calendar: Calendar = form.instance
         super().save_related(request, form, formsets, change)
         setattr(request, _LISTING, form.listing)

@@ -1,4 +1,8 @@
-"""Chain links in the admin: the inline for outgoing ones, and the checks of incoming ones."""
+"""Chain links in the admin.
+
+A schedule's outgoing links (to its followers) are edited in an inline. Its incoming links (from its
+parents) are edited in the "Runs after" field, whose changes this module checks.
+"""
 
 from __future__ import annotations
 
@@ -71,7 +75,8 @@ class ScheduleField(_ScheduleField):
 class LinkForm(_LinkForm):
     """A chain link: the triggering outcome, and the schedule to trigger."""
 
-    # Set by the inline on the class that it builds for each request.
+    # LinkInline.get_formset() sets these attributes on the form class that it builds for each
+    # request.
     user: Any = None
     may_run: Callable[[Schedule], bool] | None = None
     visible_schedules: QuerySet[Schedule] = Schedule.objects.all()
@@ -102,11 +107,15 @@ class LinkForm(_LinkForm):
 
 
 class LinkFormSet(base.LabelledFormSet, _LinkFormSet):
-    """Checks the outgoing links. ``ScheduleAdmin`` saves them together with "Runs after"."""
+    """The formset that validates a schedule's links to its followers.
 
-    # Set by the inline on the class that it builds for each request.
+    ``ScheduleAdmin`` saves these links together with those of the "Runs after" field.
+    """
+
+    # LinkInline.get_formset() sets this on the formset class that it builds for each request.
     request: Any = None
-    # The links that "Runs after" removes in the same save, so that a chain can be reversed.
+    # The incoming links that the "Runs after" field removes in the same save. The cycle check
+    # leaves them out, so that a chain can be reversed in one step.
     cleared: Sequence[ChainLink] = ()
 
     def __init__(self, *args: Any, **options: Any) -> None:
@@ -167,7 +176,10 @@ class LinkFormSet(base.LabelledFormSet, _LinkFormSet):
                 _add_error(form, _("You do not have permission to run “%s”.") % link.follower)
 
     def changes(self, key: str) -> tuple[dict[Link, Any], set[Link]]:
-        """Return the links to add, with their forms, and those to remove."""
+        """Return the links to add (each mapped to its form) and the links to remove.
+
+        ``key`` is the key of the schedule that is being edited.
+        """
         added, removed = {}, set()
         as_link, end = (_incoming, "schedule") if self._is_incoming else (_outgoing, "follower")
         for form in filter(lambda each: each.has_changed(), self.forms):
@@ -188,7 +200,10 @@ class LinkFormSet(base.LabelledFormSet, _LinkFormSet):
 
     @functools.cached_property
     def _fixed(self) -> set[Link]:
-        """Return the links that would remain if the user removed every removable outgoing link."""
+        """Return the links that cannot be removed here, such as those defined in code.
+
+        These are the links that would remain after a request to remove all of the outgoing links.
+        """
         return link_plans.plan_links(
             link_plans.LinkRequest(removes=lambda link: link.parent == self._key)
         ).final
@@ -252,7 +267,7 @@ class LinkInline(_Inline):
 def inline_rights(
     model_admin: admin.ModelAdmin[Schedule], request: HttpRequest, schedule: Schedule | None
 ) -> tuple[bool, bool]:
-    """Return whether the inlines of a schedule's page let the user add and remove its links."""
+    """Return ``(may add, may remove)`` for the chain link inlines on a schedule's page."""
     may_add = may_remove = False
     for inline in model_admin.get_inline_instances(request, schedule):
         if issubclass(inline.model, ChainLink):
@@ -303,7 +318,10 @@ def check_incoming(
 def link_request(
     key: str, edit: picker.LinkEdit | None, formset: LinkFormSet | None, *, is_new_key: bool = False
 ) -> LinkRequest:
-    """Combine "Runs after" and the inline of the schedule with this key."""
+    """Return one ``LinkRequest`` with all link changes for the schedule with this key.
+
+    ``edit`` has the changes to incoming links ("Runs after"), and ``formset`` those of the inline.
+    """
     added, removed = formset.changes(key) if formset else ({}, set())
     edit = edit or picker.LinkEdit()
     removed.update(_incoming(key, link) for link in edit.removed)

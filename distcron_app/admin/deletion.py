@@ -1,4 +1,4 @@
-"""Django's own deletion pages, for calendars and tokens."""
+"""An extension of Django's delete confirmation page, used for calendars and tokens."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ else:
 
 
 class ProtectionMixin(_AnyAdmin):
-    """Also lists the rows that only a database constraint protects, which Django overlooks."""
+    """Lists rows that block a deletion through a database constraint that Django overlooks."""
 
     def get_deleted_objects(self, objs: Any, request: HttpRequest) -> Any:
         *found, protected = super().get_deleted_objects(objs, request)

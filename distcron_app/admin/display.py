@@ -32,7 +32,7 @@ _BAD = frozenset({"invalid", "blocked", "failed", "lost", "suspect", "dead", "dr
 
 
 def display_zone(schedule: Schedule | None) -> tzinfo:
-    """Return the schedule's time zone, or the project's if it is missing or invalid."""
+    """Return the schedule's time zone, or else the project's if there is no valid one."""
     return zone_or_default(schedule.timezone if schedule else "")
 
 

@@ -120,7 +120,7 @@ _ADVANCED = (
     ),
 )
 _MAX_VALUE_LENGTH = 40  # The maximum length of a value in a fieldset's heading.
-# The read-only fields that the override form replaces with inputs.
+# In the form of a schedule defined in code, editable overrides replace these read-only fields.
 _REPLACED_BY_INPUTS = ("arguments_shown", "notes")
 
 
@@ -153,7 +153,10 @@ def readable(schedule: Schedule) -> list[Any]:
 
 
 def overridable(schedule: Schedule) -> list[Any]:
-    """Return the fieldsets of a schedule defined in code: read-only, except for the overrides."""
+    """Return the fieldsets of a schedule defined in code.
+
+    They are read-only, apart from a section with the fields that a user may override.
+    """
     inputs: list[str] = []
     for name in OVERRIDABLE_FIELDS:
         inputs += [name, RESET_PREFIX + name] if name in (schedule.overridden or {}) else [name]
@@ -223,8 +226,8 @@ def missing_inputs(form: forms.BaseForm, layout: Layout) -> list[str]:
     """Return the hidden inputs that the page needs although its fieldsets do not list them."""
     inputs = [str(form[name]) for name in _HIDDEN if name in form.fields and name not in layout]
     if "kind" in form.fields and "kind" not in layout:
-        # Add a hidden radio button, because the style sheet shows only the rows of the checked
-        # kind.
+        # Add a hidden, checked radio button for the schedule's kind. The style sheet uses the
+        # checked button to decide which timing rows to show.
         radio = '<span hidden><input type="radio" name="kind" value="{}" checked></span>'
         inputs.append(format_html(radio, form["kind"].value()))
     return inputs
@@ -236,7 +239,10 @@ def fold(fieldsets: Sequence[Any], form: forms.BaseForm) -> list[Any]:
 
 
 def timing_before_job(fieldsets: Sequence[Any]) -> list[Any]:
-    """Put the timing fieldset right after the status, unless a subclass has its own order."""
+    """Move the timing fieldset directly after "Status", so that it precedes "Job".
+
+    Keep the order if a subclass has changed the first two fieldsets.
+    """
     if [str(title) for title, _options in fieldsets[:2]] != [_("Status"), _("Job")]:
         return list(fieldsets)
     status, *rest = fieldsets
@@ -255,7 +261,10 @@ def is_advanced_open(fieldsets: Sequence[Any]) -> bool:
 
 
 def _map_rows(fieldsets: Sequence[Any], change: Callable[[Any, list[str]], list[str]]) -> list[Any]:
-    """Replace each row with ``change(title, names)``, and drop it if that is empty."""
+    """Return the fieldsets with the field names of each row passed through ``change``.
+
+    ``change(title, names)`` returns the row's new names. Rows that become empty are dropped.
+    """
 
     def rows(title: object, fields: Sequence[Any]) -> list[Any]:
         kept = (change(title, _names([each])) for each in fields)
@@ -276,7 +285,10 @@ def _classes(options: dict[str, Any], form: forms.BaseForm) -> list[str]:
 
 
 def _has_default(form: forms.BaseForm, name: str) -> bool:
-    """Return whether this is one of distcron's inputs, and is blank or has its default."""
+    """Return whether the form field ``name`` is blank or has its default value.
+
+    Return False for a field that the form lacks, or that is not in ``DEFINED_FIELDS``.
+    """
     if name not in form.fields or name not in DEFINED_FIELDS:
         return False
     return str(form[name].value() or "") in ("", str(_field(name).get_default()))

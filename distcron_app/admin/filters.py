@@ -199,7 +199,8 @@ class TagFilter(_Filter):
         uses: Counter[str] = Counter()
         for tags, count in rows.order_by("-uses", "tags")[:_MAX_TAG_ROWS]:
             uses.update(dict.fromkeys(tags.split(), count))
-        # Tags that tie at the limit, such as one for each customer, are all left out.
+        # If several tags tie for the last place, leave them all out. That avoids an arbitrary
+        # choice among tags such as one for each customer.
         too_few = max(sorted(uses.values(), reverse=True)[_MAX_CHOICES:], default=0)
         offered = {tag for tag, count in uses.items() if count > too_few}
         return [(tag, tag) for tag in sorted(offered.union(filter(None, [self.value()])))]

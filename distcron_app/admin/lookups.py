@@ -25,7 +25,10 @@ _MAX_VALUE_LENGTH = 500
 
 
 class OfferedChangeList(ChangeList):
-    """Ignores ``?o=`` for columns outside ``sortable_by``, for which Django only hides the link."""
+    """A change list that ignores ``?o=`` for columns outside ``sortable_by``.
+
+    Django only hides the sort links of such columns, and would still sort by them.
+    """
 
     def __init__(self, request: HttpRequest, *args: Any, **kwargs: Any) -> None:
         # Reject very long parameters. Each search word adds conditions to the SQL, and each link on
@@ -42,7 +45,7 @@ class OfferedChangeList(ChangeList):
 class OfferedLookupsMixin(_AnyAdmin):
     """Answers 400 to a lookup that no filter, date hierarchy, link or popup uses."""
 
-    # Lookups that links on other pages use.
+    # Extra lookups to allow, because links on other pages use them to filter this list.
     linked_lookups: ClassVar[Collection[str]] = ()
 
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[ChangeList]:

@@ -64,9 +64,10 @@ class DashboardLinksMixin(_AnyAdmin):
             return ""
 
     def return_url(self, request: HttpRequest, added: Any = None) -> str:
-        """Return ``?next=``, or a posted ``_next``, if it is on this host, otherwise "".
+        """Return the URL to go back to, from ``?next=`` or a posted ``_next``.
 
-        For an object that was ``added`` from the dashboard, return its page there.
+        Return "" unless the URL is on this host. If it is a dashboard URL and ``added`` is a newly
+        created object, return that object's dashboard page instead.
         """
         url = iri_to_uri(request.GET.get("next") or request.POST.get("_next", ""))
         is_local = url_has_allowed_host_and_scheme(url, {request.get_host()}, request.is_secure())
@@ -78,7 +79,7 @@ class DashboardLinksMixin(_AnyAdmin):
         return url
 
     def url_of_new(self, request: HttpRequest, obj: Any) -> str:
-        """Return the admin page of an object that was just created, or "" if it is hidden."""
+        """Return the admin URL of a newly created object, or "" if the user cannot view it."""
         row = self.get_queryset(request).filter(pk=obj.pk).first()
         if row is None or not self.has_view_or_change_permission(request, row):
             return ""

@@ -40,7 +40,7 @@ _HEARTBEAT_FIELDS = (
 
 
 class NodeAdmin(DashboardLinksMixin, ReadOnlyMixin, AuditHistoryMixin, _NodeAdmin):
-    """Read-only current and recent nodes."""
+    """The read-only admin of current and recently stopped nodes."""
 
     warns_of_standstill = True
     dashboard_list = "nodes"
@@ -72,7 +72,10 @@ class NodeAdmin(DashboardLinksMixin, ReadOnlyMixin, AuditHistoryMixin, _NodeAdmi
         css = {"all": ["distcron_app/admin/admin.css"]}
 
     def get_queryset(self, request: HttpRequest) -> Any:
-        """Annotate the database time, against which leases expire."""
+        """Annotate each node with whether it is paused, and with the database's current time.
+
+        That time (``read_at``) is needed to tell whether the node's lease has expired.
+        """
         is_paused = Exists(Node.objects.paused().filter(pk=OuterRef("pk")))
         return super().get_queryset(request).annotate(read_at=DatabaseNow(), has_pause=is_paused)
 

@@ -29,7 +29,7 @@ def permission_test(
 
 
 def visible_rows(site: AdminSite, request: HttpRequest, model: type[Model]) -> QuerySet[Any]:
-    """Return the rows that the model's admin class lists, or all if the site has none."""
+    """Return the queryset of the model's ModelAdmin, or all rows if it is not registered."""
     if not site.is_registered(model):
         return model._default_manager.all()
     return site.get_model_admin(model).get_queryset(request)

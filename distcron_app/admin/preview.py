@@ -65,7 +65,8 @@ _TEMPLATE = "admin/distcron/schedule/_preview.html"
 _FRAGMENTS_TEMPLATE = "admin/distcron/schedule/_answer.html"
 # The POST parameter that carries the browser's time zone.
 _VIEWER_ZONE = "_viewer_zone"
-# Inputs that the response may overwrite, because they are derived from others.
+# The preview's response may overwrite these inputs, because their values are derived from other
+# inputs.
 _DERIVED_INPUTS = ("cron", "arguments")
 _MAX_ZONE_LENGTH = 64  # bounds the cost of fuzzy matching
 _YEAR_SECONDS = 366 * 86_400
@@ -76,7 +77,10 @@ MAX_PER_MINUTE = 300
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Note:
-    """A note or warning. ``label`` and ``value`` define an optional button that fixes it."""
+    """A note or warning in the preview, with an optional button that applies a fix.
+
+    ``label`` is the button's text, and ``value`` encodes the form values that it sets.
+    """
 
     text: str
     label: str = ""
@@ -97,10 +101,12 @@ class PreviewRow:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Preview:
-    """The content of the preview: blank, a list of (label, message) errors, or the result.
+    """The content of the preview.
 
-    ``fix`` is a suggestion for the errors. ``rule`` is the cron expression if it differs from the
-    input, and ``moved`` the next run before and after saving.
+    ``blank`` means that no timing has been entered yet. ``errors`` has (field label, message)
+    pairs, and ``fix`` suggests a correction for them. Otherwise, ``words`` describes the schedule,
+    ``rule`` is the cron expression if it differs from the input, ``moved`` is the next run before
+    and after saving, and ``clocks`` is the note about daylight saving time.
     """
 
     blank: bool = False
@@ -135,8 +141,8 @@ def build_preview(
 ) -> Preview:
     """Return the preview of the form data, applied to ``instance`` if one is given.
 
-    ``instance`` is modified and must not be saved afterwards. Only ``visible`` schedules are
-    named, or all if it is None.
+    ``instance`` is modified and must not be saved afterwards. ``layout`` has the fields that the
+    page shows. Parent schedules are only named if they are in ``visible``, or if that is None.
     """
     now = now or utc_now()
     planned = None if instance is None else _next_run(instance, now)
@@ -214,7 +220,7 @@ def _describe(
 def render(
     request: HttpRequest, instance: Schedule | None, layout: Layout, visible: QuerySet[Schedule]
 ) -> SafeString:
-    """Return the preview of the posted form as HTML, without the region around it."""
+    """Return the preview of the posted form as HTML, without its container element."""
     content = build_preview(request.POST, instance, layout=layout, visible=visible)
     return render_to_string(_TEMPLATE, {"preview": content}, request)
 
@@ -483,7 +489,8 @@ def _has_own_delays(schedule: Schedule) -> bool:
 
 
 def _is_keyed(schedule: Schedule) -> bool:
-    # The delay can be computed only from a jitter key or the id, and a new schedule has no id yet.
+    # Return whether the exact jitter delay is known. It is derived from the jitter key or the
+    # schedule's id, and a new schedule has no id yet.
     return bool(schedule.pk is not None or schedule.spread_key)
 
 

@@ -30,8 +30,8 @@ COUNT_LIMIT = 10_000
 class CappedPaginator(_Paginator):
     """Paginates only the first COUNT_LIMIT rows, so that a list never counts a whole table.
 
-    It fetches their ids once and loads the page by id, because a selective filter may need a full
-    scan.
+    It fetches their ids once and loads the page by id. A filter that few rows match may need a full
+    table scan, which then happens once instead of for both the count and the page.
     """
 
     @cached_property
@@ -60,14 +60,17 @@ class CappedPaginator(_Paginator):
 
 
 class CappedChangeList(OfferedChangeList):
-    """A change list that loads by id even if there is only one page."""
+    """A change list that always loads its rows through ``CappedPaginator``.
+
+    Django bypasses the paginator if there is only one page, which would repeat the filter's scan.
+    """
 
     def get_results(self, request: HttpRequest) -> None:
         super().get_results(request)
         if not self.multi_page:
             self.result_list = self.paginator.get_page(1).object_list
         for row in self.result_list:
-            # Give each row its page, for columns that depend on the other rows.
+            # Give each row the other rows of its page, which the node column compares it with.
             row.listed_with = self.result_list
 
 

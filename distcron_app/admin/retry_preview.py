@@ -1,4 +1,4 @@
-"""The sentence in the schedule form that states the waits between retries."""
+"""The live summary of the retry delays in the schedule form."""
 
 from __future__ import annotations
 
@@ -41,9 +41,10 @@ def sentence(values: Mapping[str, Any], stored: Schedule | None, layout: Layout)
 
 
 def add_sentence(form: forms.ModelForm[Schedule], fieldsets: Sequence[Any], layout: Layout) -> None:
-    """Put the sentence below the delay fields that share a section with the number of attempts.
+    """Append the summary of the retry delays to a help text in the form.
 
-    It is part of a help text, which every layout and theme displays.
+    It goes on the last backoff field in the section of ``max_attempts``, or on that field itself. A
+    help text is used because every layout and theme displays it.
     """
     for _title, options in fieldsets:
         names = [str(name) for name in flatten(options["fields"]) if name in form.fields]

@@ -166,7 +166,10 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
         return super().render_change_form(request, context, *args, **options)
 
     def _stop_link(self, request: HttpRequest, run: Run, now: datetime) -> dict[str, str] | None:
-        """Return the button that leads to the dashboard's confirmation page."""
+        """Return the URL and label of the "Cancel run" or "Force stop" button, or None.
+
+        The button leads to the dashboard's confirmation page.
+        """
         if not (request.user.has_perm(operations.CANCEL_RUN) and self.dashboard_link(request, run)):
             return None
         with in_site(self.admin_site.name):
@@ -325,7 +328,7 @@ class AttemptAdmin(LargeTableMixin, _AttemptAdmin):
     list_filter = (("reason", AttemptReasonFilter),)
     when_empty = gettext_lazy("No runs have been retried yet.")
     list_select_related = ("run", "node")
-    # Attempts never change, so they have no history.
+    # Use the template without the "History" button, because attempts are not edited.
     change_form_template = "admin/distcron/form_without_history.html"
     ordering = ("-id",)
     fields = (

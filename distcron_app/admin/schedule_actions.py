@@ -56,13 +56,16 @@ _MAX_COUNTED_RUNS = 10_000
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Submission:
-    """A confirmed form. ``options`` are the keyword arguments for the action."""
+    """The input of ``AdminAction.perform()``, from a submitted confirmation form.
+
+    ``options`` are the keyword arguments for the action, and ``site`` is the admin site's name.
+    """
 
     batch: Batch
     options: Mapping[str, Any]
     site: str
     preview_token: str = ""
-    # The action adds the objects that it creates.
+    # perform() appends the runs, backfills or schedules that it creates.
     created: list[Any] = dataclasses.field(default_factory=list)
 
 
@@ -70,7 +73,8 @@ class Submission:
 class ActionPreview:
     """The expected effect of an action, with ``notes`` by schedule id.
 
-    The form posts ``token`` back, and the action only proceeds if it is still the same.
+    ``token`` identifies that effect. The form posts it back, and the action proceeds only if a
+    freshly computed preview has the same token.
     """
 
     notes: Mapping[int, str]
@@ -123,7 +127,10 @@ class AdminAction:
     def refusals(
         self, request: HttpRequest, site: admin.AdminSite, schedules: Sequence[Schedule]
     ) -> dict[int, str]:
-        """Return why the project's models or their admins rule the action out, by schedule id."""
+        """Map the id of each schedule that the action must skip to the reason.
+
+        For example, a related object in the project may prevent a schedule's deletion.
+        """
         return {}
 
     def note(self, schedule: Schedule, now: datetime) -> str:
@@ -198,7 +205,7 @@ class StartBackfill(AdminAction):
     action = actions.BACKFILL
     name = verb = "backfill"
     icon = "M3.5 9a4.7 4.7 0 1 0 1.4-4.3L3 6.4M3 3v3.4h3.4"
-    # The limit is low, because each schedule can have thousands of scheduled times.
+    # The preview allows few schedules, because each can have thousands of scheduled times.
     preview_limit = 50
 
     def preview(self, schedules: Sequence[Schedule], options: Mapping[str, Any]) -> ActionPreview:
@@ -260,7 +267,7 @@ class MoveToZone(AdminAction):
     verb = "change"
     icon = "M8 2.5a5.5 5.5 0 1 0 .01 0M8 5v3l2 1.5"
     changes_definition = True
-    # Each schedule takes a few milliseconds, so the request does not time out.
+    # Previewing a schedule takes a few milliseconds, so this many still fit in one request.
     preview_limit = 1000
 
     def preview(self, schedules: Sequence[Schedule], options: Mapping[str, Any]) -> ActionPreview:

@@ -102,14 +102,17 @@ class _ScheduleListRow:
 
 
 class ScheduleChangeList(StableSortChangeList):
-    """Loads the recent runs of a page of schedules, in five queries."""
+    """A change list that attaches recent runs and available actions to each of its schedules.
+
+    The data is loaded for the whole page at once.
+    """
 
     model_admin: ScheduleListAdmin
     default_columns = _COLUMNS
     numbered_columns = _FIRST_COLUMNS
 
     def searched_tag(self) -> dict[str, str] | None:
-        """Return the tag that was searched for, and the query that filters by it instead."""
+        """If the search text is a tag, return its name and a query string that filters by it."""
         name = filters.TagFilter.parameter_name
         is_offered = filters.TagFilter in self.list_filter and name not in self.params
         tag = schedule_search.searched_tag(self.query, self.root_queryset) if is_offered else ""
@@ -174,7 +177,7 @@ class _NullsLast(OrderBy):
 
 
 class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
-    """The list's columns, filters and actions."""
+    """The base of ``ScheduleAdmin`` that defines the list's columns, filters and actions."""
 
     warns_of_standstill = True
     dashboard_list = "schedules"
@@ -242,7 +245,8 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
     def changelist_view(
         self, request: HttpRequest, extra_context: dict[str, Any] | None = None
     ) -> HttpResponse:
-        # One idempotency key per page, so that resubmitting after Back acts once.
+        # Give the row buttons one idempotency key per page load, so that going back in the browser
+        # and submitting again does not repeat the action.
         context = {"distcron_key": uuid.uuid4().hex, **(extra_context or {})}
         return super().changelist_view(request, context)
 
@@ -316,7 +320,8 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
         )
         return format_html_join(SafeString("<br>"), "{}", zip(filter(None, content)))
 
-    # ScheduleChangeList.get_ordering_field() defines this ordering.
+    # "failures" is only a placeholder that makes the column sortable.
+    # ScheduleChangeList.get_ordering_field() supplies the real ordering.
     @admin.display(description=gettext_lazy("recent runs"), ordering="failures")
     def runs_listed(self, schedule: Any) -> str:
         median = statistics.median_duration_seconds(schedule.row.runs)
@@ -365,7 +370,11 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
     def _buttons(
         self, schedule: Schedule, available: Sequence[schedule_actions.AdminAction]
     ) -> SafeString:
-        """Render buttons that belong to a form below the list, since forms cannot be nested."""
+        """Render a row's action buttons.
+
+        Their ``form`` attribute points to a separate form below the list, because the rows are
+        already inside the change list's form, and forms cannot be nested.
+        """
         return format_html_join(
             "",
             '<button class="distcron-row-action" form="distcron-row-actions" formaction="{}" '
@@ -426,7 +435,8 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
     def export_selected(self, request: HttpRequest, chosen: QuerySet[Schedule]) -> HttpResponse:
         """Return a file for ``schedulerctl import``, with secrets masked."""
         schedules = [each for each in chosen.select_related("calendar") if not each.is_in_code]
-        # A file that silently lacked some schedules could be taken for a complete one.
+        # Refuse the whole export if the user may not view one of the schedules. A file that
+        # silently lacked some could be mistaken for a complete one.
         if not all(self.has_view_or_change_permission(request, each) for each in schedules):
             raise PermissionDenied
         document = {

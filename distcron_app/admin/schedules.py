@@ -116,7 +116,8 @@ class ScheduleAdmin(ScheduleListAdmin):
         "rule_shown",
     )
     save_as = True
-    # This scheme is the default in Django 6. Django 5.2 warns unless it is given.
+    # Pass assume_scheme to avoid a deprecation warning in Django 5.2. "https" is the default in
+    # Django 6.
     formfield_overrides = {models.URLField: {"assume_scheme": "https"}}
 
     class Media:
@@ -145,7 +146,7 @@ class ScheduleAdmin(ScheduleListAdmin):
             status.insert(1, "state_note")
         if obj.defined_in:
             status.insert(0, "defined_shown")
-        # On a phone, this class moves the section below the timing.
+        # On small screens, the "dc-status" class moves the status section below the timing section.
         classes = ["dc-status"] if obj.state == Schedule.State.ACTIVE else []
         return [(_("Status"), {"fields": status, "classes": classes}), *rest(obj)]
 
@@ -169,7 +170,7 @@ class ScheduleAdmin(ScheduleListAdmin):
         return list(super().get_inline_instances(request, obj))
 
     def get_formsets_with_inlines(self, request: HttpRequest, obj: Schedule | None = None) -> Any:
-        """Leave out the formsets that a post omits, so that their stored rows are kept."""
+        """Skip the inline formsets that are missing from a POST, so that their rows are kept."""
         found = list(super().get_formsets_with_inlines(request, obj))
         if request.method != "POST":
             yield from found
@@ -208,25 +209,32 @@ class ScheduleAdmin(ScheduleListAdmin):
         form.visible_parents = self._visible_parents(request)
         form.check_links = staticmethod(functools.partial(check_incoming, self, request))
         form.is_preview = _is_preview(request)
-        # The form has the fields of the fieldsets, unless the caller passed fields=None to get all.
+        # Find the fields that the page shows. Normally these are the fieldsets' fields, but a
+        # caller that passes fields=None gets all of the form's fields.
         names = form.base_fields if options.get("fields", ()) is None else form._meta.fields or ()
         if picker.RUNS_AFTER in names and not any(inline_rights(self, request, obj)):
             form._meta.exclude = [*(form._meta.exclude or ()), picker.RUNS_AFTER]
         form.page_layout = layouts.Layout(frozenset(names).difference(form._meta.exclude or ()))
         if "calendar" in form.base_fields:
-            # Hide the view and delete buttons, because only two of the four related-object buttons
-            # fit.
+            # Hide the view and delete buttons next to the calendar select, because there is room
+            # for only two of Django's four related-object buttons.
             calendar: Any = form.base_fields["calendar"].widget
             calendar.can_delete_related = calendar.can_view_related = False
         return form
 
     def _visible_parents(self, request: HttpRequest) -> models.QuerySet[Schedule]:
-        """Return the schedules that the form may name. A user who may only add sees none."""
+        """Return the schedules that the "Runs after" field may offer or name as parents.
+
+        A user who may add schedules but not view them gets none.
+        """
         schedules = self.get_queryset(request)
         return schedules if self.has_view_or_change_permission(request) else schedules.none()
 
     def _copied(self, request: HttpRequest) -> Schedule | None:
-        """Return the original of "Save as new", if the user may view it."""
+        """Return the schedule that "Save as new" is copying, or None.
+
+        Also return None if the user may not view that schedule.
+        """
         if "_saveasnew" not in request.POST or request.resolver_match is None:
             return None
         found = super().get_object(request, request.resolver_match.kwargs.get("object_id", ""))
@@ -461,7 +469,7 @@ class ScheduleAdmin(ScheduleListAdmin):
     def _save_links(
         self, request: HttpRequest, form: Any, formset: LinkFormSet | None, change: bool
     ) -> None:
-        """Save "Runs after" and the inline as one change."""
+        """Save the chain links from the "Runs after" field and from the inline as one change."""
         schedule, edit = form.instance, getattr(form, "link_edit", None)
         is_renamed = change and form.before["key"] != schedule.key
         if is_renamed and (warning := renamed_parent_warning(schedule)):
@@ -560,7 +568,8 @@ class ScheduleAdmin(ScheduleListAdmin):
         context.setdefault("show_save_and_add_another", False)
         if schedule is not None:
             context["distcron_tools"] = actions.object_tools(self, request, schedule)
-            schedule.visible_schedules = self.get_queryset(request)  # for started_by_shown()
+            # started_by_shown() reads this, because it does not receive the request.
+            schedule.visible_schedules = self.get_queryset(request)
             parents.load_parents([schedule], schedule.visible_schedules)
             if schedule.is_in_code:
                 context["show_delete"] = False
@@ -606,7 +615,10 @@ class ScheduleAdmin(ScheduleListAdmin):
         return {"url": url, "html": preview.render(request, stored, layout, visible)}
 
     def _may_edit(self, request: HttpRequest, obj: Schedule | None) -> bool:
-        """Return whether the user gets the full form, which a schedule in code never has."""
+        """Return whether the user may add ``obj`` (if None) or edit it with the full form.
+
+        A schedule defined in code never gets the full form; see ``_may_override()``.
+        """
         if obj is None:
             return self.has_add_permission(request)
         return self.has_change_permission(request, obj) and not obj.is_in_code
@@ -636,7 +648,10 @@ def _layout_of(form: object) -> layouts.Layout:
 
 
 def _may_reactivate(schedule: Schedule) -> bool:
-    """Return whether saving could reactivate the schedule, even without a change."""
+    """Return whether saving could reactivate the schedule, even if no field has changed.
+
+    This applies to an invalid schedule, and to an exhausted one that has a future scheduled time.
+    """
     if schedule.state == Schedule.State.EXHAUSTED:
         return schedule.first_after(database_now()) is not None
     return schedule.state == Schedule.State.INVALID

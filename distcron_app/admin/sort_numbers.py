@@ -1,4 +1,7 @@
-"""Keep the meaning of ``?o=`` in bookmarks although a list has dropped columns."""
+"""Keep bookmarked sort orders valid after a release has removed columns from a list.
+
+Django's ``?o=`` parameter identifies columns by position, so a removal would shift the numbers.
+"""
 
 from __future__ import annotations
 
@@ -14,9 +17,10 @@ from distcron_app.admin.lookups import OfferedChangeList
 
 
 class StableSortChangeList(OfferedChangeList):
-    """A change list whose ``?o=`` numbers refer to an earlier set of columns.
+    """A change list whose ``?o=`` numbers refer to the columns of an earlier release.
 
-    If the list shows ``default_columns``, the numbers are positions in ``numbered_columns``.
+    ``default_columns`` are the current columns, and ``numbered_columns`` the earlier ones. The
+    numbers are only translated if the list shows the default columns.
     """
 
     default_columns: ClassVar[tuple[str, ...]]

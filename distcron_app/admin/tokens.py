@@ -198,7 +198,10 @@ def _example(request: HttpRequest, secret: str) -> str:
 
 
 def _username_field() -> str | None:
-    """Return the field that names a user, unless it cannot be searched."""
+    """Return the name of the user model's username field, or None if it is a relation.
+
+    A relation cannot be searched as text.
+    """
     user_model: Any = get_user_model()
     field = user_model._meta.get_field(user_model.USERNAME_FIELD)
     return None if field.is_relation else field.name

@@ -32,10 +32,10 @@ _PAUSE_HELP = _("Enter a time in {zone}, or leave blank to resume manually.")
 
 
 class ActionForm(forms.Form):
-    """A reason for the audit log, and a key that makes a repeated submission harmless.
+    """The base form of actions: a reason for the audit log, and an idempotency key.
 
-    ``schedules`` are the schedules affected, if any. They determine the time zone of the input
-    and which fields apply.
+    The key makes a repeated submission harmless. ``schedules`` are the schedules affected, if any.
+    They determine the time zone of the input and which fields apply.
     """
 
     reason = forms.CharField(
@@ -69,7 +69,7 @@ class ActionForm(forms.Form):
         return [field for field in self if field.name in self.rare]
 
     def is_unfolded(self) -> bool:
-        """Return whether a rare field has a value or an error."""
+        """Return whether to expand the section of ``rare`` fields, as one has a value or error."""
         return any(field.value() or field.errors for field in self.rare_fields())
 
     def options(self, via: audit.Via) -> dict[str, Any]:
@@ -128,7 +128,10 @@ class RunNowForm(ActionForm):
         return self.cleaned_data["arguments"]
 
     def clean_nominal_at(self) -> datetime | None:
-        """Restore the fraction of a second, which the input does not show."""
+        """Return the entered time, or the exact prefilled time if the user left it unchanged.
+
+        The input does not show fractions of a second, which would otherwise be lost.
+        """
         entered: datetime | None = self.cleaned_data["nominal_at"]
         exact = self._scheduled_time
         return exact if exact and entered == exact.replace(microsecond=0) else entered
@@ -158,9 +161,9 @@ class RunNowForm(ActionForm):
 class RetryForm(ActionForm):
     """The options of a retry.
 
-    ``changed`` is the run's schedule if it has been edited since. The user can then choose its
-    current job and arguments. ``use_current`` posts the version that the user saw, so that a later
-    edit is not run unseen.
+    ``changed`` is the run's schedule if its job or arguments now differ from the run's. The user
+    can then choose the current ones. In that case, ``use_current`` posts the schedule version that
+    the page showed, and the form is invalid if the schedule has been edited again.
     """
 
     use_current = forms.IntegerField(required=False)
@@ -205,7 +208,10 @@ class PauseForm(ActionForm):
 
 
 class ResumeForm(ActionForm):
-    """The catch-up choices are only offered to users who may backfill the schedules."""
+    """The options for resuming schedules: what to do with the runs missed while paused.
+
+    The catch-up choices are only offered to users who may backfill the schedules.
+    """
 
     missed = forms.ChoiceField(label=_("Runs missed while paused"), required=False)
 
@@ -223,7 +229,10 @@ class ResumeForm(ActionForm):
 
 
 class BackfillForm(ActionForm):
-    """``expected`` is the number of runs that the user confirmed in the preview."""
+    """The range and options of a backfill.
+
+    ``expected`` is the number of runs that the user confirmed in the preview.
+    """
 
     first_at = ZonedDateTimeField(label=_("From"), has_picker=True)
     last_at = ZonedDateTimeField(label=_("To"), is_end=True, has_picker=True)
@@ -315,7 +324,10 @@ class JitterForm(ActionForm):
 
 
 class RevertForm(ActionForm):
-    """``seen_version`` is the version of the schedule that the confirmation page showed."""
+    """The confirmation of reverting a change to a schedule.
+
+    ``seen_version`` is the version of the schedule that the confirmation page showed.
+    """
 
     seen_version = forms.IntegerField(widget=forms.HiddenInput)
 
@@ -347,7 +359,10 @@ class SilenceForm(ActionForm):
 
 
 class SendTestAlertForm(ActionForm):
-    """Only configured recipients are offered, so the form cannot email arbitrary addresses."""
+    """Selects the recipient of a test alert.
+
+    Only configured recipients are offered, so the form cannot email arbitrary addresses.
+    """
 
     recipient = forms.ChoiceField(label=_("Recipient"))
 
@@ -367,7 +382,7 @@ class SendTestAlertForm(ActionForm):
 
 
 class ReleaseForm(ActionForm):
-    """The user confirms by typing one of the lock's ``names``."""
+    """Confirms the forced release of a lock: the user must type one of its ``names``."""
 
     lock = forms.CharField(
         label=_("Lock name"),

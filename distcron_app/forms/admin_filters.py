@@ -19,7 +19,10 @@ from distcron_app.language import gettext as _
 
 
 class _MoreFilters:
-    """A placeholder filter that holds the collapsed ones, for the theme's template to place."""
+    """A stand-in list filter that renders the collapsed filters under "More filters".
+
+    Because it acts as a filter, any admin theme's template places it among the others.
+    """
 
     title = gettext_lazy("More filters")
     template = "admin/distcron/more_filters.html"
@@ -81,7 +84,7 @@ def _set_names(changelist: Any, spec: Any) -> list[str]:
 
 
 def _describe(changelist: Any, lookup: str, values: Sequence[str]) -> tuple[str, str]:
-    """Return the label and the value of a lookup that has no filter."""
+    """Return a display label and value for a URL lookup that no list filter handles."""
     try:
         field = changelist.opts.get_field(lookup.partition("__")[0])
     except FieldDoesNotExist:

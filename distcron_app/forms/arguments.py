@@ -47,14 +47,18 @@ from distcron_app.parsing.instants import read_instant
 from distcron_app.parsing.numbers import AmbiguousNumber
 
 _BUILT_FOR, _DISPLAYED, _KEPT = "arguments_of", "arguments_shown", "arguments_kept"
-# The form posts this input after a save attempt, so that missing values are reported.
+# A hidden input that marks a form on which saving has been attempted. Missing required arguments
+# are only reported once it is present.
 _CHECKED = "arguments_checked"
-# merge_inputs() stores under this key why it left the JSON unchanged. It is never rendered.
+# If merge_inputs() cannot apply the inputs, it stores the error message in the form data under this
+# key, for refuse_conflicts() to raise. It is not a rendered input.
 _REFUSAL = "arguments_refusal"
-_INPUT_PREFIX = "argument."  # followed by the parameter name
+# The name of an argument's input is this prefix plus the parameter's name.
+_INPUT_PREFIX = "argument."
 _COMMAND_LINE = f"{_INPUT_PREFIX}args"
 _YES = "true"
-# No valid list has more items, because each takes at least a digit and a comma.
+# The most lines that are parsed for a list argument. A longer list would exceed the size limit,
+# because each item takes at least a digit and a comma.
 _MAX_ITEMS = SIZE_LIMIT_BYTES // 2
 # Longer JSON is not copied into the inputs. The largest valid arguments fit, with indentation.
 _MAX_DISPLAYED_LENGTH = 30 * SIZE_LIMIT_BYTES
@@ -107,7 +111,10 @@ class ArgumentsPanel:
 
 
 def format_json(arguments: object) -> str:
-    """Return arguments as JSON, indented unless their depth would multiply the size."""
+    """Return arguments as indented JSON.
+
+    Very deeply nested arguments are not indented, because that would multiply their size.
+    """
     return json.dumps(arguments, ensure_ascii=False, indent=None if is_too_deep(arguments) else 2)
 
 
@@ -227,7 +234,7 @@ def _posted_text(shown: ArgumentInput, data: Mapping[str, Any]) -> str:
 
 
 def _read_panel(shown: dict[str, Any], data: Mapping[str, Any], zone: tzinfo) -> dict[str, Any]:
-    """Return a copy of the arguments with the changes of their inputs."""
+    """Return a copy of the arguments ``shown``, updated from the posted inputs in ``data``."""
     arguments = dict(shown)
     if commands.command_name(data[_BUILT_FOR]):
         _read_command_line(arguments, data)
@@ -237,7 +244,11 @@ def _read_panel(shown: dict[str, Any], data: Mapping[str, Any], zone: tzinfo) ->
 
 
 def _task_input(text_input: ArgumentInput) -> ArgumentInput:
-    """Offer the allowed Celery tasks. An invalid value stays, so that validation can explain it."""
+    """Turn the input for a Celery task's name into a select of the allowed tasks.
+
+    The current value remains a choice even if it is not allowed, so that validation can explain
+    why.
+    """
     names = dict.fromkeys([*allowed_tasks(), text_input.text])
     return replace(text_input, control="choice", options=[(name, name) for name in names if name])
 
@@ -260,7 +271,10 @@ def _command_line_input(args: Any, usage: str) -> ArgumentInput:
 
 
 def _read_command_line(arguments: dict[str, Any], data: Mapping[str, Any]) -> None:
-    """Update ``args`` if its input changed. An incomplete line is kept, to fail validation."""
+    """Update ``arguments["args"]`` if the input for a command's options has changed.
+
+    A line that cannot be split into arguments is stored as text, so that validation rejects it.
+    """
     line = data.get(_COMMAND_LINE, "").replace("\r\n", "\n")
     if line.splitlines() == join_args(arguments.get("args")).splitlines():
         return
@@ -320,9 +334,10 @@ def _read_inputs(
 
 
 def _refuse_ambiguous(name: str, type_: ValueType, entered: str, shown: str) -> None:
-    """Raise AmbiguousNumber if a newly typed line has a number with two readings.
+    """Raise AmbiguousNumber if a newly typed number's separator could be read in two ways.
 
-    Lines that the form displayed are exempt, because their point is always a decimal point.
+    A separator may be a decimal mark or group thousands. Lines that the form displayed are exempt,
+    because their point is always a decimal point.
     """
     kind = (type_.item or ValueType()).kind if type_.kind == "list" else type_.kind
     displayed = set(shown.splitlines())
@@ -332,13 +347,19 @@ def _refuse_ambiguous(name: str, type_: ValueType, entered: str, shown: str) -> 
 
 
 def _is_unset_checkbox(parameter: Parameter, arguments: Mapping[str, Any]) -> bool:
-    """Return whether this is a required checkbox without a value, so unchecked means False."""
+    """Return whether the parameter is a required checkbox that has no value yet.
+
+    Leaving such a box unchecked must store False, although the input has not changed.
+    """
     is_missing = parameter.is_required and parameter.name not in arguments
     return is_missing and _control(parameter, arguments) == "check"
 
 
 def _fields(parameter: Parameter, arguments: Mapping[str, Any]) -> Iterator[Parameter]:
-    """Yield the fields of a record, all optional while an optional record is empty."""
+    """Yield the fields of a dataclass or TypedDict parameter.
+
+    If the parameter is optional and has no value, none of its fields is required.
+    """
     is_present = parameter.is_required or bool(arguments.get(parameter.name))
     for field in parameter.type.fields:
         yield replace(field, is_required=field.is_required and is_present)
@@ -399,10 +420,10 @@ def _problem(parameter: Parameter, arguments: Mapping[str, Any], is_checked: boo
 
 
 def _control(parameter: Parameter, arguments: Mapping[str, Any]) -> str:
-    """Return a control that can display the value.
+    """Return the kind of input, such as "text" or "check", that can show the current value.
 
-    A browser drops a value that does not fit its control, so such a value gets a text input. A
-    "record" has one control per field.
+    A browser drops a value that does not fit its control, so such a value gets a text input.
+    "record" means a dataclass or TypedDict that gets one input per field.
     """
     kind, value = parameter.type.kind, arguments.get(parameter.name)
     if kind == "record" and _shows_fields(parameter, arguments):
@@ -420,7 +441,10 @@ def _control(parameter: Parameter, arguments: Mapping[str, Any]) -> str:
 
 
 def _shows_fields(parameter: Parameter, arguments: Mapping[str, Any]) -> bool:
-    """Return False for a record that has unknown keys or uses its default as a whole."""
+    """Return whether a dataclass or TypedDict parameter can be shown as one input per field.
+
+    It cannot if its value has unknown keys, or if it is omitted and has a default other than None.
+    """
     if parameter.name not in arguments:
         return parameter.is_required or parameter.default is None
     value = arguments[parameter.name]

@@ -42,7 +42,11 @@ else:
 
 
 class PartialModelForm(_ModelForm):
-    """A form with only some fields of a schedule, whose ``clean()`` reports on all of them."""
+    """The base of forms that have only some of a schedule's fields.
+
+    The model's ``clean()`` reports errors on all fields, and Django fails on an error for a field
+    that the form lacks. Subclasses handle those errors in ``_filter_model_errors()``.
+    """
 
     def add_error(self, field: str | None, error: Any) -> None:
         if hasattr(error, "error_dict") and not has_private(forms.ModelForm, "_update_errors"):
@@ -50,13 +54,16 @@ class PartialModelForm(_ModelForm):
         super().add_error(field, error)
 
     def _update_errors(self, errors: ValidationError) -> None:
-        # Override this private hook, because it alone receives the model's errors apart from those
-        # of a subclass's clean().
+        # Override Django's private hook, because it receives only the model's errors. add_error()
+        # also receives those of a subclass's clean(), which must not be filtered.
         self._filter_model_errors(getattr(errors, "error_dict", {}))
         super()._update_errors(errors)  # type: ignore[misc]
 
     def _filter_model_errors(self, by_field: dict[str, list[ValidationError]]) -> None:
-        """Remove or move, in place, the errors that this form cannot show."""
+        """Hook for removing or moving the model's errors for fields that this form cannot show.
+
+        It changes ``by_field`` in place.
+        """
 
 
 class BaseScheduleForm(_ModelForm):
@@ -65,9 +72,11 @@ class BaseScheduleForm(_ModelForm):
     # The user whose permissions are checked. The admin sets this and the next two attributes on the
     # class that it builds for each request.
     user: AbstractUser | None = None
-    # A preview redisplays the input and is never saved.
+    # True if the user asked for a preview. is_valid() then returns False, so that the form is shown
+    # again and nothing is saved.
     is_preview = False
-    # The original for "Save as new", which supplies the masked values.
+    # The schedule that "Save as new" is copying. Secret arguments that are left masked take their
+    # values from it.
     source: Schedule | None = None
 
     arguments = forms.CharField(
@@ -76,7 +85,8 @@ class BaseScheduleForm(_ModelForm):
         widget=ArgumentsInput(),
     )
     seen_version = forms.IntegerField(label="", required=False, widget=forms.HiddenInput)
-    # The key is new each time the form is opened. A double click posts it twice, and so saves once.
+    # A new key is generated each time the form is opened. A double click posts the same key twice,
+    # so the second request is recognized and not saved.
     idempotency_key = forms.CharField(
         label="",
         required=False,
@@ -171,7 +181,8 @@ class BaseScheduleForm(_ModelForm):
         )
 
     def _differences(self) -> SafeString:
-        # The instance still holds the other user's values at this point.
+        # self.before has the stored values, which include the other user's changes. Compare the
+        # submitted values with those.
         entered = {
             name: audit.json_value(value)
             for name, value in self.cleaned_data.items()

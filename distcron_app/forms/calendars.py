@@ -30,7 +30,10 @@ _DEFAULT_YEARS = 3
 
 
 class CalendarForm(_CalendarForm):
-    """A calendar and an optional source of days, which is read into ``listing`` but not stored."""
+    """The form of a holiday calendar, with optional fields for importing days.
+
+    ``clean()`` reads the days to import into ``listing``. Saving the form does not store them.
+    """
 
     ical = forms.FileField(
         required=False,

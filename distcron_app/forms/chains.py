@@ -1,7 +1,8 @@
-"""The "Runs after" field, which edits the links that start a schedule.
+"""The "Runs after" field, which edits the chain links from parent schedules to this one.
 
-The page posts back which links it showed. Only those can be removed, so that links from hidden
-schedules, links that were added since, and all links of a POST without the field stay as they are.
+The page posts back which links it showed, and only those can be removed. That preserves links from
+schedules that the user cannot see, links added since the page was loaded, and all links if a POST
+lacks the field.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ _MAX_SEARCH_WORDS = 8
 
 
 class Row(NamedTuple):
-    """A parent as it was entered, and the outcome that fires its link."""
+    """One row of the field: the text that names a parent, and the outcome that fires the link."""
 
     text: str
     event: str
@@ -50,7 +51,11 @@ class Row(NamedTuple):
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Entered:
-    """The value of the inputs. ``shown`` identifies the stored links that the page opened with."""
+    """The value of the "Runs after" field.
+
+    ``shown`` has a "parent id:event" token for each stored link that the page displayed when
+    loaded.
+    """
 
     rows: Sequence[Row] = ()
     shown: Sequence[str] = ()
@@ -106,7 +111,7 @@ class RunsAfterField(forms.Field):
 
 
 def opened_links(schedule: Schedule, visible: QuerySet[Schedule]) -> Entered:
-    """Return the value with which the form of a stored schedule opens."""
+    """Return the initial "Runs after" value: the schedule's links from ``visible`` parents."""
     links = parents.links_to([schedule.pk])
     hidden = parents.hidden_parents(links, visible)
     shown = [link for link in links if link.schedule_id not in hidden][:_MAX_SHOWN]
@@ -117,10 +122,10 @@ def opened_links(schedule: Schedule, visible: QuerySet[Schedule]) -> Entered:
 def read_edit(
     entered: Entered, kind: str, schedule: Schedule, visible: QuerySet[Schedule]
 ) -> LinkEdit:
-    """Compare the input with the schedule's stored links. Raise ValidationError if it is invalid.
+    """Return the links to keep, add and remove. Raise ValidationError for invalid input.
 
-    The input applies only when ``schedule.css`` shows it: if "Manual or chained" is selected, or if
-    the page opened with links.
+    The input is ignored unless the page displays the field. ``schedule.css`` does so if ``kind`` is
+    "Manual or chained", or if the schedule had links when the page was loaded.
     """
     stored = parents.links_to([schedule.pk]) if schedule.pk else []
     if not entered.shown and (kind != Schedule.Kind.MANUAL or not entered.rows):

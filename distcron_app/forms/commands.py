@@ -1,4 +1,7 @@
-"""Management commands as choices of the job picker. Their options have an input of their own."""
+"""Convert between jobs and the job picker's choices, which list each management command.
+
+A command's options are not part of the choice; they have their own input.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,10 @@ from distcron_app.jobs.commands.command_names import (
 
 
 def choice_for(job: str, arguments: Any) -> str:
-    """Return the choice that represents a stored job with its arguments."""
+    """Return the job picker's choice for a stored job and its arguments.
+
+    This is the job's name, or "manage.py NAME" for an allowed management command.
+    """
     if job != MANAGEMENT_COMMAND or not isinstance(arguments, dict):
         return job
     choice = command_label(str(arguments.get("command")))
@@ -32,5 +38,5 @@ def command_name(choice: str) -> str:
 
 
 def job_name(choice: str) -> str:
-    """Return the job that is stored for a choice."""
+    """Return the job name to store for a choice. All management commands share one job."""
     return MANAGEMENT_COMMAND if command_name(choice) else choice

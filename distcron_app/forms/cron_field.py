@@ -67,9 +67,9 @@ class CronField(forms.CharField):
         if not value:
             return
         errors = self._length_errors(value)
-        # Skip the syntax check for text that is too long, unless the limit is the default. Text
-        # over that limit fits no schedule, so it is also reported as invalid, which is a cheap
-        # check.
+        # Skip the syntax check if the text exceeds a custom max_length. With the default limit, run
+        # it anyway: no schedule can store such a text, so the check quickly reports it as invalid
+        # too.
         if not errors or self.max_length == MAX_CRON_TEXT:
             errors += self._expression_errors(value)
         if errors:

@@ -13,7 +13,7 @@ from distcron_app.models.job_targets import TARGET_LENGTH
 
 
 class FailureKeyForm(forms.Form):
-    """The parts of a ``FailureKey``."""
+    """Identifies a group of failures by job, target (such as a command) and error type."""
 
     job = forms.CharField(label=_("Job"), max_length=100)
     target = forms.CharField(
@@ -22,7 +22,7 @@ class FailureKeyForm(forms.Form):
     failure = forms.CharField(label=_("Error type"), max_length=100, strip=False)
 
     def key(self) -> FailureKey:
-        """Return the group that the valid form names."""
+        """Return the ``FailureKey`` of the valid form."""
         return FailureKey(*(self.cleaned_data[name] for name in ("job", "target", "failure")))
 
 
@@ -45,5 +45,5 @@ class FailureListFilters(FailureKeyForm, FailurePageFilters):
         self.fields["job"].required = self.fields["failure"].required = is_group
 
     def error(self) -> FailureKey | None:
-        """Return the group that the valid form names, if any."""
+        """Return the ``FailureKey`` of the selected group of failures, or None if there is none."""
         return self.key() if self.cleaned_data["job"] else None

@@ -34,10 +34,10 @@ def choice_errors(choices: list[str]) -> dict[str, Any]:
 
 
 class ZonedDateTimeField(forms.CharField):
-    """A date and time in a given zone, or with its own offset.
+    """A date and time, read in the zone given to ``set_zone()`` unless it has an offset.
 
-    With ``is_end``, a date alone means the end of that day. Filters use a text input, which is
-    one parameter in their URL.
+    With ``is_end``, a date alone means the end of that day. ``has_picker`` selects separate date
+    and time inputs instead of one text input.
     """
 
     def __init__(self, *, is_end: bool = False, has_picker: bool = False, **options: Any) -> None:

@@ -45,7 +45,7 @@ _SCHEDULE_FIELDS = ("schedule", "schedule_id", "schedule_key")
 
 
 class SharedFilters(ListFilters):
-    """The filters that select schedules, and runs through their schedule."""
+    """The filters on schedule attributes, which the schedule list and the run list share."""
 
     tag = forms.CharField(label=_("Tag"), required=False, max_length=200)
     owner = forms.CharField(label=_("Owner"), required=False, max_length=150)
@@ -122,7 +122,11 @@ class _ScheduleInput(forms.TextInput):
 
 
 class OneScheduleFilters(ListFilters):
-    """Filters that select a schedule by id or key. ``FilteredPage`` converts to and from names."""
+    """The base of filter forms that select one schedule by id or key.
+
+    Users see and type the schedule's name; the ``FilteredPage`` view converts it to and from the
+    id.
+    """
 
     schedule = forms.CharField(
         label=_("Schedule"), required=False, max_length=100, widget=_ScheduleInput
@@ -320,7 +324,7 @@ class RunFilters(OneScheduleFilters, SharedFilters):
         )
 
     def runs(self) -> RunQuerySet:
-        """Return all matching runs, without a scan limit."""
+        """Return all matching runs. Unlike ``page()``, this does not limit the rows scanned."""
         return self.search().matching()
 
     def runs_to_cancel(self) -> RunQuerySet:
@@ -391,7 +395,10 @@ class CalendarFilters(OneScheduleFilters):
 
 
 class ScheduleFilters(SharedFilters):
-    """Schedule filters and ordering. ``q`` is a phrase, as the HTTP API defines it."""
+    """Filters and ordering for schedules, as used by the HTTP API.
+
+    ``q`` is matched as one phrase; ``ScheduleListFilters`` matches its words separately.
+    """
 
     STATES = (
         *Schedule.State.choices,
@@ -402,7 +409,8 @@ class ScheduleFilters(SharedFilters):
         ("never", _("never ran")),
     )
     VERDICT_STATES: tuple[str, ...] = (Incident.Problem.BLOCKED,)
-    # A page sets the verdicts that its rows show, so that the filter agrees with the rows.
+    # Which schedules are blocked or overdue. The list page sets this to the cached result that its
+    # rows show, so that the state filter agrees with them. If None, it is computed when needed.
     verdicts: Verdicts | None = None
     EXACT_FIELDS = ("exact_job", "schedule_id", "schedule_key")
     LINKED_FIELDS = EXACT_FIELDS
@@ -491,7 +499,7 @@ class ScheduleListFilters(ScheduleFilters):
         return matches.order_by(*first, *self.ORDERS[sort])
 
     def searched_tag(self) -> dict[str, str] | None:
-        """Return the tag that was searched for, and the query that filters by it instead."""
+        """If the search text is a tag, return its name and a query string that filters by it."""
         data = self.cleaned_data
         tag = "" if data["tag"] else schedule_search.searched_tag(data["q"])
         return {"name": tag, "query": f"?{self.query(q='', tag=tag)}"} if tag else None
@@ -514,7 +522,7 @@ class FailureFilters(forms.Form):
 
 
 class FailureGroupFilters(FailureFilters):
-    """Identifies a failure group by its fingerprint."""
+    """Selects the failures of one schedule by error type (``failure``) and period."""
 
     failure = forms.CharField(max_length=100)
 

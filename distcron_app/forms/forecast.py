@@ -29,9 +29,10 @@ _DAY = timedelta(days=1)
 
 
 class ForecastFilters(forms.Form):
-    """Cleans ``since`` and ``until`` to a period from ``now`` on, which excludes its end.
+    """The forecast page's filters.
 
-    Each may be a date, a date and time, a time of day or a duration.
+    ``since`` and ``until`` may each be a date, a date and time, a time of day or a duration. They
+    are cleaned to a period that starts no earlier than ``now`` and excludes its end.
     """
 
     GROUPS = (("run", _("Runs")), ("schedule", _("Schedules")), ("job", _("Jobs")))
@@ -66,7 +67,8 @@ class ForecastFilters(forms.Form):
             end = self._read("until", start) or start + _DAY
             is_daily = self._is_time_of_day("since") and self._is_time_of_day("until")
             if is_daily and self._read("until", self.now) != start:
-                # At 23:00, "22:00 to 06:00" means the night that has begun.
+                # If both are times of day, use the period in progress, if any. At 23:00, "22:00 to
+                # 06:00" means the current night instead of the next.
                 end = self._read("until", self.now) or end
                 start = self._read("since", end - MICROSECOND, direction=-1) or start
         except ValidationError as error:

@@ -12,7 +12,7 @@ MISSING_JOB_HELP = _(
     "To list a function, decorate it with @job in an app’s jobs.py. "
     "Then restart the site and the scheduler."
 )
-# Shorter than the model's texts, for the fields outside "Advanced".
+# Shorter replacements for the model's help texts, for the fields outside "Advanced".
 SHORT_HELP = {
     "key": _("Identifier for the CLI and API."),
     "max_attempts": _("Enter 2 or more to retry after an error."),

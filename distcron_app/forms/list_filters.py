@@ -14,7 +14,10 @@ _TIME_SEPARATOR = re.compile(r"T(?=\d\d:)")
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class ActiveFilter:
-    """A filter that is set. ``removal`` is the list's query string without it, with the "?"."""
+    """A filter that is set, as a list page shows it.
+
+    ``removal`` is the link that clears the filter: the list's other parameters, starting with "?".
+    """
 
     label: str
     value: str
@@ -22,7 +25,7 @@ class ActiveFilter:
 
 
 class ListFilters(forms.Form):
-    """The query string of a list, as ``_filters.html`` shows it."""
+    """The base form of a list page's filters, which ``_filters.html`` renders."""
 
     # The fields that order or paginate a list without narrowing it.
     VIEW_FIELDS = ("sort", "page", "limit", "before", "after", "top")
@@ -52,7 +55,10 @@ class ListFilters(forms.Form):
         return any(name not in self.VIEW_FIELDS for name, _value in self._parameters())
 
     def active(self) -> list[ActiveFilter]:
-        """Return each value that narrows the list. Removing one leads to the first page."""
+        """Return an ``ActiveFilter`` for each filter value that is set.
+
+        Its removal link keeps the sort order and leads to the first page.
+        """
         kept = [
             (name, value)
             for name, value in self._parameters()
@@ -67,14 +73,14 @@ class ListFilters(forms.Form):
         return active
 
     def _chip(self, name: str, value: str) -> tuple[str, str]:
-        """Return the label and the text of a filter that is set."""
+        """Return the label and the displayed value of the active filter ``name``."""
         field = self.fields[name]
         if isinstance(field.widget, forms.DateTimeInput):
             value = _TIME_SEPARATOR.sub(" ", value)
         return str(self[name].label), str(dict(getattr(field, "choices", ())).get(value, value))
 
     def _parameters(self) -> list[tuple[str, str]]:
-        """Return the values that the fields read, whether or not they are valid."""
+        """Return ``(field name, value)`` for each non-blank submitted value, valid or not."""
         found: list[tuple[str, str]] = []
         for field in self:
             values: Any = field.data if isinstance(field.data, list) else [field.data]

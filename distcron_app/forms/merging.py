@@ -17,10 +17,11 @@ class Conflict(Exception):
 
 
 def merge_edits(shown: Any, untouched: Any, typed: Any, edited: Any, *path: str) -> Any:
-    """Return the value with the changes of both sides, or raise Conflict.
+    """Merge the edits made in the argument inputs with those made in the JSON.
 
-    The JSON went from ``shown`` to ``edited``, and the inputs from ``untouched`` to ``typed``.
-    The two starting points differ if, for example, a required checkbox has no value yet.
+    The JSON went from ``shown`` to ``edited``, and the inputs from ``untouched`` to ``typed``. The
+    two starting points differ if, for example, a required checkbox has no value yet. Raise Conflict
+    if both changed the same value differently. ``path`` locates that value during recursion.
     """
     if _is_same(edited, shown):
         return typed

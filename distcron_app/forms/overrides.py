@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 else:
     audit = deferred("distcron_app.lifecycle.audit")
 
-# This prefix plus a field name names the checkbox that resets the field to its value in code.
+# The prefix of the checkbox that resets a field to its value in code, as in "as_in_code_notes".
 RESET_PREFIX = "as_in_code_"
 _MAX_VALUE_LENGTH = 200  # The maximum length of a value in a checkbox label.
 

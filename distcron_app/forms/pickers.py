@@ -1,4 +1,7 @@
-"""A date and a time in separate inputs, because ``datetime-local`` drops a date without a time."""
+"""A widget and field with separate date and time inputs.
+
+The browser's ``datetime-local`` input is not used, because it discards a date without a time.
+"""
 
 from __future__ import annotations
 
@@ -35,9 +38,9 @@ class _TimeAlone(str):
 class DateTimePicker(forms.DateTimeInput):
     """A date input and a time input, named ``NAME_date`` and ``NAME_time``.
 
-    A value that is posted as ``NAME`` replaces both. For a field that usually holds whole days,
-    ``implied`` is the time that is shown as blank. The browser asks for seconds only if the value
-    has them.
+    A value that is posted as ``NAME`` takes precedence over both. ``implied`` is the time that a
+    date alone stands for, such as the start of the day; it is displayed as a blank time input. The
+    browser asks for seconds only if the value has them.
     """
 
     template_name = "admin/distcron/widgets/date_time.html"
@@ -47,7 +50,7 @@ class DateTimePicker(forms.DateTimeInput):
         self.implied = implied
 
     def get_context(self, name: str, value: Any, attrs: dict[str, Any] | None) -> dict[str, Any]:
-        """Keep the text input for values that the pickers would drop, such as offsets."""
+        """Show the two pickers, or one text input if they cannot hold the value (a UTC offset)."""
         context: dict[str, Any] = super().get_context(name, value, attrs)
         if parts := _PARTS.fullmatch(context["widget"]["value"] or ""):
             day, at = parts.groups("")

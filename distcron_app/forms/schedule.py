@@ -71,8 +71,9 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
     # The schedules that the user may see, or None for all. The admin sets this on the class that it
     # builds for each request.
     visible_schedules: models.QuerySet[Schedule] | None = None
-    # The admin also sets the next two attributes, and saves ``link_edit``. Without them, the form
-    # has no "Runs after" field.
+    # The admin also sets the next two attributes: the schedules that may be chosen as parents, and
+    # the function that validates link changes. Without them, the form has no "Runs after" field.
+    # clean() puts the changes in ``link_edit``, which the admin saves.
     visible_parents: models.QuerySet[Schedule] | None = None
     check_links: Callable[[Schedule, chains.LinkEdit], None] | None = None
     link_edit = chains.LinkEdit()
@@ -268,7 +269,8 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
             model_field = cast("models.Field[Any, Any]", Schedule._meta.get_field(name))
             self.fields[name].label = capfirst(model_field.verbose_name)
             self.fields[name].help_text = ""
-        # With JavaScript, the picker shows this only if a search finds nothing.
+        # With JavaScript, the style sheet hides this help text, and the job picker shows the same
+        # advice when a search finds nothing.
         self.fields["job"].help_text = format_html(
             '<span class="dc-no-search">{}</span>', MISSING_JOB_HELP
         )
@@ -280,7 +282,8 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         is_hidden = {
             CELERY_TASK: not get_config().celery_tasks,
             SHELL_COMMAND: not get_config().shell_commands,
-            MANAGEMENT_COMMAND: True,  # Each allowed command is a choice of its own.
+            # Hide the generic job, because each allowed management command is listed separately.
+            MANAGEMENT_COMMAND: True,
         }
         for job in registry.all_jobs():
             if self._may_use(job) and not is_hidden.get(job.name):

@@ -144,9 +144,9 @@ class TimingForm(EndingRepeatForm):
 
     @classmethod
     def complete_data(cls, data: QueryDict, stored: Schedule | None, layout: Layout) -> QueryDict:
-        """Return a copy of the POST data in which inputs that the page lacks change nothing.
+        """Return a copy of the POST data that cannot change fields that the page does not show.
 
-        Their posted values are dropped, or replaced by the stored ones.
+        Posted values for such fields are dropped, or replaced by the stored ones.
         """
         data = data.copy()
         for name in controls.CONTROLS:
@@ -159,7 +159,11 @@ class TimingForm(EndingRepeatForm):
 
     @classmethod
     def normalize_data(cls, data: QueryDict) -> QueryDict:
-        """Return a copy of the POST data with the pressed button and derived values applied."""
+        """Return a copy of the POST data, prepared for validation.
+
+        The values of a pressed "fix" button are filled in (see ``button_value()``), and a pasted
+        crontab line is split into its cron expression and its command.
+        """
         data = data.copy()
         # Parse the button's value with QueryDict, which enforces the project's limit on the number
         # of fields.

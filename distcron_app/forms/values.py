@@ -33,7 +33,10 @@ class SpaceSeparatedChoiceField(forms.MultipleChoiceField):
 
 
 def button_value(columns: Mapping[str, str], layout: Layout | None = None) -> str:
-    """Return the value of a button that fills these model values in, or "" if the page cannot."""
+    """Return the ``value`` of a button that fills the form with the model values ``columns``.
+
+    It is a query string of form inputs, or "" if ``layout`` lacks one of the fields.
+    """
     layout = layout or Layout()
     if not all(name in layout for name in columns):
         return ""

@@ -97,7 +97,11 @@ class _InvalidAmount(str):
 
 
 class IntervalField(SecondsField):
-    """The field for ``SecondsInput``; it never reads an amount without its unit."""
+    """The field for ``SecondsInput``.
+
+    If the widget could not convert the amount and unit, report that error instead of reading the
+    amount as seconds.
+    """
 
     def to_python(self, value: Any) -> int | None:
         if isinstance(value, _InvalidAmount):
@@ -216,7 +220,8 @@ class ArgumentsInput(forms.Textarea):
     template_name = "admin/distcron/widgets/arguments.html"
     # A function that returns the ArgumentsPanel. Each form sets it.
     panel: Callable[[], Any]
-    # If the form has a job picker, a button loads the inputs when JavaScript is off.
+    # Whether the form has a job picker. If so, the widget adds a button that loads the selected
+    # job's inputs when JavaScript is off.
     has_job_choice = True
 
     def __init__(self) -> None:
@@ -255,7 +260,10 @@ class JobSelect(forms.Select):
 
 
 def split_seconds(value: Any) -> tuple[str, int]:
-    """Return the amount and the largest exact unit, in seconds. The default unit is minutes."""
+    """Split seconds into an amount and the largest unit that divides them: 7200 is ("2", 3600).
+
+    A blank or non-numeric value is returned as text, with minutes (60) as its unit.
+    """
     if isinstance(value, _InvalidAmount):
         return value, value.unit
     if not _is_amount(value):

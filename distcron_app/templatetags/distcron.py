@@ -102,9 +102,10 @@ def instant(
 ) -> str:
     """Render a time in ``zone`` (default: the project's), or a dash for None.
 
-    If the user has selected a display zone, the time is shown in that zone, and the time in
-    ``zone`` moves to the tooltip, which also has UTC. ``full`` shows that second time, or else UTC,
-    in the text. ``age`` adds the relative time, and ``brief`` renders only that.
+    If the user has selected a display zone, the time is shown in that zone, and the tooltip has the
+    time in ``zone`` as well as UTC. With ``full``, the text also shows a second time: that in
+    ``zone`` if the zones differ, otherwise UTC. ``age`` adds the relative time, and ``brief``
+    renders only that.
     """
     if at is None:
         return format_html('<span class="dc-none">{}</span>', "–")
@@ -202,7 +203,8 @@ def command(text: str) -> str:
 def labelled(rows: Sequence[Any], headers: Sequence[Mapping[str, Any]]) -> Sequence[Any]:
     """Add ``data-label`` and ``data-empty`` to the cells of an admin change list.
 
-    Narrow screens hide the table header and the empty cells.
+    On narrow screens, the style sheet hides the table header, so it needs each cell's label. It
+    also hides the empty cells.
     """
     texts = [str(header["text"]) for header in headers]
     # The checkbox column has a checkbox instead of a label.
@@ -329,7 +331,7 @@ def runs_href(context: Mapping[str, Any], **filters: Any) -> str:
 
 @register.simple_tag(takes_context=True)
 def admin_address(context: Mapping[str, Any], name: str, *args: Any) -> str:
-    """Return the URL of an admin page, in a site that admits the user if there is one."""
+    """Return the URL of the admin view ``name``, preferring an admin site the user can open."""
     return admin_url(name, *args, sites=context.get("admin_sites") or None)
 
 
@@ -351,14 +353,20 @@ def alert_test_url(schedule_id: int | None) -> str:
 
 @register.simple_tag(takes_context=True)
 def admin_form_url(context: Mapping[str, Any], name: str, *args: Any) -> str:
-    """Return the URL of an admin form that returns to this page, or "" without admin access."""
+    """Return the URL of an admin form, with a ``?next=`` that leads back to the current page.
+
+    Return "" if the user has no access to the admin.
+    """
     url = admin_url(name, *args, sites=context.get("admin_sites", ()))
     return url and f"{url}?{urlencode({'next': context['return_url']}, safe='/')}"
 
 
 @register.simple_tag
 def explain_url(run: Run) -> str:
-    """Return the URL that explains a run. Use ``select_related("schedule")`` to avoid a query."""
+    """Return the URL of the page that explains what happened at a run's scheduled time.
+
+    Load the run with ``select_related("schedule")`` to avoid a query.
+    """
     at = run.scheduled_time.astimezone(UTC).isoformat().replace("+00:00", "Z")
     key = run.schedule.key if run.schedule else ""
     return f"{page_url('explain')}?{urlencode({'schedule': key, 'at': at})}"
@@ -416,7 +424,7 @@ def job_name(row: Any) -> str:
 
 @register.filter
 def takes_arguments(schedule: Any) -> bool:
-    """Return whether a schedule's job has parameters, assuming so if it is not registered here."""
+    """Return whether a schedule's job has parameters; True if this process does not know it."""
     try:
         job = registry.get(schedule.job)
     except UnknownJob:

@@ -40,14 +40,15 @@ QUARTERS = {"quarter1": (1, 4, 7, 10), "quarter2": (2, 5, 8, 11), "quarter3": (3
 ON_DAYS, ON_WEEKDAY, BEFORE_END = "days", "weekday", "before_end"
 FIRST_WORKING_DAY, LAST_WORKING_DAY = "first_working", "last_working"
 
-# The name of the frequency select that belongs to each choice.
+# Maps a "Repeats" choice to the name of its frequency select.
 _FREQUENCIES = {
     INTERVAL: "interval_frequency",
     DAYS: "days_frequency",
     WEEKS: "weeks_frequency",
     MONTHS: "months_frequency",
 }
-# The selects that decide which other controls apply, each mapped to a choice that shows it.
+# Maps each select that decides which other controls apply to a "Repeats" choice under which that
+# select is shown.
 CHOICES = {name: kind for kind, name in _FREQUENCIES.items()} | {"plain_on": MONTHS}
 _PERIOD = ("period_from", "period_until", "period_weekdays")
 _CYCLE = ("calendar_every", "calendar_date")
@@ -111,7 +112,7 @@ def controls_of(values: Mapping[str, Any]) -> list[str]:
 
 
 def frequency_of(values: Mapping[str, Any]) -> str:
-    """Return the value of the selected choice's frequency, or "" if it has none."""
+    """Return the frequency selected for the "Repeats" choice, or "" if it has no such select."""
     return values.get(_FREQUENCIES.get(values.get("kind", ""), "")) or ""
 
 

@@ -1,7 +1,7 @@
-"""The choice under "Ends", which decides whether the end date and the run limit apply.
+"""The "Ends" select, which decides whether ``ends_at`` and ``max_runs`` apply.
 
-The choice affects only the page's own inputs. A value that a script posts under the model field's
-name always applies.
+The page posts these fields under other names, such as ``max_runs_count``, and the select clears
+only those inputs. A value that a script posts under the model field's name always applies.
 """
 
 from __future__ import annotations
@@ -24,7 +24,11 @@ _FIELDS = {"never": (), "date": ("ends_at",), "runs": ("max_runs",), "either": E
 
 
 class RunLimitInput(forms.NumberInput):
-    """The input ``NAME_count``. A value that is posted as ``NAME`` replaces it."""
+    """The input for ``max_runs``, rendered under the name ``NAME_count``.
+
+    A value posted as ``NAME`` takes precedence. The two names let the form tell the page's own
+    input, which the "Ends" select may clear, from a script's value.
+    """
 
     def get_context(self, name: str, value: Any, attrs: dict[str, Any] | None) -> dict[str, Any]:
         return super().get_context(f"{name}_count", value, attrs)
@@ -61,7 +65,10 @@ class EndingRepeatForm(RepeatForm):
         self.initial["ends"] = self._initial_end
 
     def full_clean(self) -> None:
-        """Clear the unselected inputs first, so that a subclass's rules see the final values."""
+        """Blank the end fields that the "Ends" choice does not use, then validate.
+
+        Blanking them first lets a subclass's validation see the final values.
+        """
         if not self.is_bound or "ends" not in self.fields:
             super().full_clean()
             return
@@ -91,14 +98,20 @@ class EndingRepeatForm(RepeatForm):
         return field.required or self.get_initial_for_field(field, name) not in (None, "")
 
     def _possible_ends(self, choices: list[tuple[str, Any]]) -> list[tuple[str, Any]]:
-        """Return the choices that change only optional inputs of the page."""
+        """Return the "Ends" choices that the user can select on this page.
+
+        A choice is left out if it would set or clear a field that is required or not editable.
+        """
         editable = filter(self._is_editable, END_FIELDS)
         optional = {name for name in editable if not self.fields[name].required}
         current = {*_FIELDS[self._initial_end()]}
         return [each for each in choices if {*_FIELDS[each[0]]} ^ current <= optional]
 
     def _governed_fields(self) -> set[str]:
-        """Return the fields that the choice applies to."""
+        """Return the end fields that the "Ends" select controls in this request.
+
+        These are the editable ones, except any that a script posted under the model field's name.
+        """
         names = set()
         for name in filter(self._is_editable, END_FIELDS):
             is_renamed = isinstance(self.fields[name].widget, DateTimePicker | RunLimitInput)

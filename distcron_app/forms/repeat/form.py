@@ -88,12 +88,14 @@ def _refuse_seconds(at: time) -> None:
 
 
 class RepeatForm(PartialModelForm):
-    """One choice of how a schedule repeats, with its controls. ``clean()`` sets the model's fields.
+    """The "Repeats" choice (daily, weekly and so on) and the inputs, or controls, of each.
 
-    Controls that do not belong to the choice are not validated, and change nothing.
+    ``clean()`` converts them to the model's fields. Controls that do not belong to the selected
+    choice are not validated, and change nothing.
     """
 
-    # The admin sets this on the class that it builds for each request.
+    # The fields that the page shows. The admin sets this on the form class that it builds for each
+    # request.
     page_layout = Layout()
 
     kind = forms.ChoiceField(
@@ -170,7 +172,10 @@ class RepeatForm(PartialModelForm):
     plain_also_at = _MoreTimes(label=_("Also at"), required=False, initial=[])
 
     def open_controls(self) -> None:
-        """Offer the choices that the page can save, and open the stored schedule in one."""
+        """Set the initial "Repeats" choice and controls from the stored schedule.
+
+        Also limit the choices to those for which the page has the necessary fields.
+        """
         layout, kind = self.page_layout, cast("forms.ChoiceField", self.fields["kind"])
         if self.instance.pk:
             opened = layout.fit(stored_controls(self.instance))
@@ -211,13 +216,15 @@ class RepeatForm(PartialModelForm):
     def _unrendered(self, cleaned: dict[str, Any]) -> dict[str, Any]:
         """Return the initial values of the controls that a project's template has left out.
 
-        A browser omits unchecked boxes, but posts every select. A missing checkbox therefore counts
-        as left out only if a select of its choice is missing too.
+        These values stand in for the missing input, so that saving keeps the schedule's timing. A
+        browser omits unchecked boxes, but posts every select. A missing checkbox therefore counts
+        as left out only if a select of the same "Repeats" choice is missing too.
         """
         if not self.instance.pk or cleaned.get("kind") != self.initial.get("kind"):
             return {}
         if cleaned.get("kind") == controls.INTERVAL and "interval_seconds" in self.changed_data:
-            # A script replaces a cron expression with an interval by posting only the seconds.
+            # Restore nothing if the interval has changed, so that a script can replace a stored
+            # cron expression with an interval by posting only the seconds.
             return {}
         names = controls.controls_of(self.initial)
         omitted = {name for name in names if self._is_omitted(name)}
@@ -225,7 +232,8 @@ class RepeatForm(PartialModelForm):
             omitted &= {"plain_before_end", "plain_also_at"}
         is_new_time = cleaned.get("plain_at") != self.initial.get("plain_at")
         if is_new_time and not self.data.get("cron"):
-            # A script that posts a new time means it to replace all the times of day.
+            # A script that posts a new time of day means to replace all times, so do not restore
+            # the additional ones.
             omitted.discard("plain_also_at")
         return {name: self.initial[name] for name in omitted & self.initial.keys()}
 
@@ -250,7 +258,10 @@ class RepeatForm(PartialModelForm):
         return columns
 
     def _to_columns(self, cleaned: dict[str, Any]) -> dict[str, Any]:
-        """Convert the controls. Raise ValidationError if that would change a missing field."""
+        """Convert the controls to model values.
+
+        Raise ValidationError if that would change a model field that this form does not have.
+        """
         missing = {*TIMETABLE_FIELDS, *_WORKING_DAY_FIELDS} - self.fields.keys()
         kept = {name: getattr(self.instance, name) for name in missing}
         if cleaned["kind"] == self.instance.kind or self.page_layout.can_save(cleaned):
@@ -261,9 +272,10 @@ class RepeatForm(PartialModelForm):
         raise ValidationError({"kind": message})
 
     def _is_untouched(self, cleaned: dict[str, Any], names: list[str]) -> bool:
-        """Return whether the user left unchanged the controls that the schedule opened with.
+        """Return whether the user left the "Repeats" choice and its controls as they were shown.
 
-        This applies only if the form showed the schedule as a simpler choice than its stored kind.
+        The stored timing is then kept exactly. This applies only if the choice differs from the
+        stored ``kind``, as when a cron expression is shown as "Daily".
         """
         if not self.instance.pk or cleaned["kind"] == self.instance.kind:
             return False
@@ -274,13 +286,14 @@ class RepeatForm(PartialModelForm):
         )
 
     def _means_stored_cron(self, text: str) -> bool:
-        # Also compare the rule without AND. Earlier releases stored DAILY's day and weekdays as
-        # alternatives, and posting such a schedule back unchanged must not alter it.
+        # Return whether the cron text has the same times as the stored expression. Also try it
+        # without the AND marker: earlier releases stored the DAILY choice's day of the month and
+        # weekdays as alternatives, and posting such a schedule back unchanged must not alter it.
         spellings = {text, text.replace(AND, "")}
         return any(have_same_times(self.instance.cron, each) for each in spellings)
 
     def _filter_model_errors(self, by_field: dict[str, list[ValidationError]]) -> None:
-        """Move the errors of model fields that the selected choice does not display."""
+        """Move errors on timing fields that are hidden for the selected choice to a visible one."""
         names = controls.controls_of(self.data)
         hidden = [name for name in by_field if name in _COLUMNS and name not in names]
         errors = [error for name in hidden for error in by_field.pop(name)]
@@ -293,7 +306,7 @@ class RepeatForm(PartialModelForm):
 
 
 def _comparable(value: Any) -> Any:
-    """Return a cleaned or an initial value in a form that is common to both."""
+    """Normalize a cleaned or an initial form value, so that the two can be compared."""
     if isinstance(value, datetime):
         return value.replace(tzinfo=None)
     return sorted(value) if isinstance(value, list) else getattr(value, "pk", value)

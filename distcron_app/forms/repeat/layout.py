@@ -11,8 +11,9 @@ from typing import Any
 
 from distcron_app.forms.repeat import controls
 
-# The controls that later releases added. A page without any of them has only the controls of DAILY
-# and CALENDAR, often in shared rows.
+# The controls that came with the Daily, Weekly, Monthly and Yearly choices. A project's page that
+# has none of them was written for the older DAILY and CALENDAR choices, whose controls it often
+# puts in shared rows.
 _RECENT = ("days_frequency", "weeks_frequency", "months_frequency", "plain_on", "plain_months")
 _UNITS = (controls.DAYS, controls.WEEKS, controls.MONTHS)
 _OPTIONAL = {
@@ -26,7 +27,10 @@ _NEUTRAL: tuple[Any, ...] = (None, [], controls.ALWAYS, controls.EACH, controls.
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Layout:
-    """The names of a page's inputs, or None if it has all of them."""
+    """The set of fields that a schedule page shows, which a project's admin may restrict.
+
+    ``inputs`` has their names, or is None if the page has all of them.
+    """
 
     inputs: frozenset[str] | None = None
 
@@ -34,13 +38,16 @@ class Layout:
         return self.inputs is None or name in self.inputs
 
     def can_save(self, values: Mapping[str, Any]) -> bool:
-        """Return whether the page has the selected choice's controls and model fields."""
+        """Return whether the page has all fields needed to save the choice in ``values``."""
         optional = {*controls.CHOICES, "plain_also_at", *_OPTIONAL.get(values["kind"], ())}
         needed = {"kind", *controls.controls_of(values), *_derived_fields(values)} - optional
         return all(name in self for name in needed)
 
     def lists(self, kind: str) -> bool:
-        """Return whether the page offers this choice for every schedule."""
+        """Return whether the page lists the "Repeats" choice ``kind``.
+
+        An unlisted choice appears only for a schedule that already has it selected.
+        """
         if not self.can_save({"kind": kind}):
             return False
         if kind in (controls.DAILY, controls.CALENDAR):
@@ -48,7 +55,10 @@ class Layout:
         return self._is_recent or kind not in _UNITS
 
     def fit(self, values: Mapping[str, Any]) -> dict[str, Any]:
-        """Return these control values, adapted to the page, or {} if it cannot show them all."""
+        """Adapt "Repeats" control values to this page, or return {} if it cannot show them all.
+
+        On a page with only the older controls, days, weeks and months become the DAILY choice.
+        """
         if not values:
             return {}
         kind, names = values["kind"], controls.controls_of(values)

@@ -14,11 +14,14 @@ from distcron_app.timetable.repeats import LAST, WEEK, Repeat, read_repeat
 
 _HOUR, _DAY = 60, 1440  # in minutes
 _SHORTEST_MONTH, _LONGEST_MONTH = 28, 31
-_LAST_WEEK = 4  # Every month has at least four of each weekday.
+_LAST_WEEK = 4  # The highest "nth weekday" that the controls offer. Not every month has a fifth.
 
 
 def stored_controls(schedule: Schedule) -> dict[str, Any]:
-    """Return the simplest control values for a stored schedule, or {} to use its own fields."""
+    """Return the simplest "Repeats" control values that express a stored schedule.
+
+    Return {} if there are none, so that the form shows the model's fields as they are stored.
+    """
     if schedule.kind == controls.CALENDAR:
         return _cycle(schedule)
     repeat = read_repeat(schedule.cron) if schedule.kind == controls.CRON else None
@@ -30,7 +33,10 @@ def stored_controls(schedule: Schedule) -> dict[str, Any]:
 
 
 def repeat_controls(repeat: Repeat, working_day: str = "") -> dict[str, Any]:
-    """Return the control values for a rule, or {} if it needs a cron expression."""
+    """Return the control values for a parsed cron rule, or {} if they cannot express it.
+
+    ``working_day`` is the result of ``working_day_of()``.
+    """
     if repeat.until is not None:
         return _period(repeat)
     at = {"plain_at": repeat.at, "plain_also_at": list(repeat.also_at)}
@@ -47,7 +53,9 @@ def repeat_controls(repeat: Repeat, working_day: str = "") -> dict[str, Any]:
 
 def _period(repeat: Repeat) -> dict[str, Any]:
     if repeat.length == repeat.step > _HOUR and repeat.step % _HOUR:
-        return {}  # Do not show just two times as an interval, because any pair would qualify.
+        # Do not show a rule with just two times of day as an interval, unless they are whole hours
+        # or at most an hour apart. Any two times could be described as an interval.
+        return {}
     return {
         "kind": controls.INTERVAL,
         "interval_frequency": controls.PERIOD,
@@ -108,7 +116,7 @@ def _cycle(schedule: Schedule) -> dict[str, Any]:
 
 
 def _as_repeat(every: int, unit: str, first: date, at: time) -> Repeat | None:
-    """Return a cron-like rule with the same times from ``first`` on, or None.
+    """Express "every N days, weeks or months from ``first``" as a cron-like rule, or None.
 
     There is no such rule if the periods must be counted from ``first``, as for every two weeks.
     """

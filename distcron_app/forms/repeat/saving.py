@@ -32,9 +32,10 @@ _MISSING = {
 
 
 def to_columns(values: Mapping[str, Any]) -> dict[str, Any]:
-    """Convert the controls to model values, omitting fields whose cleaned value needs no change.
+    """Return the model values that the "Repeats" controls in ``values`` stand for.
 
-    Raise ValidationError, by control, if the combination is incomplete or cannot be stored.
+    Fields that the form already has the right value for are omitted. Raise ValidationError, keyed
+    by control name, if the combination is incomplete or cannot be stored.
     """
     kind, frequency = values["kind"], controls.frequency_of(values)
     if kind in (controls.ONCE, controls.CRON, controls.MANUAL, controls.CALENDAR):

@@ -16,7 +16,8 @@ from distcron_app.models import Calendar, Schedule
 from distcron_app.models.zones import zone_or_default
 from distcron_app.timetable.repeats import LAST, Repeat
 
-# The day of the month, and the direction in which a calendar moves it.
+# For each working-day choice: the day of the month to store, and the calendar action that moves the
+# run off an excluded day.
 WORKING_DAYS = {
     FIRST_WORKING_DAY: (1, Schedule.Excluded.NEXT.value),
     LAST_WORKING_DAY: (LAST, Schedule.Excluded.PREVIOUS.value),
@@ -25,7 +26,11 @@ _WEEKEND = {6, 7}
 
 
 def calendar_problem(calendar: Calendar, timezone: str, *clocks: time) -> str:
-    """Return why the calendar would move the run to another day than the working day, or ""."""
+    """Return why the calendar cannot determine working days for a schedule, or "".
+
+    It may exclude no weekdays, or a run at one of the times of day in ``clocks`` may fall on
+    another date in the calendar's time zone than in ``timezone``.
+    """
     if not _days_off(calendar):
         message = _(
             "The calendar “%(name)s” excludes no weekdays, so a run could fall on a weekend. "
@@ -39,7 +44,10 @@ def calendar_problem(calendar: Calendar, timezone: str, *clocks: time) -> str:
 
 
 def working_day_of(repeat: Repeat, schedule: Schedule) -> str:
-    """Return the working day that the schedule's rule and calendar amount to, or ""."""
+    """Return the working-day choice (first or last) that matches the schedule, or "".
+
+    ``repeat`` is the schedule's parsed cron rule.
+    """
     for choice, (day, action) in WORKING_DAYS.items():
         if repeat.days != (day,):
             continue

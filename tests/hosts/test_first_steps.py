@@ -122,7 +122,7 @@ def use_the_admin(page, steps):
     page.get_by_role("link", name=dashboard, exact=True).first.click()
     page.get_by_role("link", name=runs, exact=True).first.click()
     first_run = page.get_by_role("row").filter(has_text="succeeded").first
-    first_run.get_by_role("link").filter(has=page.locator("time")).first.click()
+    first_run.get_by_role("link").first.click()
     expect(page.get_by_text("Sending 100 invoices")).to_be_visible()
 
 

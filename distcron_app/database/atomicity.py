@@ -10,7 +10,10 @@ from distcron_app.db import connection, db_alias, is_separate
 
 
 def setting_problem() -> str:
-    """Return why the settings prevent distcron's own transactions, or "". Runs no query."""
+    """Return why routers or AUTOCOMMIT keep distcron from writing atomically, or "".
+
+    This runs no query.
+    """
     own, models = db_alias(), list(apps.get_app_config("distcron").get_models())
     # Check the project's proxies of these models too. They use the same tables, but have another
     # app label, so a router may send them elsewhere.

@@ -50,12 +50,12 @@ def batches(items: Iterable[T], size: Callable[[T], int] = lambda item: 0) -> It
 
 
 def id_list(ids: Iterable[int]) -> str:
-    """Return integers as SQL for an IN clause. Unlike variables, their number is not limited."""
+    """Return integers as literal SQL for an IN clause, which avoids the limit on parameters."""
     return ",".join([f"{pk:d}" for pk in ids])
 
 
 def inline_ids(ids: Collection[int]) -> RawSQL | tuple[()]:
-    """Return a value for an ``in`` lookup that the ORM does not convert item by item."""
+    """Return the ids as raw SQL for an ``in`` lookup, so the ORM need not convert each one."""
     return RawSQL(id_list(ids), ()) if ids else ()  # noqa: S611 - integers only
 
 
@@ -158,7 +158,10 @@ def update_rows(model: type[Model], names: Sequence[str], rows: Mapping[int, Row
 
 
 def update_instances(instances: Sequence[Model], names: Sequence[str]) -> None:
-    """Save the named attributes, which are not expressions, of locked instances of one model."""
+    """Save the named fields of instances of one model, whose rows the caller has locked.
+
+    The values must not be expressions.
+    """
     if instances:
         rows = {each.pk: [getattr(each, name) for name in names] for each in instances}
         update_rows(type(instances[0]), names, rows)
@@ -186,7 +189,7 @@ def _prepare(model: type[Model], names: Sequence[str], rows: Iterable[Row]) -> I
 
 
 def _prepare_column(field: Any, values: Sequence[Any]) -> list[Any]:
-    """Return the database values, converting an object that rows share only once."""
+    """Convert a column's values for the database. An object that rows share is converted once."""
     # Resolve the connection once, because each use of the proxy is a thread-local lookup.
     database = connections[db_alias()]
     distinct = {id(value): value for value in values}

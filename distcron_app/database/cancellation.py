@@ -52,7 +52,7 @@ class StatementCanceller:
 
     def _cancel_all(self) -> None:
         for connection in list(self._connections):
-            # The job must be stopped even if the server cannot be reached.
+            # Ignore errors, because the job must be stopped even if the server cannot be reached.
             with contextlib.suppress(Exception):
                 _cancel(connection)
 

@@ -64,9 +64,10 @@ class Compiled(Generic[Q]):
     def rows(
         self, limit: int | None = None, *, unlocked: Sequence[type[Model]] = (), **values: Any
     ) -> list[tuple[Any, ...]]:
-        """Return the rows of an unsliced ``values_list`` queryset. ``values`` fill placeholders.
+        """Execute the query, which must be an unsliced ``values_list``, and return its rows.
 
-        Locked rows of the models in ``unlocked`` are left out. They must not be outer-joined.
+        ``values`` fill the placeholders by name. ``unlocked`` adds SKIP LOCKED for those models, so
+        their locked rows are left out. Those models must not be outer-joined.
         """
         if self._statement is None or limit == 0:
             return []
@@ -160,7 +161,10 @@ class ExistsBatch:
             _current_batch.reset(token)
 
     def read_clock(self) -> datetime:
-        """Send the batch now, and return the database's time from the same statement."""
+        """Run the batched ``exists()`` queries now, and return the database's time.
+
+        Both are read in one statement.
+        """
         queries = [query for query in self._regular if query._is_combinable]
         clock = NOW_SQL[connections[db_alias()].vendor].replace("%", "%%")
         now, *answers = _select([(f"({clock})", ()), *(q._column("EXISTS ({})") for q in queries)])

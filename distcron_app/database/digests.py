@@ -12,8 +12,8 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.models import Aggregate, Field, Func
 from django.db.models.sql.compiler import SQLCompiler
 
-# These avoid MD5, which is unavailable under FIPS and in recent versions of MySQL. Django provides
-# the SHA256 function on SQLite.
+# The hash function for each database. None is MD5, which is unavailable under FIPS and in recent
+# versions of MySQL. Django provides the SHA256 function on SQLite.
 _TEMPLATES = {
     "postgresql": "hash_record_extended(ROW(%(expressions)s), 0)",
     "mysql": "CRC32(JSON_ARRAY(%(expressions)s))",
@@ -36,7 +36,7 @@ class Digest(Func):
 
 
 class CombinedDigest(Aggregate):
-    """One value for the digests of a group of rows."""
+    """An aggregate that combines the ``Digest`` values of a group of rows into one value."""
 
     function = "SUM"
     output_field: Any = Field()

@@ -21,12 +21,12 @@ from django.utils.translation import gettext as _
 from distcron_app.database.sqlite import options_advice
 from distcron_app.db import database_option, db_alias
 
-# SQLSTATE prefixes: connection, authentication, unknown database, too many connections,
-# shutdown, session ended by a timeout.
+# The SQLSTATE prefixes of an outage: connection, authentication, unknown database, too many
+# connections, shutdown, and session ended by a timeout.
 _POSTGRESQL_OUTAGE = ("08", "28", "3D", "53300", "57P", "25P03", "25P04")
 # Serialization failure, deadlock, lock timeout, statement timeout.
 _POSTGRESQL_CONTENTION = ("40001", "40P01", "55P03", "57014")
-_POSTGRESQL_UNDEFINED = ("42P01", "42703")  # table, column
+_POSTGRESQL_UNDEFINED = ("42P01", "42703")  # undefined table, undefined column
 _POSTGRESQL_READ_ONLY = "25006"
 # Read-only, out of disk space or memory (class 53), and I/O errors (class 58).
 _POSTGRESQL_UNWRITABLE = (_POSTGRESQL_READ_ONLY, "53", "58")
@@ -43,7 +43,7 @@ _MYSQL_OUTAGE = {
 }
 # Lock timeout, deadlock, statement timeout (MariaDB, MySQL), NOWAIT.
 _MYSQL_CONTENTION = {1205, 1213, 1969, 3024, 3572}
-_MYSQL_UNDEFINED = {1146, 1054}  # table, column
+_MYSQL_UNDEFINED = {1146, 1054}  # undefined table, undefined column
 _MYSQL_READ_ONLY = {1036, 1290, 1792, 1836}
 _MYSQL_UNWRITABLE = {
     *_MYSQL_READ_ONLY,
@@ -72,7 +72,7 @@ def is_outage(error: BaseException) -> bool:
 
 
 def is_read_only(error: BaseException) -> bool:
-    """Return True if a server refused a write as a standby or a former primary does."""
+    """Return True if a write failed because the server is read-only, such as a standby."""
     return sqlstate(error) == _POSTGRESQL_READ_ONLY or _mysql_code(error) in _MYSQL_READ_ONLY
 
 

@@ -30,7 +30,11 @@ _LARGE = 1e16
 
 
 def pack(value: Any, *, rounds_floats: bool = False, as_text: bool = False) -> Any:
-    """Return what to store for ``value``. With ``as_text`` it is always wrapped, in ASCII."""
+    """Return ``value``, or its JSON text in a wrapper object if a database might alter it.
+
+    ``rounds_floats`` says that the database rounds floats, so any float needs the wrapper. With
+    ``as_text``, the value is always wrapped, in ASCII.
+    """
     is_plain = not as_text and _survives(value, 0, rounds_floats)
     return value if is_plain else {_WRAPPER: json.dumps(value)}
 

@@ -10,7 +10,7 @@ from django.db.models.sql.compiler import SQLCompiler
 
 
 class ExactText(models.Func):
-    """A value that is equal for two strings only if Python considers them equal.
+    """Wraps a text expression so that it compares exactly, as strings do in Python.
 
     The default collations of MySQL and MariaDB ignore case and accents.
     """

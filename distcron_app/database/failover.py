@@ -38,7 +38,10 @@ _READ_ONLY_SECONDS = 2.0
 
 
 class Primary(NamedTuple):
-    """The number of times that the primary has changed, and its identity, if known."""
+    """The primary database server, as this process knows it.
+
+    ``generation`` counts the changes of primary, and ``server`` is its identity, or "" if unknown.
+    """
 
     generation: int = 0
     server: str = ""
@@ -64,7 +67,7 @@ def current_primary() -> Primary:
 
 
 def is_outdated(generation: int) -> bool:
-    """Return whether a connection that was opened in this generation must be replaced."""
+    """Return whether the primary has changed since a connection was opened in ``generation``."""
     return generation != _primary.generation
 
 
@@ -105,9 +108,10 @@ def is_demoted(connection: Any, driver: Any) -> bool:
 
 
 def follow_primary() -> None:
-    """Prepare this thread's connection for the scheduler's work. Raise DatabaseError.
+    """Reconnect this thread if its connection is outdated, and detect a change of primary.
 
-    This takes one query on a new connection, and otherwise none.
+    A change makes the process's other connections outdated. This takes one query on a new
+    connection, and otherwise none. Raise DatabaseError if that fails.
     """
     global _last_seen
     connection: Any = connections[db_alias()]
@@ -161,7 +165,10 @@ def retire_connections(server: str = "") -> None:
 
 @contextlib.contextmanager
 def tied_to(server: str) -> Iterator[None]:
-    """Break this thread's connection if another server becomes the primary meanwhile."""
+    """Break this thread's connection if a server other than ``server`` becomes the primary.
+
+    This applies only during the block, and only on PostgreSQL.
+    """
     connection = connections[db_alias()]
     _sessions[connection] = _Session(connection.connection, server)
     try:

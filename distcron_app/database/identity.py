@@ -9,8 +9,8 @@ from django.db import DatabaseError
 from distcron_app.database.error_kinds import is_rejection
 from distcron_app.db import connection
 
-# Identify a server by its start time. A copy has the same data, and a server on a copied disk even
-# has the same server id.
+# Identify a server by its start time, because nothing stored tells it from a copy. A copy has the
+# same data, and a server on a copied disk even has the same server id.
 SERVER_SQL = {
     "postgresql": "extract(epoch FROM pg_postmaster_start_time())::text",
     # The high bits of UUID_SHORT() are the server's id and start time.
@@ -25,7 +25,7 @@ READ_ONLY_SQL = {
 
 
 def primary_identity() -> str:
-    """Return the value of ``SERVER_SQL``, or "" if the session is read-only. Not for SQLite."""
+    """Return the connected server's identity, or "" if it is read-only. Not for SQLite."""
     vendor = connection.vendor
     with connection.cursor() as cursor:
         try:
@@ -39,7 +39,7 @@ def primary_identity() -> str:
 
 
 def database_identity() -> list[str]:
-    """Return values that all clients of the database share until its server restarts."""
+    """Return values that identify the database: the same for all clients until it restarts."""
     with connection.cursor() as cursor:
         if (vendor := connection.vendor) in SERVER_SQL:
             cursor.execute(f"SELECT {_DATABASE_SQL[vendor]}, {SERVER_SQL[vendor]}")

@@ -18,7 +18,7 @@ from distcron_app.db import connection, db_alias
 
 
 class Update(NamedTuple):
-    """An edited instance, its locked row as it is ``stored``, and the fields to save."""
+    """An edited ``instance``, the ``stored`` copy of its locked row, and the fields to save."""
 
     instance: Model
     stored: Model

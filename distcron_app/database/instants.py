@@ -98,14 +98,15 @@ class DatabaseNow(models.Expression):
 
 
 class Microseconds(models.Func):
-    """Microseconds since the epoch, which are much faster to fetch than datetimes."""
+    """Converts a datetime to microseconds since the epoch, which are much faster to fetch."""
 
     output_field = models.BigIntegerField()
 
     def as_postgresql(
         self, compiler: SQLCompiler, connection: BaseDatabaseWrapper, **options: Any
     ) -> Any:
-        # A float is exact to the microsecond until 2106, and to the second after that.
+        # DATE_PART returns a float, which is exact to the microsecond until 2106, and to the second
+        # after that.
         template = "(DATE_PART('epoch', %(expressions)s) * 1000000)::bigint"
         return super().as_sql(compiler, connection, template=template, **options)
 

@@ -70,7 +70,7 @@ def _limit_options(connection: Any) -> None:
 
 
 def prepare_session(*, connection: Any, **_: Any) -> None:
-    """Apply the node's settings to a new connection."""
+    """Set the node's timeouts and other session settings on a new connection."""
     if connection.alias not in _limited_aliases():
         return
     if connection.vendor == "mysql":

@@ -29,10 +29,11 @@ T = TypeVar("T")
 _PAUSE_SECONDS = 3.0
 _ATTEMPTS_PER_MESSAGE = 10
 _POSTGRESQL_SETTINGS = {
-    # Shorter than a node's own lock timeout, so that its queries are delayed but do not fail.
+    # Keep this shorter than a node's own lock timeout, so that the node's queries are delayed but
+    # do not fail.
     "lock_timeout": "500ms",
-    # The pauses between retries happen inside Django's transaction, and the server must not end the
-    # session for that.
+    # Disable this timeout. The pauses between retries happen inside Django's transaction, and the
+    # server would end the session as idle.
     "idle_in_transaction_session_timeout": "0",
 }
 _MYSQL_SETTINGS = {"lock_wait_timeout": 1}  # the lowest value that MySQL accepts
@@ -53,7 +54,10 @@ WHERE trx_mysql_thread_id <> 0 ORDER BY trx_started LIMIT 5
 
 
 class YieldingMigration(migrations.Migration):
-    """Waits only briefly for a table lock, and retries until it gets it. It must be atomic."""
+    """A migration that waits only briefly for a table lock, and retries until it gets it.
+
+    The migration must be atomic.
+    """
 
     def apply(
         self,

@@ -25,7 +25,10 @@ def migration_advice() -> str:
 
 
 def render_or_advise(render: Callable[[], str]) -> str:
-    """Render a part of the project's own page, which a pending migration must not break."""
+    """Return ``render()``, or advice to run ``migrate`` if a missing migration makes it fail.
+
+    This is for content in the project's own pages, which a pending migration must not break.
+    """
     return attempt(render, migration_advice) if is_pending() else render()
 
 

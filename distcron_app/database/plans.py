@@ -36,13 +36,13 @@ class ByIndex(Subquery):
 
 
 class Derived(ByIndex):
-    """A sliced or combined queryset for an ``in`` lookup, as the derived table MySQL needs."""
+    """Wraps a sliced or combined queryset in a derived table, which MySQL needs for ``in``."""
 
     template = "(SELECT * FROM (%(subquery)s) derived)"
 
 
 class UnionOfSlices(Func):
-    """Several slices for an ``in`` lookup. On SQLite, ``union()`` refuses slices."""
+    """The union of sliced querysets, for an ``in`` lookup. SQLite's ``union()`` refuses slices."""
 
     template = "(SELECT * FROM (SELECT * FROM %(expressions)s slice) derived)"
     arg_joiner = " slice UNION ALL SELECT * FROM "
@@ -65,7 +65,7 @@ class SortedExact(Exact):
 
 
 class IndexCondition(In):
-    """The condition of a partial index, given as a column and constants in the index's order.
+    """An ``in`` lookup that matches a partial index. List the constants in the index's order.
 
     SQLite uses a partial index only if the query has the same literals, so the constants are
     inlined. The condition is also marked as likely: SQLite has no statistics by default, and would

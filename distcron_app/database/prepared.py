@@ -33,7 +33,10 @@ _calls: weakref.WeakKeyDictionary[Any, dict[str, str]] = weakref.WeakKeyDictiona
 
 
 def execute_prepared(cursor: Any, sql: str, params: Params) -> None:
-    """Like ``cursor.execute()``, for a statement that finds each of its rows by an index."""
+    """Like ``cursor.execute()``, but use a prepared statement on PostgreSQL if that is safe.
+
+    The statement must find each of its rows by an index, because sequential scans are disabled.
+    """
     if not _may_prepare(cursor.db):
         cursor.execute(sql, params)
         return

@@ -18,7 +18,7 @@ def exclude_from_query_caches(label: str) -> None:
         excluded = getattr(settings, "CACHALOT_UNCACHABLE_APPS", ())
         overrides["CACHALOT_UNCACHABLE_APPS"] = {*excluded, label}
     if "cacheops" in installed:
-        # Exclude the migration records too. Nodes and probes read them, and cacheops cannot
+        # Exclude the migration records too. Nodes and health probes read them, and cacheops cannot
         # unpickle them.
         profiles = getattr(settings, "CACHEOPS", {})
         overrides["CACHEOPS"] = {**profiles, f"{label}.*": None, "migrations.*": None}

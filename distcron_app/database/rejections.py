@@ -22,10 +22,11 @@ _CAUSE_LENGTH = 200
 def write_apart(
     items: Sequence[T], write: Callable[[Sequence[T]], object], settle: Settle[T] | None = None
 ) -> list[T]:
-    """Call ``write`` with all items, or in ever smaller parts if the database rejects one.
+    """Write ``items`` with ``write``, halving the batch as long as the database rejects it.
 
-    An item that is rejected on its own is passed to ``settle``. Return the items that could not be
-    settled either. Both functions must write atomically. Outages and contention are raised.
+    An item that is rejected on its own is passed to the fallback ``settle``. Return the items that
+    neither function could write. Both functions must write atomically. Outages and contention are
+    raised.
     """
     cause = rejection(lambda: write(items))
     if not cause:
@@ -50,7 +51,7 @@ def rejection(write: Callable[[], object]) -> str:
 
 
 def cause_of(error: Exception) -> str:
-    """Return the first line of the error in ASCII. Later lines may hold the values of the row."""
+    """Return the error's first line in ASCII, without later lines that may hold row values."""
     return escaped(str(error).strip().partition("\n")[0] or repr(error))[:_CAUSE_LENGTH]
 
 

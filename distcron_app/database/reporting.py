@@ -8,7 +8,10 @@ from distcron_app.database.error_kinds import is_contention, is_outage
 
 
 def log_failure(logger: logging.Logger, outage_event: str, error: BaseException) -> None:
-    """Log ``outage_event`` for an outage, and an error with its traceback for rejected SQL."""
+    """Log a warning for an outage or contention, and a traceback for any other error.
+
+    ``outage_event`` is the event name in the warning about an outage.
+    """
     if is_outage(error):
         logger.warning("%s error=%s", outage_event, error)
     elif is_contention(error):

@@ -1,4 +1,4 @@
-"""Work around rows that other transactions have locked."""
+"""Find or skip the rows that other transactions have locked, instead of waiting for them."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def first_unlocked(rows: QuerySet[Any], limit: int) -> list[Any]:
 
 
 def first_unlocked_of(model: type[Model], ids: Iterable[int], limit: int) -> list[int]:
-    """Like ``first_unlocked``, for any number of ids. The lowest go first."""
+    """Return up to ``limit`` of the lowest ``ids`` whose rows no other transaction has locked."""
     found: list[int] = []
     for batch in batches(sorted(ids)):
         rows = model._default_manager.filter(pk__in=inline_ids(batch)).order_by("pk")
@@ -67,7 +67,10 @@ def skip_locked_sql(*models: type[Model]) -> str:
 
 
 def lock_numbers(model: type[Model], ids: Collection[int]) -> None:
-    """Lock rows of a table that has only ids, and create the missing ones. SQLite needs no lock."""
+    """Lock the rows with these ids in a table that has no other column, creating missing ones.
+
+    Do nothing on SQLite, which has only one writer at a time.
+    """
     if ids and connection.vendor != "sqlite":
         # Insert and lock in one upsert. On MySQL, a separate insert that fails leaves a shared
         # lock, and upgrading that lock can deadlock.

@@ -67,7 +67,7 @@ def missing_options(database: Mapping[str, Any]) -> list[str]:
 
 
 def options_advice() -> str:
-    """Return a sentence with the options that prevent "database is locked", or "" if set."""
+    """Return advice on the SQLite options that prevent "database is locked", or "" if set."""
     settings = [
         f"DATABASES[{alias!r}]['OPTIONS']"
         for alias, database in connections.settings.items()
@@ -125,15 +125,16 @@ class _JobReserver(WriteReserver):
             has_lock = not holder.has_outlasted_a_wait and _wait_for_lock(connection, 1)
             holder.has_outlasted_a_wait = not has_lock
         else:
-            # Unless the project has set a timeout, wait longer than the default. After giving up,
-            # this transaction would start to read, which keeps the holder from committing.
+            # Unless the project has set a timeout, wait longer than the default. If this
+            # transaction gave up, it would start to read, and a reader keeps the holder from
+            # committing.
             has_timeout = "timeout" in connection.settings_dict["OPTIONS"]
             has_lock = _wait_for_lock(connection, 1 if has_timeout else _JOB_WAITS)
         if has_lock:
             _holders[connection.alias] = _Holder(run_id, connection)
 
     def _begins(self, sql: str, connection: Any) -> bool:
-        # Anything else is not a BEGIN, or is one with the project's own transaction mode.
+        # Match only a plain BEGIN. A longer one means that the project has set a transaction mode.
         if sql != "BEGIN":
             return False
         if connection.alias not in _uses_wal:
@@ -152,7 +153,10 @@ def _wait_for_lock(connection: Any, times: int) -> bool:
 
 
 def reserve_writes_in_worker(current_run: CurrentRun) -> None:
-    """Take the write lock early in all threads. Only for a process that runs nothing but jobs."""
+    """Make the jobs' SQLite transactions take the write lock before their first statement.
+
+    This affects all threads, so use it only in a process that runs nothing but jobs.
+    """
 
     def add_reserver(*, connection: Any, **_kwargs: Any) -> None:
         has_one = any(isinstance(each, _JobReserver) for each in connection.execute_wrappers)
@@ -168,7 +172,10 @@ def reserve_writes_in_worker(current_run: CurrentRun) -> None:
 
 @contextlib.contextmanager
 def reserving_in_job(run_id: int) -> Iterator[None]:
-    """Take the write lock early in this thread only, for a process that also runs other code."""
+    """Like ``reserve_writes_in_worker()``, but only for this thread during the block.
+
+    Use it in a process that also runs other code.
+    """
     with contextlib.ExitStack() as stack:
         for alias in _aliases():
             _wrap(stack, connections[alias], _JobReserver(lambda: run_id))
@@ -177,9 +184,10 @@ def reserving_in_job(run_id: int) -> Iterator[None]:
 
 @contextlib.contextmanager
 def reserving_writes() -> Iterator[None]:
-    """Take the write lock early in transactions that are known to write.
+    """Make the block's SQLite transactions take the write lock before their first statement.
 
-    This includes a transaction that has already begun but has not made a query yet.
+    Use it for code that is known to write. It also covers a transaction that has already begun but
+    has not made a query yet.
     """
     with contextlib.ExitStack() as stack:
         for alias in _aliases():

@@ -1,10 +1,10 @@
 """Keep the users of a django-tenants tenant apart from the scheduler in the public schema.
 
-A tenant's search path falls back to the public schema. If the tenant has a users table but not the
-app's, a user's ID then means two people. The tables decide rather than the settings, because adding
-an app to ``TENANT_APPS`` does not create its tables in existing schemas.
-
-django-tenants is never imported. Outside a tenant's schema, nothing here makes a query.
+A tenant's search path falls back to the public schema. If the tenant has its own users table but
+not distcron's tables, the same user ID means different people in the two schemas. The checks look
+at the tables rather than the settings, because adding an app to ``TENANT_APPS`` does not create its
+tables in existing schemas. django-tenants is never imported. Outside a tenant's schema, nothing
+here makes a query.
 """
 
 from __future__ import annotations
@@ -38,12 +38,15 @@ def has_tenant_users() -> bool:
 
 
 def has_tenant_permissions() -> bool:
-    """Return whether a tenant grants the current permissions, while the scheduler is shared."""
+    """Return whether the active tenant has its own users or groups, but shares the scheduler.
+
+    The current user's permissions then come from the tenant, not from the public schema.
+    """
     return _hides_shared(settings.AUTH_USER_MODEL, "auth.Group")
 
 
 def refuse_tenant_user() -> None:
-    """Raise PermissionDenied if no user may use the scheduler in the active schema."""
+    """Raise PermissionDenied in a tenant that has its own permissions but a shared scheduler."""
     if has_tenant_permissions():
         raise PermissionDenied(
             _("A tenant's users cannot use the shared scheduler. Use a user of the public schema.")
@@ -51,7 +54,7 @@ def refuse_tenant_user() -> None:
 
 
 def _hides_shared(*labels: str) -> bool:
-    """Return whether the active tenant has a table for any of these models, but not the app's."""
+    """Return whether the active tenant has a table for any of ``labels``, but shares distcron's."""
     schema = getattr(connection, "schema_name", None)
     if schema in (None, getattr(settings, "PUBLIC_SCHEMA_NAME", "public")):
         return False

@@ -114,7 +114,8 @@ def management_command(command: str, args: list[str] | None = None) -> None:
         args: Command-line arguments, one per item, such as "--verbosity=2".
     """
     _check_management_command(command)
-    # This imports the command, so it must come before watch_new_imports().
+    # reads_command_line() imports the command. It must come before watch_new_imports(), which hooks
+    # into the logging libraries that the command has imported.
     has_own_parsing = reads_command_line(command)
     log_libraries.watch_new_imports()
     if has_own_parsing and run_command_line(command, args or []):
@@ -217,7 +218,11 @@ class _Program:
         self.finish()
 
     def finish_after_exit(self, clock: Clock) -> int:
-        """Like ``finish``, but let background processes detach, and note those that are killed."""
+        """Finish a program that has exited by itself, and return its exit code.
+
+        After a successful exit, its background processes get ``DETACH_SECONDS`` to leave the
+        process group. Any that remain are killed, and the run's output says so.
+        """
         if self._code is not None:  # stop() has already finished the program
             return self._code
         status = self._process.wait()

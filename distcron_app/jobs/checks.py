@@ -13,14 +13,20 @@ _tolerated: ContextVar[bool] = ContextVar("_tolerated", default=False)
 
 
 def definition_problem(text: str, **kwargs: Any) -> CheckMessage:
-    """Return an error, or a warning inside ``definitions_tolerated()``."""
+    """Return the system check message for an invalid schedule that is defined in code.
+
+    It is an error, or a warning inside ``definitions_tolerated()``.
+    """
     message_class = Warning if _tolerated.get() else Error
     return message_class(text, **kwargs)
 
 
 @contextmanager
 def definitions_tolerated() -> Iterator[None]:
-    """Report invalid definitions as warnings, so that a node starts and runs the others."""
+    """Make the system checks in the block report invalid schedule definitions as warnings.
+
+    A node can then start despite them, and run the valid schedules.
+    """
     token = _tolerated.set(True)
     try:
         yield

@@ -81,8 +81,8 @@ def key_problem(template: str, job: registry.Job, arguments: Mapping[str, Any]) 
     extra = [name for name in arguments if name not in known] if job.accepts_extra else []
 
     def is_secret(name: str) -> bool:
-        # This test is narrower than the one for masking, because stored templates such as {cookie}
-        # must stay valid.
+        # has_secret_word() matches fewer names than the test used for masking does. That keeps
+        # stored templates such as {cookie} valid.
         return job.declared_secrets.get(name, has_secret_word(name))
 
     allowed = [name for name in (*known, *extra) if not is_secret(name)]

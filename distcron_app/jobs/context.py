@@ -77,7 +77,8 @@ class _SharedState:
     read_output: Callable[[], str] = staticmethod(str)
     count_output: Callable[[], int] = staticmethod(int)
     interrupt: Callable[[], object] | None = None
-    # None until it has been read. The value is wrapped in a tuple, because it can be None too.
+    # The cached ``last_success_at``, or None until it has been read. The value is wrapped in a
+    # tuple, because it can be None too.
     last_success: tuple[datetime | None] | None = None
 
     def __init__(self) -> None:
@@ -156,8 +157,8 @@ class JobContext:
     find_last_success: Callable[[JobContext], datetime | None] | None = dataclasses.field(
         default=None, repr=False
     )
-    # Used by the jobs that send a task: the time at which the run times out, and whether the run
-    # ends when its transaction commits.
+    # Jobs that send a task to a task queue use these two fields: the time at which the run times
+    # out, and whether the run ends when its transaction commits.
     timeout_at: datetime | None = dataclasses.field(default=None, repr=False)
     is_transactional: bool = dataclasses.field(default=False, repr=False)
     clock: Clock = dataclasses.field(default=_CLOCK, repr=False)
@@ -174,7 +175,7 @@ class JobContext:
 
     @property
     def idempotency_key(self) -> str:
-        """A key for the occurrence that is stable across retries and recoveries.
+        """A key for the scheduled run that stays the same across retries and recoveries.
 
         For a chained run, it identifies the parent's attempt.
         """
@@ -303,7 +304,10 @@ class JobContext:
         return self._shared.count_output()
 
     def attach_output(self, read: Callable[[], str], count: Callable[[], int]) -> None:
-        """Connect the output buffer. The runner calls this before the job starts."""
+        """Set the functions that supply ``output()`` and ``output_bytes``.
+
+        The runner calls this before the job starts.
+        """
         self._shared.read_output, self._shared.count_output = read, count
 
     def _as_json(self, data: Any) -> str:

@@ -86,7 +86,8 @@ class Parameter:
     is_required: bool
     default: object = None
     help: str = ""
-    # Set by @job(secret=..., not_secret=...); None lets the name decide.
+    # True or False if @job(secret=..., not_secret=...) lists the parameter. With None, the
+    # parameter is secret if its name looks like that of a secret.
     declared_secret: bool | None = None
 
     @property
@@ -126,7 +127,10 @@ def to_json(value: object, *, field_values: bool = True) -> Any:
 
 
 def _field_text(value: object) -> object:
-    """Return the text that Django's JSON encoder writes, but with all microseconds."""
+    """Return a UUID, lazy string, time or timedelta as text, and other values unchanged.
+
+    The format is that of Django's JSON encoder, but keeps all microseconds.
+    """
     if isinstance(value, uuid.UUID | Promise):
         return str(value)
     if isinstance(value, datetime.time):

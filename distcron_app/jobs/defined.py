@@ -7,7 +7,7 @@ from distcron_app.jobs.definitions import After, Definition, default_key
 
 
 def all_definitions() -> list[tuple[str, registry.Job, Definition]]:
-    """Return each definition with the key of its schedule, and its job."""
+    """Return (schedule key, job, definition) for each schedule that is defined in code."""
     return [
         (str(definition.columns.get("key") or default_key(job.name)), job, definition)
         for job in registry.all_jobs()

@@ -102,7 +102,7 @@ class Options(ScheduleOptions, total=False):
 
 
 class After(NamedTuple):
-    """The key of the schedule that starts another, and the outcome on which it does."""
+    """The trigger of a chained schedule: its parent's key, and the outcome that starts it."""
 
     parent: str
     outcome: str
@@ -265,8 +265,8 @@ def _dotted_name(error: str | type[BaseException]) -> str:
 
 
 def _environment_name(label: object) -> str:
-    # Turn any other value, such as the None of an unset variable, into text that validation will
-    # reject.
+    # Turn a blank or non-string label, such as the None of an unset variable, into text that
+    # validation will reject.
     return environment_name(label) if isinstance(label, str) and label.strip() else f"<{label!r}>"
 
 

@@ -58,7 +58,7 @@ def needs_process(job_name: str) -> bool:
         if (value := _module_attribute(sys.modules.get(module), name)) is not None
     }
     pending, seen = list(_references(function, is_job=True)), set[int]()
-    for value in pending:  # breadth first: the list grows
+    for value in pending:  # The list grows during the loop, which makes the search breadth-first.
         if id(value) in targets:
             return True
         if id(value) not in seen and len(seen) < _MAX_OBJECTS:
@@ -74,7 +74,7 @@ def _references(value: Any, *, is_job: bool) -> Iterator[object]:
         if "__wrapped__" in vars(value):
             yield from _references(value.__wrapped__, is_job=is_job)
         for cell in value.__closure__ or ():
-            with contextlib.suppress(ValueError):  # an empty cell
+            with contextlib.suppress(ValueError):  # An empty closure cell raises ValueError.
                 yield cell.cell_contents
         if is_job or _is_project_code(value):
             yield from _code_references(value.__code__, value.__globals__)

@@ -120,7 +120,11 @@ def task_observers() -> list[Any]:
 
 
 def awaits_task(middleware: object, attempt: JobAttempt, result: AttemptResult) -> bool:
-    """Return whether the attempt only sent a task, whose outcome this middleware gets later."""
+    """Return whether ``middleware`` will get the run's outcome later, in ``task_finished()``.
+
+    That is so if it defines that hook, and a non-transactional attempt has sent a tracked task to a
+    task queue.
+    """
     sent = SentTask.from_result(result.value)
     is_open = result.state == "succeeded" and not attempt.context.is_transactional
     return is_open and sent is not None and sent.tracked and type(middleware) in task_observers()

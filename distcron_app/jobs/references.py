@@ -14,7 +14,10 @@ JobReference = str | Callable[..., Any] | registry.DjangoTask
 
 
 def find_job(reference: JobReference) -> registry.Job:
-    """Return the job. Raise UnknownJob for a function that has no name or several."""
+    """Return the job for a name, function or Django task.
+
+    Raise UnknownJob if it is not registered, or if a function is registered under several names.
+    """
     if isinstance(reference, str):
         return registry.get(stored_job(reference))
     found = [job for job in registry.all_jobs() if reference == (job.django_task or job.function)]
@@ -27,5 +30,8 @@ def find_job(reference: JobReference) -> registry.Job:
 
 
 def name_to_save(reference: JobReference) -> str:
-    """Return the job's name, keeping a ``manage.py`` line whole. Raise as ``find_job()`` does."""
+    """Return the registered name of a job, or a ``manage.py`` line unchanged.
+
+    Raise UnknownJob as ``find_job()`` does.
+    """
     return str(reference) if is_command(reference) else find_job(reference).name

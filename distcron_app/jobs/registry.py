@@ -305,9 +305,10 @@ def masked_value(arguments: Any, job: str | None = None) -> Any:
 
 
 def restore_secrets(typed: Any, job: str, stored: Any, stored_job: str) -> Any:
-    """Return the arguments ``typed`` for ``job``, with each mask replaced by the stored secret.
+    """Return the submitted arguments ``typed``, with each mask replaced by the stored secret.
 
-    Raise ExposedSecret if a restored secret would no longer be masked. To carry the stored
+    ``stored`` are the saved arguments of ``stored_job``, and ``job`` is the job that will get the
+    result. Raise ExposedSecret if a restored secret would no longer be masked. To carry the stored
     arguments over to another job, pass their masked form as ``typed``.
     """
     if not (isinstance(typed, dict) and isinstance(stored, Mapping)):
@@ -328,7 +329,7 @@ def suggest_for_command(command: str) -> Job | None:
     """Return the job whose name is most like a word of a shell command, or None."""
     short_names = {name.rpartition(".")[2].lower(): name for name in names()}
     words = re.findall(r"\w{3,}", command[:_MAX_COMMAND_LENGTH].lower())
-    # The last words of a command are the most specific.
+    # Search from the end, because the last words of a command are the most specific.
     for word in reversed(words):
         close = difflib.get_close_matches(word[:NAME_LENGTH], short_names, n=1, cutoff=0.8)
         if close:
@@ -497,7 +498,7 @@ def _identity(entry: Job) -> tuple[str, str]:
 
 
 def _name_and_suggestions(name: str) -> tuple[str, tuple[str, ...]]:
-    # A huge name would flood the log and take seconds to compare.
+    # Truncate the name, because a huge one would flood the log and take seconds to compare.
     short = name if len(name) <= NAME_LENGTH else f"{name[:NAME_LENGTH]}…"
     # The name may be a management command without its prefix, so mask any secrets in its options.
     short = masking.masked_data(f"manage.py {short}", {}).removeprefix("manage.py ")

@@ -75,7 +75,7 @@ def read_signature(
         if raw.kind is raw.VAR_KEYWORD:
             accepts_extra = True
         elif raw.kind is raw.VAR_POSITIONAL:
-            continue  # *args always stays empty
+            continue  # Ignore *args, because arguments are passed only by name.
         elif _is_context(raw, hint, position):
             if context_parameter is not None:
                 raise TypeError(
@@ -120,7 +120,8 @@ def _hints(function: Callable[..., object]) -> dict[str, Any]:
 
 
 def _hints_one_by_one(function: Callable[..., object]) -> dict[str, Any]:
-    # A name imported under TYPE_CHECKING must not invalidate the other annotations.
+    # Resolve each annotation separately, so that a name imported under TYPE_CHECKING does not
+    # invalidate the other annotations.
     names = getattr(inspect.unwrap(function), "__globals__", {})
     hints: dict[str, Any] = {}
     for name, annotation in _annotations(function).items():

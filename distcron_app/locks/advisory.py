@@ -25,15 +25,15 @@ _TERMINATE_SECONDS = 2
 
 
 class SessionLocks(abc.ABC, Generic[Key]):
-    """The locks of one namespace. A ``Key`` is the server's identifier for a lock name.
+    """The SQL for one namespace's session locks. A ``Key`` is the server's id for a lock name.
 
-    A key collision only causes unnecessary exclusion. Methods that take a session raise the same
-    errors as ``LockSession.query()``.
+    If two names collide on a key, their holders only wait for each other unnecessarily. Methods
+    that take a session raise the same errors as ``LockSession.query()``.
     """
 
     @abc.abstractmethod
     def key(self, name: str) -> Key:
-        """Return the key of a name."""
+        """Return the server's identifier for a lock name."""
 
     @abc.abstractmethod
     def name(self, key: Key) -> str:
@@ -41,7 +41,7 @@ class SessionLocks(abc.ABC, Generic[Key]):
 
     @abc.abstractmethod
     def prepare(self, session: LockSession) -> None:
-        """Configure a new session to last as long as its client."""
+        """Configure a new session so that it ends when its client dies, but not when it is idle."""
 
     @abc.abstractmethod
     def acquire(self, session: LockSession, keys: Collection[Key]) -> set[Key]:
@@ -65,9 +65,9 @@ class SessionLocks(abc.ABC, Generic[Key]):
 
     @abc.abstractmethod
     def terminate_holder(self, session: LockSession, key: Key) -> bool:
-        """Terminate the session that holds the key, unless it is this one. Return True if so.
+        """Terminate the other session that holds the key, and return whether there was one.
 
-        Raise LockUnavailable if it is still alive after 2 s.
+        Raise LockUnavailable if that session is still alive after 2 s.
         """
 
 
@@ -131,7 +131,11 @@ SELECT pg_terminate_backend(lock.pid, {_TERMINATE_SECONDS * 1000}) {_LOCKS}
 
 
 class _PostgreSQLLocks(SessionLocks[_AdvisoryKey]):
-    """Advisory locks: reversible two-integer keys for schedules, and hashes for other names."""
+    """PostgreSQL advisory locks.
+
+    A schedule's lock uses a two-integer key that contains its id, so the name can be recovered from
+    the key. Other names are hashed.
+    """
 
     def __init__(self, namespace: str) -> None:
         self._namespace = namespace
@@ -160,7 +164,7 @@ class _PostgreSQLLocks(SessionLocks[_AdvisoryKey]):
         ((*_, is_standby),) = session.query(_PREPARE, [self._class_id])
         if is_standby:
             session.close()
-            # A standby does not share locks with its primary.
+            # Refuse a standby, because it does not share locks with its primary.
             raise LockUnavailable(BACKEND, "connected to a standby, not to the primary")
 
     def acquire(self, session: LockSession, keys: Collection[_AdvisoryKey]) -> set[_AdvisoryKey]:
@@ -183,7 +187,8 @@ class _PostgreSQLLocks(SessionLocks[_AdvisoryKey]):
 
     def all_holders(self, session: LockSession) -> dict[_AdvisoryKey, str]:
         locks = self._list_locks(session)
-        # A bigint lock may belong to any application, so list only those of marked sessions.
+        # A bigint lock may belong to any application, so list only those of sessions that hold this
+        # namespace's _NAMESPACE_MARK lock.
         members = {owner for key, owner, _ in locks if key == (True, _NAMESPACE_MARK)}
         return {
             (paired, number): note

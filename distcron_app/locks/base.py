@@ -56,7 +56,10 @@ class LockInfo:
 
     @property
     def is_renewed(self) -> bool:
-        """Return False if the holder has missed a renewal, due every third of the TTL."""
+        """Return whether the holder seems to be renewing the lock.
+
+        Renewals are due every third of the TTL, so one was missed if less than half of it remains.
+        """
         if self.granted_ms is None or self.ttl_ms is None:
             return True
         return self.ttl_ms >= self.granted_ms / 2
@@ -84,7 +87,10 @@ class LockBackend(abc.ABC):
 
     @abc.abstractmethod
     def renew(self, leases: Collection[Lease], ttl_ms: int) -> dict[str, Lease]:
-        """Extend the leases that are still held and return them. A missing name is lost."""
+        """Extend the leases that are still held, and return them by name.
+
+        A lease that is missing from the result is lost.
+        """
 
     @abc.abstractmethod
     def release(self, leases: Collection[Lease]) -> set[str]:
@@ -174,8 +180,8 @@ def run_lock_name(
 ) -> str:
     """Return the name of the lock for a stored run. ``key`` is its concurrency key, or "".
 
-    Runs that may overlap share a lock if they are due in the same millisecond, unless they have a
-    ``run_id``.
+    An exclusive run uses the lock of its key or schedule. Runs that may overlap share a lock if
+    they are due in the same millisecond, unless they have a ``run_id``.
 
     >>> run_lock_name(42, EPOCH + timedelta(seconds=1), "", is_exclusive=False, run_id=7)
     'schedule:42@1000#7'

@@ -16,7 +16,7 @@ from distcron_app.locks.base import Lease, LockBackend, LockInfo
 
 logger = logging.getLogger("distcron.locks")
 
-# One failure may be a restart of Redis; two in a row are an outage.
+# Open the breaker after two failures in a row. A single one may only be a restart of Redis.
 _FAILURES_TO_OPEN = 2
 # A single failure that takes this long opens the breaker too. It has either been retried already,
 # or has cost as much time as two failures.

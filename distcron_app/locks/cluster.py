@@ -23,8 +23,8 @@ class ClusterConnectionFactory(ConnectionFactory):  # type: ignore[misc]
     """The ``CONNECTION_FACTORY`` for an alias whose ``LOCATION`` is a Redis Cluster node.
 
     ``OPTIONS["CLUSTER_NODES"]`` may list fallback nodes as (host, port). The alias's connection
-    limits apply. Nothing is retried, because locks retry by token. Shards that hold no lock keys
-    may be down.
+    limits apply. The client retries nothing, because the lock backend retries safely by owner
+    token. Shards that hold no lock keys may be down.
     """
 
     @property

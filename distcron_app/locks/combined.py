@@ -12,8 +12,9 @@ from distcron_app.locks.base import Lease, LockBackend, LockInfo
 class CombinedLockBackend(LockBackend):
     """Acquires a lock from each of the backends in ``parts``, in order.
 
-    The cheapest part comes first, so that a node that loses skips the expensive ones. A lease
-    expires with its earliest part. Lock details come from the first part, which can list names.
+    The cheapest backend comes first, so a node that does not get the lock there skips the expensive
+    ones. A lease expires as soon as it expires in any of them. Lock details come from the first
+    backend, which can list names.
     """
 
     def __init__(self, parts: Sequence[LockBackend]) -> None:
@@ -26,7 +27,7 @@ class CombinedLockBackend(LockBackend):
         return "open" if any(part.state == "open" for part in self._parts) else "closed"
 
     def acquire(self, wanted: Mapping[str, str], ttl_ms: int) -> dict[str, Lease]:
-        """Acquire the locks that every part grants, and roll back the others."""
+        """Acquire the locks that every backend grants, and release those that only some granted."""
         won: list[dict[str, Lease]] = []
         remaining = dict(wanted)
         try:
@@ -71,7 +72,7 @@ class CombinedLockBackend(LockBackend):
             part.reserve(lease, hold_ms, ttl_ms)
 
     def release_after(self, lease: Lease, hold_ms: int) -> bool:
-        """Let the lock end in ``hold_ms`` in every part; raise a failure after trying all."""
+        """Call ``release_after()`` on every backend. Raise the first failure after trying all."""
         kept: list[bool] = []
         failure: LockUnavailable | None = None
         for part in self._parts:
@@ -118,7 +119,7 @@ class CombinedLockBackend(LockBackend):
         for part, leases in zip(self._parts, won, strict=False):
             stray = [lease for name, lease in leases.items() if name not in kept]
             if stray:
-                # A lock that cannot be released now expires with its TTL.
+                # Ignore a failure, because a lock that cannot be released now expires with its TTL.
                 with contextlib.suppress(LockUnavailable):
                     part.release(stray)
 

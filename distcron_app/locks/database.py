@@ -32,8 +32,8 @@ from distcron_app.platforms import after_fork
 
 # Minimum interval between connection attempts, since each may take several seconds.
 _RECONNECT_DELAY_SECONDS = 1.0
-# The pooler probe is repeated, because on a busy pooler its two clients may stay on separate
-# sessions by chance.
+# How often pooling_problem() repeats its test. On a busy pooler, its two clients may stay on
+# separate sessions by chance.
 _PROBE_ROUNDS = 5
 
 
@@ -67,13 +67,14 @@ class DatabaseLockBackend(LockBackend):
         self._is_direct = False
         self._last_failure: tuple[float, str] | None = None
         self._held: dict[str, _SessionLock] = {}
-        # The scheduler loop and the heartbeat thread share the session.
+        # Serializes the use of the session, which the scheduler loop and the heartbeat thread
+        # share.
         self._mutex = threading.Lock()
         _instances.add(self)
 
     @property
     def state(self) -> str:  # type: ignore[override]
-        """Return "open" during the backoff after a failed connection attempt."""
+        """Return "open", like a circuit breaker, during the backoff after a failed connection."""
         return "closed" if self._recent_failure() is None else "open"
 
     def acquire(self, wanted: Mapping[str, str], ttl_ms: int) -> dict[str, Lease]:
@@ -176,8 +177,8 @@ class DatabaseLockBackend(LockBackend):
             return self._clock.monotonic() - started
 
     def disconnect_if_idle(self) -> None:
-        # Django does not know about this session, so if it stayed open, the test runner could not
-        # drop the database.
+        # Close the session explicitly. Django does not know about it, so if it stayed open, the
+        # test runner could not drop the database.
         with self._mutex:
             if not self._held:
                 self._close_session()
@@ -298,7 +299,8 @@ class DatabaseLockBackend(LockBackend):
 
     def _open_session(self) -> LockSession:
         if not self._is_direct:
-            # Checked here and not only at node startup, because other processes take locks too.
+            # Check for a pooler here and not only at node startup, because other processes take
+            # locks too.
             problem = pooling_problem(self._alias)
             if problem:
                 raise LockUnavailable(self.name, problem)

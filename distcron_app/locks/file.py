@@ -121,7 +121,7 @@ class FileLockBackend(LockBackend):
             self._reserve(lease, hold_ms)
 
     def release_after(self, lease: Lease, hold_ms: int) -> bool:
-        """Unlock the file, and leave it in place for ``hold_ms``."""
+        """Unlock the file, but leave it in place as a reservation for ``hold_ms``."""
         with self._operation():
             if not self._reserve(lease, hold_ms):
                 return False
@@ -311,7 +311,8 @@ def _open_locked(path: str, group: int | None) -> int | None:
             continue
         try:
             files.lock(fd)
-            # Its holder may have deleted the file between opening and locking.
+            # The previous holder may have deleted the file between opening and locking. In that
+            # case, try again with a new file.
             if _is_in_place(fd, path):
                 return fd
         except BlockingIOError:
@@ -394,7 +395,7 @@ def _is_locked(path: str, clock: Clock) -> bool:
 
 
 def _is_reserved(fd: int, clock: Clock) -> bool:
-    """Return True if the last holder left a minimum hold that has not ended."""
+    """Return True if the file records a minimum hold (``hold_at_least``) that has not ended."""
     try:
         content = os.read(fd, _MAX_RECORD_BYTES)
         return bool(content) and _is_future(json.loads(content)["reserved_until"], clock)

@@ -47,7 +47,7 @@ _mutex = threading.Lock()
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Level:
-    """A configured lock level and its backend."""
+    """A configured lock level: the names of its backends (``parts``), and their combination."""
 
     name: str
     parts: tuple[str, ...]
@@ -55,7 +55,7 @@ class Level:
 
     @property
     def is_strict(self) -> bool:
-        """Return True if nothing may start while the backend is unavailable."""
+        """Return True if no run at this level may start while its backend is unavailable."""
         return not STRICT_PARTS.isdisjoint(self.parts)
 
 

@@ -26,9 +26,14 @@ _NETWORK_FILESYSTEMS = ("nfs", "cifs", "smb", "9p", "afs", "ceph", "glusterfs", 
 
 
 def directory_problem(path: str) -> str | None:
-    """Return why a directory cannot hold locks, or None if it can or cannot be inspected."""
+    """Return why a directory cannot hold locks.
+
+    Return None if it is suitable, or if it cannot be inspected, for example because it is missing.
+    """
     if not IS_POSIX:
-        return None  # Windows has no modes, and gives each user a private temporary directory.
+        # Skip the checks on Windows, which has no modes and gives each user a private temporary
+        # directory.
+        return None
     try:
         stats = os.lstat(path)
     except OSError:

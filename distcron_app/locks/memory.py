@@ -22,7 +22,8 @@ class _MemoryLock:
 class MemoryLockBackend(LockBackend):
     """Mutual exclusion between the threads of one process.
 
-    ``shared_with`` is another instance whose locks this one shares, under a different ``note``.
+    ``note`` is the holder's label. ``shared_with`` is another instance whose locks this one shares,
+    so that holders with different labels exclude each other.
     """
 
     name = "memory"

@@ -378,7 +378,10 @@ class _Renewer:
         self._guards: dict[Held, NamedLock] = {}
 
     def add(self, held: Held, guard: NamedLock) -> bool:
-        """Start renewing ``held`` for ``guard``. Return False if another thread was first."""
+        """Start renewing ``held``, which the NamedLock ``guard`` has acquired.
+
+        Return False if another thread has acquired a lock through the same ``guard`` meanwhile.
+        """
         with self._mutex:
             if guard._held is not None:
                 return False
@@ -408,7 +411,7 @@ class _Renewer:
         return held
 
     def transfer(self, guard: NamedLock, successor: NamedLock) -> None:
-        """Keep renewing the lock of ``guard`` on behalf of ``successor``."""
+        """Move the held lock from one NamedLock to ``successor``, and keep renewing it."""
         with self._mutex:
             successor._held, guard._held = guard._held, None
             if successor._held is not None:
@@ -459,7 +462,7 @@ class _Renewer:
             logger.warning("lock_renew_failed count=%d error=%s", len(active), error)
             self._schedule_retry(active)
         except Exception:
-            # The thread must survive to renew the other leases.
+            # Catch every error, because the thread must survive to renew the other leases.
             logger.exception("lock_renew_failed count=%d", len(active))
             self._schedule_retry(active)
         else:

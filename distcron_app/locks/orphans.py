@@ -27,7 +27,10 @@ _EXPIRING_PARTS = frozenset({"redis", "redlock"})
 
 
 def report_held(lease: Lease, level: str, hold_until: float) -> None:
-    """Report a lease whose minimum hold ends at the monotonic time ``hold_until``."""
+    """Report a lease to the node's fork server, if its level uses Redis.
+
+    ``hold_until`` is the monotonic time at which the lease's minimum hold ends.
+    """
     if not _EXPIRING_PARTS.isdisjoint(get_config().levels.get(level, ())):
         sent = [lease.name, lease.owner_token, lease.expires_at]
         _send(lease, {"pid": os.getpid(), "lease": sent, "level": level, "hold_until": hold_until})
@@ -38,7 +41,10 @@ def report_released(lease: Lease) -> None:
 
 
 def release(reports: Iterable[Mapping[str, Any]]) -> None:
-    """Release the locks that still have these owners, after their minimum holds. Never raise."""
+    """Release the leases from ``report_held()``, respecting their minimum holds.
+
+    A lock that has passed to another owner is left alone. Errors are logged, not raised.
+    """
     for report in reports:
         name, owner_token, expires_at = report["lease"]
         lease = Lease(name=name, owner_token=owner_token, expires_at=expires_at)

@@ -27,10 +27,10 @@ _PROBE_TTL_MS = 1000
 
 
 class RedisLockBackend(LockBackend):
-    """Locks on ``source``, a URL or cache alias. ``note`` is stored as the holder's label.
+    """Holds locks in the Redis that ``source``, a URL or cache alias, refers to.
 
-    Each call takes one round trip. A Redis that is down or hung blocks for at most two socket
-    timeouts, or one if the timeout exceeds 0.6 s.
+    ``note`` is stored as the holder's label. Each call takes one round trip. A Redis that is down
+    or hung blocks for at most two socket timeouts, or one if the timeout exceeds 0.6 s.
     """
 
     name = "redis"
@@ -66,7 +66,8 @@ class RedisLockBackend(LockBackend):
     def release(self, leases: Collection[Lease]) -> set[str]:
         """Delete the keys that still hold the leases' tokens.
 
-        If the first reply is lost, a released name is missing from the result.
+        If a reply is lost and the script is resent, a name may be released but missing from the
+        result.
         """
         owners = _owners(leases)
         released = self._run(scripts.RELEASE, owners)
@@ -125,7 +126,10 @@ class RedisLockBackend(LockBackend):
         return list(itertools.chain.from_iterable(replies[len(cleanup_calls) :]))
 
     def _abandon(self, owners: Iterable[scripts.Owner], *, now: bool) -> None:
-        """Queue the release of tokens that may hold locks. With ``now``, try it immediately."""
+        """Queue the release of tokens whose acquire failed, because it may have taken effect.
+
+        With ``now``, try to release them immediately.
+        """
         self._abandoned.extend(owners)
         if now:
             with contextlib.suppress(LockUnavailable):

@@ -35,7 +35,7 @@ else:
     redis = deferred("redis")
 
 _TIMEOUTS = ("socket_timeout", "socket_connect_timeout")
-# With one retry by the caller, a hung Redis delays a node by about a second.
+# The socket timeout. With one retry by the caller, a hung Redis delays a node by about a second.
 _DEFAULT_TIMEOUT_SECONDS = 0.5
 # These options are dropped. The lock backend retries by itself, safely by owner token, and retries
 # inside redis-py would multiply the timeout.
@@ -96,7 +96,8 @@ def cache_locations(cache: Mapping[str, Any]) -> list[str]:
     """Return the servers of an entry of ``CACHES``. The first one is the primary."""
     location = cache.get("LOCATION") or ()
     if not isinstance(location, list | tuple | set):
-        # A separator only counts before another URL, since a password may contain one.
+        # Split only at a comma or semicolon that precedes another URL, because a password may
+        # contain one.
         location = re.split(r"[;,]\s*(?=\w+://|$)", str(location))
     return [str(item).strip() for item in location if str(item).strip()]
 
@@ -135,9 +136,9 @@ def _connector(source: str) -> _Connector:
 
 
 def _from_url(url: str) -> _Connector:
-    # Options in the URL's query string take precedence over keyword arguments.
+    # These options are only defaults: those in the URL's query string take precedence.
     pool = redis.ConnectionPool.from_url(url, **_pool_options({}))
-    # Creating a connection object opens no socket, but rejects unknown options in the URL.
+    # Validate the URL's options by creating a connection object, which opens no socket.
     pool.connection_class(**pool.connection_kwargs)
     return _Connector(functools.partial(redis.Redis, connection_pool=pool))
 

@@ -59,7 +59,10 @@ def failover_count() -> int:
 
 
 def publish(source: str, channel: str) -> None:
-    """Publish through the primary. Raise redis-py's errors, without a retry after a timeout."""
+    """Publish a wake-up message on ``channel``, through the primary server.
+
+    Raise redis-py's errors. A timeout is not retried.
+    """
     client = get_client(source)
     if not hasattr(client, "connection_pool"):  # a Cluster, or a stub in the project's tests
         client.publish(channel, b"1")
@@ -131,7 +134,10 @@ class RedisConnection:
         return LockUnavailable(self._name, cause, refused=refused)
 
     def _execute(self, commands: Sequence[_Command]) -> list[Any]:
-        """Return the replies. Error replies are returned, not raised."""
+        """Send the commands, retrying once after a quick connection failure or a failover.
+
+        Error replies are returned among the replies, not raised.
+        """
         if not commands:
             return []
         started = self._clock.monotonic()
@@ -189,7 +195,7 @@ class _ServerRoute:
         self._connection = take_connection(pool)
 
     def __del__(self) -> None:
-        # The attribute is missing if get_connection() failed.
+        # The _connection attribute is missing if __init__() could not get a connection.
         if hasattr(self, "_connection"):
             self.close()
 

@@ -289,7 +289,7 @@ def _parse_lock_info(name: str, value: str, ttl_ms: int, now_ms: int) -> LockInf
         note=note,
         ttl_ms=None if ttl_ms < 0 else ttl_ms,
         granted_ms=granted_ms,
-        # The Redis clock may have been set back.
+        # Clamp the age at 0, because the Redis clock may have been set back.
         age_ms=None if granted_at is None else max(0, now_ms - granted_at),
         renewals=renewals,
     )

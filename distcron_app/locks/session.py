@@ -37,10 +37,11 @@ class SessionMoved(SessionLost):
 
 
 class LockSession:
-    """An open session of the database ``alias``, shown with ``label``. Not thread-safe.
+    """An open session of the database ``alias``, for locks only. Not thread-safe.
 
-    ``id`` is the server's session id. Opening takes at most 3 s to connect and 5 s for the first
-    response, and raises LockUnavailable on failure.
+    ``label`` names the holder in PostgreSQL's application_name. ``id`` is the server's session id.
+    Opening takes at most 3 s to connect and 5 s for the first response, and raises LockUnavailable
+    on failure.
     """
 
     def __init__(self, alias: str, *, label: str = "") -> None:
@@ -77,17 +78,18 @@ class LockSession:
             raise self._classify_failure(_describe(error)) from error
 
     def was_left_behind(self) -> bool:
-        """Return whether the alias leads to another server since a failover.
+        """Return whether this session is still connected to the old server after a failover.
 
-        An outdated session is not simply replaced, because that would lose its locks. Raise
-        LockUnavailable if this session does not answer.
+        It compares servers with a new session, because replacing a session needlessly would lose
+        its locks. Raise LockUnavailable if this session does not answer.
         """
         if not is_outdated(self._generation):
             return False
         generation, sql = current_primary().generation, f"SELECT {SERVER_SQL[self.vendor]}"
         own = self.query(sql)
         with (
-            contextlib.suppress(LockUnavailable),  # the next call repeats the check
+            # If the new session fails, the next call repeats the check.
+            contextlib.suppress(LockUnavailable),
             contextlib.closing(LockSession(self._wrapper.alias, label="probe")) as new,
         ):
             if new.query(sql) != own:

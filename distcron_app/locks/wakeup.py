@@ -41,7 +41,10 @@ _is_muted = ContextVar("distcron_wakeups_muted", default=False)
 
 @contextlib.contextmanager
 def muted() -> Iterator[None]:
-    """Send nothing to Redis within the block, for a caller that knows of no node to wake."""
+    """Publish no wake-ups to Redis within the block. Nodes on this host are still woken.
+
+    This is for a caller that knows of no node to wake.
+    """
     token = _is_muted.set(True)
     try:
         yield

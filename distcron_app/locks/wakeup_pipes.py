@@ -37,7 +37,11 @@ _CAPACITY = 65_536
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Pipes:
-    """The ids of the nodes whose pipe has a reader, and of those whose pipes have none."""
+    """The state of this host's wake-up pipes.
+
+    ``held`` has the ids of the nodes whose pipe has a reader, and ``abandoned`` those whose pipes
+    have none.
+    """
 
     held: frozenset[uuid.UUID]
     abandoned: frozenset[uuid.UUID]
@@ -58,12 +62,18 @@ def can_wake_host() -> bool:
 
 
 def count_listeners() -> int:
-    """Return how many of this database's nodes share this kernel and this lock directory."""
+    """Return how many of this database's nodes are listening on a pipe on this host.
+
+    Those are the nodes that share this kernel and this lock directory.
+    """
     return sum(_reach(path) is True for path in _list_pipes())
 
 
 def read_pipes() -> Pipes:
-    """Look at this database's pipes without waking a node. Never blocks or raises."""
+    """Return which of this database's pipes have a reader, without waking a node.
+
+    This never blocks or raises.
+    """
     readers: dict[uuid.UUID | None, set[bool | None]] = {}
     for path, node_id in _list_pipes().items():
         readers.setdefault(node_id, set()).add(_reach(path))
@@ -147,7 +157,10 @@ class PipeListener:
 
 
 def _directory() -> str:
-    """Return a directory per database, because projects share the default lock directory."""
+    """Return the directory of this database's pipes.
+
+    Each database has its own, because projects share the default lock directory.
+    """
     digest = hashlib.sha256(os.fsencode(database_name())).hexdigest()[:16]
     return os.path.join(get_valid_config().lock_path, f"wakeup-{digest}")
 

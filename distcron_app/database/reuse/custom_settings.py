@@ -59,7 +59,10 @@ class CustomSettings:
 
     @classmethod
     def of(cls, raw: Any) -> CustomSettings:
-        """Return the connection's watcher, which outlives a checkout from Django's pool."""
+        """Return the ``CustomSettings`` of a driver connection, creating it on first use.
+
+        It is stored on the connection, so it outlives a checkout from Django's pool.
+        """
         return getattr(raw.cursor_factory, "custom_settings", None) or cls(raw)
 
     def may_exist(self, raw: Any, now: float) -> bool:

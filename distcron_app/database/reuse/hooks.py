@@ -34,7 +34,10 @@ _SESSION_CLASSES: dict[tuple[str, str], type[Session]] = {
 
 
 class ConnectionHooks:
-    """Overrides backend methods on one Django connection, leaving its class unchanged."""
+    """Makes one Django connection reuse idle sessions instead of opening new ones.
+
+    It overrides backend methods on the instance, leaving the class unchanged.
+    """
 
     def __init__(self, connection: Any, idle: IdleSessions) -> None:
         self._connection = connection
@@ -67,7 +70,10 @@ class ConnectionHooks:
         return not all(getattr(each, "closed", False) for each in self._cursors)
 
     def release(self) -> None:
-        """End a run's use of the connection, which must not be in an atomic block."""
+        """Reset the session after a run and offer it for reuse, or else close it.
+
+        The connection must not be in an atomic block.
+        """
         connection = self._connection
         if connection.connection is not None:
             if not self._is_pooled and (session := self._pop_session()) and self._reset(session):

@@ -41,7 +41,10 @@ class IdleSessions:
 
     @property
     def is_available(self) -> bool:
-        """False once closed, and in a forked child, which shares the sockets with its parent."""
+        """Whether sessions may be reused in this process.
+
+        That is not so after ``close()``, or in a forked child, which shares its parent's sockets.
+        """
         return os.getpid() == self._pid and not self._closed.is_set()
 
     def put(self, alias: str, session: Session) -> None:

@@ -46,7 +46,8 @@ class Psycopg2Session(Session):
     _reset_sql = ""
 
     def __init__(self, raw: Any, params: dict[str, Any], opened_at: float) -> None:
-        # Do this first: it replaces cursor_factory, whose initial value the base class records.
+        # Install the watcher before calling the base class. It replaces cursor_factory, whose
+        # initial value the base class records.
         self._custom_settings = CustomSettings.of(raw)
         super().__init__(raw, params, opened_at)
 
@@ -54,7 +55,8 @@ class Psycopg2Session(Session):
         if self.raw.info.transaction_status != _NO_TRANSACTION:
             self.raw.rollback()
         if self.raw.info.transaction_status != _NO_TRANSACTION:
-            # psycopg2 does not notice a raw BEGIN statement, so its rollback() did nothing.
+            # The transaction began with a raw BEGIN, which psycopg2 does not notice, so its
+            # rollback() did nothing. Do not reuse the session.
             return False
         if not self.raw.autocommit:
             self.raw.autocommit = True
@@ -135,7 +137,8 @@ class PsycopgSession(Psycopg2Session):
         return super().reset(connection) and self.raw.pgconn.notifies() is None
 
     def _restore_adapters(self) -> None:
-        # Give the connection a copy-on-write copy, so that a job cannot change the originals.
+        # Give the connection a copy-on-write copy of the adapters, so that a job cannot change the
+        # originals.
         self.raw._adapters = type(self._adapters)(self._adapters)
 
     def _execute(self, sql: str) -> None:

@@ -46,7 +46,7 @@ class Session(abc.ABC):
 
     @abc.abstractmethod
     def is_alive(self, idle_seconds: float) -> bool:
-        """Return whether the connection still works after this time without use."""
+        """Return whether the connection still works after ``idle_seconds`` without use."""
 
     def is_usable(self, connection: Any, idle_seconds: float) -> bool:
         return self.is_alive(idle_seconds) and not is_demoted(connection, self.raw)

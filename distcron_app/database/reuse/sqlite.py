@@ -1,4 +1,4 @@
-"""SQLite cannot reset a connection, so only one whose state is unchanged is reused."""
+"""Reuse SQLite connections whose state is unchanged. SQLite has no way to reset one."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ class SQLiteSession(Session):
         return True
 
     def _observe(self, action: int, _a: object, _b: object, schema: object, _view: object) -> int:
-        """Note an action of a statement that SQLite is compiling, and allow it."""
+        """The authorizer callback, which allows every statement.
+
+        It marks the session as changed after PRAGMA, ATTACH, DETACH or a use of temporary objects.
+        """
         if action in (_PRAGMA, _ATTACH, _DETACH) or schema == "temp":
             self._is_changed = True
         return _OK

@@ -23,14 +23,17 @@ _IGNORED_OPTIONS = ("--pythonpath", "--settings")
 
 
 def reads_command_line(name: str) -> bool:
-    """Return whether the command overrides ``run_from_argv()``. Importing it can raise anything."""
+    """Return whether the command overrides ``run_from_argv()``.
+
+    This imports the command's module, which can raise any exception.
+    """
     app: Any = get_commands().get(name)
     if app is None:
         return False
     is_loaded = isinstance(app, BaseCommand)
     command = app if is_loaded else import_module(f"{app}.management.commands.{name}").Command
     if not is_loaded and not isinstance(command, type):
-        command = command()  # a factory, as in django-click
+        command = command()  # Command may be a factory instead of a class, as in django-click.
     method = getattr(command, "run_from_argv", BaseCommand.run_from_argv)
     return getattr(method, "__func__", method) is not BaseCommand.run_from_argv
 
@@ -51,8 +54,8 @@ def run_command_line(name: str, args: Sequence[str]) -> bool:
         return False
     command = load_command(name)
     if "--" in args and _is_parsed(command, name, args):
-        # Use call_command() for arguments such as "all_tenants_command NAME -- --option", which are
-        # written for its way of passing an option on.
+        # Use call_command() for arguments such as "all_tenants_command NAME -- --option". The "--"
+        # is how an option reaches the wrapped command under call_command().
         return False
     try:
         _run(command, ["manage.py", name, *_without_ignored(command, name, args)])
@@ -91,7 +94,10 @@ def _run(command: Any, argv: list[str]) -> None:
 
 
 def _without_ignored(command: Any, name: str, args: Sequence[str]) -> list[str]:
-    """Drop the options that ``call_command()`` ignores too."""
+    """Return ``args`` without --pythonpath and --settings, which ``call_command()`` ignores.
+
+    Raise CommandError for an abbreviation of either, unless it is one of the command's own options.
+    """
     kept: list[str] = []
     remaining = iter(args)
     for arg in remaining:
@@ -127,5 +133,5 @@ def _own_options(command: Any, name: str) -> set[str]:
 
 
 def parser_actions(parser: Any) -> Sequence[Any]:
-    """Return the arguments that a parser defines, if it is like argparse's."""
+    """Return the argparse actions of a parser, or () if it is another kind of parser."""
     return parser._actions if has_private(parser, "_actions") else ()

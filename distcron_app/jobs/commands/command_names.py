@@ -44,7 +44,7 @@ def stored_job(name: str) -> str:
 
 
 def without_prefix(text: str) -> str:
-    """Return what follows ``manage.py``, or the whole text if it does not start so."""
+    """Return the text after a leading ``manage.py``, or the whole text if it has none."""
     prefix = _SPELLINGS.match(text)
     return text[prefix.end() :] if prefix else text
 
@@ -86,7 +86,7 @@ def command_arguments(name: str, given: object = None) -> dict[str, Any]:
 
 
 def command_label(command: str) -> str:
-    """Return the name of a command without its options."""
+    """Return ``manage.py COMMAND``, the job name that is displayed for a command."""
     return PREFIX + command
 
 
@@ -107,7 +107,7 @@ def command_line(job: str, arguments: Any) -> str:
 
 
 def shown_name(job: str, arguments: Any) -> str:
-    """Return the name to show for a stored job: its ``command_line()`` if it has one."""
+    """Return the name to display for a stored job: its ``manage.py`` line, or else ``job``."""
     return command_line(job, arguments) or job
 
 
@@ -166,7 +166,7 @@ def shell_warning(line: str) -> str:
 
 
 def allowed_commands(text: str = "") -> list[str]:
-    """Return the names of the commands in ``MANAGEMENT_COMMANDS`` that contain ``text``."""
+    """Return "manage.py NAME" for each of the ``MANAGEMENT_COMMANDS`` that matches ``text``."""
     names = sorted(set(map(command_label, get_valid_config().management_commands)))
     part = command_label(without_prefix(text)) if is_command(text) else text
     return [name for name in names if part.lower() in name.lower()]

@@ -85,7 +85,10 @@ def command_error(name: str, args: Sequence[str], *, syntax_only: bool = False) 
 
 
 def _without_stray_values(error: str, args: Sequence[str]) -> str:
-    """Mask the values that no known option took, since they may belong to a mistyped secret."""
+    """Mask the argument values that a parser error quotes, unless a known option took them.
+
+    Such a value may be a secret whose option name was mistyped.
+    """
     subject, colon, rest = error.partition(": ")
     if subject.startswith("argument -"):
         return re.sub("(?<=ignored explicit argument ).*", MASK, error)
@@ -123,7 +126,10 @@ class _ReadsFile(Exception):
 
 
 def _disable_io(parser: Any) -> None:
-    """Keep the parser from printing help and opening files: ``FileType("w")`` truncates them."""
+    """Keep the parser from printing help and opening files during validation.
+
+    An argument of type ``FileType("w")`` would otherwise truncate its file.
+    """
 
     def refuse_files(args: list[str]) -> list[str]:
         if any(arg.startswith(tuple(parser.fromfile_prefix_chars)) for arg in args):
@@ -146,7 +152,10 @@ class _Ignore(argparse.Action):
 
 
 def _copy_syntax(parser: Any, copy: argparse.ArgumentParser) -> argparse.ArgumentParser:
-    """Give ``copy`` the parser's arguments, without any of the project's code."""
+    """Add the arguments of ``parser`` to the empty parser ``copy``, and return ``copy``.
+
+    Custom actions are left out. So are custom types, unless the argument has choices.
+    """
     copy.prefix_chars, copy.allow_abbrev = parser.prefix_chars, parser.allow_abbrev
     for action in parser._actions:
         if action.nargs == argparse.PARSER:

@@ -43,7 +43,10 @@ def _is_shell_allowed() -> bool:
 
 
 def environment_problems(env: Mapping[str, object] | None, cwd: str | None) -> dict[str, str]:
-    """Return error messages by argument name. They never contain a variable's value."""
+    """Return an error for ``env`` and ``cwd`` if they are invalid or not allowed.
+
+    The messages are keyed by argument name, and never contain a variable's value.
+    """
     problems = {}
     not_allowed = _("%(value)r is not allowed. Add it to DISTCRON[%(setting)r].")
     for name, value in (env or {}).items():
@@ -72,5 +75,5 @@ def working_directory(cwd: str | None) -> str | None:
     if cwd != HOME:
         return cwd or None
     home = os.path.expanduser(HOME)
-    # Service accounts often have no home directory.
+    # Fall back to the current directory, because service accounts often have no home directory.
     return home if os.access(home, os.X_OK) else None

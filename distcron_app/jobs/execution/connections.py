@@ -25,9 +25,9 @@ logger = logging.getLogger("distcron.runner")
 
 
 class _Opened(threading.local):
-    """Whether this thread may have a database connection.
+    """A per-thread flag that is true if the thread may have a database connection.
 
-    This flag lets most runs skip checking each alias, which takes as long as a short job.
+    The flag lets most runs skip checking each alias, which takes as long as a short job.
     """
 
     maybe = True
@@ -92,8 +92,9 @@ def prepare_connections() -> set[str]:
 def clean_up_connections(outer_transactions: set[str]) -> None:
     """Close broken and expired connections, and those with a transaction left open.
 
-    After ``reuse_connections``, reset the others and make them available to every thread.
-    The connections of finished threads are released too.
+    The aliases in ``outer_transactions`` are left alone. After ``reuse_connections``, healthy
+    connections are reset and made available to every thread. The connections of finished threads
+    are released too.
     """
     finished_threads.release_connections()
     if not _opened.maybe:
@@ -172,9 +173,10 @@ def _close_unless_healthy(connection: BaseDatabaseWrapper) -> None:
 
 
 def _check_pool(connection: Any) -> None:
-    """Empty Django's pool after a failover.
+    """Empty Django's PostgreSQL connection pool if its server is no longer the primary.
 
-    This is skipped if the connection has hooks, which check each session from the pool.
+    This is skipped if the connection has ``ConnectionHooks``, which check each session from the
+    pool.
     """
     if hooks_of(connection) or connection.vendor != "postgresql":
         return

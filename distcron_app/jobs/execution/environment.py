@@ -17,7 +17,10 @@ _startup: dict[contextvars.ContextVar[Any], Any] = {}
 
 
 def save_startup_context() -> None:
-    """Save the values set at import time, such as the decimal precision or Sentry's tags."""
+    """Save the context variables that were set at import time, for ``new_context()``.
+
+    Examples are the decimal precision and Sentry's tags.
+    """
     _startup.clear()
     for variable, value in contextvars.copy_context().items():
         # Skip Django's per-request state. It includes cache clients, which threads must not share.

@@ -27,8 +27,8 @@ _RUNNER_MODULES = re.compile(
     r"|asgiref|asyncio|concurrent\.futures)"
     r"(\.|$)"
 )
-# Strips the subpackage from the names of our own modules, so that fingerprints still match the
-# stored ones, which do not include it.
+# Matches the subpackage in the names of distcron's own modules. Fingerprints leave it out, so that
+# they still match stored fingerprints, which do not include it.
 _GROUP = re.compile(
     r"(?<=^distcron_app\.jobs\.)(commands|execution|output|secrets|tasks)\."
     r"|(?<=^distcron_app\.queries\.)(chains|cluster|history|monitoring|scheduling)\."
@@ -52,13 +52,16 @@ logger = logging.getLogger("distcron.runner")
 
 
 def with_hint(error: str, hint: str) -> str:
-    """Append a sentence to an error line, which is shortened if both do not fit."""
+    """Append ``hint`` to an error line, truncating the error to stay within ``ERROR_LENGTH``."""
     room = max(ERROR_LENGTH // 2, ERROR_LENGTH - len(hint) - len(". "))
     return f"{error[:room].removesuffix('.')}. {hint}"[:ERROR_LENGTH]
 
 
 def reuse_hints(trace: str, *, is_reused: bool) -> Iterator[str]:
-    """Yield advice if a traceback suggests that an earlier run has left state in the process."""
+    """Yield advice if a traceback suggests that an earlier run has left state in the process.
+
+    ``is_reused`` says whether the process serves more than one run.
+    """
     if has_stale_loop := _STALE_LOOP.search(trace):
         yield _(
             "An async client has outlived its event loop. Create it inside the job, or use "
@@ -118,7 +121,11 @@ def _safe_str(error: BaseException) -> str:
 
 
 def traceback_text(error: BaseException, mask: Callable[[str], str]) -> str:
-    """Format ``error`` with its innermost frames, in memory bounded by the limit."""
+    """Return the masked traceback of ``error``, without the runner's own frames.
+
+    Only the innermost ``FRAME_LIMIT`` frames are kept, and ``TRACEBACK_LIMIT_BYTES`` bounds the
+    size of the text and the memory used.
+    """
     job_frames = _strip_runner_frames(error.__traceback__)
     buffer = OutputBuffer(TRACEBACK_LIMIT_BYTES)
     try:

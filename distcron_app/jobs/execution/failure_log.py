@@ -14,7 +14,10 @@ from typing import Any, NamedTuple
 
 
 class FailureRecord(NamedTuple):
-    """One ERROR log record. The fields become attributes of the ``LogRecord``."""
+    """The ERROR log record of a failed attempt or a lost run.
+
+    The fields become attributes of the ``LogRecord``.
+    """
 
     schedule_key: str
     run_id: int
@@ -68,7 +71,10 @@ def failure_logger() -> logging.Logger:
 
 @contextlib.contextmanager
 def _sentry_transaction(job: str) -> Iterator[None]:
-    """Name the block's events after the job. sentry-sdk 3 would name them after the last query."""
+    """Use the job's name as the transaction name of the block's Sentry events.
+
+    Only sentry-sdk 3 and later need this: they would name the events after the last SQL query.
+    """
     sdk = sys.modules.get("sentry_sdk")
     if sdk is None or getattr(sdk, "VERSION", "1.").startswith(("0.", "1.", "2.")):
         yield
@@ -79,7 +85,7 @@ def _sentry_transaction(job: str) -> Iterator[None]:
 
 
 def name_event(event: Any, job: str) -> Any:
-    """Make the job the transaction of a Sentry event."""
+    """Set a Sentry event's transaction name to ``job``, unless the event is a transaction."""
     # Edit the event instead of calling set_transaction_name(). In sentry-sdk 3, each SQL query
     # outside a span overwrites that name.
     if event.get("type") != "transaction":

@@ -59,14 +59,15 @@ _local = _Local()
 
 
 def track(connection: BaseDatabaseWrapper) -> None:
-    """Note a connection that the calling thread has opened, if the thread belongs to a job."""
+    """Register a connection that a job's thread has opened, to release it when the thread ends."""
     own = _local.connections
     if own.latest.get(connection.alias) is connection:
         return
     if (context := current_context()) is not None and _is_exclusive(connection):
         own.latest[connection.alias] = connection
         own.owners[connection] = (os.getpid(), context)
-        # Do not wait for the end of the run, which may start thousands of threads.
+        # Release the connections of finished threads now instead of at the end of the run, which
+        # may start thousands of threads.
         release_connections()
 
 
@@ -76,7 +77,10 @@ def have_connections() -> bool:
 
 
 def release_connections() -> None:
-    """Close the connections, or return them to their pool. Open transactions are rolled back."""
+    """Close the connections of finished threads, or return them to their pool.
+
+    Open transactions are rolled back.
+    """
     for _each in range(len(_abandoned)):
         try:
             pid, context, connection = _abandoned.popleft()
@@ -88,12 +92,13 @@ def release_connections() -> None:
             # Keep the connection open while the job runs: the thread may have returned a cursor or
             # a started iterator() to it.
             _abandoned.append((pid, context, connection))
-        elif not connection.allow_thread_sharing:  # a shared one was handed to another thread
+        # A connection that allows thread sharing was handed to another thread, so it stays open.
+        elif not connection.allow_thread_sharing:
             _close(connection)
 
 
 def release_in_background() -> None:
-    """Release the connections without waiting for the database."""
+    """Call ``release_connections()`` in a new thread, so that the caller does not block."""
     if _abandoned:
         with contextlib.suppress(RuntimeError):  # no thread can be started at the moment
             threading.Thread(target=release_connections, name="connections", daemon=True).start()

@@ -25,7 +25,11 @@ _variables: list[AttemptVar[Any]] = []
 
 
 class AttemptVar(Generic[T]):
-    """A context variable that falls back to its value when the current thread was started."""
+    """A context variable that is inherited by the threads that an attempt starts.
+
+    If it is not set in the current context, it has the value that it had when the thread was
+    started.
+    """
 
     def __init__(self, name: str) -> None:
         self._variable: contextvars.ContextVar[T | None] = contextvars.ContextVar(name)

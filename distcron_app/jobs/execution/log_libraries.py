@@ -29,7 +29,7 @@ _structlog_exception: contextvars.ContextVar[BaseException | None] = contextvars
 
 
 class LibraryRecord(logging.LogRecord):
-    """An error that has not passed through ``logging``."""
+    """A log record for an error of loguru or structlog that has not passed through ``logging``."""
 
 
 class _LoguruSink:
@@ -48,21 +48,25 @@ _sink = _LoguruSink()
 
 
 def watch() -> dict[str, object]:
-    """Install the hooks for this attempt, and return them."""
+    """Hook into loguru and structlog for this attempt, and return the result of ``install()``."""
     _attempt_hooks.set(hooks := install())
     return hooks
 
 
 def watch_new_imports() -> None:
-    """Update the attempt's hooks, if it has any, after its code has been imported."""
+    """Hook into the logging libraries that the job has imported since ``watch()``.
+
+    Do nothing if ``watch()`` was not called for this attempt.
+    """
     if (hooks := _attempt_hooks.get(None)) is not None:
         hooks.update(install())
 
 
 def install() -> dict[str, object]:
-    """Install a hook in each library that is loaded and does not have one yet.
+    """Add an error hook to loguru and structlog, if they are imported and have none yet.
 
-    Return a value for each library that changes whenever it needs a new hook.
+    Return an id for each library's hook. The id changes if the library was reconfigured and needed
+    a new hook, so callers can detect that errors may have been missed.
     """
     hooks: dict[str, object] = {}
     with _mutex:

@@ -62,7 +62,11 @@ class LoggedErrors:
         self._output.on_error = self.exception = None
 
     def warn_of_missed_libraries(self) -> None:
-        """Warn, in the run's output and the node's log, if a library was not watched throughout."""
+        """Log a warning if loguru or structlog was imported or reconfigured during the run.
+
+        ``fail_on_logged_error`` may then have missed errors. The warning appears in the run's
+        output and the node's log.
+        """
         if self.fails_run:
             for name, _hook in log_libraries.install().items() - self._hooks.items():
                 text = _(
@@ -117,7 +121,7 @@ class LoggedErrors:
         names: tuple[str, ...] = ()
         match record.exc_info:
             case (_, BaseException() as exception, _):
-                # Negative, so that exceptions sort before plain messages.
+                # Negate the line number, so that failure() sorts exceptions before plain messages.
                 key = fingerprint(exception), -_raising_line(exception)
                 names = exception_names(exception)
                 if self.exception is None or isinstance(exception, RunStopped):

@@ -12,7 +12,10 @@ PlacementKind = Literal["process", "thread", "loop", "celery_process", "celery_s
 
 
 class Placement(NamedTuple):
-    """A job's process, and the runs that must end before that process is killed."""
+    """Where a job is executing: the kind of worker and its process id.
+
+    ``waits_for`` holds the ids of the runs that must end before that process is killed.
+    """
 
     kind: PlacementKind
     pid: int

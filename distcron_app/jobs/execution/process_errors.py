@@ -20,9 +20,10 @@ _EXCEPTION_LINE = re.compile(
 
 
 def hide_credentials(text: str) -> str:
-    """Mask the secrets that the patterns for job arguments find, and remove colour codes.
+    """Mask the secrets in a process's error output, and remove colour codes.
 
-    Each line is read separately, so that an unclosed quote does not affect the next ones.
+    Secrets are found with the same patterns as in job arguments. Each line is read separately, so
+    that an unclosed quote does not affect the next ones.
     """
     return "".join(masked_data(line, {}) for line in _COLOUR.sub("", text).splitlines(True))
 

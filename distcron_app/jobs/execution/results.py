@@ -9,7 +9,7 @@ from typing import Any
 
 from distcron_app.jobs.output.capture import clean_text
 
-# A larger or non-JSON result is kept as its short repr.
+# The maximum size of a stored result. A larger or non-JSON result is stored as its truncated repr.
 RESULT_LIMIT_BYTES = 65_536
 RESULT_REPR_LENGTH = 500
 _SHORT = reprlib.Repr()

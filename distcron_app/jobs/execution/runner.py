@@ -87,7 +87,7 @@ class Assignment(NamedTuple):
     scheduled_at: datetime
     attempt: int
     fencing_token: int
-    # Only needed to commit a transactional run.
+    # The token of the node's claim on the run. It is needed only to commit a transactional run.
     owner_token: str = ""
     delivery: str = ""
     # The name of a lock to hold on the job's database connection, or "".
@@ -95,7 +95,8 @@ class Assignment(NamedTuple):
     last_checkpoint: Any = None
     # Use a separate process, which can be killed and have its memory limited.
     own_process: bool = False
-    # Measured from the start of execution. ``timeout_cause`` describes which limit applies.
+    # The timeout is measured from the start of execution. ``timeout_cause`` describes which limit
+    # applies.
     timeout_seconds: float | None = None
     timeout_cause: str = ""
     kill_grace_seconds: float = 10.0
@@ -243,7 +244,7 @@ def _execute(
         observe(exception)
     if exception is not None and fields["state"] == "failed" and "is_logged" not in fields:
         log_failure(fields, exception, assignment, context)
-        # again, because a log handler may have used the database
+        # Clean up again, because a log handler may have used the database.
         clean_up_connections(outer_transactions)
     return Outcome(
         run_id=assignment.run_id,
@@ -351,7 +352,7 @@ def _attempt(assignment: Assignment, context: JobContext, logged: LoggedErrors) 
 def with_logged_errors(
     fields: OutcomeFields, logged: LoggedErrors, assignment: Assignment, context: JobContext
 ) -> OutcomeFields:
-    """Add the errors that an ended job has logged, and apply ``fail_on_logged_error``."""
+    """Add the errors that the job logged to ``fields``, and apply ``fail_on_logged_error``."""
     logged.warn_of_missed_libraries()
     if not logged.count:
         return fields
@@ -474,7 +475,8 @@ def error_fields(
 
 def _stopped(error: RunStopped, assignment: Assignment, context: JobContext) -> OutcomeFields:
     if not context.cancel_reason:
-        # The run was not asked to stop, so a lock that the job acquired itself raised this.
+        # The run was not asked to stop, so RunStopped came from a lock that the job acquired
+        # itself. Treat it as an ordinary error.
         return _failure("error", error, assignment, with_traceback=True)
     state = "failed" if context.cancel_reason in (TIMEOUT, WORKER_DIED) else "cancelled"
     # Keep the traceback of a failure, because for a timeout it shows where the job was blocked.
@@ -502,7 +504,7 @@ async def _await_job(
 
 
 def _timeout_fields(fields: dict[str, Any], context: JobContext, seconds: float) -> dict[str, Any]:
-    """Return the overrides for a job that finished after its timeout."""
+    """Return the outcome fields that mark a job as failed because it ended after its timeout."""
     timeout = RunTimedOut(_("Run %d") % context.run_id, context.cancel_cause)
     ended = _("The job ended after %(seconds).1f s") % {"seconds": seconds}
     text = f"{_TIMED_OUT}: {timeout} {ended}"

@@ -10,9 +10,10 @@ import signal
 import subprocess
 import threading
 
-# The longest time between the first process's signal and the node's.
+# How long a worker waits for the node to report SIGTERM, after the job's program died of it.
 SPREAD_SECONDS = 3.0
-# A shell, or a program's own handler, exits with 128 plus the signal's number.
+# The exit codes of a program that SIGTERM has ended. A shell, or a program's own handler, exits
+# with 128 plus the signal's number.
 _EXIT_CODES = (-signal.SIGTERM, 128 + signal.SIGTERM)
 _MAX_CAUSES = 10
 
@@ -21,7 +22,7 @@ _is_worker = False
 
 
 def listen() -> None:
-    """Declare that this process is a worker, whose node announces its stop signal."""
+    """Mark this process as a node's worker. In other processes, ``has_reached_node()`` is false."""
     global _is_worker
     _is_worker = True
 
@@ -32,7 +33,7 @@ def announce() -> None:
 
 
 def has_reached_node(within_seconds: float = 0.0) -> bool:
-    """Return whether the node has received a stop signal, or receives one within that time."""
+    """Return whether the node has received a stop signal, waiting up to ``within_seconds``."""
     return _is_worker and _node_signalled.wait(within_seconds)
 
 

@@ -48,12 +48,14 @@ _active: inheritance.AttemptVar[OutputBuffer] = inheritance.AttemptVar("distcron
 _in_log_handler = contextvars.ContextVar("distcron_in_log_handler", default=False)
 _NOTHING = contextlib.nullcontext()
 _install_lock = threading.Lock()
-# The state of ``installed()``.
+# The number of open ``installed()`` blocks, and the actions that restore the process after the last
+# one.
 _open_blocks = 0
 _undo = contextlib.ExitStack()
 _descriptors: DescriptorCapture | None = None
 _is_forked = False
-# The state of ``dedicate_process()``.
+# Whether ``dedicate_process()`` was called, and the buffer of the run that then gets all of the
+# process's output.
 _is_dedicated = False
 _process_buffer: OutputBuffer | None = None
 
@@ -66,7 +68,8 @@ def clean_text(text: str) -> str:
 class OutputBuffer:
     """A thread-safe buffer that keeps the head and tail of a text, ``limit_bytes`` in total."""
 
-    # Receives each record of level ERROR and above with its text, whatever the limit is.
+    # A callback that receives each record of level ERROR and above with its text, even if
+    # ``limit_bytes`` is 0.
     on_error: Callable[[logging.LogRecord, str], None] | None = None
 
     def __init__(self, limit_bytes: int, mask: Callable[[str], str] = str) -> None:
@@ -176,9 +179,9 @@ def write(text: str) -> None:
 
 
 def install() -> None:
-    """Route this process's output. Call it once, after logging is configured.
+    """Redirect the standard streams and log records to the active run, whenever there is one.
 
-    A second call changes nothing.
+    Call it once, after logging is configured. A second call changes nothing.
     """
     with _install_lock:
         _route_streams()
@@ -188,7 +191,7 @@ def install() -> None:
 
 @contextlib.contextmanager
 def installed() -> Iterator[None]:
-    """Route output during the block, then leave the process as it was.
+    """Like ``install()``, but restore the original streams and methods after the block.
 
     Blocks may overlap, in any threads. The last one to end restores the process.
     """
@@ -212,9 +215,10 @@ def installed() -> Iterator[None]:
 
 
 def dedicate_process() -> TextIO:
-    """Let the next run have the output of all threads and streams, until the process exits.
+    """Send the output of all threads and streams to the next run, until the process exits.
 
-    Call it before ``install()``. Return the stream of the node's log.
+    This is for a process that exists for a single run. Call it before ``install()``. Return the
+    stream of the node's log.
     """
     global _is_dedicated
     _is_dedicated = True
@@ -231,13 +235,16 @@ def capture_descriptors() -> None:
 
 
 def drain() -> None:
-    """Collect what has been written to the captured descriptors."""
+    """Move pending output from the captured descriptors 1 and 2 into the run's buffer."""
     if _descriptors is not None:
         _descriptors.drain()
 
 
 def discard_later_output() -> None:
-    """Keep processes that inherited descriptors 1 and 2 able to write after this one exits."""
+    """Discard what is written to the captured descriptors after this process exits.
+
+    Processes that inherited descriptors 1 and 2 can then keep writing without a broken pipe.
+    """
     if _descriptors is not None:
         _descriptors.start_sink()
 
@@ -359,7 +366,7 @@ class _Router(io.TextIOBase):
         """Accept any options: a run's output is always unbuffered UTF-8."""
 
     def close(self) -> None:
-        """Stay open: one run must not close the output of the others."""
+        """Do nothing, because one job must not close the stream that other runs share."""
 
 
 class _BinaryRouter(io.RawIOBase):
@@ -385,7 +392,7 @@ class _BinaryRouter(io.RawIOBase):
         return self._router.fileno()
 
     def close(self) -> None:
-        """Stay open, as the router does."""
+        """Do nothing, because one job must not close the stream that other runs share."""
 
 
 def _wrap_call_handlers(call_handlers: Callable[..., None]) -> Callable[..., None]:
@@ -479,6 +486,7 @@ def _mask_record(buffer: OutputBuffer, record: logging.LogRecord) -> str:
         return text
     record.exc_text = record.exc_text and buffer.mask(record.exc_text)
     record.message = buffer.mask(record.message)
-    if not isinstance(record.msg, dict):  # structlog's formatter needs its dictionary
+    # Leave a dictionary message as it is, because structlog's formatter needs it.
+    if not isinstance(record.msg, dict):
         record.msg, record.args = record.message, ()
     return text

@@ -15,8 +15,8 @@ from distcron_app.platforms import native
 # The pipe is large because its reader needs the GIL. A C function that holds the GIL blocks once it
 # has written this much.
 PIPE_BYTES = 1024 * 1024
-# Set for child processes. Python buffers its output to a pipe, so it would arrive late, and be lost
-# if the run is stopped.
+# The environment for child processes. Without it, Python buffers its output to a pipe, so the
+# output would arrive late, and be lost if the run is stopped.
 UNBUFFERED = {"PYTHONUNBUFFERED": "1"}
 _READ_BYTES = 65_536
 # The program of start_sink(), which discards its input. A read may find nothing, because the pipe
@@ -101,9 +101,10 @@ class DescriptorCapture:
 
 
 def detach_standard_streams() -> None:
-    """Move the original stream objects to copies of their descriptors.
+    """Point ``sys.__stdout__`` and ``sys.__stderr__`` at duplicates of their descriptors.
 
-    The project's log handlers hold these objects, and their output belongs in the node's log.
+    The project's log handlers hold these objects. Their output then still reaches the node's log
+    when descriptors 1 and 2 are captured.
     """
     for stream in (sys.__stdout__, sys.__stderr__):
         if stream is not None:

@@ -27,7 +27,7 @@ def separate() -> None:
             handler.setStream(copies[handler.stream.fileno()])
     for stream in (sys.__stdout__, sys.__stderr__, sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
-            with contextlib.suppress(OSError, ValueError):  # closed or detached
+            with contextlib.suppress(OSError, ValueError):  # The stream may be closed or detached.
                 stream.reconfigure(encoding="utf-8", errors="replace", line_buffering=True)
     _replaced.extend((sys.stdout, sys.stderr))
     sys.stdout, sys.stderr = copies.values()

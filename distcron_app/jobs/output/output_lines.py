@@ -47,7 +47,10 @@ class OutputPage:
 
     @property
     def last(self) -> int:
-        """The ``since`` value for the next poll. It repeats the last line, which may grow."""
+        """The number of the last line, to pass as ``since`` in the next poll.
+
+        That poll returns the line again, because it may have grown.
+        """
         return self.lines[-1].number if self.lines else 0
 
 

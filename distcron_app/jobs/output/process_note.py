@@ -1,4 +1,4 @@
-"""The note on a run whose job left processes behind."""
+"""The note in a run's output that says that the job's leftover processes were killed."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from django.utils.translation import gettext as _
 
 from distcron_app.platforms import IS_POSIX
 
-# How long to wait after a successful job before killing what it left, so that a process that it has
-# just started can still detach into its own session.
+# How long to wait after a successful job before killing its leftover processes. A process that has
+# just been started then has time to detach into its own session.
 DETACH_SECONDS = 1.0
 _LISTED_NAMES = 5
 
 
 def kill_note(names: Collection[str] = ()) -> str:
-    """Return a line for the run's output, with the killed programs if they are known."""
+    """Return the note about killed processes, listing a few of their program ``names``."""
     note = _("distcron killed the processes that the job left running")
     if names:
         note += f" ({', '.join(sorted(names)[:_LISTED_NAMES])})"

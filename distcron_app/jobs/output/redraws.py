@@ -11,17 +11,20 @@ _COMMAND = re.compile(r"(\r|\x1b\[[02]?K)")
 
 
 def apply_redraws(text: str) -> str:
-    """Return the text with only the last state of each line."""
+    """Return the text as a terminal would show it, with only the final version of each line."""
     return "\n".join(last_states(text.split("\n")).values()) if "\r" in text else text
 
 
 def last_states(lines: list[str]) -> dict[int, str]:
-    """Return the last state of each line by its index, without those that a later one replaces."""
+    """Return the final text of each line after its redraws, keyed by the line's index.
+
+    Lines that a later line draws over are left out.
+    """
     states: dict[int, str] = {}
     previous = 0
     for index, line in enumerate(lines):
-        # If the process has another bar, even in another run, tqdm moves down, draws and moves up
-        # again. Keep only the latest of these drawings.
+        # If the process has several progress bars, even in different runs, tqdm moves the cursor
+        # down, draws a bar and moves up again. Keep only the latest of these drawings.
         if line.startswith("\r") and lines[previous].endswith(_CURSOR_UP):
             for replaced in range(previous, index):
                 del states[replaced]

@@ -10,7 +10,8 @@ import re
 
 from distcron_app.jobs.output import capture
 
-# How much of the output to search. Outer middleware may have written to it first.
+# How many characters of the output to search for the trace ID. Outer middleware may have written
+# other lines before it.
 SEARCH_LENGTH = 1000
 _LINE = re.compile(r"^\[trace_id=([0-9a-f]{32})\]$", re.MULTILINE)
 

@@ -58,7 +58,10 @@ class _Grammar:
 
 
 def find_in_args(command: object, args: Sequence[Any]) -> dict[int, SecretSpan]:
-    """Return the secrets by index. Only allowed commands, and those that they wrap, are loaded."""
+    """Return the secrets in a management command's ``args``, keyed by the argument's index.
+
+    Only commands in ``MANAGEMENT_COMMANDS``, and the commands that they wrap, are imported.
+    """
     if not (args and isinstance(command, str) and apps.ready):
         return {}
     if command not in get_valid_config().management_commands:
@@ -74,7 +77,10 @@ def find_in_args(command: object, args: Sequence[Any]) -> dict[int, SecretSpan]:
 
 
 def find_in_line(text: str, command: object = None) -> Iterator[SecretSpan]:
-    """Yield the secrets in a command's options, or else in a ``manage.py`` line in the text."""
+    """Yield the secrets in ``text``, read as the options of the management ``command``.
+
+    Without ``command``, look for a ``manage.py`` line in the text and read its options.
+    """
     named = None if command else _LINE.search(text)
     if not (command or named):
         return
@@ -129,7 +135,7 @@ def _grammar(parser: Any) -> _Grammar:
 
 
 def _scan(grammar: _Grammar, words: Sequence[str], offset: int) -> Iterator[tuple[int, int]]:
-    """Yield the index of each word from ``offset`` that holds a secret, and where it starts."""
+    """Yield (word index, start of the secret in the word) for each secret in ``words[offset:]``."""
     options, current, taken, position = grammar.options, _Argument(), 0, 0
     is_after_dashes = False
     for index, word in enumerate(words[offset:], offset):

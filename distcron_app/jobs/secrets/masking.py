@@ -84,7 +84,10 @@ def masked_problems(
 def find_secrets(
     value: Any, declared: Declared = _UNDECLARED, *, is_secret: bool = False, command: object = None
 ) -> Iterator[str]:
-    """Yield the text of each secret in a JSON value. With ``is_secret``, all of it is secret."""
+    """Yield the text of each secret in a JSON value.
+
+    With ``is_secret``, every string and number in the value counts as a secret.
+    """
     if isinstance(value, Mapping):
         for name, item in value.items():
             if declared.get(name) is not False:
@@ -122,7 +125,7 @@ def _command(arguments: Mapping[str, Any], name: str) -> object:
 
 
 def unmasked(typed: Any, stored: Any, command: object = None) -> Any:
-    """Return ``typed`` with each secret that was left masked replaced by the stored one.
+    """Return the submitted value ``typed``, with its masks replaced by the secrets in ``stored``.
 
     A mask stays if it is unclear which secret it stands for; see ``mask_problem``.
     """
@@ -231,7 +234,11 @@ def _replaced(value: Any, replace: Callable[[str], str]) -> Any:
 
 
 def _unmasked_list(typed: list[Any], stored: list[Any], command: object) -> list[Any]:
-    """Restore secrets by what surrounds them, since items may be added, removed or moved."""
+    """Replace the masks in a submitted list by the secrets of the stored list.
+
+    Secrets are matched by the text around them, because items may have been added, removed or
+    moved.
+    """
     shown = _masked(stored, command=command)
     secrets = [
         pair

@@ -44,17 +44,19 @@ def restore_secrets(
     declared: Declared,
     parameters: Sequence[Parameter],
 ) -> Any:
-    """Return ``typed`` with the secrets of ``stored`` in place of their masks.
+    """Return the submitted arguments ``typed``, with the secrets of ``stored`` for their masks.
 
-    ``declared`` and ``parameters`` are those of the job that will get the result. Raise
-    ExposedSecret. Arguments that cannot be stored are left for validation to reject.
+    ``declared_before`` holds the secret declarations of the stored job. ``declared`` and
+    ``parameters`` are those of the job that will get the result. Raise ExposedSecret if a secret
+    would no longer be masked. Arguments that cannot be stored are left for validation to reject.
     """
     if not isinstance(stored, Mapping) or json_problem(typed) or MASK not in str(typed):
         return typed
     restored = unmasked(typed, stored)
     if json_problem(restored):
         return restored
-    # The same arguments with only the non-secret masks resolved: what the user is allowed to see.
+    # Also restore from the masked form of the stored arguments. That gives the same arguments
+    # without the secrets, which is all that the user is allowed to see.
     public = unmasked(typed, masked_arguments(stored, declared_before))
     types = {parameter.name: parameter.type for parameter in parameters}
     for name in restored:
@@ -68,7 +70,10 @@ def restore_secrets(
 
 
 def _alone(arguments: Mapping[str, Any], name: str) -> dict[str, Any]:
-    """Return one argument, with the command that decides which of its ``args`` are secret."""
+    """Return a dictionary with only the argument ``name``.
+
+    For "args", include "command" too, because the command decides which of them are secret.
+    """
     command = {"command": arguments.get("command")} if name == "args" else {}
     return command | {name: arguments[name]}
 

@@ -29,7 +29,8 @@ _ORDINARY = re.compile(
     r"|\b(first|second|last|final|single|multi|one|two|per|must) pass$"
 )
 
-# Group "label" introduces the secret in group "value".
+# Patterns for secrets in URLs, headers and command lines. Group "value" is the secret, and group
+# "label" is the text that introduces it.
 _FORMS = tuple(
     re.compile(pattern, re.IGNORECASE)
     for pattern in (

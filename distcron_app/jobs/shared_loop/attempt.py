@@ -78,7 +78,11 @@ class LoopAttempt:
         )
 
     def _run_middleware(self, paths: tuple[str, ...]) -> OutcomeFields:
-        """Run the middleware in this thread, which holds no connection while the job runs."""
+        """Run the attempt through the middleware in the calling thread, and the job on the loop.
+
+        The thread releases its database connections while the job runs, unless the middleware has
+        left session state that the job may need.
+        """
         threads, session, stage = self._threads, SessionWatcher(), contextlib.ExitStack()
 
         def run_job() -> OutcomeFields:

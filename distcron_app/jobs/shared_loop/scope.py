@@ -42,7 +42,11 @@ class JobScope:
         self._is_interrupted = False
 
     async def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Await the job, cancelling it on request. Then end whatever it has left behind."""
+        """Await the job, and cancel it if the run is asked to stop.
+
+        Afterwards, cancel the tasks that it has left running, and wait for them and for its
+        threads.
+        """
         token = _current.set(self)
         cancel = functools.partial(self._loop.call_soon_threadsafe, self._cancel)
         try:
@@ -126,7 +130,7 @@ class JobScope:
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
-    """Return a loop that adds new tasks and ``to_thread()`` calls to the current scope."""
+    """Return an event loop that tracks new tasks and ``to_thread()`` calls in their JobScope."""
     loop = asyncio.new_event_loop()
     loop.set_task_factory(_create_task)
     loop.set_default_executor(_DefaultExecutor(thread_name_prefix="asyncio"))

@@ -14,8 +14,8 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 from django.dispatch import receiver
 
-# Statements and functions that change the session's state. Any state that they miss is lost when
-# the connection is reset, so it never reaches another run.
+# Statements and functions that change the session's state. If these lists miss a change, it is lost
+# when the connection is reset, so it never reaches another run.
 _STATEFUL_COMMAND = re.compile(
     r"\s*(SET\s+(?!LOCAL|TRANSACTION|CONSTRAINTS)|CREATE\s+TEMP|USE|LISTEN|PREPARE|DECLARE|LOCK)",
     re.IGNORECASE,
@@ -42,7 +42,11 @@ class SessionWatcher:
 
     @property
     def is_in_use(self) -> bool:
-        """Whether there is session state, a transaction, or a cursor as in ``aiterator()``."""
+        """Whether the thread must keep its database session.
+
+        That is so if it has changed session state, a transaction, or a cursor as in
+        ``aiterator()``.
+        """
         if self._changed_aliases or self._cursors:
             return True
         return any(
@@ -73,7 +77,7 @@ def _ignore_set_up(connection: BaseDatabaseWrapper, **_kwargs: Any) -> None:
 
 def _available_connections() -> Iterator[BaseDatabaseWrapper]:
     for alias in connections:
-        # The driver of a database that no job uses may not be installed.
+        # Skip a database whose driver is not installed, which is possible if no job uses it.
         with contextlib.suppress(ImproperlyConfigured, ImportError):
             yield connections[alias]
 

@@ -66,7 +66,10 @@ class RunExecutor(Executor):
         return future
 
     def close(self) -> Future[None] | None:
-        """Give up the thread. Return a future if it is still executing or cleaning up."""
+        """Return the borrowed thread to the pool.
+
+        If the thread is still executing a call or cleaning up, return a future to wait for.
+        """
         if self._loan is None or self._loan.done() or self._loan.cancel():
             return None
         with self._changed:

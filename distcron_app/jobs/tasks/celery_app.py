@@ -45,10 +45,11 @@ def project_app() -> Any:
 
 
 def selected_app() -> Any:
-    """Return the same app in every thread, or None if Celery is not imported.
+    """Return the project's Celery app, the same in every thread, or None if Celery is not imported.
 
-    Celery's ``current_app`` is the newest app in the thread that created it, and the oldest in
-    the others. This imports no tasks, and may return Celery's fallback app.
+    Celery's ``current_app`` is not used, because it is the newest app in the thread that created
+    it, and the oldest in other threads. This imports no tasks, and may return Celery's fallback
+    app.
     """
     if path := get_config().celery_app:
         return _named_app(path)
@@ -108,7 +109,10 @@ def _app_state() -> Any:
 
 
 def _rank(app: Any) -> tuple[bool | str, ...]:
-    """Prefer an app that Django's settings configure, then one with a broker, then the oldest."""
+    """Return the sort key for choosing among several Celery apps; the lowest wins.
+
+    It prefers an app that Django's settings configure, then one with a broker, then the oldest.
+    """
     prefix = f"{app.namespace}_".upper()
     has_settings = app.namespace and any(name.startswith(prefix) for name in dir(settings))
     broker = broker_address(app)

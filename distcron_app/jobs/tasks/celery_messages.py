@@ -36,7 +36,10 @@ def message_problems(app: Any, values: Mapping[str, Any]) -> Iterator[tuple[str,
 
 
 def _is_internal(app: Any, name: str) -> bool:
-    """Return whether the name is for events, remote control, results or kombu's bookkeeping."""
+    """Return whether Celery or kombu uses this queue or exchange name for its own purposes.
+
+    Those are events, remote control, results and kombu's bookkeeping.
+    """
     from celery.backends.base import KeyValueStoreBackend
 
     conf = app.conf
@@ -65,9 +68,9 @@ def _is_carried(app: Any, name: str, value: object) -> bool:
     from amqp.serialization import dumps  # type: ignore[import-untyped]
     from kombu.utils import json
 
-    # Most transports decode the headers as JSON with type markers. A value that fails to decode
-    # would stop the worker, so try it here.
-    # With task protocol 1, this name could turn the whole set of headers into a type marker.
+    # Most transports decode the headers as JSON with "__type__" markers, and a value that fails to
+    # decode would stop the worker. Refuse that name, because with task protocol 1 it would make all
+    # the headers look like one marked value. Try decoding other values here.
     if name == "__type__":
         return False
     try:

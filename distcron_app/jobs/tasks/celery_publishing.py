@@ -18,7 +18,11 @@ _current: ContextVar[Publication | None] = ContextVar("distcron_publication", de
 
 @dataclasses.dataclass(slots=True, kw_only=True)
 class Publication:
-    """The sending of one task. ``timeout_at`` is when its run stops waiting for it."""
+    """A record of the messages that are published while one Celery task is sent.
+
+    ``proposed_id`` is the task ID that distcron asked for, ``tracked`` says whether nodes will wait
+    for the task's outcome, and ``timeout_at`` is when its run stops waiting.
+    """
 
     task: str
     proposed_id: str
@@ -26,7 +30,7 @@ class Publication:
     timeout_at: datetime | None
     # Called before the task is published under an ID that its class chose.
     on_other_id: Callable[[str], object]
-    # The IDs of all published messages, and the last one that carried the task itself.
+    # The IDs of all published messages, and the ID of the last message for the task itself.
     ids: list[str] = dataclasses.field(default_factory=list)
     task_id: str = ""
     expires_at_timeout: bool = False
@@ -51,8 +55,8 @@ class Publication:
         if not self.tracked:
             return
         if fields.get("expires"):
-            # Leave expiry to the worker. With this property RabbitMQ would delete the message, and
-            # no worker would record that it expired.
+            # Leave expiry to the worker. With the "expiration" property, RabbitMQ would delete the
+            # message, and no worker would record that it expired.
             properties.pop("expiration", None)
         # Make the message expire when the run times out. Revoking it is not enough, because a
         # revocation reaches only the workers that are online.

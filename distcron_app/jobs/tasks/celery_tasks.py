@@ -153,14 +153,19 @@ def celery_task(
         else:
             result = registered.apply_async(args or (), kwargs or {}, **options)
     if result is None and ctx.is_transactional and not publication.ids:
-        result = app.AsyncResult(task_id)  # the task's class may send it on commit
+        # Nothing was published yet, but the task's class may send it when the transaction commits.
+        result = app.AsyncResult(task_id)
     return _follow(app, publication, result, tracked=tracked, stale=stale)
 
 
 def _follow(
     app: Any, publication: Publication, result: Any, *, tracked: bool, stale: dict[str, str]
 ) -> Any:
-    """Return the job's result for whatever ``apply_async()`` has returned."""
+    """Turn the return value of ``apply_async()`` into the job's result.
+
+    That is a ``SentTask`` receipt, the task's own result if it ran eagerly, or a note that nothing
+    was sent.
+    """
     from celery.result import AsyncResult, EagerResult
 
     task = publication.task
@@ -175,8 +180,8 @@ def _follow(
         task_id, tracked = publication.ids[-1], False
     is_duplicate = not publication.ids and task_id != publication.proposed_id
     if is_duplicate and tracked and _is_revoked(app, task, task_id):
-        # Fail visibly. celery-singleton keeps the lock of a revoked task, so no later run would
-        # send it either.
+        # Fail the run, so that the problem is noticed. celery-singleton keeps the lock of a revoked
+        # task, so no later run would send the task either.
         message = _(
             "Nothing was sent: %(task)s returned the revoked or expired task %(task_id)s. "
             "Release the lock that its class holds."

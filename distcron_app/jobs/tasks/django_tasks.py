@@ -29,7 +29,10 @@ def is_task(value: object) -> bool:
 
 
 def find_tasks(patterns: Sequence[str]) -> Iterator[Any]:
-    """Yield the matching tasks, after importing ``tasks`` modules and those in the patterns."""
+    """Yield the Django tasks whose dotted paths match ``patterns``.
+
+    First import each app's ``tasks`` module, and the modules that the patterns name.
+    """
     if not patterns:
         return
     for app in apps.get_app_configs():
@@ -58,7 +61,7 @@ def _import_if_present(name: str) -> None:
 
 
 def enqueuing_function(task: Any) -> Callable[..., Any]:
-    """Return a function with the task's name, docstring and parameters that enqueues it."""
+    """Return a function that enqueues ``task``, with the task's name, docstring and parameters."""
 
     @functools.wraps(task.func)
     def enqueue(**arguments: Any) -> Any:

@@ -14,13 +14,13 @@ from distcron_app.jobs.output import capture
 
 _SENT_ONLY = "sent only"
 
-# Set by tracing middleware during an attempt.
+# The W3C traceparent of the current attempt, which tracing middleware sets.
 current_traceparent: ContextVar[str] = ContextVar("distcron_traceparent", default="")
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class SentTask:
-    """A receipt, which is the run's result until the task's own outcome replaces it.
+    """The receipt for a sent task. It is the run's result until the task's outcome replaces it.
 
     The fields with a default are stored only if they are set. Older nodes ignore them.
     """
@@ -34,8 +34,8 @@ class SentTask:
     is_duplicate: bool = False
     # The message expires at the run's timeout, rather than at a time that the user chose.
     expires_at_timeout: bool = False
-    # If the backend still held an outcome from an earlier use of this ID, the time at which that
-    # was stored. An outcome with this time is ignored.
+    # When the backend stored an outcome for an earlier use of this task ID, if it still had one. An
+    # outcome with this time is ignored.
     stale_outcome_at: str = ""
     # The W3C trace context in which the task was sent. Its outcome is recorded in the same trace.
     traceparent: str = dataclasses.field(default_factory=current_traceparent.get)

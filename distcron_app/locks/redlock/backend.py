@@ -123,7 +123,10 @@ class RedlockBackend(LockBackend):
         self._instances = InstanceGroup(self._voters, namespace)
 
     def acquire(self, wanted: Mapping[str, str], ttl_ms: int) -> dict[str, Lease]:
-        """Acquire the locks that a quorum grants. Raise ValueError if the TTL is too long."""
+        """Acquire the locks that a quorum grants.
+
+        Raise ValueError if the TTL exceeds ``rejoin_ms``.
+        """
         self._validate_ttl(ttl_ms)
         leases: dict[str, Lease] = {}
         owners = list(wanted.items())
@@ -233,7 +236,7 @@ class RedlockBackend(LockBackend):
         return self._instances.broadcast(calls, owners, quorum=self.quorum, is_vote=True)
 
     def _tally(self, owners: list[Owner], ballots: list[Ballot], expires_at: float) -> Tally:
-        """Count the votes. A lock that was not granted in time is lost."""
+        """Count the votes. If ``expires_at`` has already passed, granted locks count as lost."""
         won, lost, split = tally(owners, ballots, self.quorum)
         if expires_at <= self._clock.monotonic():
             won, lost = [], won + lost

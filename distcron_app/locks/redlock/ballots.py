@@ -10,13 +10,18 @@ from typing import Any, NamedTuple
 from distcron_app.locks.base import LockInfo
 from distcron_app.locks.scripts import WON, Owner
 
-# One instance's vote on each owner of a request, or the error that prevented it from voting.
-# A vote is WON, a refusal (0, or the holder's token), or None for an abstention.
+# One instance's vote on each owner, a (lock name, token) pair, of a request, or the error that
+# prevented it from voting. A vote is WON, a refusal (0, or the holder's token), or None for an
+# abstention.
 Ballot = list[Any] | Exception
 
 
 class Tally(NamedTuple):
-    """Owners that a quorum granted, that a quorum refused for the same reason, and the rest."""
+    """The (lock name, token) pairs of a request, grouped by the result of the vote.
+
+    A quorum granted those in ``won``, and refused those in ``lost`` for the same reason. The rest
+    are ``split``.
+    """
 
     won: list[Owner]
     lost: list[Owner]
@@ -42,14 +47,14 @@ def tally(owners: Sequence[Owner], ballots: Sequence[Ballot], quorum: int) -> Ta
 
 
 def refused(owners: Sequence[Owner], ballot: Ballot) -> set[Owner]:
-    """Return the owners that are known to hold no key on this ballot's instance."""
+    """Return the (lock name, token) pairs that this ballot's instance has refused."""
     if isinstance(ballot, Exception):
         return set()
     return {owner for owner, vote in zip(owners, ballot, strict=True) if vote not in (None, WON)}
 
 
 def without_votes_for(barred: set[Owner], owners: Sequence[Owner], ballot: Ballot) -> Ballot:
-    """Turn the votes on ``barred`` owners into abstentions."""
+    """Turn the votes on the owners in ``barred`` into abstentions; see ``Voter.barred()``."""
     if not barred or isinstance(ballot, Exception):
         return ballot
     return [None if owner in barred else vote for owner, vote in zip(owners, ballot, strict=True)]

@@ -90,7 +90,10 @@ class InstanceChannel:
         self._disconnect()
 
     def _collect(self) -> bool:
-        """Take the submitted requests, blocking while idle. Return False once closed and idle."""
+        """Move submitted requests from the inbox to the unsent queue, blocking while idle.
+
+        Return False once the channel is closed and has no requests left.
+        """
         while not (self._unsent or self._in_flight or self._is_closed) or not self._inbox.empty():
             if request := self._inbox.get():
                 self._unsent.append(request)
@@ -107,7 +110,7 @@ class InstanceChannel:
             if self._is_closed:
                 raise redis.ConnectionError("closed by the client")
         except Exception as error:  # noqa: BLE001
-            # A connection class configured in CACHES can raise anything.
+            # Catch every error, because a connection class configured in CACHES can raise anything.
             self._disconnect()
             while self._unsent:
                 self._unsent.popleft().on_reply(error)

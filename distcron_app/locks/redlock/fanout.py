@@ -28,7 +28,8 @@ class Wait(enum.Enum):
     """The wait policy for instances that have not replied yet."""
 
     TIMEOUT = enum.auto()
-    # Wait for as long again as the quorum took, and only for instances that are not lagging.
+    # Wait for as long again as the quorum took to reply, but not for instances that were already
+    # too slow before (``is_lagging``).
     GRACE = enum.auto()
     NONE = enum.auto()
 
@@ -40,7 +41,10 @@ WaitPolicy = Callable[[list[Reply | None]], Wait]
 
 
 class Fanout:
-    """One channel for each voter, opened on first use and again after a fork. Thread-safe."""
+    """Sends requests to all Redis instances in parallel. Thread-safe.
+
+    It has one channel for each instance, which is opened on first use and again after a fork.
+    """
 
     _channels: list[InstanceChannel]
 

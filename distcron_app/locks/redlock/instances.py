@@ -32,11 +32,12 @@ class InstanceGroup:
         quorum: int | None = None,
         is_vote: bool = False,
     ) -> list[Ballot]:
-        """Run ``calls`` on every instance, after releasing the tokens abandoned there.
+        """Run ``calls`` on every instance, and return each instance's ballot.
 
-        ``owners`` are the tokens that the calls use. Return as soon as ``quorum`` instances agree;
-        without it, wait for all. ``is_vote`` skips the instances that may not vote, and turns the
-        votes on barred tokens into abstentions.
+        Each instance first releases the tokens that earlier failed requests may have left on it.
+        ``owners`` are the (lock name, token) pairs that the calls use. Return as soon as ``quorum``
+        instances agree; without it, wait for all. ``is_vote`` skips the instances that may not
+        vote, and turns the votes on tokens in ``Voter.barred()`` into abstentions.
         """
         calls = list(calls)
         if not calls:
@@ -53,8 +54,9 @@ class InstanceGroup:
         ]
         policy = None
         if quorum:
-            # Count only the instances without barred tokens, if they can form a quorum. The votes
-            # of the others may become abstentions, which must not end the wait.
+            # End the wait only on the replies of instances with no pending release of these tokens,
+            # if enough of them exist for a quorum. The votes of the other instances may become
+            # abstentions.
             deciding = [index for index, tokens in enumerate(barred) if not tokens]
             indexes = deciding if len(deciding) >= quorum else range(len(barred))
             policy = functools.partial(self._wait, indexes, quorum, len(calls), is_vote)
@@ -68,10 +70,10 @@ class InstanceGroup:
         return ballots
 
     def roll_back(self, failed: list[Owner], owners: list[Owner], ballots: list[Ballot]) -> None:
-        """Release the keys of ``failed`` after a vote on ``owners``.
+        """Release the locks in ``failed``, which are among the ``owners`` of an unsuccessful vote.
 
-        Instances that replied are waited for. A slow one gets the release queued behind the
-        request it has yet to answer, and a disconnected one gets it with a later call.
+        Instances that replied are waited for. A slow one gets the release queued behind the request
+        it has yet to answer, and a disconnected one gets it with a later call.
         """
         if not failed:
             return

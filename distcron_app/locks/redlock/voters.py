@@ -76,7 +76,11 @@ class Voter:
         return NotVoting(text % params, may_hold=may_hold)
 
     def abandon(self, owners: Iterable[Owner], *, is_sent: bool) -> None:
-        """Remember tokens that may hold keys here. Beyond the limit, the oldest are dropped."""
+        """Remember tokens that may hold keys on this instance, to release them later.
+
+        ``is_sent`` says that a release was already sent and may still arrive. Beyond the limit, the
+        oldest tokens are dropped.
+        """
         with self._mutex:
             for owner in owners:
                 self._abandoned[owner] = self._abandoned.get(owner, False) or is_sent
@@ -86,9 +90,9 @@ class Voter:
     def take_abandoned(self, in_use: Iterable[Owner]) -> list[Owner]:
         """Return the tokens to release now. They are remembered until ``confirm_released()``.
 
-        A lagging instance gets only those in ``in_use``, the tokens of the current request, so
-        that its growing backlog does not slow down every call. Those cannot wait: a later release
-        would delete a lock that this request wins.
+        A lagging instance gets only those that are also in ``in_use``, the tokens of the current
+        request, so that its growing backlog does not slow down every call. The release of these
+        cannot wait, because a later one would delete a lock that this request wins.
         """
         if not self._abandoned:
             return []
@@ -105,9 +109,10 @@ class Voter:
                 self._abandoned.pop(owner, None)
 
     def barred(self, owners: Iterable[Owner]) -> set[Owner]:
-        """Return the tokens whose votes must not count here.
+        """Return the ``owners`` for which this instance's vote must not count.
 
-        Their release may still arrive over an old connection and delete the lock just won.
+        A release of their token was sent but not confirmed. It may still arrive over an old
+        connection and delete the lock just won.
         """
         with self._mutex:
             return {owner for owner in owners if self._abandoned.get(owner)}

@@ -20,9 +20,10 @@ _HARMLESS = re.compile(r"[^\W_]+([ -][^\W_]+)*")
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class ChatLine:
-    """One event, or an outage with the names of some of its schedules as ``examples``.
+    """One line of a chat message: a single event, or an outage that affects many schedules.
 
-    ``template`` is the headline, with a placeholder for ``name``.
+    ``template`` is the headline, with a placeholder for ``name``. For an outage, ``examples`` has
+    the names of some of its schedules.
     """
 
     template: str

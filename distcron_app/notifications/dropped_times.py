@@ -1,4 +1,7 @@
-"""The scheduled times that the default catch-up window has dropped despite ``run_all``."""
+"""Describe the missed times that were not caught up, despite the ``run_all`` policy.
+
+The default catch-up window drops such times after a long outage.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ _SECOND = timedelta(seconds=1)
 
 
 def span_of(runs: Sequence[Run]) -> Span:
-    """Return the times that these skipped runs of one schedule stand for."""
+    """Return the range of scheduled times that these skipped runs of one schedule cover."""
     return Span(
         first=min(run.scheduled_at for run in runs),
         last=max(map(last_occurrence, runs)),
@@ -34,10 +37,10 @@ def span_of(runs: Sequence[Run]) -> Span:
 
 
 def among_catch_ups(run_ids: Collection[int]) -> set[int]:
-    """Return the runs that were already due when times of their schedule were dropped.
+    """Return the ``run_ids`` that were already due when their schedule dropped missed times.
 
-    Their success does not count as a recovery, because that would close the alert about the dropped
-    times as soon as it is sent.
+    These are the catch-up runs of the same outage. Their success does not count as a recovery,
+    because that would close the alert about the dropped times as soon as it is sent.
     """
     dropped = Run.objects.needing_backfill().filter(
         schedule=OuterRef("schedule"), finished_at__gte=OuterRef("scheduled_at")
@@ -67,7 +70,8 @@ def describe_dropped(schedule: Schedule, span: Span) -> dict[str, Any]:
     }
     sentences = [text, _("To catch up more in future, set catchup_window_seconds.")]
     facts = {"first_at": span.first.isoformat(), "last_at": span.last.isoformat()}
-    # A deleted schedule, which has an unsaved stand-in here, cannot be backfilled.
+    # Suggest a backfill only for a stored schedule. A deleted one is an unsaved instance here, and
+    # cannot be backfilled.
     if not schedule._state.adding:
         last = _end_of_one_backfill(schedule, span)
         if last < span.last:

@@ -41,7 +41,7 @@ FLAPPING_COUNT = 3
 STABLE_AFTER = timedelta(hours=1)
 DROPPED_CHILD = "dropped_child"
 # The causes of skips that none of the user's settings asked for. One burst of runs can have both
-# causes, so an alert for either covers the other.
+# causes, so an alert for either suppresses an alert for the other.
 _UNASKED_SKIPS = (Run.CATCHING_UP, DROPPED_CHILD)
 # The upper bound for the times of events. Rows written before the clock was set back are in the
 # future, and would hide all later events. Do not pair this bound with a datetime in a range lookup,
@@ -63,14 +63,14 @@ class DetectedEvent:
     recipients: Mapping[str, datetime | None]
     ended_at: datetime | None
     run_id: int | None = None
-    # Set if the run's fingerprint or reason does not give the cause.
+    # The event's cause, if the run's fingerprint or reason does not give it.
     cause: str = ""
     # The scheduled times that need a backfill.
     dropped: Span | None = None
 
 
 class _PastNotification(NamedTuple):
-    """An event that is stored for one recipient."""
+    """A notification that is already stored for one recipient, whether or not it was sent."""
 
     recipient: str
     event: str
@@ -123,8 +123,8 @@ def find_events(config: Config, since: datetime, now: datetime) -> list[Detected
     events = [*stored.run_events(), *stored.pauses()]
     deleted = DeletedSchedule.objects.here()
     if deleted.exists():
-        # Read the restored schedules in a separate query. With outdated statistics, PostgreSQL
-        # would loop over all three tables at once.
+        # Leave out deleted schedules that exist again, reading their ids in a separate query. With
+        # outdated statistics, PostgreSQL would loop over all three tables at once.
         restored = Schedule.objects.filter(pk__in=deleted.values("pk")).order_by()
         deleted = deleted.exclude(pk__in=list(restored.values_list("pk", flat=True)))
         events += _Search(deleted, config, since, now).run_events()
@@ -180,7 +180,7 @@ def _started_late(config: Config) -> Q:
 
 
 class _Search:
-    """Finds the events of some schedules, which are either all stored or all deleted."""
+    """Finds the unreported events of a queryset of Schedule or DeletedSchedule rows."""
 
     def __init__(
         self, schedules: QuerySet[Any], config: Config, since: datetime, now: datetime
@@ -233,7 +233,10 @@ class _Search:
     def _ended_runs(
         self, *conditions: Q, triggers: Sequence[str] = Run.AUTOMATIC_TRIGGERS
     ) -> RunQuerySet:
-        """Return the recent runs of the subscribed schedules that meet the conditions."""
+        """Return the runs that ended since the last scan, of schedules that have recipients.
+
+        ``conditions`` filter the schedules, not the runs.
+        """
         return Run.objects.order_by().filter(
             is_own_run(),
             schedule__in=self._subscribed.filter(*conditions).values("pk"),
@@ -245,9 +248,10 @@ class _Search:
     def _dropped(
         self, run_ids: Collection[int], recovered_at: Mapping[int, datetime]
     ) -> Iterator[DetectedEvent]:
-        """Yield an event for the times that were dropped despite the run_all policy.
+        """Yield a failure event for missed times that were not caught up despite ``run_all``.
 
-        An open alert does not cover the event, because that alert is about other times.
+        ``run_ids`` are the skipped runs that stand for those times. An open alert does not suppress
+        the event, because that alert is about other times.
         """
         rows = Run.objects.filter(pk__in=inline_ids(run_ids)).order_by("finished_at", "pk")
         by_schedule = defaultdict[int, list[Run]](list)
@@ -290,7 +294,7 @@ class _Search:
                 if each.event in Notification.FAILURE_EVENTS and each.cause != Run.NEEDS_BACKFILL
             ]
             if any(each.ended_at is not None and each.ended_at >= at for each in alerts):
-                continue  # part of an alert that is already resolved
+                continue  # This failure belongs to an alert that is already resolved.
             ended_at = _ended_at(at, recovered_at.get(pk))
             told = {
                 each.recipient
@@ -315,8 +319,9 @@ class _Search:
     def _failed_run_ids(self) -> list[int]:
         """Return the failed and lost runs, and the skipped runs that count as failures."""
         failed = self._ended_runs().filter(state__in=Run.BROKEN_STATES)
-        # A one-off that should have waited was skipped only if its queue was full, or if the node
-        # ran an old release in which one-offs do not wait.
+        # Count an overlap skip as a failure if the one-off was set to wait. It was then skipped
+        # only because its queue was full, or because the node ran an old release in which one-offs
+        # do not wait.
         waiting = self._schedules.filter(
             pk=OuterRef("schedule"), overlap=Schedule.Overlap.SKIP, max_queued__gt=0
         )
@@ -344,10 +349,10 @@ class _Search:
         return [pk for (pk,) in failed.values_list("pk").union(*others, all=True).order_by()]
 
     def _left_unreported(self) -> RunQuerySet:
-        """Return the last failures of the schedules with ``alert_after`` that have just finished.
+        """Return the held-back last failures of schedules that have just finished.
 
-        These failures were held back until more runs would fail. They can be old, if the schedule's
-        remaining runs were skipped or cancelled.
+        ``alert_after`` held these failures back until more runs would fail, but no run will follow.
+        They can be old, if the schedule's remaining runs were skipped or cancelled.
         """
         if self._schedules.model is DeletedSchedule:
             return Run.objects.order_by().none()
@@ -449,10 +454,11 @@ class _Search:
         return any(len(times) >= FLAPPING_COUNT for times in alerts.values())
 
     def _late_events(self) -> list[DetectedEvent]:
-        """Return at most one event for each schedule and recipient."""
+        """Return the events for skipped and late runs, at most one per schedule and recipient."""
         catching_up = self._ended_runs().skipped_while_catching_up()
         dropped = self._ended_runs(WANTS_EVERY_CHILD).filter(IS_OVERLAPPED_CHILD)
-        # The user's own settings did not ask for these skips, so they also count as failures.
+        # The user's own settings did not ask for these skips, so also report them to recipients who
+        # have selected only failures.
         either = (Event.LATE, Event.FAILED)
         events: list[DetectedEvent] = []
         for runs, selected_by, cause in (
@@ -481,10 +487,11 @@ class _Search:
         cause: str = "",
         exclude: Collection[tuple[int, str]] = (),
     ) -> Iterator[DetectedEvent]:
-        """Yield a late event for each schedule's latest run, once in a reminder period.
+        """Yield a late event for each schedule's latest run in ``runs``, once per reminder period.
 
-        If ``cause`` is set, only an earlier notification with a cause in ``_UNASKED_SKIPS``
-        suppresses the event.
+        Recipients are notified if they have selected any event in ``selected_by``, unless their
+        (schedule id, name) pair is in ``exclude``. If ``cause`` is set, only an earlier
+        notification with a cause in ``_UNASKED_SKIPS`` suppresses the event.
         """
         rows = runs.order_by("finished_at", "pk").values_list("schedule", "finished_at", "pk")
         newest = {pk: (at, run_id) for pk, at, run_id in rows}
@@ -554,7 +561,10 @@ class _Audience(NamedTuple):
 
 
 def _reportable(failures: Sequence[_Failure], audience: Mapping[int, _Audience]) -> list[_Failure]:
-    """Leave out the failures that ``alert_after`` holds back. A dropped run is never held."""
+    """Return the failures to report, without those that ``alert_after`` holds back.
+
+    Only failed and lost automatic runs are held back, never skipped ones.
+    """
     counted = {
         run.pk: run.schedule_id
         for run in failures

@@ -20,7 +20,11 @@ _UNUSED_SECONDS = 3600
 
 
 def release_unused_labels(config: Config) -> None:
-    """Clear unused labels from runs and alerts, so that any environment can handle them."""
+    """Clear abandoned ENVIRONMENT labels from runs and alerts.
+
+    Any environment can then handle them. A label is abandoned if no node has scanned for events
+    under it for about an hour.
+    """
     limit = DatabaseNow(-timedelta(seconds=config.allowed_delay_seconds(_UNUSED_SECONDS)))
     cursors = NotificationLook.objects.scanning()
     others = cursors.exclude(environment__in=["", current_environment().stamp])

@@ -31,7 +31,7 @@ class Response:
     """The result of a request. ``summary`` is safe to store, log and display."""
 
     summary: str
-    # 0 if there was no response.
+    # The HTTP status code, or 0 if there was no response.
     status: int = 0
     retry_after_seconds: float = 0.0
     # The start of the body, which may repeat a secret.
@@ -106,7 +106,7 @@ def _read(response: Any) -> str:
 def url_secrets(url: str) -> list[str]:
     """Return the URL, and the parts of it that an error may quote separately."""
     parts = urlsplit(url)
-    # Telegram's path has the token after "bot".
+    # Strip the "bot" that precedes the token in Telegram's path.
     pieces = [each.removeprefix("bot") for each in parts.path.split("/")]
     pieces += [value for _name, value in parse_qsl(parts.query)]
     tokens = [each for each in pieces if len(each) >= _MIN_TOKEN_LENGTH]

@@ -102,7 +102,10 @@ def check_incidents(config: Config) -> None:
 
 
 def next_change_at(config: Config) -> datetime | None:
-    """Return when a check would next have something to write, if no run is due until then."""
+    """Return when ``check_incidents()`` will next have something to write, or None.
+
+    This assumes that no run is due until then.
+    """
     members = read_membership()
     now, grace = members.now, timedelta(seconds=config.allowed_delay_seconds())
     # Check as if the grace period had passed. Anything that has happened so far becomes a stall
@@ -117,7 +120,8 @@ def next_change_at(config: Config) -> datetime | None:
             times.append(incident.cleared_at + STABLE_AFTER)
         elif incident.alerted_at is not None:
             times.append(incident.alerted_at + timedelta(hours=config.notify_remind_hours))
-    # Ignore past times. They have had no effect, such as in maintenance mode or without recipients.
+    # Ignore past times. Nothing was written at those times, for example because of maintenance mode
+    # or because there are no recipients.
     return min((at for at in times if at > now), default=None)
 
 
@@ -161,7 +165,8 @@ def _compare(members: Membership, config: Config) -> _Changes:
 def _read_incidents() -> tuple[dict[int, BaseIncident], set[int]]:
     """Return this environment's incidents by schedule id, and a set of schedule ids.
 
-    The set has the schedules whose Incident row belongs to another environment.
+    The set has the schedules whose Incident row belongs to another environment. A new incident for
+    one of those is stored as a ParallelIncident.
     """
     parallel = ParallelIncident.objects.filter(schedule_runs_here(ParallelIncident), is_own_alert())
     own: dict[int, BaseIncident] = {each.schedule_id: each for each in parallel}
@@ -198,10 +203,11 @@ def _names_to_alert(
     unsaved: Mapping[int, Schedule],
     config: Config,
 ) -> dict[int, list[str]]:
-    """Return the recipients to alert, by schedule.
+    """Return the recipients to alert, by schedule id.
 
-    If an alert is due, these are all recipients. Otherwise, they are those added since the last
-    alert.
+    For the incidents in ``due``, these are all recipients. For those in ``alerted``, they are only
+    the recipients added since the last alert. ``unsaved`` has the schedules that exist only in
+    code.
     """
     ids = {*due, *alerted}
     stored = Schedule.objects.filter(pk__in=ids).order_by("pk")

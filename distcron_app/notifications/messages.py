@@ -30,7 +30,8 @@ Problem = Incident.Problem
 
 _MAX_EVENTS = 50  # The maximum number of events in a message. Further events are only counted.
 _MAX_SUBJECT_EVENTS = 3
-_MAX_EXAMPLES = 3  # an outage with more schedules is summarized
+# The number of schedules that are named as examples. An outage with more schedules is summarized.
+_MAX_EXAMPLES = 3
 _MAX_NAME_LENGTH = 150  # also limits the combined headlines in a subject
 _MAX_CHAT_EXAMPLE_LENGTH = 60  # Short enough that any one line fits into a Discord message.
 _CHAT_LIMIT = 16_000  # characters of one Mattermost post; Slack accepts more
@@ -198,7 +199,11 @@ class _EventFormatter:
 
     @property
     def topic(self) -> str:
-        """ "reminder", "closed" for an alert that ends without a recovery, or else the event."""
+        """The kind of event, for grouping it with similar ones.
+
+        It is "reminder" for a repeated failure, "closed" for an alert that ends without a recovery,
+        and otherwise the event's name.
+        """
         if self.event == Event.FAILED and self._data["since"]:
             return "reminder"
         return "closed" if self._data.get("schedule_state") in _GONE else self.event

@@ -22,8 +22,8 @@ from distcron_app.notifications.messages import compose_node_message
 from distcron_app.notifications.sending import NotSent, send
 
 _MAX_CAUSE_LENGTH = 2000
-# Limit the audiences, because the node's parent process keeps them in memory and a single process
-# sends all of the messages.
+# The most groups of recipients to return. The node's parent process keeps them in memory, and a
+# single process sends all of the messages.
 _MAX_AUDIENCES = 200
 
 # Pairs of a recipient that a message was due for, and the error or "" if it was sent.
@@ -38,7 +38,10 @@ class Audience(NamedTuple):
     notify_on: str
 
     def to_json(self) -> list[Any]:
-        """Return the list that a parent keeps, and may pass to a process of another release."""
+        """Return the JSON list that the node's parent process keeps.
+
+        The parent may pass it to a process of another release.
+        """
         return [self.due_timestamp, self.notify, self.notify_on]
 
     @classmethod
@@ -48,9 +51,10 @@ class Audience(NamedTuple):
 
 
 def find_audiences(queues: Sequence[str], failed_at: datetime | None = None) -> list[Audience]:
-    """Return the schedules' own recipients for a node with these queues, the earliest first.
+    """Return the recipients of the schedules in these queues, earliest next run first.
 
-    ``failed_at`` is given while the node's failure is being reported.
+    They are alerted if the node cannot start. ``failed_at`` is given while the node's failure is
+    being reported.
     """
     # Notify nobody in maintenance mode, but only when reporting a failure. The list that the parent
     # process keeps must be complete, because it outlasts the maintenance.
@@ -83,13 +87,18 @@ def find_audiences(queues: Sequence[str], failed_at: datetime | None = None) -> 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class NodeAlert:
-    """The alert of one node. ``key`` pairs it with its recovery, and ``node`` is the label."""
+    """Sends the failure and recovery alerts of one node.
+
+    ``key`` is the deduplication key that pairs an alert with its recovery, and ``node`` is the
+    node's name in messages.
+    """
 
     key: str
     node: str
     config: Config
     audiences: Sequence[Audience] = ()
-    # "restart" if only the new node of a hot restart has failed, so that no run is missed.
+    # The prefix of the event names: "node", or "restart" if only the new node of a hot restart has
+    # failed. No run is missed in that case, so the schedules' recipients are not alerted.
     topic: str = "node"
 
     def report_failure(self, notified: dict[str, str], *, cause: str, since: str) -> Results:

@@ -73,7 +73,7 @@ class Notifier:
         self._probing = _BackgroundTask("probe", self._probe)
         self._probe_at = clock.monotonic() + config.node_lease_seconds
         self._scanning = _BackgroundTask("events", kept.borrowed()(self._scan))
-        # A separate thread, so that a hung mail server does not block event detection.
+        # Send in a separate thread, so that a hung mail server does not block event detection.
         self._sending = _BackgroundTask("messages", kept.borrowed()(deliver))
         self._checking = _BackgroundTask("incidents", kept.borrowed()(check_incidents))
         # A paused node does not ping, so that the monitor notices if no other node is left.
@@ -111,7 +111,10 @@ class Notifier:
         return cause and _("cannot send alerts (%(code)s): %(cause)s") % values
 
     def forget_errors(self) -> None:
-        """Do not report the errors so far, because the database is unavailable to everyone."""
+        """Discard the recorded errors, so that ``problem()`` does not report them.
+
+        The node calls this after its heartbeat has failed, and once it is retired.
+        """
         self._poll_error = ""
         for task in self._work:
             task.error = ""
@@ -250,7 +253,8 @@ class _BackgroundTask:
             atexit.register(self.wait, _EXIT_WAIT_SECONDS)
         elif self._thread.is_alive():
             return
-        # The script prefix is thread-local, and links need it.
+        # Pass the script prefix to the new thread. It is thread-local, and the links in messages
+        # need it.
         args = (config, get_script_prefix())
         self._thread = threading.Thread(target=self._run, args=args, name=self._name, daemon=True)
         self._thread.start()
@@ -265,7 +269,7 @@ class _BackgroundTask:
             self.error = self._function(config) or ""
         except Exception as error:
             self.error = f"{type(error).__name__}: {cause_of(error)}"
-            # A notification error must not affect scheduling.
+            # Only log the error, because a notification error must not affect scheduling.
             logger.exception("notifications_failed")
         finally:
             connections.close_all()

@@ -18,7 +18,8 @@ from distcron_app.models import Notification
 
 Event = Notification.Event
 
-# The delay before an outage's second message and before each later one, in NOTIFY_GATHER_SECONDS.
+# The delay before an outage's second message and before each later one, as multiples of
+# NOTIFY_GATHER_SECONDS.
 _FIRST_DELAY, _LATER_DELAY = 10, 60
 _MAX_DELAY = timedelta(hours=1)
 COLUMNS = (
@@ -107,5 +108,8 @@ def _outage(row: Notification) -> _Outage:
 
 
 def _subject(row: Notification) -> tuple[int, bool]:
-    """Return what a recovery resolves: a schedule's failures, or its stall."""
+    """Return the key that pairs an alert with its recovery.
+
+    It is the schedule's id, and whether the alert is about a stall rather than failures.
+    """
     return row.schedule_id, bool(row.problem)

@@ -26,7 +26,7 @@ from distcron_app.notifications.sending import NotSent, send
 
 logger = logging.getLogger("distcron.notifications")
 
-# A reservation must last longer than a delivery with all its timeouts.
+# How long a sender reserves its rows. This must be longer than a delivery with all its timeouts.
 _RESERVATION = timedelta(minutes=5)
 # Renew the reservation after this many requests, which fit into it even if each is slow.
 _RENEW_EVERY = 8
@@ -95,7 +95,10 @@ def _is_person(recipient: str, config: Config) -> bool:
 
 
 def _hold(recipient: str, pending: QuerySet[Notification], config: Config) -> bool:
-    """Postpone the rows if they all belong to outages that the recipient knows of."""
+    """Postpone the rows if they only add schedules to outages that the recipient knows of.
+
+    Return whether they were postponed.
+    """
     rows = list(pending.only(*outages.COLUMNS))
     until = outages.hold_until(recipient, rows, config, database_now())
     if until is not None:

@@ -56,7 +56,7 @@ def _teams(channel: Channel, message: Message) -> Payloads:
         "$schema": "http://adaptivecards.io/schemas/adaptive-card.json",
         "type": "AdaptiveCard",
         "version": "1.2",
-        # Unlike a TextBlock, a TextRun is not rendered as Markdown.
+        # Use TextRun elements, which unlike a TextBlock are not rendered as Markdown.
         "body": [
             {"type": "RichTextBlock", "inlines": [{"type": "TextRun", "text": text}]}
             for text in _digest(message, chat.as_text, _TEAMS_LIMIT)

@@ -55,7 +55,8 @@ class RunPinger:
         self._urls = dict(config.ping_schedules)
         self._clock = clock
         self._changed = threading.Condition()
-        # A schedule has an entry, and a thread, for as long as it has pings to send.
+        # The URLs that are waiting to be pinged, by schedule key. A schedule has an entry, and a
+        # thread, for as long as it has pings to send.
         self._pending: dict[str, deque[str]] = {}
 
     @property

@@ -53,8 +53,8 @@ Event = Notification.Event
 
 _SCAN_INTERVAL = timedelta(seconds=4)
 _ABANDONED_AFTER = NotificationLook.ABANDONED_AFTER
-# A deleted schedule is remembered for at least the minimum. If it belongs to another environment,
-# this one deletes the record after the maximum.
+# How long a DeletedSchedule record is kept, so that the schedule's last events can be reported. The
+# maximum applies to the records of other environments, which may never clean up themselves.
 _MIN_REMEMBERED, _MAX_REMEMBERED = timedelta(days=1), timedelta(days=90)
 _BATCH = 500
 # How often a node repeats a scan after another node has moved the cursor first. After that, it
@@ -82,9 +82,10 @@ def scan_until_now(config: Config) -> None:
 
 
 def scan(config: Config, *, interval: timedelta = _SCAN_INTERVAL) -> None:
-    """Store notifications for the events since the last scan, unless that is within ``interval``.
+    """Store notifications for the events since the last scan.
 
-    Nothing is stored if another node finishes a scan first.
+    Do nothing if that scan was less than ``interval`` ago, or if another node finishes a scan
+    first.
     """
     cursor = open_cursor()
     now = database_now()
@@ -117,7 +118,10 @@ def _advance(cursor: NotificationLook, now: datetime) -> bool:
 
 
 def open_cursor() -> NotificationLook:
-    """Return this environment's cursor. If alerts were off, they apply from now on."""
+    """Return this environment's scan cursor, creating it or turning it on if necessary.
+
+    If alerts were off, they apply from now on.
+    """
     cursors = NotificationLook.objects
     cursor = read_cursor()
     if cursor is None:
@@ -150,7 +154,11 @@ def _latest(cursors: Any) -> datetime | None:
 
 
 def clean_up(config: Config) -> None:
-    """Turn off an unused cursor, release unused labels and forget reported deleted schedules."""
+    """Remove the scan state that is no longer needed.
+
+    This turns off an old cursor if there are no recipients, releases abandoned ENVIRONMENT labels,
+    and deletes the records of deleted schedules whose events have all been reported.
+    """
     now, cursors = database_now(), NotificationLook.objects
     if not has_recipients(config):
         limit = now - _ABANDONED_AFTER - timedelta(seconds=config.trigger_interval_seconds)
@@ -269,7 +277,10 @@ def with_targets() -> QuerySet[Schedule]:
 
 
 def label_of(row: Any) -> str:
-    """Return the job label of a run or schedule, with its ``target`` if that is annotated."""
+    """Return the job's name for messages about a run or schedule.
+
+    For a built-in job, that is its command, program or task if ``target`` is annotated.
+    """
     return job_label(row.job, getattr(row, "target", ""))
 
 

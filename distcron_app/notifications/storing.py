@@ -35,7 +35,10 @@ def insert(rows: Sequence[Any]) -> None:
 
 
 def update(rows: QuerySet[Notification], **values: Any) -> None:
-    """Update the rows with values that may contain a service's response."""
+    """Update the rows, retrying with ASCII-escaped values if the database rejects the text.
+
+    The values may contain a service's response.
+    """
     write = atomic()(rows.update)
     if rejection(lambda: write(**values)):
         write(**{name: _in_ascii(value, _TEXT_LENGTH) for name, value in values.items()})

@@ -19,7 +19,8 @@ from distcron_app.models import Run, Schedule
 from distcron_app.models.failing import failure_streaks, is_counted
 from distcron_app.models.runs import unindexed
 
-# Each schedule adds a condition to the query, and SQLite limits the depth of an expression.
+# Limit the schedules per query, because each adds a condition and SQLite limits the depth of an
+# expression.
 _SCHEDULES_PER_QUERY = 200
 
 
@@ -67,7 +68,7 @@ def _is_final(schedule: Any, failed_at: datetime) -> bool:
     if schedule is None:
         return True
     if schedule.state == Schedule.State.PAUSED:
-        # A user's pause acknowledges the failures before it.
+        # Do not report a failure that precedes a user's pause, because the pause acknowledges it.
         is_automatic = schedule.state_by == Schedule.SCHEDULER_ACTOR
         return bool(is_automatic or (schedule.state_at or failed_at) <= failed_at)
     return schedule.state != Schedule.State.ACTIVE and not schedule.has_open_run

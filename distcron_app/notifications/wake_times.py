@@ -37,11 +37,11 @@ def _message(config: Config, _now: datetime) -> datetime | None:
 
 
 def _rescan(config: Config, now: datetime) -> datetime | None:
-    """Return when the scans stop reading the last run of a schedule with a recent alert.
+    """Return when a sleeping node must scan again, to move the cursor past a recent run.
 
-    The node must scan once more at that time, to move the cursor past the run. Whether the run
-    causes a reminder or a recovery depends on the time of the scan, so a scan after a long sleep
-    would read it again and decide differently.
+    Scans overlap, so they reread a run for a while after it has ended. For a schedule with a recent
+    alert, whether the run causes a reminder or a recovery depends on the time of the scan. A scan
+    after a long sleep would read it again and decide differently.
     """
     since = NotificationLook.objects.unscanned_since() if has_recipients(config) else None
     if since is None:

@@ -67,13 +67,13 @@ class Action(Generic[P, R]):
     description: Promise | str = ""
     operation: Callable[P, R]
     permission: str
-    # Permissions that depend on the target objects or the options.
+    # Returns the further permissions that depend on the target objects or the options.
     extra_permissions: Callable[[Iterable[Any], Options], list[str]] | None = None
     # A selection also requires this permission, because its confirmation page reveals the same data
     # as a list.
     view_permission: str = permissions.VIEW_SCHEDULES
     requires_reason: bool = False
-    # False for an object that the action would not change.
+    # Returns False for an object that the action would not change.
     applies_to: Callable[[Any], bool] = lambda _target: True
 
     def selects(self, target: Any, batch: Batch) -> bool:
@@ -117,7 +117,7 @@ class Action(Generic[P, R]):
         return [self.refusal(user, row, **options) for row in rows]
 
     def permitted(self, user: Any, rows: Iterable[T], batch: Batch, /, **options: Any) -> list[T]:
-        """Return the objects that the user may change, and count the others as skipped."""
+        """Return the objects that the user may change. Count the rest as skipped in ``batch``."""
         rows = list(rows)
         refusals = list(zip(rows, self.refusals(user, rows, **options), strict=True))
         for _row, refusal in refusals:
@@ -142,13 +142,14 @@ class BulkAction(Action[P, R]):
     """An action that changes the objects of a selection together."""
 
     step: steps.Step
-    # The queryset that loads the objects for ``step``. A few fields are enough, because operations
-    # read a schedule again under its lock.
+    # Returns the queryset that loads the objects for ``step``. A few fields are enough, because
+    # operations read a schedule again under its lock.
     rows: Callable[[], QuerySet[Any]] = lambda: Schedule.objects.only("job")
     # If a filter selected the objects, the action changes only those in these states.
     states: Collection[str] = ()
     is_newest_first: bool = False
-    # Plural messages, which take a count.
+    # Lazy plural messages that take a count: the confirmation question, and the results for changed
+    # and unchanged objects.
     question: Any = None
     changed: Any
     unchanged: Any = None
@@ -211,12 +212,16 @@ def _resume_permissions(schedules: Iterable[Schedule], options: Options) -> list
 
 
 def _delete_permissions(schedules: Iterable[Schedule], _options: Options) -> list[str]:
-    """Require the permissions to delete the project's rows that go with the schedules."""
+    """Return the permissions to delete the project's rows that would go with the schedules."""
     return delete_permissions(deleted_with(schedule.pk for schedule in schedules))
 
 
 def _revert_permissions(schedules: Iterable[Schedule], options: Options) -> list[str]:
-    """Require access to the audit log, to the job before and after, and to a restored key."""
+    """Return the permissions that a revert needs besides the one to change schedules.
+
+    They are those for viewing the audit log, for the current and the restored job, and for using a
+    restored key.
+    """
     entry = options.get("entry")
     restored_job = entry and (entry.before or {}).get("job")
     jobs = [job for schedule in schedules for job in (schedule.job, restored_job) if job]
@@ -339,7 +344,8 @@ CANCEL_RUN = BulkAction(
     step=steps.cancel,
     rows=_runs,
     states=Run.OPEN_STATES,
-    # Cancelling the oldest first would start the runs that are queued behind it.
+    # Cancel the newest runs first. Cancelling the oldest first would start the runs that are queued
+    # behind it.
     is_newest_first=True,
     question=ngettext_lazy("Cancel %s run?", "Cancel %s runs?"),
     changed=ngettext_lazy(

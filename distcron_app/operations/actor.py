@@ -67,7 +67,7 @@ class Actor:
         audit.record_all([self.draft(verb, target, **details)])
 
     def draft(self, verb: str, target: Model | type[Model] | str, **details: Any) -> audit.Draft:
-        """Return an audit entry for ``audit.record_all()``."""
+        """Return an unsaved audit entry by this actor, to pass to ``audit.record_all()``."""
         return audit.draft(
             actor=self.name,
             user=self.user,
@@ -117,8 +117,9 @@ def idempotent(
 ) -> T:
     """Run ``change`` in a transaction, once per key, and wake the nodes on commit.
 
-    If two requests with the same key race, the loser fails on the unique audit entry or with one
-    of ``conflicts``, and returns the winner's result. Without a winner, the error is raised.
+    If the idempotency key was used before, ``read_result`` rebuilds that result from its audit
+    entry. If two requests with the same key race, the loser fails on the unique audit entry or with
+    one of ``conflicts``, and returns the winner's result. Without a winner, the error is raised.
     """
     previous = previous_result(key, read_result)
     if previous is not None:

@@ -1,8 +1,8 @@
-"""Work through a counted selection in steps, so that no request times out.
+"""Apply an action to many selected objects over several requests, so that none times out.
 
-A request takes steps for a few seconds, and responds with a form for the remaining ids. Nothing is
-stored between requests. The action's idempotency key protects the objects that were already
-changed, so any request can be repeated.
+A request changes objects in steps for a few seconds, and responds with a form for the remaining
+ids. Nothing is stored between requests. The action's idempotency key protects the objects that were
+already changed, so any request can be repeated.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class Batch:
     step_size: int = _FIRST_STEP
     changed: int = 0
     unchanged: int = 0
-    # Counts by reason.
+    # The number of skipped objects for each reason.
     skipped: dict[str, int] = dataclasses.field(default_factory=dict)
     # JSON values that the user interface carries between requests, for use at the end.
     notes: dict[str, Any] = dataclasses.field(default_factory=dict)
@@ -149,7 +149,7 @@ class Batch:
         return []
 
     def skip(self, reason: str, count: int = 1) -> None:
-        """Count objects that the action could not be applied to."""
+        """Count ``count`` objects as skipped, with the ``reason`` to show to the user."""
         if reason not in self.skipped and len(self.skipped) >= _MAX_REASONS:
             reason = _("Other reasons.")
         if count:
@@ -165,8 +165,9 @@ class Batch:
     ) -> None:
         """Pass the next objects to ``step``, at least once, until ``seconds`` have passed.
 
-        A step gets one object. If it ``is_set_based``, it gets as many as it can change in a few
-        seconds, and must add them to ``changed``.
+        ``rows`` is the queryset that loads them. Each call of ``step`` gets one object. With
+        ``is_set_based``, it gets as many as it can change in a few seconds, and must add their
+        number to ``changed``.
         """
         clock = Clock()
         deadline = clock.monotonic() + (_REQUEST_SECONDS if seconds is None else seconds)

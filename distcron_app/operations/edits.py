@@ -71,7 +71,8 @@ def duplicate(
             None,
             author,
             trusted=True,  # The action checks the permissions.
-            # An invalid schedule can be copied, in order to repair the copy.
+            # Skip validation, so that an invalid schedule can be copied in order to repair the
+            # copy.
             exclude=DEFINED_FIELDS,
             details={"copy_of": schedule.key},
             idempotency_key=key,
@@ -203,7 +204,7 @@ def _delete(schedules: Sequence[Schedule]) -> None:
         return
     Schedule.objects.filter(pk__in=[schedule.pk for schedule in schedules]).delete()
     for schedule in schedules:
-        schedule.pk = None  # as after Model.delete()
+        schedule.pk = None  # Clear the primary key, as Model.delete() does.
 
 
 def _try_deleting(schedule: Schedule, draft: audit.Draft) -> bool:
@@ -233,8 +234,8 @@ def _free_names(schedule: Schedule) -> dict[str, str]:
     taken = set(
         Schedule.objects.filter(key__startswith=f"{stem}-copy").values_list("key", flat=True)
     )
-    # Avoid the keys that restricted jobs name as their parent, so that the copy does not become
-    # one.
+    # Avoid the keys that jobs with a permission name as their parent in after(). A copy with such a
+    # key would start those jobs.
     taken.update(key_permissions())
     key, number = f"{stem}-copy", 1
     while key in taken:

@@ -1,4 +1,7 @@
-"""Compute and check the chain graph that a request leads to. ``links`` writes it."""
+"""Compute and check the chain links that would exist after a request.
+
+Nothing is written here; the ``links`` module applies the plan.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +46,11 @@ class Link(NamedTuple):
 
 
 class Refusal(NamedTuple):
-    """Why a link cannot be changed. ``names`` has the permission, the event or the keys."""
+    """Why a link cannot be changed.
+
+    Depending on ``reason``, ``names`` has the missing permissions, the unknown event, the missing
+    keys or the keys in the cycle.
+    """
 
     reason: Literal["permission", "event", "missing", "cycle"]
     names: Sequence[str]
@@ -70,9 +77,11 @@ class LinkRequest:
     optional: Collection[Link] = ()
     # Selects the stored links to remove. Wanted links and links from an ``after()`` are kept.
     removes: Callable[[Link], bool] | None = None
-    # Selects the removals that the user may not have meant. Their followers get ``lost_parent``.
+    # Selects the removals that the user may not have meant. Each of their followers records the
+    # parent's key in ``lost_parent``, so that it is reported if nothing else starts it.
     is_implicit: Callable[[Link], bool] | None = None
-    # The keys of schedules that the user has declared to need no parent.
+    # The keys of schedules that the user has declared to need no parent. Their ``lost_parent`` is
+    # cleared.
     settled: Collection[str] = ()
     # Maps a wanted link to the stored link that it replaces, so that the row keeps its id.
     edits: Mapping[Link, Link] = dataclasses.field(default_factory=dict)
@@ -144,7 +153,11 @@ def plan_links(request: LinkRequest, user: Any = None) -> LinkPlan:
 
 
 def _waiting_for(keys: Collection[str]) -> dict[str, After]:
-    """Return the ``after()`` of the synced schedules that wait for one of these keys."""
+    """Return the ``after()`` definitions that name one of these keys but have no link yet.
+
+    They are keyed by the follower's key. Only followers that were synced from the code are
+    included.
+    """
     defined = defined_parents() if keys else {}
     waiting = [key for key, after in defined.items() if after.parent in keys]
     if not waiting:

@@ -19,7 +19,10 @@ from distcron_app.queries.scheduling.schedules import Chains
 
 
 class LinkChange(NamedTuple):
-    """One line of a report. ``is_last`` marks a removal that leaves the follower no parent."""
+    """One line of a report on chain links, such as "Adds the link …".
+
+    ``is_last`` marks a removal that leaves the follower without a parent.
+    """
 
     link: Link
     outcome: Literal["added", "removed", "kept", "skipped"]
@@ -43,10 +46,10 @@ class LinkChange(NamedTuple):
 def change_links(
     request: LinkRequest, author: Actor, *, trusted: bool = False, dry_run: bool = False
 ) -> LinkPlan:
-    """Plan the final graph, and write and audit exactly that, unless a link is refused.
+    """Apply and audit the requested link changes, and return the plan.
 
-    Unless ``trusted``, a change needs the permissions of the jobs at both ends of the link.
-    The graph is locked only if there is something to write.
+    Nothing is written if a link is refused. Unless ``trusted``, a change needs the permissions of
+    the jobs at both ends of the link. The graph is locked only if there is something to write.
     """
     user = None if trusted else author.user
     plan = plan_links(request, user)
@@ -63,7 +66,10 @@ def change_links(
 
 
 def link_new_parents(keys: Iterable[str], author: Actor) -> None:
-    """Link each ``after()`` that waits for one of these keys; see ``key_permissions()``."""
+    """Create the links of the ``after()`` definitions that name one of these new keys.
+
+    Permissions are not checked here; ``key_permissions()`` has those needed to use such a key.
+    """
     change_links(LinkRequest(new_keys=set(keys)), author, trusted=True)
 
 

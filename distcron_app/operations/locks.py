@@ -89,7 +89,8 @@ def release_lock(
             else:
                 result = _fence_schedule(name, schedule, author, key)
     except IntegrityError:
-        # A concurrent request with the same idempotency key committed first.
+        # A concurrent request with the same idempotency key may have committed first. If so, return
+        # its result.
         earlier = previous_result(key, _release_from_audit)
         if earlier is None:
             raise
@@ -127,7 +128,7 @@ def _fence_scope(name: str, scope: str, author: Actor, key: str | None) -> LockR
         requeued=tuple(run for _schedule, release in released for run in release.runs.requeued),
         lost=tuple(run for _schedule, release in released for run in release.runs.lost),
     )
-    # One entry per schedule: the run page looks up the release by schedule.
+    # Write one audit entry per schedule, because the run page looks up the release by schedule.
     for number, (schedule, _release) in enumerate(released):
         _record_release(result, schedule, author, None if number else key)
     if not released:

@@ -22,7 +22,7 @@ def change_partitions(
     user: AbstractBaseUser | None = None,
     via: audit.Via,
 ) -> Sequence[Partition]:
-    """Call ``work`` and return the partitions that it changed.
+    """Call ``work``, which changes partitions and returns them, and audit that change.
 
     The audit entry is written afterwards, because the work may span several transactions.
     """

@@ -147,7 +147,7 @@ def prepare_pause(
     *,
     key: str | None = None,
 ) -> Write:
-    """Return the write that pauses a locked schedule for the author's reason."""
+    """Pause a locked schedule in memory, and return the change for ``save_with_audit()``."""
     values = {"state": Schedule.State.PAUSED, "state_reason": author.reason, "paused_until": until}
     return _prepare("pause", schedule, values, author, now, key)
 
@@ -155,7 +155,7 @@ def prepare_pause(
 def prepare_resume(
     schedule: Schedule, author: Actor, now: datetime, on_resume: str = "", *, key: str | None = None
 ) -> Write:
-    """Return the write that resumes a locked schedule."""
+    """Resume a locked schedule in memory, and return the change for ``save_with_audit()``."""
     values = {"state": Schedule.State.ACTIVE, "state_reason": ""}
     # on_resume is overridden only for planning the next run. The field is not saved.
     override = {"on_resume": on_resume or schedule.on_resume}
@@ -172,9 +172,10 @@ def missed_while_paused(schedule: Schedule, *, now: datetime | None = None) -> S
 
 
 def plan_catch_up(schedule: Schedule, missed: str) -> BackfillPlan | None:
-    """Return the backfill for resuming with a ``CatchUp`` value, or None if it would be empty.
+    """Return the backfill that a resume would queue, or None if it would be empty.
 
-    Raise InvalidBackfill if it exceeds the size limit.
+    ``missed`` is a ``CatchUp`` value, which selects the latest missed time or all of them. Raise
+    InvalidBackfill if the backfill exceeds the size limit.
     """
     period = missed_while_paused(schedule)
     if period is None:
@@ -235,7 +236,7 @@ def _not_repeated(rows: Iterable[Schedule], verb: str, idempotency_key: str | No
 
 
 def _end_pauses(locked: Iterable[Schedule], now: datetime) -> None:
-    """Resume the schedules whose pause is over, as the next sweep would."""
+    """Resume the schedules whose timed pause is over, before a node does so."""
     author = Actor(Schedule.SCHEDULER_ACTOR, None, "scheduler", _("The pause is over."))
     save_with_audit(prepare_resume(row, author, now) for row in locked if row.pause_ended_at(now))
 
@@ -259,7 +260,7 @@ def _prepare(
         snapshot_before(stored, _STATE_FIELDS),
         author,
         stored=stored,
-        trusted=True,  # Pausing has its own permission.
+        trusted=True,  # Skip the permission to change schedules, because pausing has its own.
         fields=_STATE_FIELDS,
         verb=verb,
         idempotency_key=key,

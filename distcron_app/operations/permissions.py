@@ -75,9 +75,10 @@ def job_permissions(jobs: Iterable[str]) -> list[str]:
 
 
 def key_permissions() -> dict[str, list[str]]:
-    """Map each key that an ``after()`` names to the permissions needed to use that key.
+    """Map each parent key in an ``after()`` to the permissions of its followers' jobs.
 
-    A schedule with the key becomes the parent, and so decides when the follower's job runs.
+    A user needs them to give a schedule that key, because the schedule then becomes the parent and
+    decides when those jobs run.
     """
     required: dict[str, list[str]] = {}
     for _key, job, definition in all_definitions():
@@ -87,9 +88,10 @@ def key_permissions() -> dict[str, list[str]]:
 
 
 def run_permissions(schedules: Iterable[Schedule], arguments: Any) -> list[str]:
-    """Return the further permissions needed to run schedules with ``arguments``, or their own.
+    """Return the further permissions needed to run these schedules with ``arguments``.
 
-    Choosing the command, program or task of a built-in job counts as editing the schedule.
+    None stands for the schedules' own arguments. Choosing another command, program or task for a
+    built-in job counts as editing the schedule.
     """
     batch = list(schedules)
     is_edit = arguments is not None and any(

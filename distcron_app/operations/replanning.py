@@ -23,10 +23,10 @@ def replan(
     user: AbstractBaseUser | None = None,
     via: audit.Via,
 ) -> StateChange:
-    """Move each schedule back to its first future occurrence that has no run.
+    """Move each schedule back to its first future scheduled time that has no run.
 
-    Nodes do this automatically unless the history was pruned. Here the caller accepts that an
-    occurrence that ran early and was then pruned runs again.
+    Nodes do this automatically unless the history was pruned. Here the caller accepts that a
+    scheduled time runs again if it ran early and its run was then pruned.
     """
     author = Actor(actor, user, via, reason)
 

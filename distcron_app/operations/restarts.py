@@ -25,7 +25,10 @@ def restart_node(
     user: AbstractBaseUser | None = None,
     via: audit.Via,
 ) -> NodeRestart:
-    """Store a request, and return it. Raise InvalidInput if the node lacks ``--hot-restart``."""
+    """Store a request for a hot restart of the node, and return it.
+
+    Raise InvalidInput if the node runs without ``--hot-restart``.
+    """
     if node.parent_id is None:
         raise InvalidInput("node", _("It runs without --hot-restart."))
     author = Actor(actor, user, via, reason)
@@ -45,7 +48,7 @@ def restart_starting_nodes(
     user: AbstractBaseUser | None = None,
     via: audit.Via,
 ) -> None:
-    """Store a request for this environment's nodes that have not registered yet."""
+    """Request a hot restart of this environment's nodes that have not registered yet."""
     author = Actor(actor, user, via, reason)
     with atomic():
         restarts.request_for_all(drain_seconds)

@@ -54,10 +54,11 @@ def has_groups() -> bool:
 def create_default_groups(
     sender: AppConfig, *, using: str, apps: Apps = global_apps, plan: Any = None, **_options: Any
 ) -> None:
-    """Create the groups with distcron's tables or permissions (a ``post_migrate`` receiver).
+    """Create the default groups, as a ``post_migrate`` receiver.
 
-    It must run before Django's receiver, which creates the permissions. After a partial
-    ``migrate``, only the apps in ``apps`` have tables, which may be older than the models.
+    This happens only if distcron's tables are new or its permissions do not exist yet, so it must
+    run before Django's receiver, which creates the permissions. After a partial ``migrate``, only
+    the apps in ``apps`` have tables, which may be older than the models.
     """
     if not has_groups() or not get_setting("CREATE_DEFAULT_GROUPS"):
         return

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser
 
 T = TypeVar("T")
-# Each run's audit key, by id.
+# The idempotency key of each run's audit entry, by run id.
 _Keys = Mapping[int, str | None]
 
 # Errors that are not specific to one run. They end a bulk action, because the next run would fail
@@ -223,7 +223,10 @@ def _retry(
 
 
 def _start_errors(runs: Sequence[Run], stops: bool) -> list[Exception | None]:
-    """Return why each run could not start, or None. With ``stops``, end at the first error."""
+    """Return the error that would keep each run from starting, or None if it can start.
+
+    With ``stops``, the list ends at the first error.
+    """
     errors: list[Exception | None] = []
     while len(errors) < len(runs) and not (stops and errors):
         try:
@@ -303,7 +306,11 @@ def _once_each(
     read_results: Callable[[Iterable[Any]], Mapping[int, T]],
     change: Callable[[Sequence[Run], _Keys], Mapping[int, T | Exception]],
 ) -> Iterator[tuple[int, T | Exception]]:
-    """Yield each run's result, with one transaction per batch. See ``idempotent()``."""
+    """Apply ``change`` to the runs in batches, and yield each run's id and result.
+
+    Each batch is one transaction. As in ``idempotent()``, a run that was already changed under this
+    idempotency key gets its earlier result, which ``read_results`` rebuilds from the audit log.
+    """
 
     def previous(keys: Iterable[str | None]) -> Mapping[int, T]:
         entries = AuditEntry.objects.filter(idempotency_key__in=[key for key in keys if key])
@@ -315,8 +322,8 @@ def _once_each(
         results: Mapping[int, T | Exception] = {}
         while pending := [run for run in batch if run.pk not in done]:
             try:
-                # Retry after a deadlock, which can occur because the "replace" policy locks a
-                # scope's runs by state instead of by id.
+                # in_transaction() retries after a deadlock. One can occur because the "replace"
+                # overlap policy locks the competing runs by state instead of by id.
                 results = in_transaction(functools.partial(change, pending, keys))
                 break
             except IntegrityError:

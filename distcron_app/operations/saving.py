@@ -89,7 +89,8 @@ def prepare_write(
         changed = tuple(name for name in fields if not same_value(before[name], edited[name]))
     is_needed = bool(changed) or not skip_unchanged
     if is_needed and schedule.left_code_at is not None and "left_code_at" in fields:
-        # Editing a schedule that was removed from code makes it an ordinary one.
+        # A schedule that was removed from the code becomes an ordinary schedule when a user edits
+        # it.
         schedule.detach_from_code()
     return Write(
         schedule=schedule,

@@ -1,7 +1,8 @@
-"""Count the runs or schedules that a user selects, then act on no more than those.
+"""Record which runs or schedules a user has selected, and apply a bulk action to them.
 
-The dashboard, the admin, the CLI and the API share these functions. Each object is checked and
-audited as in a single action.
+The selection is fixed when it is counted, so the action affects no other objects. The dashboard,
+the admin, the CLI and the API share these functions. Each object is checked and audited as in a
+single action.
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ from distcron_app.models import Run, Schedule
 from distcron_app.operations.actions import BulkAction
 from distcron_app.operations.batches import Batch
 
-# The selected ids are sent in a form, and nginx limits a request body to 1 MB by default.
+# The most runs in one selection. Their ids are sent in a form, and nginx limits a request body to 1
+# MB by default.
 MAX_RUNS = 50_000
 
 
@@ -57,8 +59,9 @@ def change(
 ) -> list[Any]:
     """Perform the action on the batch's next objects, and return those that changed.
 
-    This returns after ``seconds``; call it again while the batch has ids. An object that the user
-    may not change, or whose job refuses, is skipped; without ``skips_refused`` it raises.
+    This returns after ``seconds``; call it again while the batch has ids. Objects are skipped if
+    the user may not change them, or if their job, arguments or backfill are invalid. With
+    ``skips_refused=False``, that error is raised instead.
     """
     changed: list[Any] = []
 

@@ -153,7 +153,10 @@ def _obsolete() -> Q:
 
 
 def _drop_unsent_alerts(error: FailureKey) -> None:
-    """Drop the outage's emails and chat alerts, which may have been held back for an hour."""
+    """Delete the unsent emails and chat alerts about a job's error that is being silenced.
+
+    During an outage, they may have been held back for up to an hour.
+    """
     programs = [name for name, each in get_config().channels.items() if each.is_for_programs]
     alerts = (
         Notification.objects.here()

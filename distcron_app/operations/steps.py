@@ -1,6 +1,7 @@
-"""How an action changes the next objects of a selection, and counts those that it leaves.
+"""The steps of bulk actions, each of which changes the next objects of a selection.
 
-A step gets objects that the user may change, and returns those that it changed.
+A step gets objects that the user may change, and returns those that it changed. It counts the rest
+in the batch, as unchanged or skipped.
 """
 
 from __future__ import annotations
@@ -76,7 +77,7 @@ def resume(batch: Batch, rows: Sequence[Schedule], options: Options) -> Sequence
 
 
 def calling(operation: Callable[..., pauses.StateChange]) -> Step:
-    """Return the step for an operation that needs no guard."""
+    """Return a step that passes its schedules straight to ``operation``."""
     return lambda batch, rows, options: _count(batch, operation(rows, **options))
 
 

@@ -96,7 +96,8 @@ def authenticate_token(text: str) -> ApiToken | None:
     if has_tenant_permissions():
         return None
     now = utc_now()
-    # Looking up the hash leaks nothing about the secret through timing.
+    # The lookup needs no constant-time comparison, because its timing depends only on the hash and
+    # leaks nothing about the secret.
     token = with_users(ApiToken.objects.all()).filter(digest=_digest(text)).first()
     if token is None or not hasattr(token, "user"):
         return None
@@ -114,5 +115,5 @@ def _audit_values(token: ApiToken) -> dict[str, Any]:
 
 
 def _digest(text: str) -> str:
-    # A fast hash is enough for 256 random bits.
+    # A fast, unsalted hash is safe, because a token has 256 random bits and cannot be guessed.
     return hashlib.sha256(text.encode()).hexdigest()

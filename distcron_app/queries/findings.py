@@ -55,7 +55,7 @@ class Finding:
 
     @property
     def area(self) -> str:
-        """Return the first part of the code."""
+        """Return the first part of the code, or "settings" for a system check."""
         area = self.code.partition(".")[0]
         return "settings" if area == _SYSTEM_CHECKS else area
 

@@ -16,7 +16,7 @@ T = TypeVar("T")
 JSON_VERSION = 1
 
 Schema = dict[str, Any]
-# The possible payloads for each value of the "verb" key.
+# The schemas of the possible responses, for each value of a response's "verb" key.
 Schemas = Mapping[str, Sequence[Schema]]
 
 STRING: Schema = {"type": "string"}
@@ -48,9 +48,10 @@ def record(given: Mapping[str, Schema] | None = None, /, **named: Schema) -> Sch
 
 
 class Document(dict[str, Any], Generic[T]):
-    """The schema of an object, which can also build that object from a ``T``.
+    """A JSON schema that can also serialize a ``T`` into the object that it describes.
 
-    Each keyword is a key of the object, given as its schema and a function that returns its value.
+    Each keyword argument is a key of the object. Its value is a pair: the key's schema, and a
+    function that returns its value.
     """
 
     def __init__(self, **keys: tuple[Schema, Callable[[T], object]]) -> None:

@@ -1,7 +1,8 @@
-"""Find runs of followers that were skipped for overlap or a full queue, against their policy.
+"""Find the chained runs that were dropped because their schedule was busy.
 
-Each such run has its own parent run, so a later run does not do its work. The runs are recognized
-by their stored fields, whichever step skipped them.
+A run is dropped if it was skipped for overlap or a full queue, although its schedule's overlap
+policy does not ask for that. Each has its own parent run, so a later run does not do its work. The
+runs are recognized by their stored fields, whichever step skipped them.
 """
 
 from __future__ import annotations

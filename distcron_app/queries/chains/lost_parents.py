@@ -22,7 +22,11 @@ _MAX_NAMED = 20
 
 
 class LostParent(NamedTuple):
-    """The parent's key, and whether it is still stored but no longer in the code."""
+    """A parent that no longer starts its follower.
+
+    ``has_left_code`` is true if the parent is still stored but no longer defined in code, and false
+    if the link to it is gone.
+    """
 
     key: str
     has_left_code: bool
@@ -37,8 +41,9 @@ class LostParent(NamedTuple):
 
 
 def without_parent(schedules: ScheduleQuerySet) -> ScheduleQuerySet:
-    """Return the active schedules that have no times, and have lost their last parent."""
-    # A parent counts as present unless it is inactive and its ``waits_for_code`` is true.
+    """Return the active manual schedules that have lost their last parent."""
+    # A parent counts as present unless it is inactive and its state has not changed since it was
+    # removed from the code. This is ``waits_for_code`` in SQL.
     is_present = (
         Q(schedule__left_code_at=None)
         | Q(schedule__state=Schedule.State.ACTIVE)
@@ -63,14 +68,20 @@ def lost_parents(schedule_ids: Collection[int]) -> dict[int, LostParent]:
 
 
 def lost_parents_of(schedules: Iterable[Schedule]) -> dict[int, LostParent]:
-    """Return ``lost_parents()`` for a list, without a query if all of its schedules have times."""
+    """Return ``lost_parents()`` for schedule instances.
+
+    No query is made if all of them have their own timing, because those need no parent.
+    """
     return lost_parents([each.pk for each in schedules if not each.has_timetable])
 
 
 def follower_keys(
     parent_ids: Collection[int], visible: QuerySet[Schedule] | None = None
 ) -> list[str]:
-    """Return the keys of ``visible`` schedules that would lose a parent if these were deleted."""
+    """Return the keys of the schedules that would lose a parent if ``parent_ids`` were deleted.
+
+    If ``visible`` is given, only schedules in that queryset are returned.
+    """
     links = ChainLink.objects.filter(schedule__in=inline_ids(parent_ids)).order_by()
     ids = set(links.values_list("follower", flat=True)).difference(parent_ids)
     rows = Schedule.objects.all() if visible is None else visible

@@ -1,4 +1,4 @@
-"""Read the schedules that start others, for ``Schedule.in_words()``."""
+"""Read the parents of chained schedules, which ``Schedule.in_words()`` names."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ if TYPE_CHECKING:
 def load_parents(
     schedules: Collection[Schedule], visible: QuerySet[Schedule] | None = None
 ) -> None:
-    """Load the parents of each schedule, in one query, or two if only some are ``visible``."""
+    """Store each schedule's parents in its ``distcron_parents`` attribute, in one query.
+
+    With ``visible``, a second query blanks the names of the parents that are not in that queryset.
+    """
     links = links_to([each.pk for each in schedules if each.pk is not None])
     hidden = hidden_parents(links, visible)
     by_follower = defaultdict(list)

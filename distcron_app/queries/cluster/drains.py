@@ -12,7 +12,10 @@ _MAX_NAMED = 10
 
 
 def describe_drain_limit(node: Node) -> str:
-    """Say when the node stops its jobs. An older node does not report its drain period."""
+    """Return a sentence on when a draining node stops and kills its jobs.
+
+    An older node does not report its drain period, so this process's setting is used instead.
+    """
     seconds = get_config().drain_seconds if node.drain_seconds is None else node.drain_seconds
     text = _(
         "Jobs that are still running after %(seconds)g s are asked to stop, and are killed "
@@ -24,7 +27,11 @@ def describe_drain_limit(node: Node) -> str:
 
 
 def describe_predecessors(node: Node) -> str:
-    """Say that the node's retired predecessors outlast its drain, or return "" if it has none."""
+    """Return a warning that a drain does not stop the node's retired predecessors, or "".
+
+    Those are the older nodes of the same service, which a hot restart has left to finish their
+    jobs.
+    """
     retired = Node.objects.leased().filter(parent_id=node.parent_id, retired_at__isnull=False)
     if not (node.parent_id and retired.exists()):
         return ""
@@ -35,7 +42,7 @@ def describe_predecessors(node: Node) -> str:
 
 
 def running_on(node: Node) -> tuple[list[Run], int]:
-    """Return the node's oldest running jobs, and the number of its other ones."""
+    """Return the node's oldest running runs, up to ``_MAX_NAMED``, and how many more it has."""
     runs = Run.objects.filter(node=node, state=Run.State.RUNNING).order_by("started_at", "pk")
     named = list(runs.only("schedule_name", "started_at")[:_MAX_NAMED])
     return named, max(0, runs.count() - _MAX_NAMED)

@@ -24,10 +24,11 @@ def current_period(mode: Maintenance | None) -> MaintenancePeriod | None:
 def maintenance_behind(
     run: Run, mode: Maintenance | None, *, with_audit: bool, at: datetime | None = None
 ) -> MaintenancePeriod | None:
-    """Return the maintenance that holds back a queued run, or in which a skipped one was missed.
+    """Return the maintenance period that delays a queued run, or caused a run to be missed.
 
-    ``mode`` is the current mode, and ``at`` one of the times that the run covers. Without
-    ``with_audit``, a past period has no user or reason. Two queries for a missed run, else none.
+    ``mode`` is the current maintenance mode. For a skipped run that covers several scheduled times,
+    ``at`` selects one of them. Without ``with_audit``, a past period has no user or reason. This
+    takes two queries for a missed run, and otherwise none.
     """
     if run.state == Run.State.QUEUED:
         return current_period(mode)
@@ -50,7 +51,7 @@ def _deadline(run: Run, due_at: datetime) -> datetime:
 def _period_within(
     first: datetime, last: datetime, *, with_audit: bool
 ) -> MaintenancePeriod | None:
-    """Return the latest period in the audit log that overlaps these times."""
+    """Return the latest maintenance period in the audit log that overlaps ``first`` to ``last``."""
     entries = AuditEntry.objects.filter(object_type="maintenance", verb__in=_VERBS).order_by("id")
     start = entries.filter(verb=AuditEntry.Verb.MAINTENANCE_ON, at__lte=max(first, last)).last()
     if start is None:

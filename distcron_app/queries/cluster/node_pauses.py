@@ -29,7 +29,10 @@ def find_named(text: str) -> Node | None:
 
 
 def find_pause(text: str) -> NodePause | None:
-    """Return the pause for a node name or id, or an unsaved pause if the node is not paused."""
+    """Return the pause for a node name or id, or None if there is no such node or pause.
+
+    If the node exists but is not paused, return an unsaved pause.
+    """
     pauses = NodePause.objects.all()
     if pause := pauses.filter(name=text, environment=current_environment().stamp).first():
         return pause
@@ -50,7 +53,7 @@ def pause_refusal(node: Node) -> str:
 
 
 def queues_left_unserved(node: Node, members: Membership) -> list[str]:
-    """Return the queues with work that only the nodes of this name serve in their environment."""
+    """Return the queues whose work would be left without a node if this node's name were paused."""
     peers = [each for each in members.claiming if each.environment in (node.environment, None)]
     served = merge_queues([each.queues for each in peers if each.name != node.name])
     if served is None:
@@ -68,7 +71,7 @@ def describe_unserved(queues: list[str]) -> str:
 
 
 def active_runs(node: Node) -> QuerySet[Run]:
-    """Return the active runs of all nodes with this name, such as a retired predecessor."""
+    """Return the active runs of every node with this node's name, including retired ones."""
     nodes = Node.objects.scheduling().filter(name=node.name, environment=node.environment)
     return Run.objects.filter(state__in=Run.ACTIVE_STATES, node__in=nodes)
 

@@ -66,7 +66,10 @@ def _mixed_versions(members: Membership) -> Iterator[Finding]:
 
 
 def _mixed_zone_data(members: Membership) -> Iterator[Finding]:
-    """Compare the nodes that compute run times, which Celery workers and retired nodes do not."""
+    """Warn if the nodes that compute run times use different versions of the time zone data.
+
+    Celery workers and retired nodes compute none, and are left out.
+    """
     versions = {node.zone_data for node in members.live if node.zone_data and not node.retired_at}
     if len(versions) > 1:
         message = _("nodes use different time zone data: %s; update the tzdata package")
@@ -109,7 +112,7 @@ def _unreachable_sleeper(members: Membership) -> Iterator[Finding]:
 
 
 def _paused(members: Membership) -> Iterator[Finding]:
-    """Name this environment's paused nodes, which the other checks count as alive."""
+    """Warn about each paused node in this environment, which the other checks count as alive."""
     for pause in members.pauses:
         if pause.environment == current_environment().stamp:
             yield Finding(
@@ -125,7 +128,7 @@ def _paused(members: Membership) -> Iterator[Finding]:
 
 
 def _ignored_pauses(members: Membership) -> Iterator[Finding]:
-    """Name the nodes of older releases that have started under a paused name."""
+    """Warn about nodes that have a paused name but ignore it, because their release is too old."""
     paused = {pause.name for pause in members.pauses}
     older = {node.name for node in members.claiming if node.environment is None}
     for name in sorted(older & paused):

@@ -101,7 +101,7 @@ class Membership:
 
     @property
     def unable_to_alert(self) -> list[Node]:
-        """Return the schedulers that cannot detect or record alerts."""
+        """Return the schedulers that report that they cannot detect problems or record alerts."""
         return [node for node in dict.fromkeys([*self.alive, *self.waiting]) if node.cannot_alert]
 
     @property
@@ -129,7 +129,11 @@ class Membership:
         return delayed_until(self.live) is not None
 
     def delayed_start(self, run: Run) -> datetime | None:
-        """Return when a sleeping node will start a due run that has not woken it, or None."""
+        """Return when a sleeping node will wake for a due run, if the run has failed to wake it.
+
+        Return None if the run is not waiting for a sleeping node, or if the node may still be
+        waking.
+        """
         if run.state != Run.State.QUEUED or run.due_at > self.now or self.maintenance:
             return None
         if any(node.serves(run.queue) for node in self.alive if node.pk not in self.paused):
@@ -152,7 +156,10 @@ class Membership:
 
     @property
     def served(self) -> frozenset[str] | None:
-        """Return the served queues. None means every queue, or that there is no scheduler."""
+        """Return the queues of the nodes that take new runs.
+
+        None means every queue, or that there is no scheduler.
+        """
         return merge_queues([node.queues for node in self.claiming]) if self.has_scheduler else None
 
     @property
@@ -187,7 +194,7 @@ def read_membership(*, include_stopped: bool = False) -> Membership:
     rows = list(_nodes(include_stopped, config))
     nodes = [Node.from_db(None, _NODE_COLUMNS, row[4:]) for row in rows]
     # The cluster state is selected as extra columns of the node rows. If there are no nodes, select
-    # it with an audit entry instead.
+    # those columns with a row of the audit log instead.
     rows = rows or list(_with_cluster_state(AuditEntry.objects.order_by(), ())[:1])
     state = rows[0][:4] if rows else (database_now(), True, 0, False)
     now, check_maintenance, changed, has_pauses = state
@@ -274,8 +281,9 @@ def cleanly_replaced(members: Membership) -> list[Node]:
     so a node also counts if it began to serve the same queues at about the time of the stop.
     """
     nodes = (*members.live, *members.gone)
-    # Only the first start under each name can be a takeover. If later starts counted, the restart
-    # of one host would hide another host that has not come back.
+    # Use only the first start under each name to decide whether a node took over from another host.
+    # If later starts counted, the restart of one host would hide another host that has not come
+    # back.
     newest_first = sorted(nodes, key=lambda node: node.started_at, reverse=True)
     first_of_name = {node.name: node for node in newest_first}
 

@@ -46,7 +46,8 @@ class OldCode:
                 "file. If the nodes have the older release, run:"
             )
         if self.release:
-            # Release names have no order, so this process may be the outdated one.
+            # Word the advice for either case. Release names have no order, so this process may be
+            # the outdated one.
             return _("Finish the deploy, and restart every service that has the older release.")
         if self.restarts_hot:
             return _("To load the new code, run:")
@@ -104,7 +105,10 @@ def _has_new_code(node: Node) -> bool:
 
 
 def is_foreign(node: Node) -> bool:
-    """Return whether the node runs another codebase: it has its own queues and its own apps."""
+    """Return whether the node runs a different codebase from this process.
+
+    That is assumed if it serves only specific queues, and none of its jobs' apps has jobs here.
+    """
     apps = _apps(node.jobs or ())
     return bool(node.queues and apps) and apps.isdisjoint(_apps(registry.names()))
 

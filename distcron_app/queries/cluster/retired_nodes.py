@@ -17,7 +17,10 @@ class FinishingRun(NamedTuple):
 
 
 def finishing_runs(node: Node) -> list[FinishingRun]:
-    """Return a retired node's active runs, oldest first. For other nodes, no query is made."""
+    """Return the active runs that a node retired by a hot restart is finishing, oldest first.
+
+    For other nodes, return [] without a query.
+    """
     if not (node.retired_at and node.is_registered):
         return []
     active = Run.objects.filter(state__in=Run.ACTIVE_STATES, node=node.pk).order_by()

@@ -12,10 +12,12 @@ from distcron_app.errors import TimetableError
 from distcron_app.models import Node, Schedule
 from distcron_app.timetable.fields import fields
 
-# Two releases report this version. Only nodes of the second one report their jobs.
+# Two releases report this version. They are told apart by the node's list of jobs, which only the
+# second one reports.
 _REUSED_VERSION = "0.1.0"
 _MAX_NAMES = 3
-_READS_BEFORE_LAST = [0, 4]  # the first version that reads L-3
+# The first version that understands cron days such as L-3, counted back from the end of the month.
+_READS_BEFORE_LAST = [0, 4]
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)

@@ -43,6 +43,6 @@ FAILURE_GROUP = record(
 
 
 def serialize_failure_group(group: FailureGroup) -> dict[str, Any]:
-    """Serialize one of the ``job_groups()``."""
+    """Serialize a failure group from ``job_groups()``."""
     key = FAILURE_KEY.serialize(group.error)
     return key | {"schedules": group.schedule_count} | FAILURE_DETAILS.serialize(group)

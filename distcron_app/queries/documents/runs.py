@@ -36,12 +36,13 @@ class RunDetails:
 
     run: Run
     attempts: Sequence[Attempt]
-    text: RunOutput | None  # Its ``output`` field is deferred.
+    text: RunOutput | None  # The run's output row, with its ``output`` field deferred.
     explanation: Explanation
 
     @property
     def first_logged_error(self) -> str:
-        # A run that waits for a retry still has the text of its earlier attempt.
+        # Go by the run's error count, because while a run waits for a retry, its output row still
+        # has the text of the earlier attempt.
         if self.text is None or not self.run.logged_error_count:
             return ""
         return self.text.first_logged_error or ""

@@ -74,7 +74,7 @@ class ScheduleStatus:
 
     @property
     def is_failing(self) -> bool:
-        """Return whether the schedule is failing or invalid, as ``list --failing`` documents."""
+        """Return whether ``list --failing`` shows the schedule: it is failing or invalid."""
         return self.has_open_failure or self.schedule.state == Schedule.State.INVALID
 
     @property

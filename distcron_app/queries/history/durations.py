@@ -23,7 +23,10 @@ _INDEX = "distcron_run_ended"
 
 
 class PeriodMedian(NamedTuple):
-    """The median duration of a period's last successful runs, the latest of which ended ``at``."""
+    """The median duration of the last successful runs in a period.
+
+    ``at`` is when the latest of those runs ended.
+    """
 
     at: datetime
     seconds: float
@@ -77,6 +80,6 @@ def _ended(schedule_id: int | OuterRef, state: str) -> RunQuerySet:
 
 
 def _first_of_each(ranges: Iterable[RunQuerySet], count: int) -> RunQuerySet:
-    """Return the runs that have started among the first ``count`` rows of each queryset."""
+    """Take the first ``count`` runs of each queryset, and return those that have started."""
     ids = UnionOfSlices((each.values("pk")[:count] for each in ranges), _INDEX)
     return Run.objects.filter(pk__in=ids, started_at__isnull=False).order_by()

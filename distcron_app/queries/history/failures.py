@@ -24,7 +24,7 @@ from distcron_app.models import (
 from distcron_app.models.job_targets import has_target, job_target
 from distcron_app.queries.history.run_search import with_schedule_and_node
 
-# Only the newest failures are grouped by schedule, which bounds the cost.
+# failure_groups() reads only this many of the newest failures, which bounds its cost.
 MAX_RUNS = 10_000
 MAX_GROUPS = 100
 # The periods that the failures page offers.
@@ -92,7 +92,7 @@ def job_groups(
 ) -> list[FailureGroup]:
     """Group all failures since a time by job, most recent group first.
 
-    ``before`` is the newest run of the last group on the previous page.
+    To get the next page, pass ``next_cursor()`` of the previous one as ``before``.
     """
     runs = _failures(since, schedule_id).annotate(exact=ExactText(job_target()))
     return _groups(runs, _BY_JOB, since, before)
@@ -101,7 +101,7 @@ def job_groups(
 def schedule_groups(
     error: FailureKey, since: datetime, *, before: int | None = None
 ) -> list[FailureGroup]:
-    """Split one of the ``job_groups()`` by schedule."""
+    """Group the failures with the key ``error``, from ``job_groups()``, by schedule."""
     return _groups(job_failures(error, since), _BY_SCHEDULE, since, before)
 
 
@@ -112,7 +112,7 @@ def next_cursor(groups: Iterable[FailureGroup]) -> int | None:
 
 
 def job_failures(error: FailureKey, since: datetime) -> RunQuerySet:
-    """Return the failed and lost runs of one of the ``job_groups()``."""
+    """Return the runs that failed or were lost since a time, with the failure key ``error``."""
     return _failures(since).filter(
         has_target(error.target), job=error.job, fingerprint=error.fingerprint
     )
@@ -164,7 +164,7 @@ def _groups(
             ),
         )
         for row in rows
-        # The run may have been pruned or retried since it was counted.
+        # Skip a group whose newest run has been pruned or retried since it was counted.
         if (run := newest.get(row["newest"])) is not None
     ]
 
@@ -178,9 +178,10 @@ def job_silences() -> dict[FailureKey, JobSilence]:
 def with_silences(
     groups: Iterable[FailureGroup], by_job: Mapping[FailureKey, JobSilence] | None = None
 ) -> list[FailureGroup]:
-    """Attach the longest silence that covers each whole group, and move those groups to the end.
+    """Set each group's ``silence``, and move the silenced groups to the end.
 
-    Pass the result of ``job_silences()`` as ``by_job`` to save a query.
+    The silence is the longest one that covers the whole group. Pass the result of
+    ``job_silences()`` as ``by_job`` to save a query.
     """
     jobs = job_silences() if by_job is None else by_job
     schedules = {

@@ -22,7 +22,10 @@ class LastOutcomes:
 
     @property
     def is_success_of_older_run(self) -> bool:
-        """Return whether a success came after the failure, but from a run too old to clear it."""
+        """Return whether the schedule is failing although its last success finished later.
+
+        That happens if the successful run is older than the failed one, and so does not clear it.
+        """
         failed_at = self.failure and self.failure.finished_at
         succeeded_at = self.success and self.success.finished_at
         return bool(self.is_failing and failed_at and succeeded_at and succeeded_at > failed_at)

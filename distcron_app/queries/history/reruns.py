@@ -19,11 +19,12 @@ _MAX_RERUNS = 200
 
 
 def find_repeated(schedule: Schedule, at: datetime, like: Run | None) -> Run | None:
-    """Return the run whose parent a manual run for ``at`` inherits, if there is one.
+    """Return the chained run that a manual run for the scheduled time ``at`` repeats, or None.
 
-    The result is ``like`` if its scheduled time is ``at``. If not, the result is an unsuccessful
-    chained run: the oldest that no run has made up for, or else the newest. If ``at`` is a whole
-    second, it matches any time within that second.
+    The manual run inherits that run's parent. ``like`` is the run that is being run again, if any.
+    If its scheduled time is ``at``, it is the only candidate. Otherwise the result is an
+    unsuccessful chained run: the oldest that no run has made up for, or else the newest. If ``at``
+    is a whole second, it matches any time within that second.
     """
     at = at.astimezone(UTC)
     if like is not None and (like.schedule_id, like.scheduled_time) == (schedule.pk, at):
@@ -97,12 +98,15 @@ def count_made_up(run_ids: Collection[int]) -> int:
 
 
 def is_same_call(run: Run, other: Run | Schedule) -> bool:
-    """Return whether both have the same job and the same arguments, secrets included."""
+    """Return whether a run and another run or schedule have the same job and unmasked arguments."""
     return run.job == other.job and same_value(run.arguments, other.arguments)
 
 
 def changed_arguments(run: Run, schedule: Schedule) -> list[str]:
-    """Return the names of the arguments that differ, or none if the job differs too."""
+    """Return the names of the arguments that differ between a run and its schedule.
+
+    Return [] if their jobs differ.
+    """
     own, current = run.arguments, schedule.arguments
     if run.job != schedule.job or not (isinstance(own, dict) and isinstance(current, dict)):
         return []

@@ -36,7 +36,7 @@ _BY_DUE = ("-due_at", "-id")
 # it searches for a rare condition.
 _BY_DUE_UNINDEXED = (Coalesce("due_at", "scheduled_at").desc(), "-id")
 _RUN_ID = re.compile(r"#?[0-9]{1,18}")
-# The states in the partial index distcron_run_trouble.
+# The states in the partial index distcron_run_trouble, which makes a search for them cheap.
 _INDEXED_STATES = {*Run.BROKEN_STATES, Run.State.CANCELLED}
 _LISTED_FIELDS = {
     "id",
@@ -192,7 +192,10 @@ class RunSearch:
         return run_page(self._in_period(runs, count, **cursor), size=size, **cursor)
 
     def _periods(self) -> list[Q]:
-        """Return the alternative conditions for the period, due time first. Each has an index."""
+        """Return the ways in which a run can be between ``since`` and ``until``, as Q objects.
+
+        The first tests the due time, and the others the scheduled time. Each has an index.
+        """
 
         def within(column: str) -> Q:
             bounds = {f"{column}__gte": self.since, f"{column}__lte": self.until}
@@ -208,10 +211,11 @@ class RunSearch:
         return periods
 
     def _in_period(self, runs: RunQuerySet, count: int, **cursor: Any) -> RunQuerySet:
-        """Return runs in the period, including the first ``count`` beyond the cursor.
+        """Filter ``runs`` to those between ``since`` and ``until``, for one page.
 
-        Each condition of ``_periods()`` gets its own query. If they were combined with OR, the
-        database would read every newer run.
+        The result includes at least the first ``count`` matches beyond the cursor. Each condition
+        of ``_periods()`` gets its own query. If they were combined with OR, the database would read
+        every newer run.
         """
         is_due, *others = self._periods()
         ids = [
@@ -330,7 +334,10 @@ def _from_cursor(
 
 
 def _position(runs: RunQuerySet, lookup: Literal["lt", "lte", "gt", "gte"], pk: int) -> Q:
-    """Compare runs with the run ``pk`` by the sort key of ``runs``; "lt" means older."""
+    """Return a condition that compares runs with the run ``pk``, by the sort key of ``runs``.
+
+    For example, the lookup "lt" matches older runs.
+    """
     by_id = Q((f"id__{lookup}", pk))
     if runs.query.order_by != _BY_DUE:
         return by_id
@@ -347,7 +354,8 @@ def _is_run_id(text: str) -> bool:
 def _text_condition(text: str) -> Q:
     if _is_run_id(text):
         return Q(id=int(text[1:]))
-    # A run keeps the name that its schedule had at the time; the current name matches too.
+    # A run stores the name that its schedule had at the time. Search the schedules too, so that
+    # their current names also match.
     schedules = Schedule.objects.filter(contains(text, "name", "key")).order_by().values("pk")
     condition = contains(text, "error", "schedule_name", "job") | Q(
         In(F("schedule_id"), Subquery(schedules))

@@ -38,7 +38,7 @@ class BriefRun(NamedTuple):
 
     pk: int
     state: str
-    # The last attempt's duration; None if it is open or never started.
+    # The last attempt's duration, or None if the run has not ended or never started.
     duration_seconds: float | None
 
 

@@ -20,12 +20,15 @@ def was_killed(run: Run) -> bool:
 
 
 def translate_error(error: str) -> str:
-    """Translate an error that a stopping node has stored. Return any other error unchanged."""
+    """Return the translation of an error that a stopping node has stored in English.
+
+    Return any other error unchanged.
+    """
     return _(error) if error in (*_KILLED, _CELERY_STOPPED, KILLED_IN_DRAIN) else error
 
 
 def shutdown_advice(run: Run) -> str:
-    """Say how to keep a shutdown from ending the job again."""
+    """Return advice on how to keep a node's shutdown from ending the job again."""
     if run.node is not None and run.node.is_celery:
         return ""
     if was_killed(run) and run.error != _AFTER_DRAIN:

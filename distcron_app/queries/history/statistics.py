@@ -107,7 +107,7 @@ def _live_and_pruned(schedule_id: int, first: date, include_durations: bool) -> 
         .annotate(day=UtcDay("finished_at"))
         .values("day")
         .annotate(
-            # Count a column that is in the index.
+            # Count finished_at rather than the id, because it is in the index.
             **{state: Count("finished_at", filter=Q(state=state)) for state in _ENDED_STATES},
             **durations,
         )

@@ -46,10 +46,10 @@ class TimeRange:
 
 @dataclasses.dataclass(slots=True, kw_only=True)
 class Bar:
-    """A run's last attempt. ``ended_at`` is None while it is running.
+    """A run's last attempt, drawn as a bar. ``ended_at`` is None while it is running.
 
-    ``overlaps`` is True if an earlier run of the schedule had not ended. Concurrent bars in a row
-    get different lanes.
+    ``overlaps`` is True if an earlier run of the schedule had not ended. ``lane`` is the bar's
+    vertical position in its row, which keeps concurrent bars apart.
     """
 
     run_id: int
@@ -65,7 +65,7 @@ class Bar:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Period:
-    """Counts of the runs that ended from ``start`` to ``end``: all, and failed or lost."""
+    """The number of runs that ended in a period, of which ``bad`` failed or were lost."""
 
     start: datetime
     end: datetime
@@ -75,9 +75,9 @@ class Period:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Row:
-    """A node or a schedule. ``key`` is its value in the run list's filter.
+    """One row of the timeline, for a node or a schedule.
 
-    A deleted node is named by its id.
+    ``key`` is the value that filters the run list to this row. A deleted node is named by its id.
     """
 
     key: str
@@ -92,9 +92,11 @@ class Row:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Timeline:
-    """Rows ordered by name. They have periods if ``is_counted``, otherwise bars.
+    """The timeline's rows, ordered by name.
 
-    ``by`` is "node" or "schedule", which is also the name of the run list's filter.
+    If there were too many runs to draw, ``is_counted`` is true and the rows have counts per period
+    instead of bars. ``by`` is "node" or "schedule", which is also the name of the run list's
+    filter.
     """
 
     by: str
@@ -165,7 +167,8 @@ def _bars(runs: RunQuerySet, time_range: TimeRange) -> list[Bar] | None:
     """
     ended = runs.filter(state__in=_ENDED, finished_at__gt=time_range.start)
     if ended.filter(started_at__lt=time_range.end)[MAX_BARS:].exists():
-        return None  # The check above costs a tenth as much as reading the rows.
+        # There are too many runs. Checking that first costs a tenth as much as reading the rows.
+        return None
     active = Run.objects.filter(state__in=Run.ACTIVE_STATES).order_by()
     bars: list[Bar] = []
     for queryset in (active, ended):
@@ -211,7 +214,7 @@ def _mark_overlaps(bars: Iterable[Bar], now: datetime) -> None:
 
 
 def _assign_lanes(bars: Sequence[Bar]) -> Sequence[Bar]:
-    """Put each bar into the first lane that is free when it starts."""
+    """Set each bar's ``lane`` to the first vertical position that is free when it starts."""
     ends: list[datetime] = []
     for bar in bars:
         free = (lane for lane, end in enumerate(ends) if end <= bar.started_at)
@@ -255,7 +258,7 @@ def _counted_nodes(time_range: TimeRange) -> Timeline:
 
 
 def _counted_runs(runs: RunQuerySet, time_range: TimeRange) -> dict[int, Sequence[Period]]:
-    """Return counts per schedule, using only an index."""
+    """Return the numbers of ended runs per period, by schedule id. An index covers the query."""
     seconds = (time_range.end - time_range.start) / _PERIODS // timedelta(seconds=1)
     ended = runs.filter(
         state__in=_ENDED, finished_at__gt=time_range.start, finished_at__lt=time_range.end

@@ -33,12 +33,18 @@ def without_run(infos: Iterable[LockInfo]) -> dict[str, LockInfo]:
 
 
 def is_in_use(info: LockInfo) -> bool:
-    """Return whether a lock without a run is too old to be a claim, and its holder is alive."""
+    """Return whether a lock is at least ``CERTAIN_MS`` old and is still being renewed.
+
+    Such a lock cannot belong to a node that is only just claiming or finishing a run.
+    """
     return (info.age_ms or 0) >= CERTAIN_MS and info.is_renewed
 
 
 def foreign_locks(backend: LockBackend, names: Collection[str]) -> list[LockInfo]:
-    """Return the foreign locks among ``names``. Raise LockUnavailable if the backend is down."""
+    """Return the locks among ``names`` that the nodes of another database hold.
+
+    Raise LockUnavailable if the backend is down.
+    """
     suspects = without_run(filter(is_in_use, backend.inspect(names).values()))
     # Inspect the locks again, because a run may have ended and released its lock between the first
     # inspection and the query for active runs.
@@ -47,7 +53,7 @@ def foreign_locks(backend: LockBackend, names: Collection[str]) -> list[LockInfo
 
 
 def held_up(waiting: Mapping[int, int]) -> set[int]:
-    """Return the ids of the schedules that wait for a foreign lock.
+    """Return the ids of the schedules whose lock is held by a node of another database.
 
     ``waiting`` maps schedule ids to the id of a due run, or to 0 for the next scheduled run.
     """

@@ -104,7 +104,10 @@ class LockOwners:
         return schedule.lock_level if schedule else ""
 
     def describe(self, name: str, level: str, infos: Mapping[str, LockInfo]) -> HeldLock:
-        """Return the lock with its holder and health."""
+        """Return the lock with its holder and health.
+
+        ``infos`` has the lock's details from each backend that holds it.
+        """
         info = _merge_infos(infos)
         run = self._run(name, info)
         node = run.node if run and _is_held_by(run, info) else self.nodes.get(info.note)
@@ -119,8 +122,8 @@ class LockOwners:
             node_state=computed_state(node, self.now) if node else "",
             in_session=not SESSION_BACKENDS.isdisjoint(infos),
         )
-        # Only a lock that has been renewed can count as foreign. This report reads the runs before
-        # the locks, and only once, so a newer lock may belong to a run that it has not seen.
+        # Treat a lock as another database's only if it has been renewed. This report reads the runs
+        # before the locks, and only once, so a newer lock may belong to a run that it has not seen.
         is_foreign = (
             is_run_lock(name)
             and bool(info.renewals)

@@ -81,7 +81,7 @@ def possibly_stuck_locks(active: Sequence[Run], now: datetime) -> LockReport:
 def _read_backends(
     active: Sequence[Run],
 ) -> tuple[list[_LevelBackends], dict[str, BackendSnapshot]]:
-    """Return all levels, and a snapshot of each of their backends."""
+    """Return all lock levels, and the locks and status of each backend by its name."""
     levels = [_level_backends(name) for name in level_names()]
     parts: dict[str, BackendSnapshot] = {}
     for part, backend in _distinct_backends(levels):
@@ -153,7 +153,7 @@ def _keyed_runs() -> QuerySet[Run]:
 
 
 def matching_locks(held: LockReport, wanted: str, level: str = "") -> list[HeldLock]:
-    """Return the locks that match user input, optionally only at ``level``.
+    """Return the locks in ``held`` that the user's input ``wanted`` names, optionally at ``level``.
 
     A full lock name takes precedence over a schedule key or a ``lock()`` name.
     """
@@ -282,8 +282,9 @@ def _infos_by_backend(name: str, parts: Mapping[str, BackendSnapshot]) -> dict[s
 def _assign_levels(
     infos: Mapping[str, LockInfo], levels: Sequence[_LevelBackends], own_level: str
 ) -> Iterator[tuple[str, dict[str, LockInfo]]]:
-    """Attribute a lock to levels, given the backends in which it was found.
+    """Yield each level at which a lock is held, with its details from that level's backends.
 
+    ``infos`` has the details from each backend in which the lock was found, and each is used once.
     The schedule's own level comes first, then the levels whose backends all hold the lock, starting
     with the one that has the most backends.
     """

@@ -20,7 +20,7 @@ from distcron_app.models import Node, Run, Schedule
 
 HEALTHY, EXPIRES, STUCK = "healthy", "expires", "stuck"
 
-# These locks have no TTL. They end with their database session.
+# The backends whose locks have no TTL, because they end with their database session.
 SESSION_BACKENDS = frozenset({"database"})
 NAMED_LOCK_PREFIX = named_lock_name("")
 _PREFIX_LENGTH = 8
@@ -141,7 +141,7 @@ class LockReport:
 
     @property
     def unknown(self) -> tuple[LevelState, ...]:
-        """Return the levels whose locks are not known."""
+        """Return the levels whose backend is unavailable, so that their locks are not known."""
         return tuple(level for level in self.levels if not level.answers)
 
 

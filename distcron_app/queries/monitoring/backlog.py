@@ -16,7 +16,7 @@ from distcron_app.models.runs import is_held
 from distcron_app.queries.history.run_search import with_schedule_and_node
 from distcron_app.timetable.text.phrases import group_digits
 
-# Each list shows only its oldest entries.
+# The limit for each list in the backlog, which shows only its oldest entries.
 MAX_ROWS = 20
 
 
@@ -37,7 +37,11 @@ class QueueDepth:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Backlog:
-    """All waiting work. Lists of objects are limited to the oldest ``MAX_ROWS``."""
+    """All waiting work. Lists of objects are limited to the oldest ``MAX_ROWS``.
+
+    ``lines`` has the counts for each queue and priority, ``oldest`` the due runs that have waited
+    longest, and ``unclaimed`` the schedules that are due but have no run yet.
+    """
 
     lines: Sequence[QueueDepth]
     oldest: Sequence[Run]
@@ -106,7 +110,7 @@ def count_held(schedule_ids: Collection[int]) -> int:
 
 
 def describe_held(count: int) -> str:
-    """Return the notice for a resume, or "" if no run has waited."""
+    """Return a notice that ``count`` queued runs start after a resume, or "" if it is 0."""
     message = ngettext(
         "%s queued run has waited during the pause, and starts after the resume.",
         "%s queued runs have waited during the pause, and start after the resume.",

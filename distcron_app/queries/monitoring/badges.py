@@ -33,7 +33,10 @@ _NARROW, _NORMAL, _WIDE, _EAST_ASIAN = 3.8, 6.6, 8.8, 11.0
 
 
 def signature(name: str, schedule: Schedule) -> str:
-    """Return the signature for this schedule's "badge" or "feed". It depends on SECRET_KEY."""
+    """Return the signature in the URL of a schedule's badge or feed. It depends on SECRET_KEY.
+
+    ``name`` is "badge" or "feed".
+    """
     return _signer(name).signature(str(schedule.pk))
 
 
@@ -47,7 +50,11 @@ def is_signed(name: str, schedule: Schedule, candidate: str) -> bool:
 
 
 def badge(schedule: Schedule, verdict: str = "") -> SafeString:
-    """Render the schedule's name and status, given its ``Verdicts.state_of()``. Three queries."""
+    """Render the schedule's name and status as SVG, in three queries.
+
+    ``verdict`` says whether the schedule is blocked or late, and comes from
+    ``Verdicts.state_of()``.
+    """
     state, colour = _state(schedule, verdict)
     name = schedule.name
     if len(name) > _MAX_NAME_LENGTH:

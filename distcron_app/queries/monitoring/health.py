@@ -89,9 +89,10 @@ def read_health(
 
 
 def read_scheduler_health(health: Health, *, locks_answer: bool, lost: int) -> Health:
-    """Run only the checks of the scheduler itself, which a failing job does not affect.
+    """Return only the checks of the scheduler itself, which a failing job does not affect.
 
-    The arguments come from ``read_health()``, ``ping_locks()`` and ``count_recent_failures()``.
+    ``health`` comes from ``read_health()``. ``locks_answer`` says whether ``ping_locks()``
+    succeeded, and ``lost`` is the number of lost runs from ``count_recent_failures()``.
     """
     checks = {
         "locks_unavailable": int(not locks_answer),
@@ -118,7 +119,10 @@ def count_recent_failures() -> Counter[str]:
 
 
 def failing_runs() -> dict[int, int]:
-    """Return the latest outcome of each failing schedule that needs attention, by schedule id."""
+    """Return the id of each failing schedule's latest failed or lost run, by schedule id.
+
+    Only failures that still need attention are included.
+    """
     return dict(failing_outcomes().values_list("schedule", "pk"))
 
 
@@ -128,7 +132,10 @@ def failing_outcomes() -> Any:
 
 
 def _latest_failures() -> Any:
-    """Return runs that are their schedule's latest outcome, including all failed and lost ones."""
+    """Return a queryset that includes each failed or lost run that is its schedule's last outcome.
+
+    Except on PostgreSQL, it also includes the other schedules' last outcomes.
+    """
     failures = Run.objects.filter(state__in=Run.BROKEN_STATES).order_by()
     if connections[failures.db].vendor == "postgresql":
         # Start from the failures. They have a partial index, so healthy schedules cost nothing.

@@ -38,11 +38,12 @@ CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 REST = "(rest)"
 _NODE_STATES = ("alive", "suspect", "draining", "dead")
 _VERDICTS = (locks.HEALTHY, locks.EXPIRES, locks.STUCK)
-# Beyond this limit, the lowest-priority and newest active schedules are ignored.
+# The per-schedule gauges cover at most this many active schedules. Those with the lowest priority,
+# and then the newest, are left out.
 _MAX_SCHEDULES = 2_000
 _BATCH_SIZE = 400  # schedules per query for their newest runs
 _MAX_STREAK = 20  # Longer failure streaks are reported as this number.
-# The maximum number of consecutive scheduled times to search past holidays.
+# How many scheduled times to examine when looking for those that are not holidays.
 _MAX_EXCLUDED_TIMES = 400
 
 
@@ -326,10 +327,11 @@ def _earliest(times: Iterable[tuple[str, datetime | None]]) -> dict[str, float]:
 
 
 def _silent_from(schedule: Schedule, succeeded_at: datetime | None) -> datetime | None:
-    """Return the second scheduled time after the last success, or None if there is none.
+    """Return the time from which a schedule without a new success counts as silent, or None.
 
-    By that time, the run for the first scheduled time should have succeeded. Counting restarts when
-    the schedule is edited or resumed, and leaves out holidays.
+    That is the second scheduled time after the last success, by which the run for the first should
+    have succeeded. Counting restarts when the schedule is edited or resumed, and leaves out
+    holidays.
     """
     since = (succeeded_at, schedule.created_at, schedule.planned_from, schedule.state_at)
     start = max(at for at in since if at is not None)

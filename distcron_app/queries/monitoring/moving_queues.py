@@ -24,8 +24,9 @@ from distcron_app.models import Incident, Node, ParallelIncident, Run, Schedule
 from distcron_app.models.environments import is_own_alert
 from distcron_app.queries.cluster.nodes import Membership
 
-# Both are measured in grace periods. A backlog must shrink within the trend period, and work that
-# has waited beyond the longest wait is stalled in any queue.
+# Both limits are multiples of the grace period. A queue is falling behind if its backlog has not
+# shrunk within the trend period. Work that has waited beyond the longest wait is stalled, even in a
+# moving queue.
 _TREND_PERIODS = 10
 _LONGEST_WAIT_PERIODS = 120
 # A schedule that has waited longer than the trend period counts as starved once this many of its
@@ -41,14 +42,19 @@ class _Waiting(NamedTuple):
     queue: str
     job: str
     due_at: datetime
-    # True if the wait is so long that the schedule's options skip this scheduled time, or several.
+    # True if the wait is so long that the schedule's misfire options will skip this scheduled time,
+    # or merge several into one run.
     is_lost: bool = False
 
 
 def awaiting_turn(
     schedule_ids: Collection[int], run_ids: Collection[int], members: Membership, config: Config
 ) -> set[tuple[int, int]]:
-    """Return (schedule id, run id or 0) for the late schedules and runs that are not stalled."""
+    """Return the late schedules and runs that are only waiting their turn in a busy queue.
+
+    Each is a pair of the schedule's id and the run's id, which is 0 for a due schedule without a
+    run.
+    """
     nodes = members.claiming
     if members.maintenance or not (nodes and (schedule_ids or run_ids)):
         return set()
@@ -140,7 +146,11 @@ def _count_times(
 def _reached(
     nodes: Sequence[Node], oldest: datetime, newest: datetime, since: datetime
 ) -> dict[UUID, datetime]:
-    """Return each node's earliest due time among the runs that it has just started or finished."""
+    """Return how far back in the queue each node has recently taken work, by node id.
+
+    That is the earliest due time, from ``oldest`` to ``newest``, among the runs that the node has
+    started or finished after ``since``.
+    """
     runs = Run.objects.filter(
         Q(started_at__gte=since) | Q(finished_at__gte=since, started_at__isnull=False),
         due_at__gte=oldest,

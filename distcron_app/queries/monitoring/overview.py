@@ -69,7 +69,7 @@ class ScheduleFailure:
     error: FailureKey
     count: int
     schedule_count: int
-    # The shortest period of the failures page that includes these runs.
+    # The shortest period, in days, that the failures page offers and that includes these runs.
     days: int
     consecutive: int
     is_open: bool
@@ -136,7 +136,7 @@ class Overview:
     # the last scheduled time that it covers.
     missed: Sequence[tuple[Run, datetime]] = ()
     has_more_missed: bool = False
-    # The latest chained run that each schedule has dropped.
+    # The latest chained run of each schedule that was dropped because the schedule was busy.
     dropped: Sequence[Run] = ()
 
     @property

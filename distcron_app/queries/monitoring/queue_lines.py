@@ -20,7 +20,8 @@ from distcron_app.database.instants import DatabaseNow
 from distcron_app.models import Run
 from distcron_app.models.runs import QUEUE_INDEX, unindexed
 
-# A line counts as long if it has at least this many runs.
+# A line, the queued runs with one schedule, trigger and attempt number, counts as long if it has at
+# least this many runs.
 LONG_LINE = 16
 # Each long line adds ranges to the query, so their number is limited. Any further lines are read
 # with the rest of the queue.
@@ -32,7 +33,10 @@ LEADING_COUNT = 64
 
 
 class Line(NamedTuple):
-    """The key of a line. The fields are in the same order as the columns of the index."""
+    """Identifies the queued runs that have the same attempt number, trigger and schedule.
+
+    The fields are in the same order as the columns of the index ``distcron_run_queue``.
+    """
 
     attempt: int
     trigger: str
@@ -52,14 +56,22 @@ class Entry(NamedTuple):
 
 
 class Sample(NamedTuple):
-    """The first runs of each long line, and up to ``SAMPLE_SIZE`` of each range between them."""
+    """A bounded sample of the queued runs.
+
+    ``heads`` has the first runs of each long line. ``others`` has up to ``SAMPLE_SIZE`` runs from
+    each range of the index between those lines.
+    """
 
     heads: dict[Line, list[Entry]]
     others: list[Entry]
 
 
 def read_sample(head_sizes: Mapping[Line, int], within_seconds: float) -> Sample:
-    """Read the given number of runs from each long line, and the other runs, in one query."""
+    """Read a bounded sample of the queued runs, in one query.
+
+    ``head_sizes`` says how many runs to read from each long line. Runs that are due within
+    ``within_seconds`` are marked ``is_near``.
+    """
     slices = [(_entries(line.condition, within_seconds), n) for line, n in head_sizes.items()]
     for gap in _gaps(Line._fields, list(head_sizes)):
         slices.append((_entries(gap, within_seconds), SAMPLE_SIZE))
@@ -71,13 +83,17 @@ def read_sample(head_sizes: Mapping[Line, int], within_seconds: float) -> Sample
 
 
 def long_lines(lines: Iterable[Line], *, known_count: int) -> list[Line]:
-    """Return the newly found long lines, given the line of each run outside the known ones."""
+    """Return the lines that occur at least ``LONG_LINE`` times in ``lines``, longest first.
+
+    ``lines`` has one item for each sampled run outside the long lines that are already known. Their
+    number, ``known_count``, counts towards ``MAX_LONG_LINES``.
+    """
     counts = Counter(lines).most_common(MAX_LONG_LINES - known_count)
     return [line for line, count in counts if count >= LONG_LINE]
 
 
 def leading_run_ids() -> list[int] | None:
-    """Return the ids of the open runs, except those far back in a long line.
+    """Return the ids of the open runs, except those far back in one schedule's long backlog.
 
     Return None if no run is left out. Takes one query unless hundreds of runs are queued.
     """
@@ -106,7 +122,7 @@ def _entries(part: Q, within_seconds: float) -> QuerySet[Any, Any]:
 
 
 def _gaps(fields: Sequence[str], lines: Collection[tuple[Any, ...]]) -> Iterator[Q]:
-    """Yield the ranges of the index that together have everything but these lines."""
+    """Yield conditions for the index ranges that cover all queued runs outside ``lines``."""
     name = fields[0]
     values = sorted({line[0] for line in lines})
     for low, high in itertools.pairwise([None, *values, None]):

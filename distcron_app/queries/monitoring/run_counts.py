@@ -57,7 +57,7 @@ class DurationHistogram:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class OutcomeCounts:
-    """Counts in the order of ``OUTCOMES``, by schedule key and for the remainder.
+    """Run counts in the order of ``OUTCOMES``: by schedule key, and in ``rest`` for all others.
 
     ``seconds`` is the total duration by schedule key. ``durations`` covers the runs whose schedule
     had its own series when they ended.
@@ -83,7 +83,7 @@ def count_outcomes(totals: Counts, limit: int) -> OutcomeCounts:
     return OutcomeCounts(
         schedules=counts["schedules"],
         rest=counts["rest"],
-        # Rows written by older versions have neither key.
+        # Rows written by older versions have neither "seconds" nor "durations".
         seconds=counts.get("seconds", {}),
         durations=DurationHistogram(**counts.get("durations", {})),
     )

@@ -20,7 +20,8 @@ from distcron_app.queries.history.statistics import RECENT_PERIOD
 from distcron_app.queries.scheduling.schedules import next_effective_run
 
 _DUE_SOON = timedelta(hours=1)
-# These limits bound the work of replacing upcoming times that a holiday calendar skips.
+# If a holiday calendar skips a schedule's next time, its actual next run has to be computed. These
+# limits bound that work.
 _MAX_UPCOMING_GROUPS = 200
 _MAX_SKIPPING_SCHEDULES = 200
 # At most this many schedules with a timed pause are searched for their next run.
@@ -215,7 +216,9 @@ def _is_excluded(at: datetime, calendar_id: int, revision: UUID) -> bool:
     try:
         return bool(exclusions_of(calendar_id, revision).excluded(at))
     except TimetableError:
-        return False  # The calendar is invalid. The next sweep marks its schedules as invalid.
+        # The calendar is invalid, so exclude nothing. Nodes will soon mark its schedules as
+        # invalid.
+        return False
 
 
 def _next_runs(schedules: ScheduleQuerySet, limit: int) -> Iterator[UpcomingTime]:

@@ -117,7 +117,7 @@ class Stall(NamedTuple):
     waiting_run_id: int | None = None
     # The queue in which the run waits for a Celery worker, if it does.
     celery_queue: str = ""
-    # The schedule's oldest run that a node is executing, if later runs cannot start.
+    # The schedule's oldest run that a node is executing, if it keeps later runs from starting.
     running_run_id: int | None = None
     lost_parent: LostParent | None = None
     # The job of the run that has not started. The schedule's job may have changed since.
@@ -129,7 +129,7 @@ class Stall(NamedTuple):
 
     @property
     def problem(self) -> Incident.Problem:
-        """Return whether the schedule counts as invalid, overdue or blocked."""
+        """Return the kind of problem that the cause counts as: invalid, overdue or blocked."""
         return _PROBLEMS.get(self.cause, Problem.BLOCKED)
 
     def describe(self, schedule: Schedule) -> str:
@@ -167,13 +167,17 @@ class Stall(NamedTuple):
 
 
 class Verdicts(NamedTuple):
-    """The stalled schedules and the late ones, by id. A schedule can be both."""
+    """The result of ``classify_schedules()``, by schedule id.
+
+    ``stalls`` has the stalled schedules, and ``late`` those that no node has claimed within the
+    grace period. A schedule can be in both.
+    """
 
     stalls: Mapping[int, Stall] = {}
     late: Mapping[int, Lateness] = {}
 
     def ids(self, problem: str) -> list[int]:
-        """Return the invalid, the overdue or the blocked schedules."""
+        """Return the ids of the schedules with this problem: invalid, overdue or blocked."""
         causes = {each for each in Cause if _PROBLEMS.get(each, Problem.BLOCKED) == problem}
         return [pk for pk, stall in self.stalls.items() if stall.cause in causes]
 
@@ -190,7 +194,7 @@ class Verdicts(NamedTuple):
         return [pk for pk, each in self.late.items() if each is lateness]
 
     def state_of(self, pk: int) -> str:
-        """Return "blocked", the value of a ``Lateness``, or ""."""
+        """Return "blocked" for a blocked schedule, the ``Lateness`` value of a late one, or ""."""
         if pk in self.stalls and self.stalls[pk].problem == Problem.BLOCKED:
             return Problem.BLOCKED.value
         return self.late[pk].value if pk in self.late else ""
@@ -198,7 +202,10 @@ class Verdicts(NamedTuple):
 
 @without_jit()
 def classify_schedules(members: Membership, config: Config | None = None) -> Verdicts:
-    """Find the stalled and the late schedules. Takes two queries, and more to confirm suspects."""
+    """Find the stalled and the late schedules.
+
+    This takes two queries, and more if those find schedules that may be stalled.
+    """
     config = config or get_config()
     rows = _read_candidates(members.assigned, members.now, config)
     unsynced = {
@@ -220,7 +227,11 @@ def classify_schedules(members: Membership, config: Config | None = None) -> Ver
 def _excuse_deploys(
     candidates: dict[int, list[tuple[int, int]]], members: Membership, config: Config
 ) -> None:
-    """Drop late work from ``candidates`` if old nodes may be leaving it to newly deployed code."""
+    """Remove from ``candidates`` the work that may only be late because a deploy is under way.
+
+    That applies to schedules whose definition in code was updated within the deploy allowance,
+    because old nodes may be leaving their runs to the new code.
+    """
     # With Celery, also excuse skipped runs. While a run waits for a Celery worker with the new
     # code, its schedule skips the following runs.
     causes = (*_WAITING, Cause.SKIPPED) if config.celery_queues else _WAITING
@@ -249,7 +260,10 @@ def _excuse_deploys(
 def _confirm(
     candidates: Mapping[int, list[tuple[int, int]]], members: Membership, config: Config
 ) -> dict[int, Stall]:
-    """Return the stalls among the candidates, which are (schedule id, run id or 0) by cause."""
+    """Check the possible stalls from ``_candidates()``, and return the real ones by schedule id.
+
+    ``candidates`` maps each cause to pairs of a schedule id and a run id, or 0 if there is no run.
+    """
     now, grace = members.now, timedelta(seconds=config.allowed_delay_seconds())
     in_turn = awaiting_turn(
         [pk for pk, _run in candidates[Cause.UNCLAIMED]],
@@ -289,8 +303,8 @@ def may_have_stalls(now: datetime, config: Config) -> bool:
     Only nodes may call this function, because it relies on their connections having JIT compilation
     off.
     """
-    # Nodes that wait for a trigger are left out. This is safe, because it can only cause false
-    # positives.
+    # The served queues leave out those of nodes that wait for a trigger. This is safe, because it
+    # can only cause false positives.
     rows = _served_queues().rows()
     if not rows or any(unsynced for _queues, unsynced in rows):
         return True
@@ -359,8 +373,8 @@ def _limits(now: datetime, config: Config) -> dict[str, Any]:
         "late": now - timedelta(seconds=config.allowed_delay_seconds()),
         "very_late": now - timedelta(seconds=config.allowed_delay_seconds(claimed_seconds)),
         "ahead": now + CLOCK_TOLERANCE,
-        # A wait for a foreign lock is reported without the usual grace period, because the wait
-        # lasts as long as the other database's job.
+        # Report a wait for a lock that another database holds without the usual grace period,
+        # because the wait lasts as long as that database's job.
         "locked_out": now - timedelta(seconds=config.allowed_delay_seconds(_LOCK_WAIT_SECONDS)),
     }
 
@@ -368,7 +382,7 @@ def _limits(now: datetime, config: Config) -> dict[str, Any]:
 def _read_candidates(
     served: frozenset[str] | None, now: datetime, config: Config
 ) -> list[tuple[Any, ...]]:
-    """Return rows of (cause, schedule id, run id or 0)."""
+    """Return (cause, schedule id, run id or 0) for each schedule that may be stalled."""
     # Check only the first runs of a long backlog. If any of its runs is stalled, those are too.
     ids = leading_run_ids()
     levels, environment = tuple(config.strict_levels), current_environment()
@@ -394,7 +408,8 @@ def _candidates(
 ) -> Any:
     """Return a query for the schedules and runs that may be stalled.
 
-    ``levels`` are the strict lock levels, and ``leading`` has the open runs to check.
+    ``served`` are the queues that have a node, and ``levels`` the strict lock levels. Only the open
+    runs in ``leading`` are checked.
     """
     late = Placeholder("late", InstantField())
     very_late = Placeholder("very_late", InstantField())
@@ -470,7 +485,8 @@ def _unclaimed(runs: Any, late: Placeholder) -> Any:
 def _history() -> Any:
     """Return the runs of the outer query's schedule that started or were held up, newest first."""
     runs = Run.objects.of_schedule(OuterRef("pk")).filter(trigger__in=Run.AUTOMATIC_TRIGGERS)
-    # Other skips, such as holidays, neither extend nor end a streak.
+    # A run is held up if it has the reason "overlap" or "expired". Other skips, such as holidays,
+    # neither extend nor end a streak of held-up runs.
     held_up = Q(reason__in=[Run.Reason.OVERLAP, Run.Reason.EXPIRED])
     return runs.filter(Q(attempt__gt=0) | held_up)
 
@@ -485,9 +501,10 @@ def _last_held_up(queryset: Any) -> Any:
 
 
 def _skipping(suspects: Collection[int], limit: int, since: datetime) -> dict[int, int]:
-    """Return schedules whose last ``limit`` runs, and all since ``since``, did not start.
+    """Return the schedules among ``suspects`` whose runs keep failing to start.
 
-    The values are the ids of their newest runs.
+    That is so if none of the last ``limit`` runs has started, and none since ``since``. The result
+    maps each schedule's id to that of its newest run.
     """
     if not (suspects and limit):
         return {}
@@ -511,7 +528,11 @@ def _skipping(suspects: Collection[int], limit: int, since: datetime) -> dict[in
 
 
 def _within_timeout(ids: Collection[int], since: datetime) -> set[int]:
-    """Return the schedules whose attempts are all loading, or within the time allowed for them."""
+    """Return the ids of the schedules whose active runs are all still legitimately busy.
+
+    Each run must be waiting for its worker to load, or have a timeout that had not expired at
+    ``since``.
+    """
     active = Run.objects.filter(schedule__in=ids, state__in=Run.ACTIVE_STATES).order_by()
     active = active.exclude(state=Run.State.CLAIMED, node=None)
     within, others = set(), set()

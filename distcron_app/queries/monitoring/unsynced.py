@@ -15,7 +15,7 @@ from distcron_app.queries.cluster.nodes import Membership
 
 
 def unsynced_schedules(members: Membership, config: Config) -> list[Schedule]:
-    """Return the unsynced schedules whose deploy allowance has ended.
+    """Return the schedules that have stayed unsynced for longer than a deploy is allowed to take.
 
     No query is made unless a node reports an unsynced schedule. A schedule that is not in the
     database is returned as an unsaved instance, with a negative id derived from its key, so that
@@ -31,14 +31,15 @@ def unsynced_schedules(members: Membership, config: Config) -> list[Schedule]:
 
 
 def stall_times(members: Membership, config: Config) -> list[datetime]:
-    """Return when the deploy allowance ends for each schedule that the nodes report."""
+    """Return the time at which each schedule that the nodes report as unsynced will stall."""
     return [stalls_at for _key, _entry, stalls_at in _agreed(members, config)]
 
 
 def _agreed(members: Membership, config: Config) -> Iterator[tuple[str, Entry, datetime]]:
-    """Yield the entries that every node of the schedule's queue reports.
+    """Yield the schedules that every node of their queue reports as unsynced.
 
-    If the nodes disagree, some of them run other code, and nothing shows which code is current.
+    Each item has the key, the nodes' report and the time at which the schedule stalls. If the nodes
+    disagree, some of them run other code, and nothing shows which code is current.
     """
     running = (node for node in members.alive if node.takes_runs)
     nodes = [node for node in (*running, *members.waiting) if node.is_here]

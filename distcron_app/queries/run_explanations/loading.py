@@ -21,10 +21,11 @@ def read_explanation(
     attempts: Sequence[Attempt] | None = None,
     at: datetime | None = None,
 ) -> Explanation:
-    """Explain ``run``. Passing ``members`` or ``attempts`` only saves the queries for them.
+    """Load what ``explain_run()`` needs, and return its explanation of ``run``.
 
-    ``at`` is one of the times that a skipped run covers. Without ``with_audit``, the text omits
-    the users and reasons that only the audit log holds.
+    Passing ``members`` or ``attempts`` only saves the queries for them. ``at`` is one of the times
+    that a skipped run covers. Without ``with_audit``, the text omits the users and reasons that
+    only the audit log holds.
     """
     if run.state == Run.State.QUEUED:
         members = members or read_membership()

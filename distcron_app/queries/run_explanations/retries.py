@@ -14,7 +14,10 @@ _MAX_LISTED_WAITS = 6
 
 
 def describe_retries(schedule: Schedule) -> str:
-    """Describe the waits, and each setting that changes them. Return "" without retries."""
+    """Describe the retry delays, and each setting that affects retries.
+
+    Return "" if the schedule has no retries.
+    """
     if not (waits := describe_waits(schedule)):
         return ""
     policy, sentences = retry_policy(schedule), [waits]
@@ -36,7 +39,7 @@ def describe_retries(schedule: Schedule) -> str:
 
 
 def describe_waits(schedule: Schedule) -> str:
-    """State the number of retries and their waits. Return "" without retries."""
+    """Return a sentence with the number of retries and their delays, or "" if there are none."""
     try:
         schedule.delays()
     except ValueError:

@@ -90,7 +90,11 @@ def explain_run(
 
 
 def without_repeated_error(run: Run, why: str) -> tuple[str, str]:
-    """Return an explanation's ``why`` and the run's error, so that the error appears only once."""
+    """Return ``why`` and the run's error for display, without showing the error twice.
+
+    ``why`` is the text of the run's explanation. Either of the two results may be shortened or
+    empty.
+    """
     error = escape_control_characters(translate_error(run.error))
     if not error or run.reason == Run.Reason.CANCELLED:
         return why, ""
@@ -216,9 +220,10 @@ def node_name(run: Any) -> str:
 
 
 def node_name_among(run: Any, rows: Iterable[Any]) -> str:
-    """Return the node's name, with its id if ``rows`` have a concurrent node of the same name.
+    """Return the name of a run's node, adding its id if the name is ambiguous in ``rows``.
 
-    A restart gives a node a new id, but does not make its name ambiguous.
+    ``rows`` are the runs or attempts that are listed together. A name is ambiguous if two of their
+    nodes had it at the same time, so a restart, which gives a node a new id, does not count.
     """
     node = run.node
     is_ambiguous = node is not None and any(

@@ -39,7 +39,7 @@ def upcoming_runs(schedule: Schedule, instants: Iterable[datetime]) -> Iterator[
 
 
 def describe_pause(schedule: Schedule) -> str:
-    """Say that a paused schedule runs nothing, and whether it resumes by itself."""
+    """Return a notice that the schedule is paused, saying whether it resumes by itself."""
     if resumes_at(schedule):
         return _("The schedule is paused. The times shown are those after it resumes.")
     return _("The schedule is paused: nothing runs until it is resumed.")

@@ -24,14 +24,18 @@ _MAX_LATER_EDITS = 2000
 
 
 class Changes(NamedTuple):
-    """The ``rows`` for the timing and the arguments, and the masked values of the other fields."""
+    """A schedule edit, prepared for display.
+
+    ``rows`` describe the changes to the timing and the arguments. ``before`` and ``after`` have the
+    masked values of the other changed fields.
+    """
 
     rows: list[audit.Difference]
     before: dict[str, Any]
     after: dict[str, Any]
 
     def differences(self, zone: tzinfo, object_type: str = "schedule") -> list[audit.Difference]:
-        """Return the rows for all fields."""
+        """Return ``rows``, followed by a row for each of the other changed fields."""
         return [*self.rows, *audit.differences(self.before, self.after, zone, object_type)]
 
 
@@ -53,10 +57,11 @@ def read_changes(entries: Iterable[AuditEntry]) -> dict[int, Changes]:
 def describe_changes(
     before: Mapping[str, Any], after: Mapping[str, Any], unchanged: Mapping[str, Any]
 ) -> Changes:
-    """Describe the result of ``audit.changes()``. ``unchanged`` has the other timing fields.
+    """Describe an edit, given the ``before`` and ``after`` values from ``audit.changes()``.
 
-    The timing is shown as raw field values instead of a sentence if it is invalid or unknown, or if
-    the sentence is the same before and after.
+    ``unchanged`` has the timing fields that the edit did not change. The timing is shown as raw
+    field values instead of a sentence if it is invalid or unknown, or if the sentence is the same
+    before and after.
     """
     sides = before, after = audit.masked(before), audit.masked(after)
     rows: list[audit.Difference] = []

@@ -62,7 +62,10 @@ def _words(text: str) -> list[str] | None:
 
 
 def _typed_so_far(words: list[str]) -> Q:
-    """Match like ``_starts_with()``, except that a command without options may be incomplete."""
+    """Return the condition for a command line that the user may not have finished typing.
+
+    A single word matches the start of a command's name. With options, this is ``_starts_with()``.
+    """
     if len(words) > 1:
         return _starts_with(words)
     return _ANY_COMMAND & Q(IStartsWith(_argument("command"), words[0])) if words else _ANY_COMMAND

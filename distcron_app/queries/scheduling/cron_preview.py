@@ -25,8 +25,8 @@ from distcron_app.timetable.walk import DAY_MINUTES
 
 _MAX_COUNT = 1000
 _END_OF_TIME = datetime.max.replace(tzinfo=UTC)
-# Day numbers since 1970. Dates and weekdays repeat after 28 years. The 29th year is included to
-# cover the gap across the end of the cycle.
+# The days that has_shorter_gap() examines, as day numbers since 1970. Dates and weekdays repeat
+# after 28 years. The 29th year is included to cover the gap across the end of the cycle.
 _CALENDAR_CYCLE = range(29 * 366)
 
 

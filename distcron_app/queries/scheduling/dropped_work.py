@@ -50,7 +50,9 @@ def _is_too_late(row: Any) -> bool:
     try:
         return bool(SchedulePlanner(row.pk, rules, once, None, grace).step(once.at, row.now).skips)
     except TimetableError:
-        return False  # The resume marks the schedule as invalid.
+        # The timing is invalid, so the resume will mark the schedule as invalid instead of skipping
+        # its run.
+        return False
 
 
 def describe_dropped_one_offs(ids: Collection[int], missed: str = "") -> str:

@@ -37,7 +37,7 @@ class Peak:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Load:
-    """The load in five minutes. ``count`` is the number of runs.
+    """The load in a five-minute period of the forecast. ``count`` is the number of runs.
 
     ``most`` is the highest number of runs in one minute, and ``together`` is the highest number of
     schedules that start in one minute. The first and last periods of a forecast may be shorter.

@@ -33,7 +33,10 @@ _COLUMNS = (
 
 @dataclasses.dataclass(slots=True, kw_only=True)
 class PlannedRuns:
-    """One schedule's future runs. A period includes its start, but not its end."""
+    """One schedule's future runs, which can be counted or listed for any period.
+
+    A period includes its start, but not its end.
+    """
 
     pk: int
     job: str
@@ -54,7 +57,11 @@ class PlannedRuns:
     random_options: Any
 
     def split(self, start: datetime, end: datetime) -> tuple[list[Stretch], list[datetime]]:
-        """Return the runs that are due in the period, as stretches and single due times."""
+        """Return the runs that are due in the period, in two lists.
+
+        The first has ``Stretch`` ranges of scheduled times, which can be counted in bulk. The
+        second has the individual due times of catch-up runs and of runs with random jitter.
+        """
         if self.random_seconds:
             return [], list(self.due_times(start, end))
         return self._stretches(start, end), self._catch_up(start, end)
@@ -147,7 +154,8 @@ def read_planned_runs(now: datetime) -> list[PlannedRuns]:
                 runs.catch_up = sorted(predicted.catch_up.values())
                 runs.runs_left = predicted.runs_left
         except TimetableError:
-            continue  # The next sweep marks the schedule as invalid.
+            # Leave out a schedule with invalid timing. Nodes will soon mark it as invalid.
+            continue
         if runs.runs_left == 0:
             runs.until = runs.after
         planned.append(runs)

@@ -20,7 +20,11 @@ _MAX_NAME_LENGTH = 60
 
 
 class Protected(models.ProtectedError, models.RestrictedError, ValidationError):
-    """A refused deletion: both a ValidationError and the errors that ``Model.delete()`` raises."""
+    """The error for a deletion that related objects prevent.
+
+    Callers can catch it as a ValidationError, or as the ProtectedError or RestrictedError that
+    ``Model.delete()`` raises.
+    """
 
     def __init__(self, message: str, objects: set[models.Model]) -> None:
         ValidationError.__init__(self, {"key": ValidationError(message, code="protected")})
@@ -36,7 +40,10 @@ def protecting_objects(row: models.Model) -> set[models.Model]:
 
 
 def deleted_with(schedule_ids: Iterable[int]) -> set[Row]:
-    """Return the rows that would be deleted with these schedules, except undeletable ones."""
+    """Return the project's rows that deleting these schedules would delete too.
+
+    Schedules that are protected or defined in code are ignored, because they cannot be deleted.
+    """
     return {row for rows in deleted_with_each(schedule_ids).values() for row in rows}
 
 
@@ -89,7 +96,7 @@ def describe_rows(rows: Iterable[Row]) -> list[str]:
 
 
 def _names(groups: Iterable[Iterable[Row]]) -> dict[Row, str]:
-    """Return the names of the rows that the descriptions of these groups mention."""
+    """Return the display names of the first few rows of each model, in each group of rows."""
     first = {
         (model, pk)
         for rows in groups
@@ -112,7 +119,7 @@ def _describe(rows: Iterable[Row], known: Mapping[Row, str]) -> list[str]:
 
 
 def load(rows: Iterable[Row]) -> dict[Row, models.Model]:
-    """Return the objects of these rows."""
+    """Return the model instance for each (model, primary key) pair."""
     found: dict[Row, models.Model] = {}
     for model, ids in _by_model(rows).items():
         objects = model._base_manager.using(router.db_for_write(Schedule)).order_by("pk")

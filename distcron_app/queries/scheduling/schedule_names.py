@@ -14,7 +14,7 @@ _MAX_LENGTH = 1000
 
 
 def with_id(name: str, schedule_id: int) -> str:
-    """Return a name that identifies the schedule even if the name is shared or it was deleted."""
+    """Return "name (ID 42)", which identifies a schedule with a shared name or a deleted one."""
     return f"{name} (ID {schedule_id})".lstrip()
 
 

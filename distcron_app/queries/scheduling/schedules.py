@@ -128,7 +128,7 @@ def next_effective_run(schedule: Schedule) -> datetime | None:
             return min(predicted.catch_up.values())
         return _skip_holidays(schedule, predicted.first)
     except TimetableError:
-        return None  # The next sweep marks the schedule invalid.
+        return None  # The timing is invalid. Nodes will soon mark the schedule as invalid.
 
 
 def no_run_warning(schedule: Schedule, *, is_new: bool = False) -> str:

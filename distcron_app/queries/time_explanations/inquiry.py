@@ -25,8 +25,8 @@ from distcron_app.timetable.calendars import Excluding
 
 MICROSECOND = timedelta(microseconds=1)
 SECOND = timedelta(seconds=1)
-# The maximum number of scheduled times to search around a DST gap. This is enough for the shifted
-# times, because a gap is shorter than three hours.
+# The maximum number of scheduled times to search around a DST gap. A gap is shorter than three
+# hours, so this is enough to find the times that were moved out of it.
 _MAX_GAP_TIMES = 400
 _RULE_FIELDS = frozenset(
     {*TIMETABLE_FIELDS, "starts_at", "ends_at", "max_runs", "calendar", "calendar_action"}
@@ -97,13 +97,13 @@ class Inquiry:
 
     @property
     def was_replanned(self) -> bool:
-        """Return True if a different rule may have applied at the time."""
+        """Return True if the schedule was rescheduled since the time, so its timing may differ."""
         planned_from = self.schedule.planned_from
         return planned_from is not None and planned_from > self.at
 
     @property
     def rule_edit(self) -> AuditEntry | None:
-        """Return the audit entry for the first change to the rule after the time."""
+        """Return the audit entry of the first edit of the schedule's timing after the time."""
         return next(
             (
                 entry

@@ -52,7 +52,8 @@ def find_run(inquiry: Inquiry) -> Run | None:
     if exact is None or exact.state == Run.State.SKIPPED:
         exact = next((run for run in inquiry.runs if run.nominal_at), exact)
     if exact is None:
-        exact = next(iter(inquiry.runs), None)  # Any remaining run is a chained run.
+        # With no scheduled or manual run for this time, any run that was found is a chained run.
+        exact = next(iter(inquiry.runs), None)
     is_known = inquiry.at >= inquiry.schedule.created_at and inquiry.rule.matches(inquiry.at)
     if exact is not None or not is_known or inquiry.rule_edit is not None:
         return exact
@@ -60,7 +61,7 @@ def find_run(inquiry: Inquiry) -> Run | None:
 
 
 def _find_covering_run(inquiry: Inquiry, reasons: Sequence[str]) -> Run | None:
-    """Return the skipped run whose range includes this time."""
+    """Return the skipped run with one of ``reasons`` that stands for a range with this time."""
     runs = Run.objects.filter(schedule=inquiry.schedule.pk).select_related("node", "schedule")
     before = runs.filter(scheduled_at__lt=inquiry.at, state=Run.State.SKIPPED)
     spans = before.filter(reason__in=reasons).order_by("-scheduled_at")
@@ -68,7 +69,11 @@ def _find_covering_run(inquiry: Inquiry, reasons: Sequence[str]) -> Run | None:
 
 
 def _covers(run: Run, inquiry: Inquiry) -> bool:
-    """Return True if the run's range includes the time and matches the current rule."""
+    """Return True if the range of times that a skipped run stands for includes the time.
+
+    If the schedule was rescheduled since, its current timing must give the same number of times in
+    that range.
+    """
     last, own = _range_end(run), run.scheduled_time
     if inquiry.at > last:
         return False

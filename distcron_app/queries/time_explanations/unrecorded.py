@@ -62,7 +62,10 @@ def explain_before_edit(inquiry: Inquiry, entry: AuditEntry) -> TimeExplanation:
 
 
 def explain_pause(inquiry: Inquiry) -> TimeExplanation | None:
-    """Explain a pause at the time from the audit log, or return None."""
+    """Return an explanation if the schedule was paused at the time, or None.
+
+    The audit log is used if it has any change of the schedule's state.
+    """
     if (end := inquiry.schedule.pause_ended_at(inquiry.now)) and inquiry.at > end:
         return None
     changes = [entry for entry in inquiry.entries if "state" in (entry.after or {})]
@@ -112,7 +115,7 @@ def _paused(
 
 
 def explain_environment(inquiry: Inquiry) -> TimeExplanation | None:
-    """Explain a pending time that no node in this environment will claim, or return None."""
+    """Return an explanation if the time is still to run, but not in this environment."""
     schedule = inquiry.schedule
     if schedule.runs_here or inquiry.at < (schedule.next_run_at or inquiry.now):
         return None
@@ -251,7 +254,7 @@ def _is_strict(level: str) -> bool:
     try:
         return get_level(level).is_strict
     except ConfigurationError:
-        return True  # As at a strict level, runs wait until the level is usable.
+        return True  # Treat an unusable level as strict, because runs wait until it is usable.
 
 
 def explain_future(inquiry: Inquiry) -> TimeExplanation:

@@ -72,7 +72,10 @@ def _dst_reason(field: str) -> str:
 def _not_scheduled(
     inquiry: Inquiry, code: str, why: str, details: Sequence[Detail]
 ) -> TimeExplanation:
-    """Phrase the reason with only as much certainty as the schedule's history allows."""
+    """Return the explanation that the time is not scheduled, because of ``why``.
+
+    If the schedule was rescheduled since, the sentence speaks only of the current settings.
+    """
     if inquiry.at > inquiry.now:
         sentence = _("Will not run: %s.")
     elif inquiry.was_replanned:

@@ -15,7 +15,6 @@ class UniqueIndex(models.Index):
     """
 
     def create_sql(self, *args: Any, **options: Any) -> Any:
-        """Return the CREATE UNIQUE INDEX statement."""
         statement = super().create_sql(*args, **options)
         statement.template = statement.template.replace("CREATE INDEX", "CREATE UNIQUE INDEX", 1)
         return statement
@@ -30,7 +29,6 @@ class OneValueIndex(models.Index):
     """
 
     def create_sql(self, model: Any, schema_editor: Any, *args: Any, **options: Any) -> Any:
-        """Return the CREATE INDEX statement."""
         fields, condition = self.fields, self.condition
         if schema_editor.connection.vendor == "postgresql":
             _lookup, (value,) = cast(Any, condition).children[0]

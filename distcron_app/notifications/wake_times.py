@@ -37,11 +37,12 @@ def _message(config: Config, _now: datetime) -> datetime | None:
 
 
 def _rescan(config: Config, now: datetime) -> datetime | None:
-    """Return when a sleeping node must scan again, to move the cursor past a recent run.
+    """Return when a sleeping node must wake to scan recently ended runs for alerts.
 
-    Scans overlap, so they reread a run for a while after it has ended. For a schedule with a recent
-    alert, whether the run causes a reminder or a recovery depends on the time of the scan. A scan
-    after a long sleep would read it again and decide differently.
+    Each scan starts ``NotificationLook.OVERLAP`` before the end of the previous one, so it rereads
+    the runs that ended in that period. For a schedule with a recent alert, whether a run causes a
+    reminder or a recovery message depends on the time of the scan, so rereading the run after a
+    long sleep could give a different result. One more scan, just after the overlap, prevents that.
     """
     since = NotificationLook.objects.unscanned_since() if has_recipients(config) else None
     if since is None:
@@ -61,8 +62,9 @@ def _rescan(config: Config, now: datetime) -> datetime | None:
 def _stall(config: Config, now: datetime) -> datetime | None:
     times = [next_change_at(config) if has_recipients(config) else None]
     if any(Node.objects.accepting().values_list("unsynced", flat=True)):
-        # Wake shortly before a schedule would count as not synced, because the code may have been
-        # updated by then.
+        # A node has reported schedules whose definition in its code differs from the database. Wake
+        # one grace period before they count as stalled, so that the node compares them again: its
+        # code may have been updated by then.
         grace = timedelta(seconds=config.allowed_delay_seconds())
         times += [at - grace for at in stall_times(read_membership(), config) if at - grace > now]
     return min(filter(None, times), default=None)

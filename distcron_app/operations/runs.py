@@ -149,7 +149,11 @@ def retry_each(
     ended_by: datetime | None = None,
     idempotency_key: str | None = None,
 ) -> dict[int, Run | Exception]:
-    """Return what ``retry_run()`` would return or raise for each run, by id."""
+    """Retry each run, and return its queued run or its error, by run id.
+
+    The errors are those of ``retry_run()``. Here ``behind`` is set by default, so a run is queued
+    even if its schedule is at the concurrency limit.
+    """
     author = Actor(actor, user, via, reason)
     return dict(_retry(runs, author, idempotency_key, behind=behind, ended_by=ended_by))
 
@@ -157,10 +161,10 @@ def retry_each(
 def retry_runs(
     runs: Iterable[Run], *, idempotency_key: str | None = None, **author: Any
 ) -> RetryResult:
-    """Retry runs like ``retry_run()``, queueing them within the schedule's concurrency limit.
+    """Retry runs like ``retry_run()``, even if their schedule is busy.
 
-    Raise UnknownJob or InvalidArguments for the first run that could not start; earlier ones stay
-    queued.
+    The queued runs wait until the schedule's concurrency limit lets them start. Raise UnknownJob or
+    InvalidArguments for the first run that could not start; earlier ones stay queued.
     """
     given = list(runs)
     if not given:
@@ -278,7 +282,11 @@ def cancel_each(
     via: audit.Via,
     idempotency_key: str | None = None,
 ) -> dict[int, Cancellation | Exception]:
-    """Return what ``cancel_run()`` would return or raise for each run, by id."""
+    """Cancel each run like ``cancel_run()``, and return the results by run id.
+
+    The result for a run that has already ended is a RunMovedOn error, which is not raised. Raise
+    ValueError without a reason.
+    """
     require_reason(reason)
     author = Actor(actor, user, via, reason)
 

@@ -1,4 +1,6 @@
-"""The node's side of ``--hot-restart``. The parent has no database, so the node relays for it.
+"""The node's side of ``--hot-restart``.
+
+The parent process has no database connection, so the node relays requests and results for it:
 
 1. The node finds a request in the database, and reports ``restart`` to its parent. After SIGHUP,
    the parent sends ``hangup``, and the node first stores a request itself.
@@ -6,8 +8,9 @@
 3. The parent sends ``retire`` to the old node. If the new one has failed, it sends ``failed``
    instead. The old node then stores the error, and reports ``failed_restart`` for the alert.
 
-A request stays pending until then, so the next node takes it up if this one dies. The parent keeps
-its old code through every deploy, so a message may gain keys, but must not need them.
+A request stays pending until its result is stored, so if this node dies, the next one takes it up.
+The parent keeps its old code through every deploy. A later release may therefore add keys to a
+message, but must still work with a parent that neither sends nor reads them.
 """
 
 from __future__ import annotations
@@ -32,7 +35,9 @@ from distcron_app.queries.cluster.retired_nodes import finishing_runs, name_runs
 from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.shutdown import Shutdown
 
-# Matches what "python -i" appends to stderr: a traceback for a plain exit, and its prompts.
+# To learn why a new release failed to load, the parent loads it again under "python -i". This
+# matches what that mode appends to stderr (a traceback for a plain exit, and its prompts), so that
+# it is not mistaken for the error.
 _PROBE_END = re.compile(
     r"^(Traceback .*\n( .*\n)++SystemExit(: \d+)?\n)?>{3} (?s:.*)", re.MULTILINE
 )
@@ -121,8 +126,9 @@ class RestartRelay:
         if not (pending := restarts.pending_restarts(link.parent_id)):
             return
         limits = [each.drain_seconds for each in pending if each.drain_seconds is not None]
-        # A request with a drain limit is never refused, because the limit also ends the jobs of the
-        # nodes that retired earlier.
+        # Refuse the restart if MAX_RETIRED_NODES old nodes are still finishing their runs. A
+        # request with a drain limit is exempt, because that limit also ends the jobs of the nodes
+        # that retired earlier.
         if not limits and (refusal := self._refusal()):
             self._fail(pending[-1].pk, refusal)
             return

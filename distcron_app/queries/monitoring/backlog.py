@@ -52,7 +52,10 @@ class Backlog:
 
     @property
     def waiting(self) -> int:
-        """Return how many runs could start now."""
+        """Return how many queued runs are due, excluding backfills and held runs.
+
+        A held run is one that waits for its schedule to be resumed.
+        """
         return sum(depth.waiting for depth in self.lines)
 
     @property

@@ -112,8 +112,10 @@ class RefusedLocks:
         else:
             refusal.is_foreign = True
         if info is not None and refusal.is_foreign:
-            # Report the lock if it is in use. The other deployment may also hold it for a series of
-            # short runs without a gap, so the time waited here counts too.
+            # Report a shared lock backend only if the foreign lock is being renewed and is at least
+            # CERTAIN_MS old. If the other deployment retakes the lock for one short run after
+            # another, it never gets that old, so it is also enough that this run has waited that
+            # long.
             waited_ms = (now - (refusal.unowned_since or now)) * 1000
             if is_in_use(info) or (waited_ms >= CERTAIN_MS and info.is_renewed):
                 self.sharing = Sharing(level, info.note, now)

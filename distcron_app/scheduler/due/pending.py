@@ -26,9 +26,11 @@ def pending_work(config: Config) -> Hashable | None:
 
 
 def left_behind(config: Config, due_by: datetime) -> dict[int, int]:
-    """Return the schedules with work that was due by ``due_by``, each with a run id or 0.
+    """Return the schedules that still have unclaimed work that was due by ``due_by``.
 
-    Schedules that a live node is executing are left out, because that node starts their next runs.
+    The result maps each schedule's id to the id of a due queued run, or to 0 if only a scheduled
+    time is due, which has no run yet. Schedules that a live node is executing are left out, because
+    that node starts their next runs.
     """
     due = _due_schedules(config).filter(next_run_at__lte=due_by)
     left = dict.fromkeys(due.values_list("pk", flat=True), 0)

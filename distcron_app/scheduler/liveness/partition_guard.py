@@ -30,9 +30,11 @@ from distcron_app.locks.none import NoLockBackend
 logger = logging.getLogger("distcron.keeper")
 
 CAUSE = "the node can reach neither the database nor the lock backend"
-# These four values are fractions of the node lease. The margins say how long before its protection
-# expires a job is cancelled or killed. Jobs are cancelled only after the node has stopped starting
-# new ones (heartbeat.SELF_FENCE_SHARE), which leaves time to take the lock of the last one.
+# These four values are fractions of the node lease. A job is protected from recovery until both the
+# node's lease and the job's liveness lock have expired. The two margins say how long before that
+# the job is cancelled, and then killed. The node stops starting jobs earlier still
+# (heartbeat.SELF_FENCE_SHARE), so that even the last job to start has time to get its liveness
+# lock.
 _CANCEL_MARGIN = 0.15
 _KILL_MARGIN = 0.07
 _CHECK_INTERVAL = 1 / 60

@@ -21,7 +21,9 @@ class Parent(NamedTuple):
 
 
 def with_parents(times: str, parents: Sequence[Parent]) -> str:
-    """Say when a schedule runs, given the description of its own times, or "" if it has none.
+    """Describe when a schedule runs: at its own times, and after its parents.
+
+    ``times`` is the description of its own times. Pass "" for a schedule that has none.
 
     >>> with_parents("", [Parent("Import", "succeeded"), Parent("Backup", "failed")])
     'After Import succeeds or Backup fails'

@@ -1,7 +1,9 @@
-"""The fork server's record of the detached processes that successful runs have left.
+"""The fork server's record of the detached processes that it must not kill.
 
-When such a run ends, its worker writes a line to a pipe: its pid and the sessions that it found.
-The server reads the pipe before each kill, so a report takes effect before the worker's exit does.
+A process that has left its worker's POSIX session, such as a daemon, may outlive a successful run.
+When such a run ends, the worker writes a line to a pipe: its own pid and the session ids of those
+processes. The server reads the pipe before each kill, so it knows what to spare even if the worker
+exits right after its report.
 """
 
 from __future__ import annotations
@@ -25,9 +27,10 @@ class SparedProcesses:
         self._reports, self._write_end = os.pipe()
         os.set_blocking(self._reports, False)
         self._sessions: set[int] = set()
-        # The pids of the workers that have reported detached processes. After a clean exit, a
-        # worker's pid moves to _marks. Processes that have that pid in their environment are then
-        # spared too, even if they daemonize later.
+        # _reporters has the pids of the live workers that have reported detached processes. When
+        # one exits cleanly, its pid moves to _marks. A worker's descendants inherit its pid in
+        # DISTCRON_WORKER_PID, so _marks also identifies and spares those that daemonize into a new
+        # session after the report.
         self._reporters: set[int] = set()
         self._marks: set[int] = set()
         self._was_unused = False
@@ -72,7 +75,9 @@ class SparedProcesses:
     def take_sessions(self, worker: int) -> set[int]:
         """Forget an exited worker, and return the sessions that were spared for its runs.
 
-        In a shared worker, one of them may belong to a run that had not ended.
+        If the worker executed several runs at once, a spared session may belong to a run that had
+        not ended. The caller therefore does not release the worker's locks while these sessions
+        have processes.
         """
         return self._sessions_of.pop(worker, set())
 

@@ -9,10 +9,12 @@ from distcron_app.scheduler.workers.fork_server.server import WorkerKind
 from distcron_app.scheduler.workers.node_side.handle import WorkerHandle
 from distcron_app.scheduler.workers.node_side.loop_handle import LoopHandle
 
-# A run that was submitted in advance is taken back if its worker ends no job for this long, or if
-# it waits this long for a separate process.
+# The pool may accept more runs than it can start at once. It recalls a run that has not started if
+# all threads of the run's worker are busy and no job there has ended for this long, or if the run
+# has waited this long for a separate process.
 RECALL_SECONDS = 0.25
-# With this many blocked loops, the jobs that block them are kept away from the remaining ones.
+# Once this many event loops are blocked, each job that may be blocking one runs in a separate
+# process, so that it cannot block the other loops too.
 _MAX_BLOCKED_LOOPS = 2
 
 

@@ -96,7 +96,7 @@ def test_a_shallow_clone_has_no_git_url(tmp_path):
         git_url(tmp_path)
 
 
-def use_the_admin(page, steps):
+def use_the_admin(host, page, steps):
     """Follow the README's numbered steps with the labels and values that they give."""
     add, schedules, name, job, repeats, interval, save, dashboard, runs = re.findall(
         r"\*\*(.+?)\*\*", steps
@@ -118,6 +118,7 @@ def use_the_admin(page, steps):
     page.locator("[name=interval_seconds_unit]").select_option(label="seconds")
     page.get_by_role("button", name=save, exact=True).click()
     expect(page.get_by_text("was added successfully")).to_be_visible()
+    host.wait_for_runs("example")
     page.goto(url)
     page.get_by_role("link", name=dashboard, exact=True).first.click()
     page.get_by_role("link", name=runs, exact=True).first.click()
@@ -147,7 +148,7 @@ def test_the_readme_and_the_quickstart_are_one_path(host, source, page):
     printed = "".join(output for command, output in outputs if not command.startswith("pip"))
     assert not re.search(r"warning|distcron\.W\d", printed, re.IGNORECASE)
     host.wait_for(lambda: is_listening(port), "the site")
-    use_the_admin(page, steps)
+    use_the_admin(host, page, steps)
 
     assert list(follow(host, after)) == []
     sql = "SELECT key, state FROM distcron_schedule ORDER BY id"

@@ -52,7 +52,9 @@ class DatabaseClock:
             step = (origin - self._origin).total_seconds()
             if abs(step) > _STEP_SECONDS + error + self._error_seconds:
                 self._steps.append(step)
-            # A slow reply is imprecise, so correct the estimate only as far as it is proven wrong.
+            # The database read its clock at some point during the query, so a slow reply is
+            # imprecise. Move the estimate only as far as needed to bring it within this
+            # measurement's margin of error.
             margin = timedelta(seconds=error)
             self._origin = min(max(self._origin, origin - margin), origin + margin)
             self._error_seconds = error + min(abs(step), error)

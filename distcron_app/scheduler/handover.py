@@ -39,7 +39,8 @@ class Handover:
         others = {node.pk: node for node in Node.objects.leased().scheduling().defer("jobs")}
         own = others.pop(node_id, None)
         if own is None:
-            return now  # This node must stay awake to renew its lease or register again.
+            # This node has no valid lease. It must stay awake to renew the lease or register again.
+            return now
         times = []
         for stranger in _strangers(own, list(others.values())):
             known_for = now - max(own.started_at, stranger.started_at)

@@ -118,8 +118,8 @@ class RestartRelay:
         if self.is_waiting or self._shutdown.is_draining:
             return
         if link.started_at is not None and self._checked_id != self._session.node_id:
-            # A restart request leaves out nodes that are still loading or were declared dead, so
-            # check for a request that this node has missed.
+            # A restart of all nodes creates no individual request for a node that is still loading
+            # or was declared dead. After each registration, check whether this node has missed one.
             seconds = self._session.clock.monotonic() - link.started_at
             restarts.take_missed_request(link.parent_id, age_seconds=seconds)
             self._checked_id = self._session.node_id

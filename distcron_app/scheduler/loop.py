@@ -262,7 +262,8 @@ class Scheduler:
         return FLUSH_SECONDS if self._session.outcomes.pending_count else SWEEP_SECONDS / 4
 
     def _wait_for_events(self, timeout: float) -> None:
-        # During an outage, unwritten progress must not shorten the backoff.
+        # Wake in time to write the jobs' buffered progress, except during a database outage, when
+        # that would shorten the backoff.
         if not self._health.database_error:
             timeout = min(timeout, self._session.progress.wait_seconds)
         self._supervisor.handle_events(self._pool.poll(min(timeout, HANG_SECONDS / 10)))
@@ -273,7 +274,8 @@ class Scheduler:
         """Update the process manager and the heartbeat. Must work without the database."""
         running = self._pool.in_flight - len(self._supervisor.loading)
         claimed = len(self._supervisor.waiting)
-        # A retired node does not report liveness, which would hide that its successor has stopped.
+        # A retired node (one that a hot restart has replaced) does not report liveness. Its reports
+        # would hide from systemd or the probe that its successor has stopped.
         if not (self._health.is_stalled or self._shutdown.is_retired):
             self._liveness.alive(f"{running} running, {claimed} claimed")
         self._health.update_sharing(self._gate.refused.sharing, self._publisher.lock_sharing)
@@ -285,11 +287,12 @@ class Scheduler:
         faults = [describe_fault(each.fault, each.schedules) for each in self._pool.faults]
         if self._heartbeat.has_failed or self._shutdown.is_retired:
             self._sweeper.notifier.forget_errors()
-        # The notifier's problem comes first, because the stored line may be truncated.
+        # Put a problem with sending alerts first, because the stored text may be truncated.
         problems = [self._sweeper.notifier.problem(), *faults, alert]
         if self._restarts:
             problems.append(self._restarts.problem)
-        # The growth warning comes last, because doctor splits the line at GROWTH_MARK.
+        # Put the warning about a worker's growing memory last, because the doctor command splits
+        # the text at GROWTH_MARK.
         if growing := self._pool.growing:
             problems.append(GROWTH_MARK + describe_growth(*growing))
         alert = "; ".join(filter(None, dict.fromkeys(problems)))
@@ -339,8 +342,8 @@ class Scheduler:
             self._has_backlog = self._sweep()
         self._has_swept = True
         seconds = self._session.clock.monotonic() - started_at
-        # With a backlog, pause for as long as the sweep took, which gives it half of the loop's
-        # time.
+        # If the sweep left work undone, sweep again after as long as this one took. Sweeps then get
+        # half of the loop's time.
         self._sweeper.postpone(seconds if self._has_backlog else SWEEP_SECONDS)
         # Update the estimate of how long a sweep takes. It rises at once but falls slowly, because
         # only some sweeps write the totals.

@@ -88,7 +88,8 @@ class OneShotScheduler(Scheduler):
     def _register(self) -> None:
         self._session.start(continued_id=nodes.continue_stopped(self._config))
         self._tasks.expect_leftovers()
-        # A node is declared dead by the first sweep after one lease; see Sweeper.sweep().
+        # A new node declares others dead only after it has been up for one lease; see
+        # Sweeper.sweep(). Allow that long, plus two sweeps, for recovery before claiming.
         wait_seconds = self._config.node_lease_seconds + 2 * SWEEP_SECONDS
         self._recover_until = self._clock.monotonic() + wait_seconds
 
@@ -105,7 +106,8 @@ class OneShotScheduler(Scheduler):
     def _awaits_recovery(self) -> bool:
         """Return whether dead nodes or their runs still have to be recovered.
 
-        Locked rows count only briefly, since another node may be recovering them.
+        If all remaining rows are locked, another node may be recovering them. They then count for
+        only ``_PATIENCE_SECONDS``.
         """
         pending = [
             rows for rows in (Node.objects.expired(), Run.objects.orphaned()) if rows.exists()

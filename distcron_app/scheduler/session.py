@@ -83,7 +83,8 @@ class NodeSession:
             progress=self.progress,
             runs=self.runs,
             database_time=self.heartbeat.database_time,
-            # A Celery task waits for its own outcome, so a locked row must raise and be retried.
+            # A Celery task blocks until its own outcome is stored, so that write cannot be
+            # deferred. If the row is locked, the write must raise, so that the consumer retries it.
             blocked=None if is_celery else self.blocked,
         )
         self._guard = PartitionGuard(
@@ -188,8 +189,8 @@ class NodeSession:
         """Stop jobs whose run was cancelled or taken over; return the runs no longer owned."""
         runs = self.runs
         stops = lifecycle.stop_requests(runs.claims())
-        # Jobs that are already stopping for a lost lease are cancelled too, because only a
-        # cancellation kills a separate process.
+        # Apply a cancellation even to a job that was already asked to stop because its lease was
+        # lost. A lost lease does not kill a separate process, but a cancellation does.
         cancelled = {pk: cause for pk, cause in stops.asked.items() if not runs[pk].is_cancelled}
         self._request_stop(cancelled, Run.Reason.CANCELLED, event="stop_asked")
         gone = {pk for pk in stops.gone if not runs[pk].stop_reason}

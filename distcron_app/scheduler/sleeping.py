@@ -96,7 +96,10 @@ class SleepingScheduler(Scheduler):
             self._log("stays_awake", reason="no_pipe", cause=self._pipe.error)
 
     def _renew_pipe(self) -> None:
-        """Name the pipe after the new id of a node that was declared dead."""
+        """Reopen the wake-up pipe, whose name has the node's id, after that id has changed.
+
+        A node gets a new id when it registers again after being declared dead.
+        """
         self._pipe.close()
         self._open_pipe()
         self._on_wakeup()  # A wake-up may have been lost while the pipe was closed.
@@ -112,7 +115,8 @@ class SleepingScheduler(Scheduler):
                 self._renew_pipe()
             if self._pipe.descriptor is None or self._shutdown.is_draining:
                 return timeout
-            # Check for other containers once, even if the node is busy from the start.
+            # Look once for nodes on other hosts that a deploy may be replacing (see ``handover``).
+            # Later checks happen only while this node is idle, and it may be busy from the start.
             if not self._has_watched:
                 self._handover.watch(self._session.node_id, database_now())
                 self._has_watched = True
@@ -173,8 +177,8 @@ class SleepingScheduler(Scheduler):
             return
         self._look_at = now + SWEEP_SECONDS
         wake = self._next_wake()
-        # Also go through the stages for a due alert, which the ordinary loop would not send until
-        # the node had been up for a whole lease.
+        # Also begin the steps before sleep if an alert is due, because they send it. The ordinary
+        # loop would not send it until the node had been up for a whole lease.
         if wake.allows_sleep or wake.is_alert_due:
             self._sweeper.request_sweep()
             self._stage = _Stage.SWEEPING
@@ -211,7 +215,8 @@ class SleepingScheduler(Scheduler):
             return
         if self._wakeups != self._noted_wakeups:
             with contextlib.suppress(BlockingIOError):
-                # A wake-up was read too late for this process, so put it back for the parent.
+                # A wake-up arrived after the node had decided to sleep. Write it back to the pipe,
+                # so that the parent process starts the node again.
                 os.write(pipe, b"1")
         self._log("sleeping", until=wake.at, reason=wake.reason)
         seconds = (wake.at - self._heartbeat.database_time()).total_seconds()

@@ -172,9 +172,10 @@ def _interrupted(failure: OutcomeFields) -> OutcomeFields:
 
 
 def _connect(context: JobContext) -> None:
-    """Wait until the database accepts a connection.
+    """Wait up to ``CONNECT_WAIT_SECONDS`` for the database to accept a connection.
 
-    Failing instead would not help: the recovered run would start at once, and be refused too.
+    Failing at once would not help: the run would be recovered and start again immediately, and its
+    connection would be refused too.
     """
     deadline = context.clock.monotonic() + CONNECT_WAIT_SECONDS
     while True:

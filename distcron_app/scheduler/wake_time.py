@@ -62,7 +62,8 @@ def next_wake(config: Config) -> Wake:
 def _schedules(_config: Config, now: datetime) -> datetime | None:
     """Return the earliest next run time, or now if a schedule still has to be planned.
 
-    The queues and jobs of other nodes are included, because this node reports it if they are late.
+    Schedules in the queues and with the jobs of other nodes count too, because this node has to
+    raise the alert if they become overdue.
     """
     schedules = Schedule.objects.here()
     if schedules.unplanned().exists():
@@ -93,18 +94,19 @@ def _pauses(_config: Config, _now: datetime) -> datetime | None:
 
 
 def _rejected_schedules(_config: Config, now: datetime) -> datetime | None:
-    """Return now while the database has rejected a write for any schedule.
+    """Return now while a schedule is invalid because the database rejected a write for it.
 
-    A node retries such a schedule only after it has seen it for a minute, so it must stay awake.
+    A node retries such a schedule only after it has seen it in that state for a minute, so it must
+    stay awake.
     """
     invalid = Schedule.objects.here().filter(state=Schedule.State.INVALID)
     return now if invalid.filter(state_reason__startswith=REJECTED % "").exists() else None
 
 
 def _dead_nodes(_config: Config, now: datetime) -> datetime | None:
-    """Return now if a node's lease has expired.
+    """Return now if a node's lease has expired, so that this node recovers its runs.
 
-    ``handover`` covers the work that a live node may leave.
+    Nodes that are alive now but may stop later are watched by the ``handover`` module.
     """
     return now if Node.objects.expired().exists() else None
 

@@ -100,8 +100,9 @@ class Broker:
         if connection.transport.driver_type != "amqp":
             return producer
         channel = connection.default_channel
-        # This round trip detects an unresponsive broker before any message is sent. The broker
-        # could deliver such a message later, although sending it had failed.
+        # Make a round trip (basic_qos) to detect an unresponsive broker before any message is sent.
+        # A broker that recovers could otherwise deliver a message that was already reported as not
+        # sent.
         channel.basic_qos(0, 0, False)
         if self._confirming is None or self._confirming.channel is not channel:
             self._confirming = ConfirmingProducer(producer)

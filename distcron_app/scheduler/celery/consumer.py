@@ -143,8 +143,9 @@ class Consumer:
     def is_foreign(self, run_id: int, owner_token: str, sender: Sender | None) -> bool | None:
         """Return whether a message that was not executed here came from another deployment.
 
-        Return None if that is unknown. A message without a sender could also be a duplicate of one
-        from this deployment.
+        Deployments may share a Celery queue. Return None if the message has no ``sender`` and its
+        run is not waiting for another environment: it may then be foreign, or a duplicate of a
+        message from this deployment.
         """
 
         def decide() -> bool | None:
@@ -194,12 +195,14 @@ class Consumer:
                 if session.heartbeat.may_claim and session.node_id == node_id:
                     outcome = self._run_job(run, delivery.grant)
                 else:
-                    # The database replied so late that other nodes may have recovered the run, so
-                    # requeue it instead of running the job.
+                    # While the start was being written, this node's heartbeat became overdue or the
+                    # node was declared dead. Other nodes may have recovered the run, so requeue it
+                    # instead of running the job.
                     unstarted = [run._replace(state=Run.State.RUNNING)]
                     self._retry_on_db_error(lambda: lifecycle.requeue_unstarted(unstarted))
         except BaseException:
-            # A job's own errors become outcomes, so this process is broken or being terminated.
+            # This is not an error of the job, which would have become an outcome. The process is
+            # broken or being terminated, so recover the run as if its worker had died.
             self._retry_on_db_error(
                 lambda: _recover(delivery.started_runs(), Run.Reason.WORKER_DIED)
             )

@@ -90,9 +90,10 @@ class Delivery:
             return f"job {run.job!r} is not registered in this worker"
         if run.schedule is None:
             return "its schedule was deleted"
-        # During a deploy, this worker's job may reject arguments that newer code has just synced.
-        # Leave the run to a newer worker only if it has the schedule's current job and arguments.
-        # Different ones date from before the sync, so a newer worker may not accept them either.
+        # During a deploy, this worker may still have old code, whose job rejects the arguments that
+        # the new code has just synced. In that case, leave the run to a newer worker. Do so only if
+        # the run has the schedule's current job and arguments: different ones date from before the
+        # sync, so a newer worker may not accept them either.
         is_new = awaits_new_code(run.schedule, utc_now(), self._config)
         if is_new and run.job == run.schedule.job and run.arguments == run.schedule.arguments:
             return f"job {run.job!r} refuses the arguments that a deploy has just synced"

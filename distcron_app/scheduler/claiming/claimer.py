@@ -21,8 +21,8 @@ from distcron_app.scheduler.session import NodeSession
 
 # The share of its time that a node with a busy lane may spend polling an idle one.
 IDLE_LANE_SHARE = 0.02
-# The poll interval of a node whose slots are full. It must keep polling, because no other node
-# decides the overlaps with its active runs.
+# The poll interval of a node whose slots are full. It must keep polling: if a schedule becomes due
+# while this node executes its previous run, only this node applies the overlap policy.
 SATURATED_POLL_SECONDS = 0.25
 # The share of its time that a node with short jobs may spend polling an empty queue.
 QUEUE_SHARE = 0.05
@@ -85,9 +85,9 @@ class Claimer:
         in_burst = self.dispatcher.is_due and self._slots.in_flight
         may_block = session.leases.schedules() or self.dispatcher.has_backlog_at_limit
         if session.outcomes.pending_count and may_block and not in_burst:
-            # A finished run blocks its successors until its outcome is written, so write it now.
-            # Skip this during a burst of schedules that are due together: the remaining ones do not
-            # depend on any run.
+            # A run whose job has ended still counts towards its concurrency limit until its outcome
+            # is written, so write the outcomes before claiming. Skip this during a burst of
+            # schedules that are due together: the remaining ones do not depend on any run.
             session.flush(force=True)
         started_at = self._clock.monotonic()
         ahead = self._claim_ahead_of_backlog()
@@ -135,7 +135,11 @@ class Claimer:
         return own, sum(each.ended_count for each in self._supervisor.all_slots) - own
 
     def _claim_queued(self) -> Claimed:
-        """Claim queued runs. If the queue was empty, schedules that are due right now go first."""
+        """Claim queued runs, unless the last poll found none and other work is more pressing.
+
+        An empty queue is not read while a schedule is due, and is read less often while short jobs
+        keep the node busy.
+        """
         if not self.dispatcher.has_queued:
             if self.dispatcher.is_due:
                 return Claimed()
@@ -166,7 +170,8 @@ class Claimer:
         tick = self._claim_due(turns.ahead_of_backlog)
         if tick.claimed == Claimed() and not tick.invalid:
             return None
-        # This tick left out the other due schedules, so the next one must not wait.
+        # This poll considered only the schedules that go before the backlog. Others may be due too,
+        # so poll again at once.
         return dataclasses.replace(tick, wait_seconds=0.0)
 
     def _claim_due(

@@ -41,7 +41,8 @@ from distcron_app.scheduler.liveness.leases import FindLevel, Grant, LeaseRegist
 # The wait before the next poll if this one met locked rows, or lost every lock race while many
 # schedules were due. It is short, because other work is available right away.
 BACKLOG_BACKOFF_SECONDS = 0.02
-# How long a late run waits for its predecessor before the overlap policy applies.
+# If a run was already due when its schedule's active run began, it waits until that run is this old
+# before the overlap policy applies. See _waits_for_predecessor().
 OVERLAP_GRACE_SECONDS = 0.5
 # The most batches of queued runs that one poll reads, since other nodes may take the first ones.
 MAX_QUEUED_BATCHES = 3
@@ -146,7 +147,8 @@ class Dispatcher:
         ``select`` narrows down the due schedules.
         """
         if capacity + reserved <= 0 and self.is_due:
-            # The rest of a burst is already preloaded and only needs a slot, so skip the query.
+            # No slot is free, and schedules that were read in advance are already due. They only
+            # need a slot, so skip the query.
             return Tick(wait_seconds=HEAD_START.total_seconds())
         preloaded = self._reader.take_preloaded() if capacity > 0 else []
         rows = preloaded or self._read_due(capacity, reserved, shard)
@@ -452,8 +454,10 @@ class Dispatcher:
                     if gate.back_off(row) and request.level.name not in gate.unavailable:
                         lost_races.append(row.key)
                     continue
-                # The lock is held by a run on this node, or on a retired or paused one. At a strict
-                # level, the claim may then apply the overlap policy but must not start a run.
+                # The lock is held by a run on this node, or on a retired or paused node that no
+                # longer polls. This node must therefore apply the overlap policy, without having
+                # the lock. At a strict level, no run may start without its lock, so the decision
+                # then applies only if a run is still active.
                 decision = decision._replace(only_if_active=request.level.is_strict)
             admitted.append(decision)
             self._unconfirmed[request.owner_token] = grant or request
@@ -499,7 +503,11 @@ class Dispatcher:
         return self._write_runs(tokens, node_id)
 
     def _write_runs(self, tokens: Mapping[QueuedRun, str], node_id: UUID) -> Claimed:
-        """Claim runs under their owner tokens. A run without one gets only an overlap decision."""
+        """Claim queued runs. ``tokens`` maps each one to its new owner token.
+
+        An empty token means that the node has no lock or slot for the run. That run is not claimed,
+        but its overlap policy is applied if another run blocks it.
+        """
         unlocked = {row.pk for row, token in tokens.items() if not token}
         parts: list[Claimed] = []
         self._locked_runs.writes.write(
@@ -533,8 +541,9 @@ class Dispatcher:
         claimed = _merge(parts)
         runs = tuple(run for run in claimed.runs if run.run_id not in active_here)
         if len(runs) < len(claimed.runs):
-            # After a flush or a restore, a new run can get the id of one that is still executing
-            # here. Requeue the new run, or the old job's outcome would be stored as its own.
+            # After ``manage.py flush`` or a database restore, a new run can get the id of one that
+            # is still executing here. Requeue the new run, or the old job's outcome would be stored
+            # as its own.
             lifecycle.requeue_unstarted([run for run in claimed.runs if run.run_id in active_here])
         grants, self._unconfirmed = self._unconfirmed, {}
         self._leases.hold(

@@ -48,7 +48,8 @@ class LockGate:
         self._find_level = find_level
         self._levels: dict[str, Level] = {}
         self.unavailable: dict[str, str] = {}
-        # The levels whose circuit breaker was seen open. They are available again when it closes.
+        # The names of the levels whose backend's circuit breaker was seen open, which happens after
+        # repeated errors. Such a level is available again when its breaker closes.
         self._open_breakers: set[str] = set()
         self._recheck_at: dict[str, float] = {}
         # By schedule id: the scheduled time that was lost, and the monotonic time to retry.
@@ -96,7 +97,12 @@ class LockGate:
         self.refused.record(each for each in refused if each[0].level.name not in self.unavailable)
 
     def may_bypass(self, request: Grant, late_seconds: float) -> bool:
-        """Return True if a run may be claimed although its lock was not acquired."""
+        """Return True if a run may be claimed although its lock was not acquired.
+
+        That is never so at a strict level. At other levels, it is so if the backend is unavailable,
+        if the run is so late that the lock must be stuck, or if the lock belongs to another
+        database.
+        """
         return not request.level.is_strict and (
             request.level.name in self.unavailable
             or late_seconds > self._stuck_seconds

@@ -15,12 +15,17 @@ from distcron_app.lifecycle.new_code import is_newly_synced, refuses_arguments
 from distcron_app.models import Node, Run, Schedule
 from distcron_app.scheduler.due import DueSchedule, QueuedRun
 
-# How long a node leaves work that waits for new code out of its polls, before it checks again.
+# During a deploy, a node with old code leaves some due work to the new code. It excludes that work
+# from its polls for this long, and then checks again.
 RECHECK_SECONDS = 2.0
 
 
 def may_wait(row: DueSchedule, config: Config) -> bool:
-    """Return whether a due schedule can be left to the new code of a deploy."""
+    """Return whether a due schedule can wait for a node with the new code of a deploy.
+
+    It can if a sync changed it within the deploy allowance, and waiting would not make its options
+    skip the run.
+    """
     is_new = is_newly_synced(row.cached.synced_at, row.now, config)
     return is_new and not _would_be_dropped(row, config)
 
@@ -77,6 +82,10 @@ def _would_be_dropped(row: DueSchedule, config: Config) -> bool:
 
 
 def _has_newer_workers(node_id: UUID) -> bool:
-    """Return whether the node's runs load other code than it has itself, as under ``--fresh``."""
+    """Return whether the node's workers load newer code than the node itself has.
+
+    That happens under ``--fresh`` once the code on disk has changed. The workers may then accept
+    arguments that the node's own version of the job rejects.
+    """
     own = Node.objects.filter(pk=node_id, follows_code=True)
     return own.exclude(code_changed_at=None).exists()

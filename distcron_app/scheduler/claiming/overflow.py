@@ -1,4 +1,8 @@
-"""Select the due schedules whose runs a fresh node queues while its workers load the project."""
+"""Select the due schedules that a ``--fresh`` node queues while its workers are loading.
+
+Each of its runs needs a new process that loads the project. Runs that have to wait for that would
+count as missed unless they were queued.
+"""
 
 from __future__ import annotations
 

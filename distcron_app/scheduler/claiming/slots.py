@@ -15,8 +15,9 @@ from distcron_app.scheduler.workers.node_side.fresh_pool import FreshPool
 # Besides filling its slots, a node claims as many runs as it can execute in this time, at its
 # recent rate.
 CLAIM_AHEAD_SECONDS = 0.5
-# Workers get this much work beyond their threads, so that short jobs do not wait for the loop. It
-# also bounds the unstarted work that a crash of the node interrupts.
+# Workers are sent this many seconds of work beyond what their threads can start, so that they need
+# not wait for the node's loop between short jobs. This also limits the unstarted work that a crash
+# of the node interrupts.
 SUBMIT_AHEAD_SECONDS = 0.05
 # If no job ends for this long, the runs that wait for a slot return to the shared queue.
 REQUEUE_SECONDS = 2.0
@@ -67,7 +68,8 @@ class Slots:
 
     @property
     def can_start(self) -> bool:
-        # Each start is a transaction. While the workers have a backlog, wait for a larger batch.
+        # Recording the start of a batch takes one transaction. While the workers have runs waiting,
+        # hold back until there is room for a larger batch.
         batch_size = min(len(self._waiting), self._ahead(SUBMIT_AHEAD_SECONDS) // 2)
         if not self._waiting or self._room < max(1, batch_size):
             return False
@@ -147,9 +149,10 @@ class Slots:
         return self._pool.room(self._ahead(SUBMIT_AHEAD_SECONDS))
 
     def _ahead(self, seconds: float) -> int:
-        """Return how many runs to prefetch for ``seconds`` of work.
+        """Return how many extra runs the workers can execute in ``seconds``, to prefetch them.
 
-        With reserved slots it is 0, because a slow prefetched job could occupy one of them.
+        Return 0 if the node has reserved slots, because a slow prefetched job could occupy one of
+        them.
         """
         return 0 if self._config.reserved_slots else self.prefetch.runs_within(seconds)
 
@@ -226,7 +229,7 @@ class PrefetchEstimator:
             self._ended_at = self._polled_at
 
     def reset(self) -> None:
-        """Assume that the running jobs are slow, until the next one ends."""
+        """Discard the average run time, so that nothing is prefetched until a job ends."""
         self._count = 0
 
     def record_run(self, seconds: float) -> None:

@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 # The longest wait between polls while rows are locked, which limits the delay after their release.
 RECHECK_SECONDS = 0.25
-# This many locked rows are watched to tell when the transactions have ended.
+# The most locked rows to remember. Polls use SKIP LOCKED until all of these have been released.
 _WATCHED_ROWS = 16
 
 

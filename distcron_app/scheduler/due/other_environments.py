@@ -38,7 +38,11 @@ class Leftovers:
         self._has_own = True
 
     def skip(self, served: ScheduleFilter) -> ScheduleFilter:
-        """Narrow the filter to recent times, unless an older schedule is this node's to run."""
+        """Return the poll's filter, limited to recent scheduled times if that is useful and safe.
+
+        The filter is unchanged if other environments have no schedules, or if one of this node's
+        own schedules has been due for longer than ``RECENT_SECONDS``.
+        """
         if not self.exist:
             return served
         if self._clock.monotonic() >= self._recheck_at:

@@ -153,8 +153,12 @@ class RunFilter(NamedTuple):
         return self.columns(queued.startable())
 
     def columns(self, queued: RunQuerySet) -> QuerySet[Any, Any]:
-        """Select the fields of ``QueuedRun``, including for runs that other runs block."""
-        # This filter forces an inner join, so that a poll can skip locked schedules.
+        """Select the fields of ``QueuedRun`` for the runs that match this filter.
+
+        Unlike ``runs()``, this includes the runs that have to wait for other runs.
+        """
+        # This condition is true for every schedule. It makes Django use an inner join, which a poll
+        # needs in order to skip runs whose schedule row is locked.
         queued = self.candidates(queued).filter(schedule__state__isnull=False)
         queued = queued.filter(self.lane.condition("schedule__"))
         queued = queued.exclude(schedule__lock_level__in=self.without)
@@ -294,8 +298,9 @@ def first_due(served: ScheduleFilter) -> QuerySet[Any, Any]:
 
 @compiled
 def first_queued(within_seconds: float, environment: Environment) -> QuerySet[Any, Any]:
-    # Keep the ordering, which no index provides. Without it the database could search by due time,
-    # which reads the whole history if many runs are held.
+    # Keep the queryset's ordering, although only existence matters. No index provides that order.
+    # Without it, the database could search by due time, which reads the whole history if many runs
+    # wait for a paused schedule.
     return Run.objects.queued_due(within_seconds).here(environment).values_list("pk")
 
 

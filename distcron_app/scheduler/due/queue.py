@@ -39,15 +39,16 @@ from distcron_app.scheduler.due.types import QueuedRun
 
 # The share of its time that a node may spend on fruitless searches of a long line.
 _SEARCH_SHARE = 0.05
-# The size of a long line's head: this many runs are read for each one that could start at the last
-# poll.
+# The first runs of a long line (its head) are all that a poll normally reads. The head has this
+# many runs for each one that could start at the last poll, and at least LONG_LINE.
 _HEAD_GROWTH = 4
 
 
 @dataclasses.dataclass(slots=True)
 class _LongLine:
     head_size: int
-    # The monotonic time from which each filter may search the runs behind its head again.
+    # By poll filter, the monotonic time from which the runs behind this line's head may be searched
+    # again. That search is rate-limited.
     search_at: dict[RunFilter, float] = dataclasses.field(default_factory=dict)
 
 
@@ -73,7 +74,8 @@ class QueueReader:
         self.has_backlog = self.is_at_limit = False
         if len(sample.others) >= SAMPLE_SIZE:
             others = self._read_others(wanted_others, limit)
-            # These runs may belong to long lines that the sample was too short to reach.
+            # The sample was full, so it may have missed some long lines. Check whether these runs
+            # belong to one.
             self._add_long_lines((row.line for row in others), limit)
             rows = self._read_heads(wanted, Sample(sample.heads, []), limit) + others
         elif sample.heads:

@@ -46,8 +46,9 @@ from distcron_app.scheduler.due.types import (
     from_microseconds,
 )
 
-# Rows read per free slot, so that competing nodes find different ones. Fewer are read after a poll
-# that filled all slots, as every poll does in a backlog.
+# The number of schedules to read per free slot. Reading extra ones lets competing nodes find
+# different schedules to claim. READ_AHEAD_BUSY applies after a poll that filled all slots, as every
+# poll does in a backlog.
 READ_AHEAD = 8.0
 READ_AHEAD_BUSY = 1.25
 MIN_READ_ROWS = 64
@@ -155,7 +156,8 @@ class DueReader:
     def may_have_work(self, *, without: Sequence[str]) -> bool:
         """Return whether any lane has a schedule, a queued run or a backfill that is due soon."""
         if self.queue.has_backlog:
-            # Skip the query, which would sort the whole backlog.
+            # The last poll found a backlog of queued runs. Assume that it remains, because the
+            # query would sort all of it.
             return True
         soon = self._schedule_filter(without, self._lookahead_seconds)._replace(lane=ALL_WORK)
         queued = first_queued(self._config.poll_seconds, soon.environment)
@@ -222,11 +224,12 @@ class DueReader:
     def schedules_when_full(
         self, schedule_ids: Collection[int], *, scopes: bool, urgent: bool, without: Sequence[str]
     ) -> list[DueSchedule]:
-        """Read the schedules that a node must handle even without a free slot.
+        """Read the due schedules that a node must handle even without a free slot.
 
-        These are its own ``schedule_ids``; with ``scopes``, all that have a concurrency key, since
-        keys are compared only after rendering; and with ``urgent``, those that may use a reserved
-        slot.
+        The node has to apply the overlap policy for the runs that it executes, so it reads their
+        schedules (``schedule_ids``). With ``scopes``, it also reads all schedules that have a
+        concurrency key, since keys can be compared only after rendering. With ``urgent``, it also
+        reads those that may use a reserved slot.
         """
         self._preloaded = []
         soon = self._schedule_filter(without, self._config.poll_seconds)

@@ -36,14 +36,15 @@ BUSY_PAUSE_SECONDS = 10.0
 # The pause is multiplied by this factor if no run was created or deleted since the previous pass.
 IDLE_PAUSES = 4
 _MAX_PAUSE_SECONDS = 3600.0
-# The time that a pass may spend searching. Each second of waiting since the last pass, each new run
-# and each deleted run adds this many seconds to the budget.
+# The time that a pass may spend searching for expired runs is limited by a budget. These are the
+# seconds added to it for each second since the last pass, each new run and each deleted run.
 _BUDGET_PER_SECOND = 0.002
 _BUDGET_PER_NEW_RUN = 20e-6
 _BUDGET_PER_DELETED_RUN = 500e-6
 # Runs per transaction. This stays below 1,000 ids, from which MariaDB plans a list as a join.
 _BATCH = 900
-# Runs per search. A search that reads many retained runs returns more, to spread that cost.
+# The bounds on the number of expired runs that one search returns. A search that has to read many
+# retained runs returns more, so that it is repeated less often.
 _MIN_FOUND = 5 * _BATCH
 _MAX_FOUND = 50 * _BATCH
 # The maximum repeats of one search. A longer backlog continues in the next pass, so that other

@@ -202,8 +202,8 @@ class Sweeper:
             paused=self._pause_failing(slices),
             resumed=_resume_expired_pauses(self._blocked, slices),
             replanned=step("clock", self._clock_repair.repair, no_keys),
-            # A draining node reactivates nothing: it would not claim these schedules, and they
-            # would become invalid again.
+            # A draining node does not reactivate invalid schedules. It may be the only node that
+            # can run them, and it no longer claims, so they would become invalid again.
             reactivated=()
             if is_draining
             else step("invalid", lambda: self._reactivator.reactivate(slices), no_keys),
@@ -241,7 +241,8 @@ class Sweeper:
             return ()
         found = _planned_before(tzdata_version(), current_environment())
         if found.exists():
-            # Plan from now, because the history since planning began may have been pruned.
+            # Compute the next run from now. Continuing after the last run is not safe, because the
+            # runs since planning began may have been pruned.
             return replanning.plan_batch(found.queryset, slices, from_now=True)
         self._zones_at = now + _jittered(_ZONES_SECONDS)
         return ()
@@ -382,8 +383,9 @@ def _pause(schedule: Schedule) -> bool:
         return False
     until = None
     if schedule.auto_pause_minutes:
-        # The pause begins at the failure, or at a later edit, which may have set the limit. It
-        # begins no later than now, so that a clock that was set back does not prolong it.
+        # Count the pause's duration from the last failure, or from a later edit, which may have set
+        # the failure limit. Never count from a future time, so that a clock that was set back does
+        # not prolong the pause.
         since = max(newest.finished_at or schedule.updated_at, schedule.updated_at)
         until = min(since, database_now()) + timedelta(minutes=schedule.auto_pause_minutes)
     author = Actor(Schedule.SCHEDULER_ACTOR, None, "scheduler", _auto_pause_reason(count, newest))

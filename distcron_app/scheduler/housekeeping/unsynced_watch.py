@@ -15,7 +15,10 @@ from distcron_app.lifecycle.unsynced import Entry, find_unsynced
 
 
 class UnsyncedWatch:
-    """A sweep step that reads the schedules in code once in each misfire grace period."""
+    """A sweep step that compares the schedules in this node's code with the database.
+
+    It does so once per misfire grace period, and stores the differences if they have changed.
+    """
 
     def __init__(self, config: Config, clock: Clock) -> None:
         self._seconds = config.misfire_grace_seconds

@@ -1,6 +1,7 @@
-"""Let a woken node wait for its database to return.
+"""Let a ``--sleep`` node that wakes during a database outage wait for the database.
 
-If the node failed instead, the parent's restarts would notice the recovery late.
+If the node failed instead, its parent process would restart it with a backoff, and so notice late
+that the database is back.
 """
 
 from __future__ import annotations
@@ -19,8 +20,9 @@ from distcron_app.models import Node
 from distcron_app.scheduler.liveness.systemd import LivenessNotifier
 from distcron_app.scheduler.logging.console import EventLog
 
-# After this wait the node fails, so that its parent sends the alert. A node that has run this long
-# is restarted without backoff, and rereads its settings, which may have been the cause.
+# After this wait the node fails, so that its parent process sends an alert. The parent restarts a
+# node that has run this long without a backoff. The restart also rereads the settings, in case they
+# caused the error.
 _WAIT_SECONDS = 60.0
 _POLL_SECONDS = 1.0
 

@@ -28,7 +28,8 @@ from distcron_app.scheduler.logging.event_text import describe_lock_outage, desc
 logger = logging.getLogger("distcron.scheduler")
 
 BACKOFF_SECONDS = (0.2, 2.0)
-# How long timeouts and deadlocks may stop the loop. A migration can hold a lock for minutes.
+# How long timeouts and deadlocks may block the loop before the node counts as stalled. The limit is
+# high because a migration can hold a lock for minutes.
 CONTENTION_SECONDS = 300.0
 
 
@@ -68,7 +69,8 @@ class NodeHealth:
         self._rejected_count = rejected_count
         if has_swept:
             self._last_error = ""
-            # Only rejections of several runs count as a stall. One bad row is no reason to restart.
+            # If the database keeps rejecting the writes of several runs, count that as a lack of
+            # progress. A stalled node exits to be restarted, which one bad row does not justify.
             self._record_progress(self._stall_seconds if rejected_count > 1 else None)
         if self._is_unreachable:
             self._is_unreachable = False

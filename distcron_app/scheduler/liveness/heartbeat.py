@@ -36,8 +36,10 @@ logger = logging.getLogger("distcron.keeper")
 # The share of its lease after which a node without an acknowledged heartbeat starts no runs.
 SELF_FENCE_SHARE = 0.8
 RETRY_SECONDS = 0.5
-# Errors for this share of the lease count as an outage, which may have delayed other nodes too.
-# Shorter gaps do not: a connection that is dropped when idle must not hide dead nodes.
+# If heartbeats fail for this share of the lease, that counts as a database outage. Other nodes may
+# have been affected too, so this node declares none dead for one lease afterwards. Shorter gaps do
+# not count, or a connection that is regularly dropped when idle would prevent dead nodes from ever
+# being detected.
 OUTAGE_SHARE = 0.5
 
 

@@ -39,8 +39,9 @@ _CANCEL_MARGIN = 0.15
 _KILL_MARGIN = 0.07
 _CHECK_INTERVAL = 1 / 60
 _SUSPENSION = 1 / 3
-# After a heartbeat, the guard sleeps for at most this share of the lease. It can then always detect
-# a suspension of the process that lasts until jobs would be cancelled.
+# After a heartbeat, the guard sleeps for at most this share of the lease. The guard detects a
+# suspended process by waking late. With a longer sleep, it could miss a suspension that lasts until
+# jobs would be cancelled.
 _LONGEST_SLEEP = 0.4
 _LATE_HEARTBEATS = 1.2
 # The witness backends in order of preference, those visible to other hosts first. Database locks
@@ -122,7 +123,8 @@ class PartitionGuard:
         """Cancel, and then kill, the jobs whose runs other nodes may soon recover."""
         now = self._clock.monotonic()
         if now - max(self._checked_at, self._wake_at()) > self._lease_seconds * _SUSPENSION:
-            # This process was suspended, so give it time to renew before stopping any job.
+            # This check is so late that the process must have been suspended. Give it time to renew
+            # its lease and locks before stopping any job.
             self._grace_until = now + self._lease_seconds * _SUSPENSION
         self._checked_at = now
         if now < self._grace_until:

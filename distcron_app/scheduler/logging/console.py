@@ -172,7 +172,8 @@ class TextConsole:
         if self._quiet:
             items = _problems(event, items, fields)
         if event == "run_finished" and are_failures_unhandled():
-            # No log handler prints failures, so they are exempt from the rate limit.
+            # The project has no log handler for job failures, so these lines are their only trace
+            # in the log. Exempt them from the rate limit.
             rows = list(map(fields, items))
             failed = [row for row in rows if row["state"] == "failed"]
             others = [row for row in rows if row["state"] != "failed"]

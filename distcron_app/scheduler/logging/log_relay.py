@@ -47,8 +47,9 @@ class LogRelay:
 
         def writer(descriptor: int) -> LogWriter:
             copy = os.dup(descriptor)
-            # Make the copy inheritable for now. Otherwise the fork safety check would mistake the
-            # journal's socket for an open connection, which prevents forking.
+            # Make the copy inheritable for now. Under systemd, the stream is a socket to the
+            # journal. The fork safety check takes a non-inheritable socket for a connection that
+            # the project has opened, and would refuse to fork workers.
             os.set_inheritable(copy, True)
             return LogWriter(copy, encoding, self._report_dropped)
 

@@ -17,7 +17,8 @@ class ActiveRun:
     claim: ClaimedRun
     # True while the start has been sent to the database and its commit is unconfirmed.
     is_starting: bool = False
-    # Monotonic time of the first submission. A worker can return a run that it has not started.
+    # The monotonic time at which the run was first sent to a worker. It may be sent again, because
+    # a worker can return a run that it has not started.
     submitted_at: float | None = None
     duration_seconds: float = 0.0
     # The latest request to stop the job.

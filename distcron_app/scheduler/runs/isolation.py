@@ -50,8 +50,8 @@ class IsolationPolicy:
             or assignment.job in self._main_thread_jobs
             or assignment.job == SHELL_COMMAND
             or needs_process(assignment.job)
-            # Isolate a run whose worker died, even before sync() has loaded that finding from the
-            # node on which it crashed.
+            # Isolate a run that was recovered because its worker died. If that happened on another
+            # node, sync() may not have loaded the schedule's IsolatedSchedule row yet.
             or (earlier is not None and earlier.reason == Run.Reason.WORKER_DIED)
         ):
             return assignment._replace(dedicated_process=True)

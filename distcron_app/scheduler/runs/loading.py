@@ -37,7 +37,8 @@ class SpawningSupervisor(RunSupervisor):
                 # Release the workers of the runs that did not begin: their start was refused, is
                 # uncertain or was confirmed too late.
                 self._withdraw({run.run_id for run in runs})
-        # Requeue the runs whose start was committed for a worker that they no longer have.
+        # A run can be marked as running and then lose its reserved worker before its job begins.
+        # Return such runs to the queue.
         self.requeue([run for run in self.loading if run.state == Run.State.RUNNING])
 
     def drop_waiting(self, run_ids: Collection[int]) -> list[int]:

@@ -91,8 +91,9 @@ class OutcomeWriter:
             if run is None:
                 continue
             if outcome.state == "cancelled" and outcome.reason in Run.SYSTEM_STOP_REASONS:
-                # Clear the exceptions, so that the delivery mode and not the retry policy decides
-                # whether the run is repeated.
+                # The system stopped this job, not a user, so record a failure. Clear the
+                # exceptions, so that the delivery mode and not the retry policy decides whether the
+                # run is repeated.
                 outcome = outcome._replace(state="failed", exceptions=(), fingerprint="")
             if outcome.state == "failed" and not outcome.is_logged:
                 log_failure(run, outcome.reason, outcome.error)
@@ -109,7 +110,9 @@ class OutcomeWriter:
         reports = self._pending[: self._config.batch_size]
         if self._blocked is None:
             if rejected := write_apart(reports, self._write, self._write_reduced):
-                self._write(rejected)  # Write them again, so that the database's error is raised.
+                # The database rejected these even in reduced form. Write them again, so that its
+                # error reaches the caller.
+                self._write(rejected)
         elif deferred := self._blocked.write(reports, self._write, settle=self._write_reduced):
             self._remove(deferred)
             self._pending += deferred
@@ -148,7 +151,11 @@ class OutcomeWriter:
         self._announce(ended, result)
 
     def _undone(self, report: Finished) -> Finished:
-        """Return the failure that replaces a success whose commit is not in the database."""
+        """Return a failure to store in place of a transactional run's lost success.
+
+        The worker committed the success, but the database no longer has that commit, probably
+        because of a failover.
+        """
         reason = Run.Reason.CONNECTION_LOST.value
         error = _("The job's commit is not in the database, probably because of a failover.")
         log_failure(self._runs[report.run_id].claim, reason, error)

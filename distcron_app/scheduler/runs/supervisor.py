@@ -171,8 +171,9 @@ class RunSupervisor:
 
     def _submit(self, runs: Sequence[ClaimedRun], slots: Slots) -> None:
         if not self._session.heartbeat.may_claim:
-            # The database's reply was so late that others may have recovered these runs. They
-            # wait for the next heartbeat, which renews the lease or reports the node as dead.
+            # This node's heartbeat is so late that other nodes may have recovered these runs, so do
+            # not execute them yet. They wait for the next heartbeat, which renews the lease or
+            # reports the node as dead.
             for run in reversed(runs):
                 slots.put_back(self._runs.mark_returned(run.run_id))
         elif runs:
@@ -203,8 +204,8 @@ class RunSupervisor:
     def _handle_ended(self, events: Sequence[Ended]) -> None:
         for event in events:
             slots = self.loop_slots if self.loop_slots.holds(event.outcome.run_id) else self.slots
-            # Prefer the process's time for the estimate: starting and ending a process can take a
-            # thousand times as long as its job.
+            # To estimate how fast slots become free, use the whole time of a separate process if
+            # there was one. Starting and ending it can take a thousand times as long as its job.
             slots.record_run(event.process_seconds or event.outcome.seconds)
         self.record_outcomes([event.outcome for event in events])
 

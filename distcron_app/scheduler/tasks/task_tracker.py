@@ -90,7 +90,10 @@ class TaskTracker:
         self._leftovers_at = 0.0
 
     def sweep(self) -> None:
-        """Announce new outcomes, and start the thread if it is needed. Called by the main loop."""
+        """Report the outcomes that the polling thread has stored, and start it if it is needed.
+
+        The node's main loop calls this.
+        """
         while self._written:
             self._announce(*self._written.popleft())
         if self._stopping.is_set() or (self._thread is not None and self._thread.is_alive()):

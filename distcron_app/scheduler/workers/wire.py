@@ -36,7 +36,8 @@ _OPTIONAL_OUTCOME = (
 COMMON_FIELDS = (*_BASIC_ASSIGNMENT, *_OPTIONAL_ASSIGNMENT, *_BASIC_OUTCOME, *_OPTIONAL_OUTCOME)
 # Release 0.7.0 appends these fields to an outcome.
 _LOGGED_ERRORS = ("logged_error_count", "first_logged_error")
-# Release 0.7.0 has no "extras" command. It sends this flag as a command that lists the runs.
+# Release 0.7.0 does not know the "extras" command, which carries fields by name. For this
+# assignment field, it uses a command of the same name that lists the runs that have it set.
 _FAIL_ON_LOGGED_ERROR = "fail_on_logged_error"
 
 _ASSIGNMENT = (*_BASIC_ASSIGNMENT, *_OPTIONAL_ASSIGNMENT)

@@ -126,7 +126,8 @@ def evident_hazards() -> list[str]:
         hazards.append("OpenBLAS")
     if "gevent.monkey" in sys.modules:
         hazards.append("gevent")
-    # logging always registers a handler, so an empty list means that they cannot be listed.
+    # The logging module always registers an atexit handler, so an empty list means that
+    # _exit_handlers() does not work on this Python version.
     if not _exit_handlers():
         warn_missing("atexit.unregister")
         hazards.append("unknown atexit handlers")
@@ -255,7 +256,8 @@ def _runs_in_workers(handler: object) -> bool:
 def _is_from_library(handler: object) -> bool:
     if isinstance(handler, functools.partial):
         return _is_from_library(handler.func)
-    # Check the instance too: a library's method may call the overrides in a project's subclass.
+    # For a bound method, require that its instance is from a library too. A library's method may
+    # call the overrides in a project's subclass.
     if isinstance(handler, MethodType):
         return _is_from_library(handler.__func__) and _is_from_library(handler.__self__)
     module = _module(handler)

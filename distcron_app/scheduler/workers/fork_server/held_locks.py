@@ -25,7 +25,7 @@ class HeldLocks:
         return self._reports
 
     def connect_worker(self) -> None:
-        """In a new worker, publish the pipe's address."""
+        """In a new worker, set DISTCRON_LOCK_PIPE to the address for its lock reports."""
         os.close(self._reports)
         os.close(self._write_end)
         os.environ["DISTCRON_LOCK_PIPE"] = f"{self._address} {os.getpid()}"

@@ -198,7 +198,8 @@ class Server:
             return bool(unkillable or spared or table.descendants(holders))
 
         killed = processes.kill_named(find) or set()
-        # Send the locks before the exit is reported, so that they are free when a run is repeated.
+        # Send the dead workers' locks to the node, which releases them. Do so before reporting the
+        # exit, so that they are free when a run is repeated.
         locks = [each for pid in exited for each in self._locks.take(pid, has_survivors)]
         if locks and not self._send({"locks": locks}):
             self._orphaned_locks += locks
@@ -220,7 +221,9 @@ class Server:
         ours.settimeout(_UNLOCK_SECONDS)
         with contextlib.suppress(OSError):
             ours.sendall(json.dumps(self._orphaned_locks).encode() + b"\n")
-            ours.recv(1)  # The worker would die with this process, so wait until it closes its end.
+            # Wait until the unlock worker has finished and closed its end, because it would be
+            # killed when this process exits.
+            ours.recv(1)
 
     def _kill_all(self) -> None:
         for pid in self._workers:

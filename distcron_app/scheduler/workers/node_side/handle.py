@@ -83,8 +83,8 @@ class WorkerHandle:
         self.is_recalling = False
         self.is_retired = False
         self.stop: StopRequest | None = None
-        # In a worker with several runs, the stop requests for which the worker may be killed, by
-        # run id.
+        # For a worker that executes several runs: the stop requests, by run id, that may be
+        # enforced by killing the whole worker.
         self.stops: dict[int, StopRequest] = {}
         # The run's outcome, held back until the separate process and its children have exited.
         self.outcome: Outcome | None = None

@@ -139,7 +139,8 @@ class ProcessPool:
         self._waiting = ProcessQueue(self._clock)
         self._pending_events: list[WorkerEvent] = []
         self._is_spawning = False
-        # The reserved runs. They may already have a worker, but are not sent to it until begin().
+        # The runs passed to reserve(), by id. They may already have a worker, but are not sent to
+        # it until begin().
         self._reserved: dict[int, _Reservation] = {}
         # The events of reserved runs that were cancelled, or whose worker could not load the
         # project.
@@ -275,7 +276,8 @@ class ProcessPool:
                 self.submit([each._replace(dedicated_process=True)])
                 continue
             if each.own_process or each.dedicated_process or each.delivery == TRANSACTIONAL:
-                # The schedule was edited or isolated after the node had read it.
+                # This run needs a thread or a process, although it was claimed for an event loop.
+                # Its schedule was edited or isolated after the node had read it.
                 self.submit([each])
                 continue
             if len(loops) < self._processes and all(worker.running for worker in loops):
@@ -344,7 +346,11 @@ class ProcessPool:
 
     @_synchronized
     def announce_stop_signal(self) -> None:
-        """Tell the workers to treat a SIGTERM to them or their programs as the node's drain."""
+        """Tell the workers that the node has received a stop signal.
+
+        A process manager may signal every process of the node. From now on, a worker takes a
+        SIGTERM to itself or its programs as part of the node's drain.
+        """
         self._has_stop_signal = True
         for worker in self._workers:
             worker.connection.send("drain")
@@ -362,9 +368,10 @@ class ProcessPool:
         """Set the cancelled flag of jobs. A job in a thread stops only if it checks the flag.
 
         A separate process gets SIGTERM halfway through its grace period and SIGKILL at the end,
-        unless the reason is a lost lease, which does not change the outcome. A caller that will
-        kill the pool ``within`` some seconds gets SIGTERM after half of those, and no SIGKILL.
-        Only a cancellation ends a reserved run, which can otherwise still start elsewhere.
+        unless the reason is a lost lease, which does not change the outcome. Pass ``within`` if the
+        caller will kill the pool after that many seconds: SIGTERM is then sent after half of them,
+        and no SIGKILL. A reserved run is ended only if ``reason`` is a cancellation. With any other
+        reason, it can still start elsewhere.
         """
         for run_id in self._reserved.keys() & causes if reason == CANCELLED else ():
             self._unplace(run_id)
@@ -452,8 +459,8 @@ class ProcessPool:
         outcomes = {each.outcome.run_id: each.outcome for each in self._workers if each.outcome}
         late = self._stop_workers(FLUSH_SECONDS) if flush and self._server.is_alive else []
         for event in late:
-            # Keep only late successes. The exit handlers may have caused a late failure, so that
-            # run counts as interrupted.
+            # Of the outcomes that arrived while the workers were stopping, keep only successes. A
+            # failure may have been caused by the exit handlers, so that run counts as interrupted.
             if isinstance(event, Ended) and event.outcome.state == "succeeded":
                 outcomes[event.outcome.run_id] = event.outcome
         self._disconnect()
@@ -524,7 +531,8 @@ class ProcessPool:
             if worker.is_ready and now - worker.quiet_since > IDLE_SECONDS:
                 worker.retire()
         for worker in self._workers.usable_loops()[self._processes :]:
-            if not worker.running:  # This extra worker replaced a loop while it was blocked.
+            # This surplus worker was started while another event loop was blocked, and is now idle.
+            if not worker.running:
                 worker.retire()
         for worker in self._workers:
             if worker.is_hung and worker.pid:
@@ -563,7 +571,8 @@ class ProcessPool:
         return (
             assignment.own_process
             or assignment.dedicated_process
-            or assignment.timeout_seconds is not None  # a thread cannot be killed
+            # A timeout may have to be enforced by a kill, and a thread cannot be killed.
+            or assignment.timeout_seconds is not None
             or assignment.job in self._process_jobs
         )
 
@@ -746,8 +755,8 @@ class ProcessPool:
             return ended
         self._timeouts.clear(outcome.run_id)
         if worker.stop is not None:
-            # Limit the stopped worker's time for flushing, so that it cannot continue the job in
-            # other threads.
+            # The job was asked to stop, but threads that it started may still be working. Kill the
+            # worker if it has not flushed its buffers and exited in time.
             self._timeouts.kill_after(outcome.run_id, FLUSH_SECONDS)
         worker.retire_with(outcome)
         return None

@@ -164,7 +164,8 @@ class ForkServerClient:
         with contextlib.suppress(OSError, PoolBroken):
             self._control.shutdown(socket.SHUT_WR)
             while True:
-                self.receive()  # Releases the locks of the killed workers.
+                # Keep reading, because receive() releases the locks of the killed workers.
+                self.receive()
         self._control.close()
         try:
             _pid, status = os.waitpid(self.pid, 0)

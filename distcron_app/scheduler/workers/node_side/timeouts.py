@@ -23,8 +23,9 @@ _PID_WAIT_SECONDS = 0.05
 _EVICT_SECONDS = 0.5
 # Time for a worker to flush its buffers if its job was stopped or the node shuts down.
 FLUSH_SECONDS = 3.0
-# limit: the job is asked to stop. terminate, kill: its process is signalled.
-# interrupt, evict: their counterparts in a worker with several runs, which spare the other runs.
+# The steps in stopping a job. "limit" asks it to stop at its timeout. "terminate" and "kill" send
+# SIGTERM and SIGKILL to its process. "interrupt" and "evict" replace those two in a worker with
+# several runs, and spare the other runs.
 Step = Literal["limit", "terminate", "kill", "interrupt", "evict"]
 
 

@@ -79,8 +79,9 @@ class WindowsLauncher:
 
 class _WorkerProcess(windows.ProcessTree):
     def __init__(self, command: Invocation, kind: WorkerKind, options: Any) -> None:
-        # The node keeps both ends. Otherwise, the worker's exit would reset the connection, and
-        # Windows would discard the messages that the node has not read yet.
+        # The node keeps both ends of the worker's socket open. Otherwise, the worker's exit would
+        # reset the connection, and Windows would discard the messages that the node has not read
+        # yet.
         self.ours, self.theirs = windows.socket_pair()
         self._offer = windows.SocketOffer()
         self._interrupt = windows.Interrupt()

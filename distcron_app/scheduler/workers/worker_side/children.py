@@ -131,8 +131,9 @@ class ChildTracker:
     def _leftovers(self, threads: set[int]) -> tuple[ProcessTable, set[int]]:
         table, worker = ProcessTable(os.getppid()), os.getpid()
         if self._threads:
-            # Kill only the descendants of this run's threads. An orphan may belong to another run,
-            # so it is killed when the last run with processes finishes.
+            # Other runs of this worker have started processes too, so kill only the descendants of
+            # this run's threads. An orphan may belong to any of the runs, so it is killed when the
+            # last of them finishes.
             found = table.descendants(
                 pid for thread in threads for pid in thread_children(worker, thread)
             )

@@ -92,7 +92,8 @@ class DedicatedWorker(Worker):
     def _spare_detached(self) -> None:
         if self._children.may_have_leftovers() and self._children.spare_detached():
             capture.discard_later_output()
-            self._children.spare_detached()  # Also spare the process that discards the output.
+            # The call above starts a process that discards the output. Spare that one too.
+            self._children.spare_detached()
 
     def _report(self, outcome: Outcome) -> None:
         # Send directly: there is nothing to batch the outcome with, and waking the sender thread
@@ -103,7 +104,9 @@ class DedicatedWorker(Worker):
         super()._handle(command, payload)
         if command == "cancel":
             for run_id, _cause, reason in payload:
-                if reason != LEASE_LOST:  # The node sends no signal for a lost lease.
+                # Let the SIGTERM that follows this command stop the run. None follows for a lost
+                # lease.
+                if reason != LEASE_LOST:
                     self._stoppable_run = run_id
 
     def _on_sigterm(self, signum: int, frame: FrameType | None) -> None:
@@ -145,7 +148,8 @@ class DedicatedWorker(Worker):
             while run_id in self._contexts and not self._was_terminated:
                 signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGURG)
                 select.select([], [], [], _NOTICE_SECONDS)
-                # A job with its own handler decides for itself when to stop.
+                # Cancel the job's SQL statements, unless it has installed its own SIGTERM handler
+                # and so decides for itself when to stop.
                 if signal.getsignal(signal.SIGTERM) == self._on_sigterm:
                     self._cancel_statements()
 

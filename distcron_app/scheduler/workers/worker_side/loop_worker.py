@@ -63,7 +63,8 @@ class LoopWorker(Worker):
                 scope.interrupt()
                 signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGURG)
         elif command == "ping":
-            # Answer through the loop and then a thread, because runs need both to make progress.
+            # Send the reply through the event loop and then its thread pool. Runs need both, so the
+            # reply must not arrive if either is blocked.
             self._loop.call_soon_threadsafe(self._threads.calls.submit, self._events.put, ["pong"])
         elif command == "probe":
             self._loop.call_soon_threadsafe(self._events.put, ["turning"])
@@ -77,7 +78,8 @@ class LoopWorker(Worker):
 
     def _take_unstarted(self) -> Iterator[Assignment]:
         for run_id in list(self._unstarted):
-            # A run that has been asked to stop must not start afresh elsewhere.
+            # Do not return a run that has been asked to stop, because the node would submit it
+            # again and it would start after all.
             context = self._contexts.get(run_id)
             if context and not context.cancelled and (each := self._unstarted.pop(run_id, None)):
                 del self._contexts[run_id], self._scopes[run_id]
@@ -117,9 +119,10 @@ class LoopWorker(Worker):
         if self._children.has_started_any(run_id):
             outcome, has_left_any = self._children.end_run(outcome, shares_threads=True)
             if has_left_any or context.cancelled:
-                # Retire this worker. A library may still hold a handle to a killed process. A
-                # stopped run's processes may also be alive, and new runs must not postpone killing
-                # them.
+                # Ask the node to replace this worker. If the run left processes, they were killed,
+                # and a library may still hold a handle to one. If the run was stopped, its
+                # processes may still be alive. They are killed only when the last run with
+                # processes ends, which new runs would postpone.
                 self._events.put(["retire"])
         self._report(outcome)
 

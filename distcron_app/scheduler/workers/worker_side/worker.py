@@ -140,7 +140,8 @@ class Worker(abc.ABC):
         """
         try:
             list(self._take_unstarted())
-            with contextlib.suppress(RuntimeError):  # A job may have used up the threads.
+            # Starting the timer fails if a job has used up the threads.
+            with contextlib.suppress(RuntimeError):
                 threading.Timer(_CUT_OFF_SECONDS, self._cut_off).start()
             forking.run_exit_handlers()
             self._cut_off()

@@ -108,8 +108,9 @@ def cancel_backfill(
         backfill.save(update_fields=["state", "state_at", "state_by", "state_reason"])
         cause = f"by {by}: {reason}"
         runs = Run.objects.filter(backfill=backfill_id)
-        # Use one UPDATE, because there may be thousands of queued runs. If a claim has locked a
-        # row, the claim wins, and the run is handled below.
+        # Cancel the queued runs with one UPDATE, because there may be thousands. If a node is
+        # claiming one of them, the UPDATE waits and then no longer matches it. That run is handled
+        # with the active ones below.
         cancelled = runs.filter(state=Run.State.QUEUED).update(
             state=Run.State.CANCELLED,
             reason=Run.Reason.CANCELLED,

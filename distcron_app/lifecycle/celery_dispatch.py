@@ -145,8 +145,8 @@ def require_primary() -> None:
 
     A new run may not have reached that server, and would wrongly appear to be missing.
     """
-    # Attempt a write that matches no row. PostgreSQL needs none, because start_if_ready() would
-    # already have failed.
+    # On MySQL and MariaDB, attempt a write that matches no row, which a read-only server refuses.
+    # PostgreSQL needs no such check, because start_if_ready() would already have failed.
     if connection.vendor == "mysql":
         Run.objects.filter(pk=0).update(late=False)
 

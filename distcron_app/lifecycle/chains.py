@@ -212,8 +212,9 @@ class _Trigger:
         """Return the environment in which the parent ran, or None if that is not known."""
         if (name := self.parent.belongs_to) is not None:
             return current_environment()._replace(name=name)
-        # If the parent belongs elsewhere and this node only recovered it, return None. The follower
-        # then stays queued for a node that may run it.
+        # The parent has no stored environment, so assume this one if its schedule runs here. If
+        # not, this node has only recovered the parent. Return None, so that the follower stays
+        # queued for a node that may run it.
         return current_environment() if self.parent.starts_here else None
 
     def start(self, run: Run) -> ChainStart:

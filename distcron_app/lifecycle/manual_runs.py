@@ -29,8 +29,8 @@ from distcron_app.lifecycle.policies.scope_locks import lock_scopes
 from distcron_app.models import Attempt, Run, Schedule, ended_attempt
 from distcron_app.models.schedules import request_environment
 
-# The minimum number of queued runs that are read to find the one that blocks a new run. In a longer
-# queue, the run that is reported may not be the oldest.
+# If other runs block a new manual run, the error names one of them. At least this many queued runs
+# are read to find the oldest. In a longer queue, the run that is named may not be the oldest.
 _BLOCKERS_READ = 64
 _LOCKED_FIELDS = ("overlap", "max_active", "environments")
 
@@ -171,8 +171,9 @@ def queue_retries(
         following, environment = None, current_environment()
         is_restricted = bool(environment.name) and Schedule.objects.are_restricted()
         for run in reversed(queued):
-            # Runs start by due time and then by id. Move a due time back slightly where the ids
-            # alone would not give the requested order.
+            # The retries must start in the requested order, but nodes order runs by due time and
+            # then by id. If this run has a higher id than the one that should follow it, make it
+            # due a microsecond earlier.
             if following and following.pk < run.pk:
                 due_at -= timedelta(microseconds=1)
             binding = environment.binding(runs[run].environments, is_restricted=is_restricted)
@@ -195,7 +196,9 @@ def _busy_errors(runs: Mapping[Run, Schedule]) -> dict[int, ScheduleBusy]:
     for run, scope in scopes.items():
         if overlap_action(runs[run], counts[scope], was_queued=True) != "start":
             blocked[run] = counts[scope].blocked_by or 0
-        elif run.attempt:  # A run that has begun counts as active while it waits for its retry.
+        # This run will be queued. As it has begun before, it counts as active while it waits, so it
+        # may block the later runs of this batch.
+        elif run.attempt:
             for other in index.affected_by(scope):
                 old = counts[other]
                 first = min(old.blocked_by or run.pk, run.pk) if old.active else run.pk

@@ -152,8 +152,8 @@ def was_drained(node_id: UUID) -> bool:
 def replace_sleepers(config: Config) -> None:
     """Mark as dead the sleeping nodes that were killed on this host and have this node's queues."""
     is_killed = Q(pk__in=wakeup_pipes.read_pipes().abandoned)
-    # Match a node of 0.6.0 or earlier by name and host. Such a node has no environment, and its
-    # pipe does not have its id.
+    # Find a sleeping node of release 0.6.0 or earlier by its name and host instead. Its wake-up
+    # pipe is not named after its id, and its row has no environment.
     is_killed |= Q(environment=None, name=config.label, host=socket.gethostname())
     same = Node.objects.filter(is_killed, wakes_at__isnull=False)
     for pk, queues in same.values_list("pk", "queues"):
@@ -171,9 +171,10 @@ def presume_dead(node_id: UUID) -> None:
 
 
 def _expire_killed_sleepers() -> None:
-    """Expire the leases of sleeping nodes whose pipes show that they were killed on this host.
+    """Expire the leases of the sleeping nodes that were killed on this host.
 
-    The pipes are removed only afterwards, once other hosts can see the result in the database.
+    Such a node leaves an abandoned wake-up pipe behind. The pipe is removed only after the update,
+    so that the evidence is not lost before other hosts can see it in the database.
     """
     if killed := wakeup_pipes.read_pipes().abandoned:
         sleepers = Node.objects.leased().filter(pk__in=killed, wakes_at__isnull=False)
@@ -275,14 +276,18 @@ def registered_jobs(queue: str | None = None) -> set[str]:
 
 
 def rewind_leases(tolerance: timedelta) -> None:
-    """Restart the leases that were renewed while the clock was ahead, so that they can expire."""
+    """Renew from now the node leases whose last heartbeat is in the future.
+
+    They were written while the database clock was ahead, and would otherwise keep a dead node alive
+    until the clock catches up.
+    """
     Node.objects.leased().filter(heartbeat_at__gt=DatabaseNow(tolerance)).update(
         heartbeat_at=DatabaseNow(), expires_at=DatabaseNow(_lease(get_config()))
     )
 
 
-# Shards rotate much less often than nodes poll, because two nodes may briefly share a shard during
-# a rotation.
+# How often each node moves on to the next shard of the schedules; see Shard.part(). This is much
+# longer than the poll interval, because two nodes may briefly share a shard during a rotation.
 ROTATION_SECONDS = 5
 
 

@@ -60,8 +60,9 @@ def find_unsynced() -> dict[str, Entry]:
     keys = sorted(key for key, state in states.items() if state != _timing(defined[key]))
     if not keys:
         return {}
-    # Take over ``since`` from earlier nodes, so that a restart, a wake or the next --once process
-    # does not start the deploy allowance again.
+    # ``since`` is when a node first found a schedule unsynced, and the deploy allowance before an
+    # alert counts from it. Take it over from other nodes' rows, so that a restart, a wake or the
+    # next --once process does not start the allowance again.
     latest = Node.objects.scheduling().here().order_by("-heartbeat_at")
     earlier = [node.unsynced for node in (*latest[:1], *latest.leased()) if node.unsynced]
     now, entries = database_now().isoformat(), {}

@@ -99,8 +99,8 @@ def has_recipients(config: Config) -> bool:
     """Return whether any recipient is configured, using at most one query."""
     if config.notify or config.notify_channels or _own_recipients().rows(1):
         return True
-    # Also check the definitions in code. One that is not synced has no row yet, and raises an alert
-    # for that very reason.
+    # Also check the schedules that are defined in code. One that is not synced has no row yet, but
+    # its recipients must be alerted that it is not synced.
     return any(
         each.columns.get("notify", "") not in ("", NOBODY) for _key, _job, each in all_definitions()
     )
@@ -123,8 +123,9 @@ def find_events(config: Config, since: datetime, now: datetime) -> list[Detected
     events = [*stored.run_events(), *stored.pauses()]
     deleted = DeletedSchedule.objects.here()
     if deleted.exists():
-        # Leave out deleted schedules that exist again, reading their ids in a separate query. With
-        # outdated statistics, PostgreSQL would loop over all three tables at once.
+        # Leave out the deleted schedules whose id exists again. Read those ids in a separate query:
+        # with a subquery and outdated statistics, PostgreSQL would use nested loops over the runs,
+        # the schedules and the deleted schedules.
         restored = Schedule.objects.filter(pk__in=deleted.values("pk")).order_by()
         deleted = deleted.exclude(pk__in=list(restored.values_list("pk", flat=True)))
         events += _Search(deleted, config, since, now).run_events()
@@ -294,7 +295,8 @@ class _Search:
                 if each.event in Notification.FAILURE_EVENTS and each.cause != Run.NEEDS_BACKFILL
             ]
             if any(each.ended_at is not None and each.ended_at >= at for each in alerts):
-                continue  # This failure belongs to an alert that is already resolved.
+                # This failure happened before an alert was resolved, so it must not open a new one.
+                continue
             ended_at = _ended_at(at, recovered_at.get(pk))
             told = {
                 each.recipient
@@ -319,14 +321,15 @@ class _Search:
     def _failed_run_ids(self) -> list[int]:
         """Return the failed and lost runs, and the skipped runs that count as failures."""
         failed = self._ended_runs().filter(state__in=Run.BROKEN_STATES)
-        # Count an overlap skip as a failure if the one-off was set to wait. It was then skipped
-        # only because its queue was full, or because the node ran an old release in which one-offs
-        # do not wait.
+        # A one-off with overlap="skip" and max_queued above 0 is meant to wait for other runs, so
+        # count an overlap skip as a failure. It was skipped only because its queue was full, or
+        # because the node ran an old release in which one-offs do not wait.
         waiting = self._schedules.filter(
             pk=OuterRef("schedule"), overlap=Schedule.Overlap.SKIP, max_queued__gt=0
         )
-        # A resume that catches up skips the one-off and runs it in a backfill instead. The result
-        # of that backfill run then counts, not the skip.
+        # If a one-off's time passes during a pause, a resume with catch-up records it as skipped
+        # and runs it in a backfill instead. The result of that backfill run then counts, not the
+        # skip.
         siblings = Run.objects.filter(schedule=OuterRef("schedule"))
         stand_in = siblings.filter(
             trigger=Run.Trigger.BACKFILL, nominal_at=OuterRef("scheduled_at")
@@ -530,8 +533,8 @@ class _Search:
 
         columns = ("pk", "notify", "notify_on", "alert_after")
         rows = self._schedules.filter(pk__in=inline_ids(ids)).values_list(*columns) if ids else ()
-        # A schedule that was deleted a moment ago gets an empty audience. The search of the deleted
-        # schedules reports it.
+        # A schedule that was deleted during this scan has no row, and gets no recipients here. Its
+        # events are reported by the search of the DeletedSchedule rows.
         return defaultdict(_Audience, {pk: resolve(*values) for pk, *values in rows})
 
     def _history(self, ids: Collection[int]) -> Mapping[int, list[_PastNotification]]:

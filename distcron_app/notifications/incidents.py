@@ -108,8 +108,9 @@ def next_change_at(config: Config) -> datetime | None:
     """
     members = read_membership()
     now, grace = members.now, timedelta(seconds=config.allowed_delay_seconds())
-    # Check as if the grace period had passed. Anything that has happened so far becomes a stall
-    # within that period, if at all.
+    # Run the check as if the grace period had already passed. Any problem that exists now becomes a
+    # stall within that period, so a write that this check would make means that a node is needed
+    # now.
     with in_own_language(settings.LANGUAGE_CODE):
         changes = _compare(dataclasses.replace(members, now=now + grace), config)
     if changes.saved or changes.closed:
@@ -120,8 +121,8 @@ def next_change_at(config: Config) -> datetime | None:
             times.append(incident.cleared_at + STABLE_AFTER)
         elif incident.alerted_at is not None:
             times.append(incident.alerted_at + timedelta(hours=config.notify_remind_hours))
-    # Ignore past times. Nothing was written at those times, for example because of maintenance mode
-    # or because there are no recipients.
+    # Ignore times that have passed. The check above found nothing to write for them, for example
+    # because of maintenance mode or because there are no recipients.
     return min((at for at in times if at > now), default=None)
 
 
@@ -190,8 +191,8 @@ def _all_incidents() -> QuerySet[Any]:
 def _is_alert_due(incident: BaseIncident, stall: Stall, config: Config, now: datetime) -> bool:
     if incident.alerted_at is not None:
         return bool(now - incident.alerted_at >= timedelta(hours=config.notify_remind_hours))
-    # Wait for the grace period with these causes, which occur briefly when a node restarts or a job
-    # is being stopped.
+    # An unserved queue or an exceeded timeout alerts only once it has lasted for the misfire grace
+    # period. Both occur briefly when a node restarts or a job is being stopped.
     if stall.cause in (Cause.UNSERVED_QUEUE, Cause.TIMEOUT):
         return bool(now - incident.opened_at >= timedelta(seconds=config.misfire_grace_seconds))
     return True
@@ -215,8 +216,9 @@ def _names_to_alert(
     found = {}
     for pk, notify, notify_on in [*rows, *stored.values_list("pk", "notify", "notify_on")]:
         told = alerted[pk].recipients if pk in alerted else ()
-        # A non-ASCII address waits for the next reminder. It may look new only because the database
-        # could not store it in the incident's recipients.
+        # For an incident that has already alerted, notify only new recipients. A non-ASCII address
+        # waits for the next reminder instead: it may look new only because the database could not
+        # store it in the incident's recipients.
         names = [
             name
             for name in resolve_recipients(notify, config)
@@ -252,8 +254,8 @@ def _resolve(
 ) -> None:
     stored = with_targets().only("key", "state", "notify_on", "job")
     schedules = stored.in_bulk(list(incidents))
-    # An unsynced schedule's incident has a negative id. Find the schedule by key, because a sync
-    # may have created its row since.
+    # A schedule that is defined in code but has no row gets a negative id in its incident. Look
+    # such schedules up by key, because a sync may have created the row since.
     keys = {each.facts["key"]: pk for pk, each in incidents.items() if pk < 0 and each.facts}
     schedules |= {keys[each.key]: each for each in stored.filter(key__in=keys) if each.key in keys}
     flapping, hanging = _flapping(config, now), _still_hanging(incidents)
@@ -284,10 +286,10 @@ def _resolve(
 
 
 def _still_hanging(incidents: Mapping[int, BaseIncident]) -> set[int]:
-    """Return the schedules whose alert is about an attempt that has not ended.
+    """Return the schedules whose alert is about an attempt that is still running.
 
-    An edit can hide this kind of stall without ending it. While the attempt runs, only a later
-    success shows that the stall is over.
+    Their incidents must stay open, even if an edit of the schedule hides the stall without ending
+    it. While that attempt runs, only a success after the alert shows that the stall is over.
     """
     alerted_at = {
         pk: incident.alerted_at

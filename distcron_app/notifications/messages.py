@@ -243,8 +243,8 @@ class _EventFormatter:
     def _details(self) -> Iterator[tuple[str, str]]:
         data = self._data
         yield _("Scheduled time"), self._local_time(data.get("scheduled_at"))
-        # The label avoids "first failure", because with ``alert_after`` that is earlier than the
-        # first alert.
+        # Say "First alert" and not "First failure". With ``alert_after``, several runs fail before
+        # the first alert.
         since = _("Detected") if self.row.problem else _("First alert")
         yield since, self._local_time(data["since"])
         if data.get("attempt", 0) > 1:
@@ -260,7 +260,8 @@ class _EventFormatter:
         if command := self._data.get("command"):
             return _one_line(command)
         if self._data.get("reason") == "unsynced":
-            # The error text already has the command to run, and "show" may not find the schedule.
+            # Suggest no command for an unsynced schedule. The error text already has the one to
+            # run, and "schedulerctl show" may not find the schedule.
             return ""
         if self.event in Problem.values:
             return f"python manage.py schedulerctl show {self._run or self._data['key']}"

@@ -56,8 +56,8 @@ def find_audiences(queues: Sequence[str], failed_at: datetime | None = None) -> 
     They are alerted if the node cannot start. ``failed_at`` is given while the node's failure is
     being reported.
     """
-    # Notify nobody in maintenance mode, but only when reporting a failure. The list that the parent
-    # process keeps must be complete, because it outlasts the maintenance.
+    # During maintenance, report a failure to none of these recipients. Without ``failed_at``, the
+    # list is for the parent process to keep for later failures, so it must be complete even then.
     if failed_at and Maintenance.objects.on().exists():
         return []
     schedules = Schedule.objects.here().exclude(notify__in=["", NOBODY])
@@ -72,8 +72,9 @@ def find_audiences(queues: Sequence[str], failed_at: datetime | None = None) -> 
         (queued.not_held().values_list("schedule__notify", "schedule__notify_on"), "due_at"),
     ]
     if failed_at:
-        # Include misfires since the failure. The next node may have started, and skipped the run,
-        # while the sending process was loading.
+        # Also include the schedules that have missed a run since the failure. While the process
+        # that sends this alert was loading, a new node may have started and skipped that run, so
+        # that the schedule no longer looks due.
         missed = Run.objects.filter(
             schedule__in=schedules, reason=Run.Reason.MISFIRE, scheduled_at__gte=failed_at
         )
@@ -145,8 +146,9 @@ class NodeAlert:
         for audience in self.audiences:
             if recipient in self._expand(resolve_recipients(audience.notify, config)):
                 events += resolve_events(audience.notify_on, config)
-        # Fall back to NOTIFY_ON if the recipient is not found. A schedule that has had its last run
-        # is no longer among the audiences.
+        # Use the NOTIFY_ON setting for recipients in NOTIFY, and for those that no audience lists.
+        # A schedule that has had its last run is no longer among the audiences, but its recipients
+        # may still have an open alert.
         if not events or recipient in self._expand(config.notify):
             events += config.notify_on
         return "recovered" in events

@@ -76,7 +76,8 @@ class Notifier:
         # Send in a separate thread, so that a hung mail server does not block event detection.
         self._sending = _BackgroundTask("messages", kept.borrowed()(deliver))
         self._checking = _BackgroundTask("incidents", kept.borrowed()(check_incidents))
-        # A paused node does not ping, so that the monitor notices if no other node is left.
+        # A paused node does not ping PING_URL, so that the external monitor raises an alert if no
+        # working node is left.
         self.is_node_paused = False
         self._pinging = _BackgroundTask("ping", kept.borrowed()(ping_fleet))
         self._ping_at = 0.0
@@ -120,7 +121,11 @@ class Notifier:
             task.error = ""
 
     def start(self) -> None:
-        """Open the scan cursor now, because the node may be killed before its first scan."""
+        """Create the alert scan's cursor at startup, if there are recipients.
+
+        The cursor marks the time from which events are reported. Without it, they would be lost if
+        the node were killed before its first scan.
+        """
         if has_recipients(self._config):
             open_cursor()
 
@@ -135,8 +140,8 @@ class Notifier:
         if not (self._has_recipients or config.ping_url):
             self._connection.close()
         elif now >= self._keep_at and connection.vendor != "sqlite":
-            # Use the connection twice per heartbeat, so that any idle timeout that spares the
-            # heartbeat's connection also spares this one.
+            # Keep the shared connection from timing out by using it twice per heartbeat interval.
+            # Any idle timeout that spares the heartbeat's connection then also spares this one.
             self._keep_at = now + config.heartbeat_seconds / 2
             if not self._scanning.is_running:  # A running scan already keeps the connection in use.
                 self._keeping.start(config)
@@ -191,8 +196,9 @@ class Notifier:
         """Start all the work that later polls would do, because the node is about to exit."""
         config = self._config
         if config.ping_url and not self.is_node_paused:
-            # Halve the interval, so that a node that is triggered just before the ping is due does
-            # not skip it.
+            # This node is about to exit, so it cannot wait until the ping is due. Ping if half of
+            # the interval has passed, or a node that is started just too early would leave the ping
+            # to its next start.
             self._pinging.start(dataclasses.replace(config, ping_seconds=config.ping_seconds // 2))
         self._flushing.start(config)
 

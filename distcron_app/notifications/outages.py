@@ -82,7 +82,8 @@ class _History:
             return self._next_message(row) if is_known else self._now
         if _subject(row) not in self._in_ongoing_outage:
             return self._now
-        # Delay the recovery, because the outage's other schedules will probably recover soon.
+        # This schedule was part of an outage that is still going on. Delay its recovery message,
+        # because the other schedules will probably recover soon and can share it.
         earliest: datetime = row.planned_at + self._first_delay
         return max(earliest, self._next_message(row))
 

@@ -69,8 +69,8 @@ def _reserve(recipient: str, config: Config, *, limit: int | None = None) -> lis
         due.update(due_at=until)
         return []
     if _is_person(recipient, config):
-        # Send the notifications that were held back with the next message, so that they stay in
-        # order.
+        # If a message is due and is not held back itself, add the untried notifications that are
+        # not due yet. Those that were held back earlier then stay in order.
         pending = waiting.filter(Q(due_at__lte=DatabaseNow()) | Q(tries=0))
         if not due.exists() or _hold(recipient, pending, config):
             return []
@@ -102,7 +102,8 @@ def _hold(recipient: str, pending: QuerySet[Notification], config: Config) -> bo
     rows = list(pending.only(*outages.COLUMNS))
     until = outages.hold_until(recipient, rows, config, database_now())
     if until is not None:
-        # Change only due_at. Nodes use planned_at to plan the recipient's other messages.
+        # Postpone only due_at. planned_at must keep the original time, because nodes plan the
+        # recipient's other messages from it.
         pending.filter(pk__in=inline_ids([row.pk for row in rows]), tries=0).update(due_at=until)
     return until is not None
 

@@ -95,8 +95,8 @@ def scan(config: Config, *, interval: timedelta = _SCAN_INTERVAL) -> None:
         return
     until = cursor.until
     if until < now - _ABANDONED_AFTER:
-        # This cursor is old, so the environment may have used its other one (its own or the shared
-        # cursor) in the meantime. Continue from the later of the two.
+        # An environment scans with either its own cursor or a shared one. This cursor is old, so
+        # the other one may have been used in the meantime. Continue from the later of the two.
         until = _latest(NotificationLook.objects.own_or_shared()) or until
     events = find_events(config, until - NotificationLook.OVERLAP, now)
     if not events:

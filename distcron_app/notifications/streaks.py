@@ -32,8 +32,8 @@ def reportable_failures(first_runs: Mapping[int, int], limits: Mapping[int, int]
     """
     if not first_runs:
         return set()
-    # Lower each limit to the number of failures that are kept. Pruning would prevent a longer
-    # streak from ever being seen.
+    # Cap each ``alert_after`` at the number of failed runs that retention keeps. A longer streak
+    # would be pruned before it was complete, and would never alert.
     limits = {
         pk: min(limits[pk], retention.failed or limits[pk])
         for retention, ids in group_by_retention(list(first_runs), PruneOptions()).items()

@@ -69,8 +69,8 @@ class Action(Generic[P, R]):
     permission: str
     # Returns the further permissions that depend on the target objects or the options.
     extra_permissions: Callable[[Iterable[Any], Options], list[str]] | None = None
-    # A selection also requires this permission, because its confirmation page reveals the same data
-    # as a list.
+    # Applying the action to a selection also requires this permission, because the confirmation
+    # page reveals the same data as the list of those objects.
     view_permission: str = permissions.VIEW_SCHEDULES
     requires_reason: bool = False
     # Returns False for an object that the action would not change.

@@ -63,8 +63,8 @@ def send_test_alert(
         if not idempotent(key, lambda _after: False, record):
             return []
     except Error as error:
-        # Send the alert without an audit entry for a shell user, who may be testing a channel
-        # during an outage or before migrating.
+        # The audit entry could not be written. For the CLI without a user, send the alert anyway:
+        # someone may be testing a channel during an outage or before migrating.
         if user is not None or via != "cli":
             raise
         logging.getLogger("distcron").warning(

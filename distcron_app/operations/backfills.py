@@ -285,8 +285,8 @@ def _insert(
     if locked is None:
         raise BackfillMovedOn(schedule.key, _("the schedule was deleted."))
     if locked.job != schedule.job:
-        # Refuse the backfill, because the arguments, their secrets and the permissions were checked
-        # for the previous job.
+        # The schedule's job was changed concurrently. Refuse the backfill, because the arguments,
+        # their secrets and the permissions were checked for the previous job.
         raise BackfillMovedOn(schedule.key, _("the schedule's job has changed. Review it again."))
     plan = plan_backfill(locked, request)
     if expected is not None and plan.count != expected:

@@ -188,8 +188,9 @@ class Batch:
         if scale < 1:
             self.step_size = max(1, int(self.step_size * scale))
         else:
-            # Grow the step by the number of changed rows only. Unchanged rows are cheap, so they
-            # say nothing about the cost of the next ones.
+            # The step was fast, so enlarge the next one. Estimate its size from the number of rows
+            # that were changed: unchanged rows are cheap, and say nothing about the cost of the
+            # next ones.
             self.step_size = min(max(self.step_size, int(max(changed, 1) * scale)), _BATCH_SIZE)
 
 

@@ -70,7 +70,7 @@ def duplicate(
             copied,
             None,
             author,
-            trusted=True,  # The action checks the permissions.
+            trusted=True,  # The caller, an Action, has checked the permissions.
             # Skip validation, so that an invalid schedule can be copied in order to repair the
             # copy.
             exclude=DEFINED_FIELDS,
@@ -130,7 +130,7 @@ def set_field(rows: Locked, name: str, value: Any, author: Actor) -> list[Schedu
                 before,
                 author,
                 stored=stored,
-                trusted=True,  # The action checks the permissions.
+                trusted=True,  # The callers have checked the permissions.
                 fields=[name],
                 idempotency_key=key,
             )
@@ -234,8 +234,9 @@ def _free_names(schedule: Schedule) -> dict[str, str]:
     taken = set(
         Schedule.objects.filter(key__startswith=f"{stem}-copy").values_list("key", flat=True)
     )
-    # Avoid the keys that jobs with a permission name as their parent in after(). A copy with such a
-    # key would start those jobs.
+    # Also avoid any key that an after() in the code names as the parent of a job that requires a
+    # permission. A copy with that key would start the job, although the user may lack the
+    # permission.
     taken.update(key_permissions())
     key, number = f"{stem}-copy", 1
     while key in taken:

@@ -77,8 +77,9 @@ class LinkRequest:
     optional: Collection[Link] = ()
     # Selects the stored links to remove. Wanted links and links from an ``after()`` are kept.
     removes: Callable[[Link], bool] | None = None
-    # Selects the removals that the user may not have meant. Each of their followers records the
-    # parent's key in ``lost_parent``, so that it is reported if nothing else starts it.
+    # Selects the removals that the user may not have intended. The follower of each such link
+    # stores the parent's key in ``lost_parent``, so that the follower is reported if nothing else
+    # starts it.
     is_implicit: Callable[[Link], bool] | None = None
     # The keys of schedules that the user has declared to need no parent. Their ``lost_parent`` is
     # cleared.
@@ -100,8 +101,8 @@ class LinkPlan:
     stored: dict[Link, int] = dataclasses.field(default_factory=dict)
     final: set[Link] = dataclasses.field(default_factory=set)
     from_code: set[Link] = dataclasses.field(default_factory=set)
-    # Links to a parent that has left the code, where the follower's ``after()`` now names another
-    # parent. A sync keeps each link while the old parent has a run to finish.
+    # The links from a parent that was removed from the code, to a follower whose ``after()`` now
+    # names another parent. A sync keeps such a link while the old parent has a run to finish.
     superseded: set[Link] = dataclasses.field(default_factory=set)
     refused: dict[Link, Refusal] = dataclasses.field(default_factory=dict)
     # Links that cannot be created but do not block the request: optional links and those in code.
@@ -162,7 +163,9 @@ def _waiting_for(keys: Collection[str]) -> dict[str, After]:
     waiting = [key for key, after in defined.items() if after.parent in keys]
     if not waiting:
         return {}
-    # Leave out schedules with other timing or another link, which were synced from other code.
+    # Keep only the followers that are stored as this code defines them, apart from the missing
+    # link. A row with times of its own, or with another link from code, was synced from another
+    # version of the code.
     synced = Schedule.objects.from_code().filter(left_code_at=None, kind=Schedule.Kind.MANUAL)
     unlinked = synced.filter(key__in=waiting).exclude(followed__made_by_code=True)
     return {key: defined[key] for key in unlinked.values_list("key", flat=True)}

@@ -121,8 +121,9 @@ def resume(
         now = database_now()
         for row in plans:
             if row.pause_ended_at(now):
-                # The backfill covers the times up to now. Clear the end of the pause, so that the
-                # misfire policy does not also run the times after it.
+                # This timed pause has already expired, and the times since then would follow the
+                # misfire policy. The backfill covers all times up to now, so clear the end of the
+                # pause to keep them from running twice.
                 row.paused_until = None
                 row.save(update_fields=["paused_until"])
         writes = [prepare_resume(row, author, now, on_resume, key=rows[row]) for row in chosen]
@@ -185,8 +186,8 @@ def plan_catch_up(schedule: Schedule, missed: str) -> BackfillPlan | None:
         first, times = period.last, schedule.timetable()
         while first > period.first and schedule.excluded(first):
             first = times.previous_before(first) or period.first
-    # Plan with a copy that skips its missed times. With the stored settings, the backfill would
-    # leave those times to the misfire policy.
+    # plan_backfill() leaves out the times that the scheduler has yet to handle. Give it a copy of
+    # the schedule that resumes from now, or it would leave the missed times to the misfire policy.
     resumed = copy.copy(schedule)
     resumed.on_resume, resumed.paused_until = Schedule.OnResume.FROM_NOW, None
     plan = plan_backfill(resumed, BackfillRequest(first_at=first, last_at=period.last))

@@ -81,7 +81,8 @@ def prepare_write(
         permissions.require(author.user, save_permissions(jobs, is_new=before is None))
     validate_schedule(schedule, fields=fields, exclude=exclude, stored=stored)
     if schedule.is_in_code and "overridden" in fields:
-        # Compare with the code again, because a value may equal the code's after normalization.
+        # Recompute which fields override the schedule's definition in code. Validation normalizes
+        # values, after which one may equal the code's.
         schedule.compare_with_code(schedule.code_values)
     changed = tuple(fields)
     if before is not None:

@@ -143,10 +143,11 @@ def end_job_silence(
 
 
 def _obsolete() -> Q:
-    """Return the condition for expired silences that the alert scan no longer needs.
+    """Return the condition for expired silences that can be deleted.
 
-    If the same error is silenced again while an expired row is still kept, that row is extended and
-    keeps its start.
+    An expired silence is kept until the alert scan has passed its end, because it still applies to
+    the failures before that. If the same error is silenced again in the meantime, the kept row is
+    extended and keeps its start.
     """
     expired, since = Q(until__lte=DatabaseNow()), NotificationLook.objects.unscanned_since()
     return expired if since is None else expired & Q(until__lt=since)

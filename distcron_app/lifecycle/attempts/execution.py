@@ -83,8 +83,8 @@ def is_forced(run: Run) -> bool:
 
 
 def _stored(run: Run) -> dict[str, Any] | None:
-    # Ignore the stored limits of a run that waits for a task. It has left its node, and follows the
-    # schedule's current timeout.
+    # A run without a node may be waiting for a task that it sent to Celery or a task backend.
+    # Ignore its stored limits, because it follows the schedule's current timeout.
     if run.node_id is None or not isinstance(run.details, dict):
         return None
     return run.details.get(EXECUTION)

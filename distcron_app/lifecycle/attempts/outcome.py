@@ -70,7 +70,8 @@ SET finished_at = {greatest}({now}, started_at), state = %s, reason = %s, result
 WHERE id = %s AND fencing_token = %s AND owner_token = %s
   AND CASE WHEN state = 'running' THEN true END
 """
-# Avoid EXISTS, which PostgreSQL may turn into a join that reads all links while there are few.
+# Tests whether the run's schedule has chain links to followers. Avoid EXISTS, which PostgreSQL may
+# turn into a join that reads all links while there are few.
 _IS_FOLLOWED = """(
 (SELECT 1 FROM distcron_chainlink l
  WHERE l.schedule_id = distcron_run.schedule_id LIMIT 1) IS NOT NULL
@@ -188,9 +189,10 @@ def finish(reports: Sequence[Finished]) -> FinishResult:
 
 
 def _finish_alone(report: Finished) -> bool:
-    """Write a success that changes no other row, without a transaction.
+    """Write a plain success with one statement and no transaction, as a fast path.
 
-    Return False if nothing was written, so that the caller takes the general path.
+    It applies if the run has no output, traceback or logged errors, and its schedule has no
+    followers. Return False if nothing was written, so that the caller takes the general path.
     """
     if report.state != Run.State.SUCCEEDED or report.committed:
         return False

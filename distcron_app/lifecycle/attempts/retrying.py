@@ -59,8 +59,9 @@ def queue_retries(reports: Sequence[Finished]) -> dict[int, datetime]:
 def _superseded(runs: Iterable[Run]) -> set[int]:
     """Return the ids of the runs whose retries ``retry_stops_at_next`` rules out.
 
-    That is so if a scheduled time has passed since the run first started. The schedule's newest run
-    shows this. ``next_run_at`` does not, because it advanced when that time was skipped.
+    That is so if a scheduled time has passed since the run first started. This is read from the
+    schedule's newest run. Comparing with ``next_run_at`` would miss it, because that field moves on
+    even if the scheduled time is skipped.
     """
     ids = [
         run.pk

@@ -52,7 +52,8 @@ _GUARD_COLUMNS = ("state", "version", "next_run_at")
 _COUNTER_COLUMNS = ("fencing_token", "runs_planned", "max_runs", "state_reason")
 _STATES = {"start": "claimed", "queue": "queued", "skip": "skipped"}
 
-# The states are literals because SQLite cannot match variables to a partial index.
+# Write the states as literals. With bound parameters, SQLite could not tell that the partial index
+# of open runs applies.
 _WITH_OPEN_RUNS_SQL = """
 SELECT DISTINCT schedule_id FROM distcron_run
 WHERE state IN ('queued', 'claimed', 'running') AND schedule_id IN ({})
@@ -183,8 +184,9 @@ def _admit(claim: _Claim, row: PlannedRow, now: datetime) -> Admission:
         action: OverlapAction = "queue" if row.reason == Run.Reason.CATCH_UP else "skip"
         return Admission(action, row.reason, row.details)
     admission = admit(claim.policy, claim.existing, due_at=row.due_at, now=now)
-    # Queue a catch-up run that would be skipped as overlapping. Do the same if start jitter delays
-    # it, because it would be skipped later, behind the rest of its catch-up.
+    # A run that catches up a missed time must not be skipped as overlapping, so queue it. Also
+    # queue it as a catch-up if start jitter delays it. Its overlap policy would otherwise be
+    # applied when the jitter ends, and skip it because of the other catch-up runs.
     if claim.decision.is_catch_up and (admission.action == "skip" or row.due_at > now):
         return Admission("queue", Run.Reason.CATCH_UP)
     return admission

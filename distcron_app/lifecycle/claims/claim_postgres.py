@@ -70,8 +70,8 @@ def _ordinary_run(decision: Decision, run_id: int, *, may_start: bool) -> Claime
 NEXT_RUN_GUARD = "AND s.next_run_at IS NOT DISTINCT FROM p.seen"
 FENCING_GUARD = "AND s.fencing_token = p.fencing_token"
 UNIQUE_RUN_GUARD = "ON CONFLICT (schedule_id, scheduled_at) DO NOTHING"
-# Avoid "=", with which stale statistics make the planner scan the index of active schedules once
-# for each id.
+# Compare with IS NOT DISTINCT FROM instead of "=". With "=" and stale statistics, the planner scans
+# the index of active schedules once for each id.
 _ACTIVE_GUARD = "AND s.state IS NOT DISTINCT FROM 'active'"
 _DEFINITION_GUARD = f"""AND s.version = p.version
     AND (p.digest IS NULL OR p.digest = {definition_digest_sql("postgresql", "s")})"""

@@ -163,8 +163,8 @@ class _Batch:
         """Store the decisions, and queue the followers of the runs that they ended."""
         schedules, now = self.schedules, self.now
         runs = _write_queued_claims(self.claimed, schedules, owner_tokens, node_id, now)
-        # Replace the older runs first. If the new runs were already stored as waiting, they would
-        # replace themselves.
+        # Apply the "replace" policy before storing this batch's decisions. It skips all waiting
+        # runs, so the new runs would replace themselves if they were already stored as waiting.
         replaced = replace_runs(self.replacing, now)
         update_instances(self.decided, ["state", "reason", "details", "finished_at"])
         skipped = [run for run in self.decided if run.state == Run.State.SKIPPED]

@@ -39,11 +39,12 @@ _NEVER_ALERTING = (Run.State.SUCCEEDED, Run.State.CANCELLED)
 # The maximum number of kept runs that one search by count reads. Schedules with a high limit are
 # therefore searched in smaller groups.
 _RETAINED_PER_SEARCH = 10_000
-# Extra rows in a sample, for runs that are over the count limit but are kept, because their
-# scheduled time could otherwise be claimed again.
+# A search by count ranks only a sample of the runs (see _ByCount). The sample has this many extra
+# rows, for runs that are over the limit but must be kept, because their scheduled time could
+# otherwise be claimed again.
 _CLAIMABLE_MARGIN = 2 * SCHEDULES_PER_STEP
-# Extra time for dropping an expired partition, which may have to wait for a backup and is added to
-# the daily totals first.
+# An expired partition is allowed this much extra time to be dropped, before its runs are pruned row
+# by row. The drop may have to wait for a backup, and first adds the runs to the daily totals.
 _PARTITION_DROP_MARGIN = timedelta(days=1)
 
 
@@ -57,7 +58,8 @@ class Search(abc.ABC):
     # The alert scan has not read the runs that ended after this time. They are kept if they may
     # still raise an alert.
     unscanned_since: datetime | None = None
-    # The expired runs that ``find`` has passed over, because the project's rows protect them.
+    # The ids of the expired runs that ``find`` has left out, because a foreign key of the project's
+    # own models prevents their deletion.
     protected: set[int] = dataclasses.field(default_factory=set, init=False, compare=False)
 
     @property

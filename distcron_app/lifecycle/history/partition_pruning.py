@@ -143,8 +143,8 @@ def _try_detach(partition: Partition) -> None:
         cursor.execute(_NEWEST_RUNS_SQL.format(name=partition.name), params)
         params["newest"] = [pk for (pk,) in cursor.fetchall()]
         if len(_retained_run_ids(cursor, partition, params)) <= _MAX_RETAINED_RUNS:
-            # Record each schedule's last success before detaching. Jobs read it at any time, and
-            # the roll-up happens only after the runs have left the table.
+            # Copy each schedule's last success to the daily totals before detaching. Jobs may read
+            # it at any time, and would otherwise miss it between the detach and the roll-up.
             cursor.execute(record_successes_sql(partition.name))
             with_table_lock(lambda cursor: _detach(cursor, partition, params))
 

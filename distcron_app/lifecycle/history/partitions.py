@@ -269,8 +269,9 @@ def _convert_table(cursor: Any, start: datetime, planned: Sequence[Partition]) -
         "AND conrelid = 'distcron_run'::regclass"
     )
     if cursor.fetchone() is None:
-        # A node dropped the constraint between tries. Without it, attaching would scan the whole
-        # table under the lock, so give up.
+        # The CHECK constraint that partition_runs() added is gone: a node dropped it as a leftover
+        # between two tries to lock the table. Without it, attaching would scan the whole table
+        # under the lock, so give up.
         raise PartitionsRefused(_("another session is changing the partitions. Try again later."))
     cursor.execute(_INDEXES)
     indexes = cursor.fetchall()

@@ -24,8 +24,9 @@ RUN_VERSION = "CAST(r.finished_at AS CHAR(40))"
 _STATES = (*Run.ENDED_STATES, *Run.BROKEN_STATES)
 _SUMS = (*_STATES, "timed", "total_seconds")
 _COLUMNS = ", ".join(("schedule_id", "day", *_SUMS, "longest_seconds", "last_success_at"))
-# The time that a run contributes to ``queries.history.last_success``. A chained run inherits the
-# time from its ChainStart. A manual repeat does not count, because its ChainStart has no schedule.
+# The scheduled time that a successful run contributes to ``queries.history.last_success``. A
+# chained run has none of its own, and uses the one in its ChainStart row. A manual repeat of a
+# chained run does not count, because its ChainStart has no schedule.
 _SUCCESS_AT = """CASE state WHEN 'succeeded' THEN coalesce(scheduled_at, (
     SELECT c.scheduled_at FROM distcron_chainstart c
     WHERE c.run_id = id AND c.schedule_id IS NOT NULL AND c.scheduled_at <= finished_at
@@ -81,9 +82,10 @@ def has_state(states: Iterable[str]) -> str:
 def is_unclaimable() -> str:
     """Return the SQL condition for runs whose deletion cannot make a time run twice.
 
-    It keeps each schedule's latest scheduled run, and those at or after ``next_run_at``. A stale
-    claim of an earlier time fails the ``next_run_at`` check regardless of pruning. The latest run
-    is needed to find the next one for a schedule that was changed without ``save()``.
+    The condition excludes the runs at or after the schedule's ``next_run_at``, whose times could be
+    claimed again. Earlier times are safe, because a claim of one fails the ``next_run_at`` check.
+    It also excludes each schedule's latest scheduled run, from which planning continues if the
+    schedule was changed without ``save()``.
     """
     # Use scalar subqueries, because EXISTS may be planned as a join with the whole history. The
     # outer subquery is NULL if the schedule was deleted.

@@ -80,7 +80,8 @@ def _first_of_chain(run: Run, runs: Mapping[int, Run]) -> Run:
 def _are_back_to_back(one: Run, other: Run) -> bool:
     """Return whether two runs overlapped because of a backfill or catch-up.
 
-    This is true if a user chose the time of either run, or if both were due before the first began.
+    This is true if a user chose the time of either run, as in a backfill, or if the later run was
+    already due when the earlier one began, as after an outage.
     """
     if one.pk == other.pk:
         return False

@@ -32,10 +32,11 @@ def mark_missed(decisions: Sequence[Decision], skipped: Iterable[SkippedRun]) ->
 
 
 def _marks(run: Run, kept_count: int) -> tuple[str, ...]:
-    """Return the keys that mark a misfire as lost work, or () if no work was lost unasked.
+    """Return the keys to set in a misfire's details so that it raises an alert.
 
-    This applies only to schedules with the default catch-up window. ``kept_count`` is the number of
-    scheduled times that the same claim runs or queues.
+    Return () if no work was lost, or if the user's own options asked for the skip. This applies
+    only to schedules with the default catch-up window. ``kept_count`` is the number of scheduled
+    times that the same claim runs or queues.
     """
     schedule, last = run.schedule, last_occurrence(run)
     assert schedule is not None  # noqa: S101 - the claim has locked it
@@ -46,8 +47,8 @@ def _marks(run: Run, kept_count: int) -> tuple[str, ...]:
     ):
         return ()
     if schedule.misfire == Schedule.Misfire.RUN_ALL and schedule.kind != Schedule.Kind.ONCE:
-        # If the user's own catchup_max was reached, these times would have been dropped in any
-        # window.
+        # Raise no alert if the user has set catchup_max and it was reached. That limit would have
+        # dropped these times even with a longer catch-up window.
         is_limited = kept_count == schedule.catchup_max != DEFAULT_CATCHUP_MAX
         return () if is_limited else (Run.MISSED, Run.NEEDS_BACKFILL)
     was_paused = schedule.state_at is not None and last <= schedule.state_at

@@ -277,7 +277,8 @@ def replace_runs(
             if state == Run.State.QUEUED:
                 blockers[pk] = runs.blocked_by if runs.active else None
             if action == "queue":
-                # Include queued runs, because they may be claimed in the meantime.
+                # Ask queued runs to stop too, because a node may claim one before it is skipped
+                # below.
                 stopping.append(pk)
     waiting = Run.objects.select_for_update().filter(pk_in(blockers), _IS_REPLACEABLE)
     skipped = list(waiting.only("schedule", "trigger").order_by("pk")) if blockers else []

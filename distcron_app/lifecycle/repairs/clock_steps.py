@@ -36,8 +36,9 @@ def schedules_ahead(now: datetime) -> ScheduleQuerySet:
     That happens if they were written while the database clock was ahead.
     """
     limit = now + CLOCK_TOLERANCE
-    # decided_at also finds a skipped range of times that began in the past but was recorded in the
-    # future.
+    # One skipped run can stand for a range of times, and its scheduled_at is the first of them,
+    # which may be in the past. Check its finish time (decided_at) too, to find a range that was
+    # recorded while the clock was ahead.
     runs = Run.objects.filter(schedule=OuterRef("pk"))
     return Schedule.objects.alias(
         last_at=runs.last_scheduled("scheduled_at"), decided_at=runs.last_scheduled("finished_at")
@@ -94,8 +95,9 @@ def rewind_open_runs() -> None:
         for pk, run_id, ended_at, due_at in failed_ahead.values_list(
             "pk", "run", "ended_at", "run__due_at"
         ):
-            # Keep the retry's backoff. The attempt's times are moved too, so that the next call
-            # does not move the retry again.
+            # This attempt failed while the clock was ahead. Make its retry due after the same
+            # backoff, counted from now. Move the attempt's times too, so that the next call does
+            # not move the retry again.
             if queued.filter(pk=run_id, due_at=due_at).update(due_at=now + (due_at - ended_at)):
                 Attempt.objects.filter(pk=pk).update(started_at=now, ended_at=now)
 
@@ -113,8 +115,9 @@ def _first_not_run(schedule: Schedule, now: datetime) -> datetime | None:
 
 
 def _may_have_pruned_runs(schedule: Schedule, now: datetime) -> bool:
-    # Look for daily totals of future days. A run ends after its scheduled time, and pruning counts
-    # it under the day on which it ended.
+    # Pruned runs leave only daily totals. A run ends after its scheduled time and is counted under
+    # the day on which it ended, so totals from the day that the clock jumped to, or later, show
+    # that runs for future times may have been pruned.
     return RunDay.objects.filter(schedule=schedule, day__gte=_jumped_to(schedule, now)).exists()
 
 

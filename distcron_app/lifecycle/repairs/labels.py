@@ -18,5 +18,6 @@ def remove_label(name: str, since: datetime) -> None:
     Any environment can then handle these runs.
     """
     runs = Run.objects.filter(Q(finished_at=None) | Q(finished_at__gte=since), environment=name)
-    # Update by id. No index has the label, so MySQL would lock each row that it reads.
+    # Read the ids first, and update by id. The environment column has no index, so a direct UPDATE
+    # on MySQL would lock each row that it reads.
     Run.objects.filter(pk__in=list(runs.values_list("pk", flat=True))).update(environment=None)

@@ -56,8 +56,8 @@ class UnknownJobRuns:
         groups = list(unknown.values_list("job", "queue").distinct())
         if not groups:
             return 0
-        # Also count nodes that stopped recently. If the schedule still names the job, the nodes
-        # that have it may only be restarting.
+        # Also count the jobs of nodes that stopped within the deploy allowance. If the schedule
+        # still names the job, the nodes that have it may only be restarting.
         patience = timedelta(seconds=self._config.deploy_allowance_seconds)
         # Registered nodes count even if their lease has expired, because they renew it after a
         # database outage.

@@ -2,8 +2,7 @@
 
 An operation validates its input, writes the change and its audit entry in one transaction, and
 wakes the nodes on commit. A repeated idempotency key has no further effect. Operations do not check
-permissions; user interfaces call them through ``actions``, which does. ``move_to_zone()`` and
-``spread()`` also check permissions themselves.
+permissions; user interfaces call them through ``actions``, which does.
 """
 
 from typing import TYPE_CHECKING

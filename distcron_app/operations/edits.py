@@ -130,7 +130,7 @@ def set_field(rows: Locked, name: str, value: Any, author: Actor) -> list[Schedu
                 before,
                 author,
                 stored=stored,
-                trusted=True,  # The callers have checked the permissions.
+                trusted=True,  # The Action that calls the operation checks the permissions.
                 fields=[name],
                 idempotency_key=key,
             )

@@ -74,8 +74,9 @@ def is_outdated(generation: int) -> bool:
 @receiver(connection_created)
 def _note_opened(connection: Any, **_kwargs: Any) -> None:
     connection.distcron_generation = _primary.generation
-    # Forget the server that was recorded for this connection. Comparing driver connections would
-    # not reveal the reconnect, because a pool may hand out the same one again.
+    # Forget which server this connection had reached, so that follow_primary() checks it again.
+    # That function cannot always detect the reconnect from the driver's connection, because a pool
+    # may hand out the same one again.
     _sessions.pop(connection, None)
 
 
@@ -91,10 +92,10 @@ def close_if_outdated(connection: Any) -> bool:
 
 
 def is_demoted(connection: Any, driver: Any) -> bool:
-    """Return whether a job must not reuse a session, because ``default`` has failed over.
+    """Return whether a session of ``default`` is read-only or broken, as after a failover.
 
-    The server is queried only if distcron's tables are in another database. Otherwise the node
-    notices the failover itself.
+    A job must not reuse such a session. The server is queried only if distcron's tables are in
+    another database. Otherwise this returns False, because the node notices the failover itself.
     """
     condition = READ_ONLY_SQL.get(connection.vendor)
     if not (condition and is_separate() and connection.alias == DEFAULT_DB_ALIAS):

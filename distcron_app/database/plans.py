@@ -54,8 +54,9 @@ class UnionOfSlices(Func):
 class SortedExact(Exact):
     """An equality that makes PostgreSQL keep its column in ORDER BY.
 
-    The planner drops a column from the ordering if a plain ``=`` fixes its value. With the column
-    kept, only an index on that column can provide the order.
+    The planner drops a column from the ordering if a plain ``=`` fixes its value, so this lookup
+    uses ``= ANY(ARRAY[...])``. With the column kept, only an index on that column can provide the
+    order, which steers the planner to that index.
     """
 
     def as_postgresql(self, compiler: Any, connection: Any) -> tuple[str, Any]:
@@ -79,9 +80,10 @@ class IndexCondition(In):
 
 
 class OnlyValue(IndexCondition):
-    """The condition of a ``OneValueIndex``, written so that no other partial index matches it.
+    """A lookup that makes PostgreSQL use a ``OneValueIndex``, a partial index for one value.
 
-    After a quiet period, PostgreSQL estimates all the indexes of open runs to be empty, and would
+    The condition is written with LIKE, so that no other partial index matches it. After a quiet
+    period, PostgreSQL estimates all the partial indexes of unfinished runs to be empty, and would
     pick any of them.
     """
 

@@ -120,8 +120,9 @@ class _JobReserver(WriteReserver):
     def _reserve(self, connection: Any) -> None:
         run_id, holder = self._current_run(), _holders.get(connection.alias)
         if holder and holder.is_other_thread_of(run_id, connection):
-            # Another thread of the same job holds the lock, and may be waiting for this thread.
-            # After one wait has timed out, the job's threads no longer wait for that holder.
+            # Another thread of the same job holds the write lock, and may itself be waiting for
+            # this thread, so wait only once. If that wait times out, the job's threads stop waiting
+            # for that holder and continue without the lock.
             has_lock = not holder.has_outlasted_a_wait and _wait_for_lock(connection, 1)
             holder.has_outlasted_a_wait = not has_lock
         else:

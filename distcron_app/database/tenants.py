@@ -32,7 +32,8 @@ def uses_tenants() -> bool:
 def has_tenant_users() -> bool:
     """Return whether the active tenant has its own users, but shares the scheduler's tables.
 
-    Tokens and audit entries then refer to other users than the current ones.
+    The user IDs in API tokens and audit entries then belong to the public schema, and would
+    identify the wrong people in the tenant.
     """
     return _hides_shared(settings.AUTH_USER_MODEL)
 

@@ -127,7 +127,8 @@ def _scalar_problem(value: object) -> str:
 def _json_size(arguments: object) -> float:
     try:
         text = json.dumps(arguments, ensure_ascii=False, separators=(",", ":"))
-    except ValueError:  # an integer of more than 4,300 digits
+    # json.dumps() refuses an integer of more than 4,300 digits. Treat it as too large.
+    except ValueError:
         return math.inf
     return len(text.encode())
 

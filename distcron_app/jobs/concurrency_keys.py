@@ -81,8 +81,9 @@ def key_problem(template: str, job: registry.Job, arguments: Mapping[str, Any]) 
     extra = [name for name in arguments if name not in known] if job.accepts_extra else []
 
     def is_secret(name: str) -> bool:
-        # has_secret_word() matches fewer names than the test used for masking does. That keeps
-        # stored templates such as {cookie} valid.
+        # A placeholder must not name a secret argument. Unless the job declares whether the name is
+        # secret, use has_secret_word(), which matches fewer names than masking does. Templates that
+        # are already stored, such as {cookie}, then stay valid.
         return job.declared_secrets.get(name, has_secret_word(name))
 
     allowed = [name for name in (*known, *extra) if not is_secret(name)]
@@ -126,8 +127,9 @@ def _defaults(job: str) -> dict[str, Any]:
         entry = registry.get(job)
     except UnknownJob:
         return {}
-    # Convert UUIDs, times and timedeltas only for convert=True. Other jobs must get the same key as
-    # on nodes of earlier releases.
+    # Convert a default that is a UUID, time or timedelta to its JSON text only if the job has
+    # convert=True. For other jobs, that would change the rendered key, which must be the same as on
+    # nodes of earlier releases.
     return {
         param.name: to_json(param.default, field_values=entry.convert)
         for param in entry.parameters

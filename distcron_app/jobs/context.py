@@ -349,10 +349,10 @@ class JobContext:
                 self._shared.interrupt = None
 
     def terminate(self, signal_name: str) -> None:
-        """Raise RunStopped from a signal handler if job code is running.
+        """Mark the run as stopped by a signal, and raise RunStopped if job code is running.
 
-        The reason is ``worker_died`` unless the run was already cancelled. This takes no lock,
-        because the interrupted thread may hold it.
+        Call it from a signal handler. The reason is ``worker_died`` unless the run was already
+        cancelled. This takes no lock, because the interrupted thread may hold it.
         """
         if not self.cancelled:
             self._shared.cause = f"its process received {signal_name}"

@@ -99,8 +99,8 @@ def _code_references(code: CodeType, namespace: dict[str, Any]) -> Iterator[obje
     # as for fsync() or mmap(), is safe in a thread.
     if "fileno" in code.co_names and not _STANDARD_STREAMS.isdisjoint(code.co_names):
         yield _FOUND
-    # A job that runs the result of get_event_loop() needs the main thread, because outside a
-    # coroutine that function creates a loop only there.
+    # Detect code such as get_event_loop().run_until_complete(). It needs the main thread, because
+    # outside a coroutine, get_event_loop() creates a loop only there.
     if "get_event_loop" in code.co_names and not _RUN_LOOP.isdisjoint(code.co_names):
         yield _FOUND
     value: object = None

@@ -158,7 +158,8 @@ def _build_chain(paths: tuple[str, ...]) -> GetResult:
 
 
 def _run_job(attempt: JobAttempt) -> AttemptResult:
-    # The run may have timed out or lost its lock while a middleware was waiting.
+    # Do not start the job if the run has timed out or lost its lock while a middleware was waiting.
+    # In that case, check() raises RunStopped.
     attempt.context.check()
     attempt._result = attempt._run()
     return attempt._result

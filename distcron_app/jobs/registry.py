@@ -270,9 +270,9 @@ def all_jobs() -> list[Job]:
 def declared_secrets(job: str | None, arguments: Mapping[str, Any]) -> masking.Declared:
     """Return which parameters the job declares as secret (True) or not secret (False).
 
-    If the job is unknown, for example in the history of a renamed job, all jobs that accept these
-    arguments are consulted. A name is secret if any of them says so, and is not secret only if all
-    of them agree.
+    If the job is unknown, for example in the history of a renamed job, the registered jobs'
+    declarations are used. A name is secret if any job declares it so. It is declared not secret
+    only if all jobs that accept these arguments agree.
     """
     if job in _jobs:
         return _jobs[job].declared_secrets
@@ -319,7 +319,8 @@ def restore_secrets(typed: Any, job: str, stored: Any, stored_job: str) -> Any:
         typed,
         stored,
         declared_before=before,
-        # For an unknown job, keep the earlier declarations. Validation rejects that job later.
+        # An unknown job has no secret declarations, so use those of the stored job. Validation
+        # rejects the unknown job later.
         declared=entry.declared_secrets if entry else before,
         parameters=entry.parameters if entry else (),
     )

@@ -99,8 +99,8 @@ class LockBackend(abc.ABC):
     def reserve(self, lease: Lease, hold_ms: int, ttl_ms: int) -> None:
         """Keep the lock for at least ``hold_ms`` from now, even if this process dies.
 
-        Call it after every grant or renewal for ``ttl_ms``. It does not extend the lease that the
-        holder may rely on.
+        This implements ``hold_at_least``. Call it after every grant or renewal, because those set
+        the lock's expiry to ``ttl_ms``. It does not extend the lease that the holder may rely on.
         """
         if hold_ms > ttl_ms:
             self.renew([lease], hold_ms)

@@ -95,8 +95,8 @@ class CombinedLockBackend(LockBackend):
         """Return the held locks that any part lists."""
         infos: dict[str, LockInfo] = {}
         for part in self._parts:
-            # Show this part the names found so far. The database backend can map a hashed key to a
-            # name only after it has seen the name.
+            # Call inspect() only so that this backend learns the names found so far. The database
+            # backend can map a hashed key back to a name only after it has seen the name.
             part.inspect(infos)
             infos = {info.name: info for info in part.held()} | infos
         return [infos[name] for name in sorted(infos)]

@@ -32,8 +32,8 @@ from distcron_app.platforms import after_fork
 
 # Minimum interval between connection attempts, since each may take several seconds.
 _RECONNECT_DELAY_SECONDS = 1.0
-# How often pooling_problem() repeats its test. On a busy pooler, its two clients may stay on
-# separate sessions by chance.
+# How many times pooling_problem() repeats its test for a transaction pooler. A single test could
+# miss a busy pooler, which may keep the two test clients on separate sessions by chance.
 _PROBE_ROUNDS = 5
 
 

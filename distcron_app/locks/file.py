@@ -33,7 +33,8 @@ from distcron_app.locks.lock_directory import prepare_directory
 from distcron_app.platforms import after_fork, files
 
 _SUFFIX = ".lock"
-# In a shared directory, a new file has this suffix until it is locked and has its mode.
+# In a directory that a group shares, a new lock file has this suffix until it is locked and its
+# permissions are set.
 _TEMP_SUFFIX = ".new"
 # Separates a truncated name from its hash. quote() never produces it.
 _HASH_SEPARATOR = "%%"
@@ -339,8 +340,8 @@ def _open_shared(path: str, group: int) -> int | None:
     if stat.S_ISREG(stats.st_mode) and stats.st_gid == group:
         return fd
     os.close(fd)
-    # Refuse any other file. It could be a hard link to an unrelated file, which would be
-    # overwritten with the lock's details.
+    # Refuse anything but a regular file of the directory's group. It could be a hard link to an
+    # unrelated file, which would be overwritten with the lock's details.
     raise PermissionError(errno.EPERM, _("not a lock file owned by the directory's group"), path)
 
 

@@ -164,7 +164,10 @@ class Held:
         return max(0, math.ceil((self._hold_until - _clock.monotonic()) * 1000))
 
     def _reserve(self) -> None:
-        """Store the rest of the minimum hold in the backend, in case this process is killed."""
+        """Store the remaining ``hold_at_least`` time in the backend.
+
+        The lock then stays held for that time even if this process is killed.
+        """
         if hold_ms := self._hold_left_ms():
             self._backend.reserve(self._lease, hold_ms, self._ttl_ms)
 
@@ -173,7 +176,8 @@ class Held:
         self._renew_at = math.inf if self._cause else _clock.monotonic() + interval
 
     def _extend(self, lease: Lease) -> None:
-        # Do not revive a lost lease, because the block may already have seen the loss.
+        # Ignore a renewal that succeeds after the lease was marked as lost, because the ``with``
+        # block may already have seen the loss.
         with self._mutex:
             if not self._cause:
                 self._lease = lease
@@ -352,8 +356,8 @@ class NamedLock:
         return "database" in parts and parts.isdisjoint({"redis", "redlock"})
 
     def _release_now(self) -> None:
-        # Wait for any renewal in flight. It could otherwise arrive after the minimum hold is
-        # stored, and cut the hold short.
+        # With ``hold_at_least``, wait for any renewal in flight. A renewal resets the lock's expiry
+        # to the TTL, so one that arrived after the release could cut the minimum hold short.
         with _renewer.renewing if self.hold_at_least else contextlib.nullcontext():
             held = _renewer.remove(self)
         if held is None:

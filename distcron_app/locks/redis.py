@@ -126,9 +126,10 @@ class RedisLockBackend(LockBackend):
         return list(itertools.chain.from_iterable(replies[len(cleanup_calls) :]))
 
     def _abandon(self, owners: Iterable[scripts.Owner], *, now: bool) -> None:
-        """Queue the release of tokens whose acquire failed, because it may have taken effect.
+        """Queue the release of tokens whose acquire request failed.
 
-        With ``now``, try to release them immediately.
+        Redis may have granted the locks although no reply arrived. The tokens are released with the
+        next request, or immediately with ``now``.
         """
         self._abandoned.extend(owners)
         if now:

@@ -85,7 +85,10 @@ def read_pipes() -> Pipes:
 
 
 def remove_abandoned(node_ids: Collection[uuid.UUID | None]) -> None:
-    """Remove these nodes' pipes that have no reader. None stands for the unnamed pipes."""
+    """Remove these nodes' pipes that have no reader.
+
+    None in ``node_ids`` stands for the pipes that have no node id in their name.
+    """
     for path, node_id in _list_pipes().items():
         if node_id in node_ids and _reach(path) is False:
             with contextlib.suppress(OSError):
@@ -213,8 +216,8 @@ def _create_pipe(node_id: uuid.UUID | None) -> tuple[str, int]:
     # Give each process its own pipe name, even for the same node, because the parent process
     # removes the node's previous pipe.
     prefix = f"{node_id.hex}-" if node_id else ""
-    # Add the suffix only once the pipe is open. Another node would take a pipe without a reader for
-    # an abandoned one.
+    # Create the pipe without ``_SUFFIX``, so that other nodes ignore it, and rename it once it is
+    # open. They would take a pipe without a reader for an abandoned one.
     draft = os.path.join(directory, prefix + uuid.uuid4().hex)
     os.mkfifo(draft, 0o600)
     if group is not None:
@@ -233,8 +236,9 @@ def _share(path: str, group: int, mode: int) -> None:
             if os.fstat(descriptor).st_gid != group:
                 os.fchown(descriptor, -1, group)
             if stat.S_IMODE(os.fstat(descriptor).st_mode) != mode:
-                # Set the mode without the setgid bit first, because systemd's RestrictSUIDSGID
-                # refuses that bit. Only release 0.6.0 needs it.
+                # Set the mode in two steps, first without the setgid bit. systemd's
+                # RestrictSUIDSGID refuses that bit, and the other permissions must apply even then.
+                # Only release 0.6.0 needs the bit.
                 os.fchmod(descriptor, mode & ~stat.S_ISGID)
                 os.fchmod(descriptor, mode)
     finally:

@@ -100,7 +100,8 @@ class ConnectionHooks:
         if not session:
             return self._open(conn_params)
         if connection.vendor == "postgresql":
-            # The backend's get_new_connection() sets this attribute, and is skipped here.
+            # Set the isolation level as Django's get_new_connection() would. That method is not
+            # called for a reused session.
             connection.isolation_level = session.isolation_level
         self._session = session
         return session.raw
@@ -179,7 +180,9 @@ def _session_class(connection: Any) -> type[Session] | None:
         return None
     closes_itself = not (_is_django(backend.close) and _is_django(backend._close))
     if closes_itself and not _is_django(backend.get_new_connection):
-        return None  # a third-party pool, which needs its connections back
+        # The backend opens and closes connections in its own way, so it is probably a third-party
+        # pool. Do not keep its connections for reuse, because the pool needs them back.
+        return None
     driver = getattr(getattr(connection, "Database", None), "__name__", "")
     return _SESSION_CLASSES.get((connection.vendor, driver))
 

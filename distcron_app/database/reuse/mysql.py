@@ -8,8 +8,8 @@ from typing import Any
 from distcron_app.database.reuse.session import Session
 
 _COM_RESET_CONNECTION = 0x1F
-# The session state that is compared after each reset, because servers differ in whether a reset
-# restores these values.
+# Reads session state, to compare it after each reset with its initial values. Servers differ in
+# whether a reset restores these, and a session in which they differ is not reused.
 _STATE = """
 SELECT @@init_connect, DATABASE(), @@character_set_connection, @@collation_connection, @@sql_mode,
        @@character_set_client, @@character_set_results, @@wait_timeout, CURRENT_ROLE()
@@ -25,7 +25,8 @@ class _MySQLSession(Session):
 
     def reset(self, connection: Any) -> bool:
         init_connect, database, charset, collation, sql_mode = self._state[:5]
-        # Do not reuse a session if init_connect is set: the server runs it only at login.
+        # Do not reuse a session if init_connect is set. A reset would undo the effects of that SQL,
+        # which the server runs only at login.
         if init_connect or not database or not self._reset_server(database):
             return False
         self._execute("SET NAMES %s COLLATE %s, sql_mode = %s", (charset, collation, sql_mode))
@@ -52,8 +53,9 @@ class _MySQLSession(Session):
 
 class MysqlclientSession(_MySQLSession):
     def _reset_server(self, database: str) -> bool:
-        # change_user() needs the credentials. Give up if an option file is in use, because it may
-        # hold them, or an init-command that cannot be repeated here.
+        # mysqlclient resets a session by logging in again with change_user(), which needs the
+        # credentials. Give up if an option file is in use, because it may hold the credentials, or
+        # an init-command that cannot be repeated here.
         if "user" not in self.params or any(key.startswith("read_default") for key in self.params):
             return False
         password = self.params.get("password", self.params.get("passwd", ""))

@@ -62,9 +62,10 @@ class Psycopg2Session(Session):
             self.raw.autocommit = True
         is_pooled = bool(connection.pool)
         if not is_direct(self.raw):
-            # Behind a pooler, the reset could reach another client's session, so skip it and close
-            # the connection. The exception is Django's pool, which would warn about each closed
-            # connection, and so gets this one back unchanged.
+            # Behind a pooler such as PgBouncer, the reset could reach another client's session, so
+            # skip it and return False, which closes the connection. If the connection also belongs
+            # to Django's own pool, return it unchanged instead, because that pool would warn about
+            # each closed connection.
             return is_pooled
         if is_pooled and not has_private(connection, "_configure_connection"):
             return False

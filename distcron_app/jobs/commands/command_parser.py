@@ -66,13 +66,15 @@ def command_error(name: str, args: Sequence[str], *, syntax_only: bool = False) 
     _disable_io(parser)
     checker = _copy_syntax(parser, CommandParser(add_help=False)) if syntax_only else parser
     error = _parse(checker, args)
-    # Report an error of the syntax-only copy only if the command's own parser fails too. It may
-    # accept more than the copy, such as --help alone.
+    # With ``syntax_only``, ``checker`` is a copy of the parser without its custom types and
+    # actions. Report the copy's error only if the command's own parser fails too, because that
+    # parser may accept more, such as --help alone.
     if not error or (syntax_only and not _parse(parser, args)):
         return ""
     arguments = {"command": name, "args": list(args)}
     error = mask(_without_stray_values(error, args), arguments)
-    # Also hide the secrets that are too short for mask().
+    # mask() skips very short secrets, because they match ordinary text. Hide those too if they
+    # appear as a whole word.
     for secret in set(find_secrets(arguments)):
         error = re.sub(rf"(?<![\w-]){re.escape(secret)}(?!\w)", MASK, error)
     problem = Truncator(error).chars(_MAX_MESSAGE_LENGTH)

@@ -116,8 +116,8 @@ def clean_up_connections(outer_transactions: set[str]) -> None:
 def reconnect_if_read_only(error: BaseException) -> None:
     """Give later runs new connections if a job has failed because a server is read-only.
 
-    This covers what the node cannot notice: the failover of another alias, and a job that connected
-    to an outdated address.
+    The server may be a former primary. The node detects a failover only on its own connections, so
+    it misses the failover of another alias, and a job that connected to an outdated address.
     """
     causes = (error, error.__cause__, error.__context__)
     if any(isinstance(each, Error) and is_read_only(each) for each in causes):

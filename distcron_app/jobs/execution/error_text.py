@@ -27,8 +27,9 @@ _RUNNER_MODULES = re.compile(
     r"|asgiref|asyncio|concurrent\.futures)"
     r"(\.|$)"
 )
-# Matches the subpackage in the names of distcron's own modules. Fingerprints leave it out, so that
-# they still match stored fingerprints, which do not include it.
+# Matches the subpackage in the names of distcron's own modules, such as "tasks." in
+# "distcron_app.jobs.tasks.celery_tasks". Stored failure fingerprints do not include that part, so
+# it is removed from new fingerprints to make them match.
 _GROUP = re.compile(
     r"(?<=^distcron_app\.jobs\.)(commands|execution|output|secrets|tasks)\."
     r"|(?<=^distcron_app\.queries\.)(chains|cluster|history|monitoring|scheduling)\."

@@ -58,8 +58,8 @@ def _wrap_submit(submit: Callable[..., Future[Any]]) -> Callable[..., Future[Any
     def submit_with_values(
         pool: ThreadPoolExecutor, function: Callable[..., Any], /, *args: Any, **kwargs: Any
     ) -> Future[Any]:
-        # Pass the values with each task. A module-level executor serves many runs, so its threads
-        # carry the tag of whichever run started them.
+        # Pass the submitting attempt's values with each task. A module-level executor serves many
+        # runs, and its threads would otherwise use the values of whichever run started them.
         bound = functools.partial(_call_with, _current_values(), function)
         return submit(pool, bound, *args, **kwargs)
 
@@ -77,7 +77,8 @@ def _current_values() -> _Values:
 
 
 def _call_with(values: _Values, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
-    # Tag the thread too, because it runs the future's callbacks after the variables are reset.
+    # Store the values on the thread too. The thread runs the future's callbacks after this function
+    # has reset the context variables, and the callbacks need the same values.
     setattr(threading.current_thread(), _THREAD_ATTRIBUTE, values)
     tokens = {variable: variable.set(value) for variable, value in values.items()}
     try:

@@ -89,7 +89,10 @@ def is_loguru_repeat(frame: FrameType) -> bool:
 
 
 def original(record: logging.LogRecord) -> logging.LogRecord:
-    """Restore the caller and the exception of a record that structlog has sent to ``logging``."""
+    """Return the record with its real caller and exception, if structlog sent it to ``logging``.
+
+    A record that has its own exception, or that did not come from structlog, is returned unchanged.
+    """
     if "structlog" in sys.modules and type(record) is not LibraryRecord:
         frame, is_from_structlog = _caller()
         if is_from_structlog and not (record.exc_info and record.exc_info[1]):

@@ -38,8 +38,8 @@ class LoggedErrors:
     """
 
     count = 0
-    # The first logged exception. It is stored only with ``fails_run``, because it keeps the job's
-    # frames alive.
+    # The first logged exception. Keeping it keeps the job's frames alive, so it is stored only if
+    # logged errors fail the run (``fails_run``).
     exception: BaseException | None = None
     _first_text = ""
 
@@ -47,7 +47,7 @@ class LoggedErrors:
         self._output = output
         self.fails_run = fails_run
         # The logging calls (record class, file and line) that are already known to come from the
-        # job.
+        # job. _is_from_job() need not inspect the stack again for these.
         self._calls: set[tuple[type, str, int]] = set()
         # The text and exception classes of each distinct error, by its fingerprint and line number.
         self._distinct: dict[tuple[str, int], tuple[str, tuple[str, ...]]] = {}
@@ -142,7 +142,8 @@ class LoggedErrors:
         if str(record.name).partition(".")[0] in _IGNORED_LOGGERS:
             return False
         if record.process == os.getpid() and record.thread not in (None, threading.get_ident()):
-            # A queue listener is repeating a record that was counted in its own thread.
+            # The record was created in another thread, and a QueueListener is now passing it on.
+            # Ignore it, because it was already counted in the thread that logged it.
             return False
         call = type(record), record.pathname, record.lineno
         may_be_repeat = self.fails_run and not isinstance(record, log_libraries.LibraryRecord)

@@ -258,8 +258,8 @@ def _execute(
 def log_failure(
     fields: OutcomeFields, exception: BaseException, assignment: Assignment, context: JobContext
 ) -> None:
-    # Log inside an empty buffer, so that the record is masked like the job's own records but is not
-    # added to its output.
+    # Log inside a capture buffer of size 0. The buffer masks the run's secrets in the record, as it
+    # does for the job's own records, but adds nothing to the run's output.
     mask = assignment.masker()
     with captured(0, mask) as buffer, use_context(context):
         # Bypass the buffer if there are no secrets to mask, which saves formatting the traceback a
@@ -432,8 +432,9 @@ def _call(call: Callable[[], Any], assignment: Assignment, context: JobContext) 
         }
     except BaseException as error:  # noqa: BLE001 - whatever a job raises ends this run only
         if not context.cancel_reason and stop_signal.ended_program(error):
-            # Wait briefly to learn whether the same SIGTERM is stopping the node. The wait cannot
-            # be in error_fields(), which must not block a shared event loop.
+            # The job's program died of SIGTERM, which the platform may have sent to all of the
+            # node's processes. Wait briefly to learn whether the node is stopping too. The wait
+            # cannot be in error_fields(), which must not block a shared event loop.
             stop_signal.has_reached_node(within_seconds=stop_signal.SPREAD_SECONDS)
         fields = error_fields(error, assignment, context)
         in_thread = threading.current_thread() is not threading.main_thread()

@@ -152,8 +152,9 @@ class captured(contextlib.AbstractContextManager[OutputBuffer]):
             self._outer_target = _descriptors.target
             if self._outer_target is not None:
                 _descriptors.drain()  # pending output belongs to the enclosing block
-            # If this buffer keeps nothing, leave the descriptors with the enclosing one. Output
-            # that the job's threads are still writing would otherwise be lost.
+            # Send the output of descriptors 1 and 2 to this buffer, unless it keeps nothing (its
+            # limit is 0) and an enclosing block is capturing them. Output that the job's threads
+            # are still writing would otherwise be lost.
             if self._buffer.limit_bytes or self._outer_target is None:
                 _descriptors.target = self._buffer.write
         return self._buffer
@@ -292,8 +293,8 @@ def _append(buffer: OutputBuffer, text: str) -> None:
     buffer.write(text)
 
 
-# Cut at line ends if possible. Half a line could show half a secret, which masking by value would
-# not find.
+# These two functions move the edges of truncated output to a line break if possible. A cut inside a
+# line could leave half a secret, which masking would miss because it searches for the whole value.
 def _up_to_line_end(text: str) -> str:
     end = text.rfind("\n", max(0, len(text) - _MAX_LINE_LENGTH))
     return text if end < 0 else text[: end + 1]
@@ -437,8 +438,9 @@ def report_error(record: logging.LogRecord) -> None:
 
 
 def _report_error(record: logging.LogRecord, line: str) -> None:
-    # Do not fall back to the process's buffer, which also receives the records of threads that the
-    # job did not start.
+    # Count the error only if this thread belongs to a run. Unlike _active_buffer(), do not fall
+    # back to ``_process_buffer``, which also receives the records of threads that the job did not
+    # start.
     buffer = _active.get()
     if buffer is not None and not _is_forked and (on_error := buffer.on_error):
         on_error(record, line)
@@ -458,8 +460,9 @@ def _stored_once(
         with descriptors.copied_to(printed):
             yield
     finally:
-        # Ignore exact copies of the line in the printed text. They are separate records, from a
-        # process that the job has forked.
+        # Store the line unless a handler has printed its message. Exact copies of the line in the
+        # printed text do not count: they are separate records, from a process that the job has
+        # forked.
         if not message or message not in printed.getvalue().replace(line, ""):
             buffer.write(line)
 

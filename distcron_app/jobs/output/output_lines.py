@@ -104,8 +104,9 @@ class _NumberedLines:
         cut = TRUNCATION_MARKER.search(text)
         self._cut_at = text.count("\n", 0, cut.start()) if cut else len(lines)
         self._tail_start = int(cut["line"]) if cut else 0
-        # Number the marker no lower than ``since``, so that a client that polls from within the
-        # truncated part still receives it.
+        # Choose a line number for the marker that replaces the truncated lines. If a client polls
+        # from a line (``since``) that has been truncated, use that number, so that the client still
+        # receives the marker.
         first = min(self._cut_at + 1, self._tail_start)
         self._cut_number = max(first, since) if since < self._tail_start else first
 

@@ -195,8 +195,8 @@ def _matches(pattern: re.Pattern[str], text: str) -> Iterator[SecretSpan]:
 def _requoted(message: str, value: Any, shown: Any, *, is_part: bool = False) -> str:
     if value == shown:
         return message
-    # Do not replace a number that is part of a larger value: it would also match an item's position
-    # in the message.
+    # Replace the quoted value in the message with its masked form. Skip a number that is inside a
+    # list or object, because the same digits could be an item's position in the message.
     if not is_part or isinstance(value, str | list | dict):
         message = message.replace(short_repr(value), short_repr(shown))
     keys = range(len(value)) if isinstance(value, list) else value

@@ -55,8 +55,9 @@ def restore_secrets(
     restored = unmasked(typed, stored)
     if json_problem(restored):
         return restored
-    # Also restore from the masked form of the stored arguments. That gives the same arguments
-    # without the secrets, which is all that the user is allowed to see.
+    # Build ``public``, the submitted arguments with the stored secrets still masked. It contains
+    # only what the user is allowed to see. An argument that differs between ``restored`` and
+    # ``public`` has received a secret, and must be checked.
     public = unmasked(typed, masked_arguments(stored, declared_before))
     types = {parameter.name: parameter.type for parameter in parameters}
     for name in restored:

@@ -57,6 +57,7 @@ class LoopAttempt:
             else:
                 fields = await self._run_with_shared_threads()
         if finished_threads.have_connections():
+            # Close the connections left by threads that jobs have started, outside the event loop.
             # Use the middleware pool because it has no size limit, so this run does not wait for
             # the calls of other runs.
             released = threads.middleware.submit(finished_threads.release_connections)
@@ -87,7 +88,9 @@ class LoopAttempt:
 
         def run_job() -> OutcomeFields:
             if session.is_in_use:
-                # The job may depend on the middleware's session, so its calls use this thread.
+                # The middleware has left state in this thread's database session, and the job may
+                # depend on it. Keep the session, and run the job's synchronous calls in this
+                # thread.
                 return async_to_sync(self._run)()
             stage.close()
             fields = async_to_sync(self._run_with_shared_threads)()

@@ -89,7 +89,11 @@ class JobScope:
 
     @types.coroutine
     def _drive(self, coroutine: Coroutine[Any, Any, T]) -> Generator[Any, None, T]:
-        """Act like ``await``, but once interrupted, throw RunStopped instead of CancelledError."""
+        """Await the job's coroutine, forwarding each exception that asyncio throws into it.
+
+        This acts like ``await``, except that after ``interrupt()`` the job gets RunStopped instead
+        of CancelledError, which it has already ignored.
+        """
         self._main = asyncio.current_task()
         error: BaseException | None = None
         try:

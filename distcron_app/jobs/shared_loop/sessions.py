@@ -44,8 +44,8 @@ class SessionWatcher:
     def is_in_use(self) -> bool:
         """Whether the thread must keep its database session.
 
-        That is so if it has changed session state, a transaction, or a cursor as in
-        ``aiterator()``.
+        That is so if the thread has changed the session's state, is in a transaction, or still has
+        a cursor, as ``aiterator()`` does.
         """
         if self._changed_aliases or self._cursors:
             return True

@@ -59,8 +59,9 @@ def _reserved_headers(app: Any, names: set[str]) -> set[str]:
     # Reserve the names of methods too, because a header hides the request's attribute of the same
     # name.
     others = names.difference(protocol, dir(task.Context), getattr(task, "X_DEATH_HEADERS", ()))
-    # Find the remaining reserved names, such as kombu's "compression", by building a request: it
-    # keeps only the custom ones in ``headers``.
+    # Find the remaining reserved names, such as kombu's "compression", by building a Celery request
+    # from the other names. The request keeps only custom names in its ``headers``, so any name that
+    # is missing there is reserved.
     return names.difference(task.Context(dict.fromkeys(others)).headers or ())
 
 
@@ -68,9 +69,10 @@ def _is_carried(app: Any, name: str, value: object) -> bool:
     from amqp.serialization import dumps  # type: ignore[import-untyped]
     from kombu.utils import json
 
-    # Most transports decode the headers as JSON with "__type__" markers, and a value that fails to
-    # decode would stop the worker. Refuse that name, because with task protocol 1 it would make all
-    # the headers look like one marked value. Try decoding other values here.
+    # Most transports decode the headers as JSON in which a "__type__" key marks an encoded value,
+    # and a value that fails to decode would stop the worker. Refuse a header named "__type__",
+    # because with task protocol 1 it would make all the headers look like one encoded value. For
+    # any other header, check that its value can be decoded.
     if name == "__type__":
         return False
     try:

@@ -180,8 +180,9 @@ def _follow(
         task_id, tracked = publication.ids[-1], False
     is_duplicate = not publication.ids and task_id != publication.proposed_id
     if is_duplicate and tracked and _is_revoked(app, task, task_id):
-        # Fail the run, so that the problem is noticed. celery-singleton keeps the lock of a revoked
-        # task, so no later run would send the task either.
+        # The task's class sent nothing and returned an earlier task, which was revoked or has
+        # expired. Fail the run, so that the problem is noticed: celery-singleton keeps the lock of
+        # a revoked task, so no later run would send the task either.
         message = _(
             "Nothing was sent: %(task)s returned the revoked or expired task %(task_id)s. "
             "Release the lock that its class holds."
@@ -212,8 +213,9 @@ gettext_noop("countdown, time_limit, soft_time_limit or ignore_result.")
 
 
 def _task_id(ctx: JobContext) -> str:
-    # A retry needs a new id, because the backend still holds the failure under the old one. A
-    # recovery keeps the id of the interrupted attempt.
+    # Derive the Celery task id from the attempt's number. A retry needs a new id, because the
+    # result backend still holds the failure under the old one. An attempt that recovers an
+    # interrupted one reuses that attempt's id.
     attempt = ctx.recovered_from.number if ctx.recovered_from else ctx.attempt
     name = f"distcron:{get_config().namespace}:{ctx.idempotency_key}:{ctx.run_id}:{attempt}"
     return str(uuid.uuid5(uuid.NAMESPACE_URL, name))

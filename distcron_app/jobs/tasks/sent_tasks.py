@@ -32,10 +32,11 @@ class SentTask:
     # True if the task's class sent nothing and returned an existing task, which this run must not
     # revoke.
     is_duplicate: bool = False
-    # The message expires at the run's timeout, rather than at a time that the user chose.
+    # True if the message expires at the run's timeout, rather than at a time that the user chose.
     expires_at_timeout: bool = False
-    # When the backend stored an outcome for an earlier use of this task ID, if it still had one. An
-    # outcome with this time is ignored.
+    # A task ID can be reused, so the result backend may still hold the outcome of an earlier task
+    # with this ID. This is the time of that outcome, or "" if there was none. An outcome with this
+    # time is ignored.
     stale_outcome_at: str = ""
     # The W3C trace context in which the task was sent. Its outcome is recorded in the same trace.
     traceparent: str = dataclasses.field(default_factory=current_traceparent.get)

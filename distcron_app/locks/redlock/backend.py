@@ -292,7 +292,11 @@ class RedlockBackend(LockBackend):
 
 
 def _renewal_ballot(voter: Voter, ballot: Ballot) -> Ballot:
-    """Discard a restarted instance's refusal: its missing key does not prove a lost lease."""
+    """Replace the ballot of a recently restarted instance with an error if it refused a renewal.
+
+    The instance may have lost the key in the restart, so its refusal does not prove that the lease
+    is lost.
+    """
     if isinstance(ballot, list) and 0 in ballot and not voter.may_vote:
         return voter.kept_out(may_hold=True)
     return ballot

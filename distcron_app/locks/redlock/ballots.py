@@ -54,7 +54,11 @@ def refused(owners: Sequence[Owner], ballot: Ballot) -> set[Owner]:
 
 
 def without_votes_for(barred: set[Owner], owners: Sequence[Owner], ballot: Ballot) -> Ballot:
-    """Turn the votes on the owners in ``barred`` into abstentions; see ``Voter.barred()``."""
+    """Turn one instance's votes on the owners in ``barred`` into abstentions.
+
+    An earlier release of those tokens may still reach the instance and delete the lock that it has
+    just granted; see ``Voter.barred()``.
+    """
     if not barred or isinstance(ballot, Exception):
         return ballot
     return [None if owner in barred else vote for owner, vote in zip(owners, ballot, strict=True)]

@@ -138,15 +138,17 @@ class InstanceChannel:
         try:
             results = [self._read_result() for _ in self._in_flight[0].calls]
         except redis.TimeoutError:
-            # The server may still execute the request when it recovers. Before giving up the
-            # connection, write the queued requests behind it, since one may be its release.
+            # The instance has timed out, but may still execute the request when it recovers. If
+            # that request acquires a lock, one of the queued requests may release it. Write them to
+            # the same connection before giving it up, so that they are executed after it.
             self._collect()
             self._send()
             raise
         errors = [result for result in results if isinstance(result, Exception)]
         if any(map(suggests_failover, errors)):
-            # Raise the error so that the channel reconnects, since the address may lead to another
-            # server by now.
+            # The error suggests a failover, for example because the server is now a replica. Raise
+            # it so that the channel reconnects, since the address may lead to the new primary by
+            # now.
             raise errors[0]
         self._in_flight.popleft().on_reply(errors[0] if errors else results)
 

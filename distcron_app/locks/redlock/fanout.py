@@ -28,8 +28,8 @@ class Wait(enum.Enum):
     """The wait policy for instances that have not replied yet."""
 
     TIMEOUT = enum.auto()
-    # Wait for as long again as the quorum took to reply, but not for instances that were already
-    # too slow before (``is_lagging``).
+    # A quorum has replied. Give the remaining instances as much time again as the quorum took, but
+    # do not wait for those that were already too slow before (``is_lagging``).
     GRACE = enum.auto()
     NONE = enum.auto()
 

@@ -54,9 +54,9 @@ class InstanceGroup:
         ]
         policy = None
         if quorum:
-            # End the wait only on the replies of instances with no pending release of these tokens,
-            # if enough of them exist for a quorum. The votes of the other instances may become
-            # abstentions.
+            # Choose the instances whose replies can end the wait. If an instance has an unconfirmed
+            # release of one of these tokens (``barred``), its vote on that token becomes an
+            # abstention. Leave such instances out, provided that enough others remain for a quorum.
             deciding = [index for index, tokens in enumerate(barred) if not tokens]
             indexes = deciding if len(deciding) >= quorum else range(len(barred))
             policy = functools.partial(self._wait, indexes, quorum, len(calls), is_vote)
@@ -130,7 +130,8 @@ def _to_ballot(voter: Voter, reply: Reply | None, call_count: int, is_vote: bool
     if isinstance(reply, Exception):
         return NotVoting.from_error(reply) or reply
     if is_vote and not voter.may_vote:
-        # The instance executed the request, but had restarted. That was detected only when this
-        # request reconnected.
+        # The instance has restarted recently, which was detected only when the channel reconnected
+        # to send this request. Discard its vote. It has executed the request, so it may hold keys
+        # that have to be released.
         return voter.kept_out(may_hold=True)
     return list(itertools.chain.from_iterable(reply[-call_count:]))

@@ -90,9 +90,9 @@ class Voter:
     def take_abandoned(self, in_use: Iterable[Owner]) -> list[Owner]:
         """Return the tokens to release now. They are remembered until ``confirm_released()``.
 
-        A lagging instance gets only those that are also in ``in_use``, the tokens of the current
-        request, so that its growing backlog does not slow down every call. The release of these
-        cannot wait, because a later one would delete a lock that this request wins.
+        If the instance is slow (``is_lagging``), return only those that the current request also
+        uses (``in_use``), so that its growing backlog does not slow down every call. Those must be
+        released now, because a later release would delete a lock that this request wins.
         """
         if not self._abandoned:
             return []

@@ -82,9 +82,10 @@ class AuditEntry(PrimaryModel):
         return f"{self.actor}: {self.get_verb_display()} {self.object_label}"
 
     def save(self, *args: Any, **options: Any) -> None:
-        """Save the entry. Raise PermissionDenied if its user has a tenant's permissions.
+        """Save the entry, or raise PermissionDenied for the user of a tenant.
 
-        The error also rolls back the change that the entry describes.
+        With django-tenants, a tenant that has its own users or groups must not change the shared
+        scheduler. The error also rolls back the change that the entry describes.
         """
         if self.user_id is not None:
             refuse_tenant_user()

@@ -89,8 +89,9 @@ def unresolved_misses(run_model: Any) -> Any:
         schedule__state="exhausted", finished_at__gte=DatabaseNow(-_FINISHED_PERIOD)
     )
     is_current = Q(schedule__state_at=None) | Q(schedule__state_at__lt=F("finished_at"))
-    # Runs that were caught up together with the miss have higher ids but do not resolve it. Count
-    # only runs that were scheduled after the miss was recorded, or have no scheduled time.
+    # Nodes record the miss together with the missed runs that they do catch up. Those have higher
+    # ids, but must not resolve the miss. Count only runs that were scheduled after the miss was
+    # recorded, or have no scheduled time.
     is_later = Q(scheduled_at=None) | Q(scheduled_at__gt=OuterRef("finished_at"))
     later = latest_outcome(run_model, OuterRef("schedule"), Q(pk__gt=OuterRef("pk")), is_later)
     # Read the ids in a separate query. In a join, PostgreSQL may scan all misfires once for each

@@ -81,8 +81,9 @@ class _Plain(models.Field):
 
 class _AnyId(type):
     def __instancecheck__(cls, field: object) -> bool:
-        # Count every BigAutoField as a KeptId. Without this, Django would reject
-        # ``Coalesce("parent", "schedule")`` for having mixed types.
+        # Make isinstance(field, KeptId) true for every BigAutoField. Django would otherwise reject
+        # an expression that combines the two, such as ``Coalesce("parent", "schedule")``, for
+        # having mixed types.
         return isinstance(field, models.BigAutoField)
 
 
@@ -143,8 +144,9 @@ else:
             return f"{_ID_PREFIX if is_natural else ''}{obj.pk}"
 
         def to_python(self, value: Any) -> Any:
-            # Accept the prefix whoever the caller is, not only in a deserializer, because Django
-            # also writes and reads many-to-many links through this field.
+            # Convert an id that was dumped with ``_ID_PREFIX`` to a FormerId. Do so for any caller,
+            # not only a deserializer, because Django also writes and reads many-to-many links
+            # through this field.
             if isinstance(value, str) and re.fullmatch(rf"{_ID_PREFIX}[0-9]{{1,19}}", value):
                 return FormerId(value.removeprefix(_ID_PREFIX))
             return super().to_python(value)

@@ -83,9 +83,10 @@ class _Load:
         same = rows.filter(key=loaded.key).first()
         other = rows.filter(pk=loaded.pk).first() if loaded.pk is not None else None
         if loaded.pk is not None and (same is None or same != other):
-            # In a dump with plain ids, the project's rows may be loaded before the schedules. Their
-            # foreign keys then refer to the schedule in the dump, so they do not count as a use of
-            # the stored schedule with that id.
+            # Find the stored schedules that conflict with the loaded one by key or id, and that no
+            # row refers to. In a dump with plain ids, the project's rows may be loaded before the
+            # schedules. Their foreign keys then mean the schedule in the dump, so the project's
+            # rows are considered only if the dump has natural keys.
             unused = [row for row in (same, other) if row and _is_unused(row, is_natural)]
             is_taken = {same, other} - {None, *unused}
             if is_natural and (is_taken or self._has_foreign_history(loaded)):
@@ -105,9 +106,11 @@ class _Load:
         self.settled.add(loaded.pk)
 
     def protect_history(self, run: Run) -> None:
-        """Keep a synced schedule from inheriting the loaded runs of a deleted schedule.
+        """Keep a schedule that is defined in code from inheriting a deleted schedule's runs.
 
-        If a schedule that is not in the dump has the deleted schedule's id, it gets a new id.
+        A dump can have the runs of a deleted schedule whose id now belongs to a schedule that
+        ``migrate`` has created. If that schedule is not in the dump, has another job and has no
+        runs, it gets a new id.
         """
         if Schedule in self.kinds and run.schedule_id not in self.settled:
             self.settled.add(run.schedule_id)
@@ -146,8 +149,9 @@ class _Load:
         self._rows(Schedule).filter(pk=schedule.pk).update(id=pk)
 
     def _move_audit_entries(self, schedule: Any, pk: int) -> None:
-        # Match the label and the time as well as the id. The dump's audit entries are loaded first,
-        # and those with this id are about another schedule.
+        # Move only the stored schedule's own audit entries, by matching the label and the time as
+        # well as the id. The dump's audit entries have been loaded already, and those with this id
+        # are about another schedule.
         self._rows(AuditEntry).filter(
             object_type="schedule",
             object_id=str(schedule.pk),

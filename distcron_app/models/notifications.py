@@ -42,7 +42,8 @@ class NotificationQuerySet(PrimaryQuerySet["Notification"]):
             Exists(deleted.filter(differs)), ~Exists(stored)
         )
         is_own = unless_label(is_own_alert(environment), Notification, environment)
-        # A negative id is a schedule in this environment's code that is not synced.
+        # A negative schedule id stands for a schedule that is defined in this environment's code
+        # but is not in the database yet. Its notifications belong here too.
         return self.filter(
             ~is_exception if is_default else is_exception | Q(schedule__lt=0), is_own
         )
@@ -138,8 +139,9 @@ class Notification(PrimaryModel):
         verbose_name=_("schedule"),
     )
     event = models.CharField(_("event"), max_length=10, choices=Event.pairs)
-    # Set for an incident. Its alert is stored with the event "late" and its resolution with
-    # "recovered": nodes of the first release cannot send a row with an unknown event.
+    # For a notification about a stalled schedule, the kind of problem: invalid, overdue or blocked.
+    # The alert is stored with the event "late" and its resolution with "recovered", because nodes
+    # of the first release cannot send a row with an unknown event.
     problem = models.CharField(
         max_length=10, choices=Incident.Problem.pairs, blank=True, default="", db_default=""
     )
@@ -150,8 +152,9 @@ class Notification(PrimaryModel):
     environment = models.CharField(max_length=STAMP_LENGTH, blank=True, default="", db_default="")
     # A snapshot of the details, because the run may be pruned and the schedule deleted.
     facts = models.JSONField(_("details"), default=dict)
-    # Events of one kind with the same job and cause count as one outage. These two fields are kept
-    # out of ``facts``, which webhooks receive. They are empty in rows written by older nodes.
+    # The job and the cause of the event. Events of one kind that agree in both count as one outage.
+    # They are separate columns because webhooks receive everything in ``facts``. Both are empty in
+    # rows written by older nodes.
     job_label = models.CharField(max_length=300, blank=True, default="", db_default="")
     cause = models.CharField(max_length=100, blank=True, default="", db_default="")
     # When a failure was resolved. It is None as long as no run has succeeded since the failure.
@@ -229,7 +232,7 @@ class NotificationLookQuerySet(PrimaryQuerySet["NotificationLook"]):
         return self.filter(_is_own_cursor(environment or current_environment()))
 
     def scanning(self) -> NotificationLookQuerySet:
-        """Exclude the cursors of environments in which alerts are off."""
+        """Exclude the cursors that are turned off, because their environment has no recipients."""
         return self.filter(until__gt=NotificationLook.OFF)
 
     def unscanned_since(self) -> datetime | None:

@@ -369,7 +369,8 @@ class Policies(PrimaryModel):
         return {name: [problem] for name, problem in problems.items() if problem}
 
 
-# The form, the CLI, the HTTP API, documents, the sync and the audit log all read this list.
+# The names of the policy fields. The form, the CLI, the HTTP API, documents, the sync and the audit
+# log all read this list.
 POLICY_FIELDS = tuple(field.name for field in Policies._meta.fields)
 
 

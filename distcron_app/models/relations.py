@@ -37,7 +37,9 @@ _EFFECTS: dict[object, _Effect] = {
         RESTRICT="restrict",
         SET_NULL="update",
         SET_DEFAULT="update",
-        DO_NOTHING="protect",  # _keys_to() yields only those that the database enforces
+        # A DO_NOTHING key protects a row if its database constraint would refuse the deletion.
+        # _keys_to() leaves out the other DO_NOTHING keys.
+        DO_NOTHING="protect",
         DB_CASCADE="delete",
         DB_SET_NULL="update",
         DB_SET_DEFAULT="update",

@@ -153,7 +153,8 @@ def initial_start(schedule: Schedule, now: datetime) -> datetime:
     that time, so that the one-off still runs.
     """
     due = _past_one_off(schedule, now)
-    # Allow a tolerance, because a caller's "now" is always a little older than the database's.
+    # A one-off that was created for "now" is already slightly in the past by the database's clock.
+    # Allow a tolerance, so that it still runs.
     tolerance = max(
         timetable.SHORTEST_CATCHUP, timedelta(seconds=schedule.misfire_grace_seconds or 0)
     )
@@ -212,7 +213,8 @@ def _undecided(schedule: Schedule, now: datetime, history: History) -> timetable
         return occurrences(schedule, schedule.planning_start(now, history), now)
     if first > now:
         return None
-    # Count the stored next_run_at itself, even if the calendar that produced it has just changed.
+    # The span starts with the stored next_run_at, which is due even if a holiday calendar that has
+    # just changed would no longer produce it. Only the later times are computed.
     rest = occurrences(schedule, first, now)
     return timetable.Span(
         first=first, last=rest.last if rest else first, count=rest.count + 1 if rest else 1

@@ -167,7 +167,8 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
     def missed(self) -> RunQuerySet:
         """Return the misfires that were too old to catch up, and that no other run replaced.
 
-        Only the default catch-up window counts, not a skip that the user's policies asked for.
+        These are runs that fell outside the default catch-up window. A run that was skipped because
+        the user's policies asked for it is not included.
         """
         # The exclude() looks redundant, but SQLite uses the partial index of reasons only if the
         # query repeats its condition.
@@ -219,7 +220,8 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
     def in_queue_order(self) -> RunQuerySet:
         """Order runs for claiming: due runs first, by highest priority and then by age."""
         is_due = models.Q(due_at__lte=DatabaseNow())
-        # Runs that are not due yet must not fill the batch, whatever their priority.
+        # Rank the runs that are not due yet last, whatever their priority. They would otherwise
+        # push due runs out of the batch that a node reads.
         rank = models.Case(models.When(is_due, then=-models.F("priority")), default=_LAST_RANK)
         return self.order_by(rank, "due_at", "id")
 
@@ -251,9 +253,10 @@ class RunQuerySet(PrimaryQuerySet["Run"]):
     def startable(self) -> RunQuerySet:
         """Exclude queued runs that wait for others of their schedule or concurrency key.
 
-        Without this filter, they would fill every batch ahead of the run they wait for: a run
-        between attempts keeps its place but is due later than those behind it. A run delayed by
-        start jitter is included, because its overlap policy is applied when it becomes due.
+        A run that waits for a retry still counts towards the overlap limit, but may be due later
+        than the runs that it blocks. Without this filter, the blocked runs would fill every batch
+        that a node reads, and the retry would never be claimed. A run delayed by start jitter is
+        included, because its overlap policy is applied when it becomes due.
         """
         limit = models.Case(
             models.When(schedule__max_active__isnull=False, then="schedule__max_active"),
@@ -319,9 +322,9 @@ def next_backfill_runs(environment: Environment | None = None) -> models.QuerySe
 def takes_turns(trigger: str, ended_attempts: int, recoveries: int) -> bool:
     """Return whether a run waits for its schedule's other runs due at the same time.
 
-    Scheduled and backfill runs do, which keeps a catch-up in order, but their retries do not. A
-    recovery after a crash is not a retry, so a recovered run needs the same lock as the attempt
-    that it replaces.
+    Scheduled and backfill runs do, which keeps a catch-up in order, but their retries do not. An
+    attempt is a retry if more attempts have ended than were recovered after a crash. A recovery
+    therefore waits, and needs the same lock, just like the attempt that it replaces.
     """
     return trigger in ("timetable", "backfill") and ended_attempts <= recoveries
 
@@ -349,8 +352,9 @@ def _executing_in_schedule() -> RunQuerySet:
     """Return the claimed and running runs of the outer row's schedule."""
     runs = Run.objects.filter(state__in=Run.ACTIVE_STATES, schedule=models.OuterRef("schedule"))
     if connections[runs.db].vendor == "sqlite":
-        # Repeat the condition of the index of open runs. Only SQLite cannot infer that this index
-        # contains all active runs.
+        # On SQLite, also filter by the condition of the partial index of open runs, so that the
+        # index is used. Unlike the other databases, SQLite cannot infer that it contains all active
+        # runs.
         runs = runs.filter(IndexCondition(models.F("state"), Run.OPEN_STATES))
     return runs.order_by()
 

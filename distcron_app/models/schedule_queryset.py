@@ -158,9 +158,9 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
         The version is not incremented, so open forms do not become stale.
         """
         return self._write(
-            # Remember the due time, so that it is planned again once the schedule is fixed. This
-            # must come before next_run_at is cleared, because in MySQL an assignment sees the
-            # earlier ones.
+            # Set planned_from to just before the next run, so that this run is planned again once
+            # the schedule is fixed. This must come before next_run_at is cleared, because in MySQL
+            # an assignment sees the results of the earlier ones.
             planned_from=Coalesce(
                 F("next_run_at") - TICK, "planned_from", output_field=InstantField()
             ),

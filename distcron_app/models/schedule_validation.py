@@ -153,7 +153,8 @@ def _command_error(schedule: Schedule) -> str:
 def _delivery_errors(schedule: Schedule) -> dict[str, list[Any]]:
     problem = ""
     if schedule.delivery == schedule.Delivery.TRANSACTIONAL:
-        # An unavailable database does not make the schedule invalid; its runs report that.
+        # The check may query the database. If that fails, treat the schedule as valid, and leave it
+        # to its runs to report the problem.
         with contextlib.suppress(Error):
             problem = atomicity_problem()
     message = _(

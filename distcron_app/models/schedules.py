@@ -537,7 +537,7 @@ class Schedule(Policies):
 
     @property
     def waits_for_code(self) -> bool:
-        """Return whether the schedule left the code, and its state has not changed since.
+        """Return whether the schedule's state is unchanged since it was removed from the code.
 
         Such a schedule stays paused, even if its pause had an end time.
         """
@@ -546,7 +546,7 @@ class Schedule(Policies):
 
     @annotatable
     def is_removed(self) -> bool:
-        """Return whether the schedule has been paused ever since it left the code."""
+        """Return whether the schedule has been paused ever since it was removed from the code."""
         return self.state == self.State.PAUSED and self.waits_for_code
 
     @annotatable
@@ -644,8 +644,9 @@ class Schedule(Policies):
         ``history`` of a batch to share one query among its schedules.
         """
         is_one_off = self.kind == self.Kind.ONCE
-        # Rows from loaddata or raw SQL have no planned_from. Plan them from now, or a one-off from
-        # shortly before its creation.
+        # Rows from loaddata or raw SQL may have no planned_from. Plan such a schedule from now.
+        # Plan a one-off from shortly before it was created, so that it still runs if its time has
+        # passed since.
         unknown = self.created_at - time_rules.SHORTEST_CATCHUP if is_one_off else now
         start: datetime = self.planned_from or unknown
         if self.pk is None:

@@ -50,8 +50,9 @@ class UserKey(_ForeignKey):
     forward_related_accessor_class = _UserDescriptor
 
     def __init__(self, to: str, on_delete: Callable[..., None], **options: Any) -> None:
-        # Wrap the handler only if the project has tenants. Django can delete without a SELECT only
-        # if it recognizes the handler.
+        # Wrap ``on_delete`` so that it ignores the deletion of a tenant's user, but only if the
+        # project has tenants. Django does not recognize a wrapped handler, and so could no longer
+        # handle the deletion without a SELECT.
         super().__init__(to, _unless_tenant(on_delete) if uses_tenants() else on_delete, **options)
 
     def deconstruct(self) -> Any:

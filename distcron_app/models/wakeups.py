@@ -49,8 +49,9 @@ class _DelayLog:
 
     def check(self) -> None:
         now = Clock().monotonic()
-        # Skip the query in tests, which may count queries. Only a test captures queries, or runs
-        # this commit hook inside a transaction.
+        # Check at most every ``_CHECK_SECONDS``, and never in tests, which may count queries. A
+        # test is recognized by query capturing (force_debug_cursor), or by this commit hook running
+        # inside a transaction.
         if now < self._check_at or connection.in_atomic_block or connection.force_debug_cursor:
             return
         self._check_at = now + _CHECK_SECONDS
@@ -78,7 +79,8 @@ def wake_host_on_commit(using: str | None = None) -> None:
     if connections[using or db_alias()].get_autocommit():
         _wake_host()
         return
-    # Under manual transaction management, Django accepts the hook only in an atomic block.
+    # Autocommit is off, so wait for the commit. Under manual transaction management, Django accepts
+    # on_commit() only inside an atomic block.
     with atomic(using=using, savepoint=False, writes=False):
         on_commit(_wake_host, using)
 
@@ -104,7 +106,9 @@ def read_delay() -> datetime | None:
     try:
         return delayed_until(list(Node.objects.leased().scheduling().only("wakes_at")))
     except Error:
-        return None  # The change has committed, so its caller must not fail.
+        # Ignore the error. The change has already committed, so the code that made it must not fail
+        # because this warning cannot be prepared.
+        return None
 
 
 def delayed_until(nodes: Sequence[Node]) -> datetime | None:

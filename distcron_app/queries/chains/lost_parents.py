@@ -42,8 +42,9 @@ class LostParent(NamedTuple):
 
 def without_parent(schedules: ScheduleQuerySet) -> ScheduleQuerySet:
     """Return the active manual schedules that have lost their last parent."""
-    # A parent counts as present unless it is inactive and its state has not changed since it was
-    # removed from the code. This is ``waits_for_code`` in SQL.
+    # A parent that was removed from the code keeps its row. It counts as gone if it is inactive and
+    # its state has not changed since that removal; see ``Schedule.waits_for_code``. Any other
+    # parent counts as present.
     is_present = (
         Q(schedule__left_code_at=None)
         | Q(schedule__state=Schedule.State.ACTIVE)

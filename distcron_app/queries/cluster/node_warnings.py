@@ -52,8 +52,9 @@ def _mixed_versions(members: Membership) -> Iterator[Finding]:
     if not text:
         return
     if len({node.version for node in members.live if not node.retired_at}) <= 1:
-        # Only Celery workers, or the two 0.1.0 releases, differ. Report OK, as earlier releases
-        # did, because a warning would change the exit code of doctor --strict.
+        # The schedulers all report the same version, so the difference is only among Celery
+        # workers, or between the two releases that both report 0.1.0. Report OK, as earlier
+        # releases did, because a warning would change the exit code of doctor --strict.
         yield Finding(code=VERSIONS, level=OK, text=text)
     else:
         yield Finding(

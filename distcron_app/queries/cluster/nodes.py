@@ -31,7 +31,8 @@ from distcron_app.models.wakeups import delayed_until
 from distcron_app.queries.history.run_search import PAGE_SIZE
 
 _MAX_DEPLOYMENTS = 500
-# The time that a woken node is given to load its project.
+# How long a sleeping node may take to wake and load its project. A run that has been due for longer
+# than this is assumed to have failed to wake it.
 _WAKING_TIME = timedelta(seconds=15)
 # A rolling update starts a new container within this time of stopping the old one.
 _HANDOVER_TIME = timedelta(minutes=2)
@@ -281,9 +282,9 @@ def cleanly_replaced(members: Membership) -> list[Node]:
     so a node also counts if it began to serve the same queues at about the time of the stop.
     """
     nodes = (*members.live, *members.gone)
-    # Use only the first start under each name to decide whether a node took over from another host.
-    # If later starts counted, the restart of one host would hide another host that has not come
-    # back.
+    # A node with a new name counts as the successor of a stopped node if it started at about the
+    # time of the stop. Use only the first start under each name for that test. Otherwise, one host
+    # that merely restarts would hide another host that has not come back.
     newest_first = sorted(nodes, key=lambda node: node.started_at, reverse=True)
     first_of_name = {node.name: node for node in newest_first}
 

@@ -46,8 +46,8 @@ class OldCode:
                 "file. If the nodes have the older release, run:"
             )
         if self.release:
-            # Word the advice for either case. Release names have no order, so this process may be
-            # the outdated one.
+            # Release names have no order, so it is unknown whether the nodes or this process have
+            # the older release. The advice has to fit both cases.
             return _("Finish the deploy, and restart every service that has the older release.")
         if self.restarts_hot:
             return _("To load the new code, run:")
@@ -100,7 +100,11 @@ def _lacks_jobs(node: Node) -> bool:
 
 
 def _has_new_code(node: Node) -> bool:
-    """Return whether the node loads code for each run, on a host that the deploy has reached."""
+    """Return whether the node runs the deployed code without a restart.
+
+    That is so if it loads the code for each run, as under --fresh, and its host has the new code:
+    either the node has noticed a change, or this process is on the same host.
+    """
     return node.follows_code and bool(node.code_changed_at or node.host == socket.gethostname())
 
 

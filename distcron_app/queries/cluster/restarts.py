@@ -46,7 +46,8 @@ def left_behind(restarts: Sequence[RestartProgress]) -> list[RestartProgress]:
         if each.outcome == "replaced"
         and new not in moved
         and not is_foreign(new)
-        # A node that already had the new directory is not behind those that catch up with it.
+        # Report the node only if another node has moved to a different directory than this one
+        # uses. A node that was already in the new directory had no reason to move.
         and any(other.directory != new.directory for other in moved)
     ]
 
@@ -78,11 +79,11 @@ def _update(restart: RestartProgress, error: str | None, alive: list[Node], now:
 
 
 def _other_release(old: Node, new: Node, alive: list[Node]) -> str:
-    """Return an error if the node's command line is pinned to an old release directory, or "".
+    """Return an error if a hot restart has loaded an old release directory again, or "".
 
-    The parent process cannot detect this when it finds no symbolic link. The sign is a node on this
-    host that has stayed in its directory, while the caller runs from a sibling directory that no
-    node uses.
+    This happens if the node's command line names a release directory instead of a symbolic link to
+    the current one, which the parent process cannot detect. It is assumed if a node on this host
+    has stayed in its directory, while this command runs from a sibling directory that no node uses.
     """
     own = project_directory()
     if new.host != gethostname() or new.directory != old.directory:

@@ -78,7 +78,8 @@ def old_node_warning(schedule: Schedule) -> str:
     try:
         if not any(fields(line).before_last for line in lines if line.strip()):
             return ""
-    except TimetableError:  # No version can read an invalid expression.
+    # The expression is invalid on every version, so an upgrade would not help.
+    except TimetableError:
         return ""
     groups = group_by_version(Node.objects.alive().scheduling())
     old = [group for group in groups if _release_order(group)[0] < _READS_BEFORE_LAST]

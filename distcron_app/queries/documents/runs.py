@@ -41,8 +41,8 @@ class RunDetails:
 
     @property
     def first_logged_error(self) -> str:
-        # Go by the run's error count, because while a run waits for a retry, its output row still
-        # has the text of the earlier attempt.
+        # Check the run's error count first. While a run waits for a retry, its output row still has
+        # the error of the earlier attempt, which must not be shown.
         if self.text is None or not self.run.logged_error_count:
             return ""
         return self.text.first_logged_error or ""

@@ -32,8 +32,8 @@ MAX_SCANNED_RUNS = 250_000
 MAX_SEARCHED_RUNS = 25_000
 
 _BY_DUE = ("-due_at", "-id")
-# The same order as _BY_DUE, written so that the database does not choose the index on due_at when
-# it searches for a rare condition.
+# The same order as _BY_DUE, wrapped in COALESCE so that the index on due_at cannot provide it. When
+# searching for a rare condition, the database must not choose that index.
 _BY_DUE_UNINDEXED = (Coalesce("due_at", "scheduled_at").desc(), "-id")
 _RUN_ID = re.compile(r"#?[0-9]{1,18}")
 # The states in the partial index distcron_run_trouble, which makes a search for them cheap.
@@ -158,8 +158,8 @@ class RunSearch:
     def count_newer(self, top: int) -> int:
         """Count the matching runs newer than ``top``, up to one more than a page."""
         runs = self._unbounded()
-        # Apply the scan limit. ``top`` is 0 for a page without rows, so each poll of that page
-        # would otherwise scan the whole table.
+        # Search only the runs within the scan limit. A page without rows polls with ``top`` 0, so
+        # every run counts as newer, and each poll would otherwise scan the whole table.
         if last_scanned := self._last_scanned():
             runs = runs.filter(_position(runs, "gte", last_scanned))
         runs = self._in_period(runs, PAGE_SIZE + 1, after=top)
@@ -262,8 +262,8 @@ class RunSearch:
         ids = _from_cursor(runs, **cursor).values_list("id", flat=True)
         if self.text:
             beyond = ids[limit - 1 :]
-        # The other filters scan a range of ids instead of a number of rows, because counting the
-        # rows would cost as much as applying those filters.
+        # A text search ends after ``limit`` rows. Other searches end after a range of ``limit`` ids
+        # instead, because counting the rows would cost as much as applying their filters.
         elif cursor.get("after") is not None or cursor.get("is_last"):
             beyond = ids.filter(id__gte=(ids.first() or 0) + (limit - 1))
         else:

@@ -136,8 +136,8 @@ def newest_runs(schedule_ids: Sequence[int], count: int = 40) -> dict[int, list[
 def last_outcome_id(runs: Sequence[BriefRun], dropped_id: int | None = None) -> int:
     """Return the id of the newest run that ended and was not skipped, or else the newest run.
 
-    If ``dropped_id`` names a dropped run that needs attention, return that id instead, unless the
-    last outcome is a failure.
+    ``dropped_id`` is a chained run that was dropped because the schedule was busy, and needs
+    attention. If it is given, return it instead, unless the last outcome is a failure.
     """
     ignored = {*Run.OPEN_STATES, Run.State.SKIPPED}
     last = next((run for run in runs if run.state not in ignored), runs[0])

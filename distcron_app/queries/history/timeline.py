@@ -167,7 +167,8 @@ def _bars(runs: RunQuerySet, time_range: TimeRange) -> list[Bar] | None:
     """
     ended = runs.filter(state__in=_ENDED, finished_at__gt=time_range.start)
     if ended.filter(started_at__lt=time_range.end)[MAX_BARS:].exists():
-        # There are too many runs. Checking that first costs a tenth as much as reading the rows.
+        # There are too many runs to draw as bars. Checking that first costs a tenth as much as
+        # reading the rows.
         return None
     active = Run.objects.filter(state__in=Run.ACTIVE_STATES).order_by()
     bars: list[Bar] = []

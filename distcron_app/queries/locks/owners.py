@@ -122,8 +122,9 @@ class LockOwners:
             node_state=computed_state(node, self.now) if node else "",
             in_session=not SESSION_BACKENDS.isdisjoint(infos),
         )
-        # Treat a lock as another database's only if it has been renewed. This report reads the runs
-        # before the locks, and only once, so a newer lock may belong to a run that it has not seen.
+        # A run's lock belongs to the nodes of another database if no active run here has its owner
+        # token. Require that it has been renewed too: this report reads the runs only once, before
+        # the locks, so a newer lock may belong to a run that started in between.
         is_foreign = (
             is_run_lock(name)
             and bool(info.renewals)

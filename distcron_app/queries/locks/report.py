@@ -57,7 +57,7 @@ def held_locks(now: datetime, *, level: str = "") -> LockReport:
 
 
 def possibly_stuck_locks(active: Sequence[Run], now: datetime) -> LockReport:
-    """Like ``held_locks()``, but return only the locks without a TTL.
+    """Like ``held_locks()``, but return only the locks that have no TTL and so never expire.
 
     ``active`` is all active runs, with schedule and node loaded. There are usually no such locks,
     and then no database query is needed.
@@ -284,9 +284,10 @@ def _assign_levels(
 ) -> Iterator[tuple[str, dict[str, LockInfo]]]:
     """Yield each level at which a lock is held, with its details from that level's backends.
 
-    ``infos`` has the details from each backend in which the lock was found, and each is used once.
-    The schedule's own level comes first, then the levels whose backends all hold the lock, starting
-    with the one that has the most backends.
+    Levels can share backends, so the level has to be inferred. ``infos`` has the details from each
+    backend in which the lock was found, and each backend is assigned to one level. The schedule's
+    own level comes first. Next are the levels whose backends all hold the lock, starting with the
+    one that has the most backends, and then any that hold it in only some.
     """
     unassigned = dict(infos)
     largest_first = sorted(levels, key=lambda level: -len(level.backends))

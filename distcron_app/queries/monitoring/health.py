@@ -149,8 +149,8 @@ def _latest_failures() -> Any:
 def _undelivered() -> Any:
     newest = Notification.objects.order_by("-id").values("id")[:1]
     recent: Any = Notification.objects.here().filter(id__gt=Subquery(newest) - _NOTIFICATIONS_READ)
-    # A notification that is no longer retried counts for only a day, because its recipient may have
-    # been removed.
+    # Report a notification that is no longer retried for only a day. Its recipient may have been
+    # removed, and then no later delivery would ever clear the problem.
     yesterday = DatabaseNow(-RECENT_PERIOD)
     current = Q(due_at__isnull=False) | Q(planned_at__gte=yesterday) | Q(sent_at__gte=yesterday)
     return recent.filter(current).unreached().values_list("recipient", "untold")

@@ -24,13 +24,14 @@ from distcron_app.models import Incident, Node, ParallelIncident, Run, Schedule
 from distcron_app.models.environments import is_own_alert
 from distcron_app.queries.cluster.nodes import Membership
 
-# Both limits are multiples of the grace period. A queue is falling behind if its backlog has not
-# shrunk within the trend period. Work that has waited beyond the longest wait is stalled, even in a
-# moving queue.
+# Two periods, as multiples of the grace period. A queue is falling behind if its backlog has not
+# shrunk within the first, the trend period. Work that has waited longer than the second counts as
+# stalled, even if its queue is still moving.
 _TREND_PERIODS = 10
 _LONGEST_WAIT_PERIODS = 120
-# A schedule that has waited longer than the trend period counts as starved once this many of its
-# later scheduled times have passed.
+# The misfire policy "run_latest" merges the times that pass while a schedule waits into one run. If
+# the wait is longer than the trend period and this many later times have passed, the schedule no
+# longer counts as merely waiting its turn.
 _STARVED_TIMES = 3
 
 
@@ -60,8 +61,8 @@ def awaiting_turn(
         return set()
     now, grace = members.now, timedelta(seconds=config.allowed_delay_seconds())
     oldest = now - _LONGEST_WAIT_PERIODS * grace
-    # Leave out Celery queues. Nodes send their runs to the broker without a free slot, so those
-    # runs never wait for a turn.
+    # Leave out Celery queues. A node needs no free slot to send a run to the broker, so those runs
+    # never wait for a turn.
     waiting = [
         each
         for each in _read_waiting(schedule_ids, run_ids, now, config)
@@ -92,9 +93,10 @@ def awaiting_turn(
 
 
 def _alerted() -> set[int]:
-    """Return the ids of the schedules with an open alert.
+    """Return the ids of the schedules with an open alert about a stall.
 
-    These schedules stay stalled, so that their alerts do not flap as a queue stops and moves again.
+    These schedules still count as stalled if their queue moves again. Their alerts would otherwise
+    be resolved and reopened each time that the queue moves and stops.
     """
     is_open = Q(is_own_alert(), alerted_at__isnull=False, cleared_at=None)
     first = Incident.objects.filter(is_open).values_list("schedule", flat=True)
@@ -182,7 +184,9 @@ def _falling_behind(
         for at in moments
     )
     runs = Run.objects.filter(due_at__gte=oldest, due_at__lt=now - grace, backfill=None).order_by()
-    # For each moment, count the schedules whose work was overdue then and has since left the queue.
+    # Reconstruct each queue's backlog at each of ``moments``: count the schedules that had an
+    # overdue run then, which has since started or been skipped as missed. Work that is still
+    # waiting is taken from ``waiting`` below.
     rows = runs.values_list("queue").annotate(**{f"at_{n}": each for n, each in enumerate(counts)})
     served = {queue: values for queue, *values in rows}
     first_due: dict[str, datetime] = {}

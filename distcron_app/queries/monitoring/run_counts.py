@@ -97,7 +97,9 @@ def _update_counts(totals: Counts, limit: int) -> ScheduleCounts:
             pk=ScheduleCounts.ONLY, defaults={"until": until}
         )
         if row.until > database_now():
-            row.until = until  # The database clock was set back.
+            # The cursor is in the future, so the database clock was set back. Move the cursor back
+            # too, or nothing would be counted until the clock catches up.
+            row.until = until
         elif row.counts and until - row.until < _COUNT_EVERY:
             return row
         row.counts = _accumulate(row, until, totals, limit)
@@ -108,7 +110,8 @@ def _update_counts(totals: Counts, limit: int) -> ScheduleCounts:
 
 def _accumulate(row: ScheduleCounts, until: datetime, totals: Counts, limit: int) -> dict[str, Any]:
     known: Mapping[str, Counts] = row.counts.get("schedules", {})
-    # A schedule that loses its own series is counted one last time, because it may have just
+    # Only the first ``limit`` schedules have their own metric series. Also count those that had one
+    # at the last count (``known``) one last time, because a schedule that drops out may have just
     # failed.
     keys = _ranked(limit)
     names = dict(Schedule.objects.filter(key__in={*keys, *known}).values_list("pk", "key"))
@@ -150,7 +153,12 @@ def _accumulate(row: ScheduleCounts, until: datetime, totals: Counts, limit: int
 
 
 def _uncounted(is_ended: Q, row: ScheduleCounts, until: datetime) -> Iterator[RunQuerySet]:
-    """Yield the runs that ended since the last count, then older outcomes stored late."""
+    """Yield querysets of the runs that have not been counted yet.
+
+    The first has the runs that ended since the last count. The second has those whose outcome was
+    stored late: they have an earlier ``finished_at``, but were active, lost or not yet created at
+    that count.
+    """
     runs = Run.objects.order_by()
     yield runs.filter(is_ended, finished_at__gt=row.until, finished_at__lte=until)
     if "last_id" in row.counts:

@@ -46,7 +46,8 @@ CLOCK_TOLERANCE = timedelta(minutes=1)
 # queue that other tasks share, or for its worker to load.
 _CLAIMED_GRACE_PERIODS = 10
 _LOCK_WAIT_SECONDS = 2
-# Finished schedules are watched too, because their last run can still be open.
+# The schedule states that are checked for stalls. A finished (exhausted) schedule is included,
+# because its last run may not have ended yet.
 _WATCHED_STATES = (Schedule.State.ACTIVE, Schedule.State.EXHAUSTED)
 
 
@@ -303,8 +304,8 @@ def may_have_stalls(now: datetime, config: Config) -> bool:
     Only nodes may call this function, because it relies on their connections having JIT compilation
     off.
     """
-    # The served queues leave out those of nodes that wait for a trigger. This is safe, because it
-    # can only cause false positives.
+    # Unlike ``Membership.served``, this leaves out the queues of nodes that cron or the platform
+    # will start again. That is safe, because it can only make this function return True needlessly.
     rows = _served_queues().rows()
     if not rows or any(unsynced for _queues, unsynced in rows):
         return True
@@ -373,8 +374,9 @@ def _limits(now: datetime, config: Config) -> dict[str, Any]:
         "late": now - timedelta(seconds=config.allowed_delay_seconds()),
         "very_late": now - timedelta(seconds=config.allowed_delay_seconds(claimed_seconds)),
         "ahead": now + CLOCK_TOLERANCE,
-        # Report a wait for a lock that another database holds without the usual grace period,
-        # because the wait lasts as long as that database's job.
+        # The nodes of another database can hold a lock of the same name. Report a wait for such a
+        # lock after a few seconds instead of the usual grace period, because the wait lasts as long
+        # as that database's job.
         "locked_out": now - timedelta(seconds=config.allowed_delay_seconds(_LOCK_WAIT_SECONDS)),
     }
 
@@ -383,7 +385,8 @@ def _read_candidates(
     served: frozenset[str] | None, now: datetime, config: Config
 ) -> list[tuple[Any, ...]]:
     """Return (cause, schedule id, run id or 0) for each schedule that may be stalled."""
-    # Check only the first runs of a long backlog. If any of its runs is stalled, those are too.
+    # If one schedule has many queued runs, check only the first ones. If any of its queued runs is
+    # stalled, the first ones are stalled too.
     ids = leading_run_ids()
     levels, environment = tuple(config.strict_levels), current_environment()
     if ids is None:

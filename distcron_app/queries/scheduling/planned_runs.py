@@ -166,8 +166,8 @@ def _planned(row: Any, start: datetime) -> PlannedRuns:
     calendar = None if row.calendar_id is None else (row.calendar_id, row.calendar__revision)
     is_random = row.spread_seconds and row.spread_by == Schedule.Spread.RANDOM
     delay = with_jitter(row, row.pk, EPOCH) - EPOCH if row.spread_seconds else timedelta()
-    # With a run limit, start at next_run_at (``limited_from``), because the earlier times are
-    # already counted in runs_planned.
+    # For a schedule with ``max_runs``, start at next_run_at (``limited_from``). The earlier times
+    # are already counted in runs_planned, and must not use up the limit again.
     firsts = (start - timedelta(seconds=row.spread_seconds), row.starts_at, row.limited_from)
     after = max(filter(None, firsts)) - MICROSECOND
     return PlannedRuns(

@@ -32,8 +32,9 @@ from distcron_app.queries.time_explanations.types import (
 # The skipped run that covers a scheduled time is normally the nearest earlier one. Several are
 # searched, because runs from an older timing may lie in between.
 _MAX_RANGES_SEARCHED = 20
-# How far back the node table proves that no node was alive. Stopped nodes are deleted a day after
-# their last heartbeat. This is one hour less, because a lease outlasts the heartbeat.
+# How far back the absence of node rows proves that no node was alive. Stopped nodes are deleted a
+# day after their last heartbeat. This period is one hour shorter, because a node counts as alive
+# until its lease ends, which is after that heartbeat.
 _NODE_RETENTION = timedelta(hours=23)
 
 
@@ -71,8 +72,9 @@ def _find_covering_run(inquiry: Inquiry, reasons: Sequence[str]) -> Run | None:
 def _covers(run: Run, inquiry: Inquiry) -> bool:
     """Return True if the range of times that a skipped run stands for includes the time.
 
-    If the schedule was rescheduled since, its current timing must give the same number of times in
-    that range.
+    If the schedule was rescheduled since, the time may not have been a scheduled one back then. It
+    then counts only if the current timing gives the same number of times in that range as the run
+    has recorded.
     """
     last, own = _range_end(run), run.scheduled_time
     if inquiry.at > last:
@@ -100,8 +102,8 @@ def explain_recorded_run(inquiry: Inquiry, run: Run) -> TimeExplanation:
     other, maintenance = explanation.blocking_schedule, explanation.maintenance
     sentence, code = explanation.why, _run_code(run)
     if run.reason == Run.Reason.CALENDAR and inquiry.at != run.scheduled_at:
-        # Use a general sentence, because the run only stores the reason for its first date, which
-        # may be a different holiday.
+        # One skipped run can cover several holidays, but stores only the reason for its first date.
+        # For a later date, use a general sentence.
         sentence = _("Skipped: the date is excluded by the holiday calendar.")
     gap = _node_gap(inquiry) if run.reason in (Run.Reason.MISFIRE, Run.Reason.COALESCED) else ()
     if gap and run.reason == Run.Reason.MISFIRE and maintenance is None:

@@ -30,8 +30,9 @@ V = TypeVar("V", bound=Callable[..., HttpResponseBase])
 def non_atomic(view: V) -> V:
     """Exempt a view from ``ATOMIC_REQUESTS`` on every database.
 
-    Django connects before it calls an atomic view, so the view could not report an outage.
-    Operations open their own transactions.
+    Django connects to the database before it calls an atomic view. During an outage, the request
+    would fail before the view could report the problem. The functions in ``operations`` open their
+    own transactions for writes.
     """
     for alias in connections:
         view = transaction.non_atomic_requests(using=alias)(view)
@@ -39,7 +40,10 @@ def non_atomic(view: V) -> V:
 
 
 def sessionless(view: V) -> V:
-    """Mark a view that is public or checks a token or signature instead of a session."""
+    """Exempt a view from ``LoginRequiredMiddleware`` and ``ATOMIC_REQUESTS``.
+
+    Use it for a view that is public, or that checks a token or signature instead of a session.
+    """
     return login_not_required(non_atomic(view))
 
 
@@ -52,7 +56,8 @@ def login_url() -> str:
     url = str(settings.LOGIN_URL)
     if url != global_settings.LOGIN_URL:
         return url
-    # Under i18n_patterns(), LocaleMiddleware redirects to the prefixed path.
+    # Also look for the page under the language prefix. With i18n_patterns(), only that path
+    # resolves, and LocaleMiddleware redirects to it.
     if _has_own_page(url) or _has_own_page(f"/{get_language()}{url}"):
         return url
     try:
@@ -79,8 +84,8 @@ def required_login(request: HttpRequest) -> str | None:
     """Return the URL at which the user must first sign in, or None if they may proceed.
 
     A page mounted in an admin site follows that site's rule, which may require a second factor.
-    Raise PermissionDenied if signing in would not help: on a tenant's domain, or if the project
-    does not authenticate requests.
+    Raise PermissionDenied if signing in would not help: in a django-tenants tenant that has its own
+    users but shares the scheduler, or if the project does not authenticate requests.
     """
     refuse_tenant_user()
     if not hasattr(request, "user"):

@@ -69,6 +69,9 @@ class BackfillPage(Page):
 
 
 def _time_left(progress: BackfillProgress, now: datetime) -> float | None:
-    """Return the remaining seconds, rounded up so that the ETag does not change on every poll."""
+    """Estimate the backfill's remaining seconds, rounded up to ``_STEP_SECONDS``.
+
+    An exact value would change the page's ETag on every poll, so that no poll would get a 304.
+    """
     seconds = progress.remaining_seconds(now)
     return None if seconds is None else math.ceil(seconds / _STEP_SECONDS) * _STEP_SECONDS

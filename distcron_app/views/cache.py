@@ -18,8 +18,8 @@ T = TypeVar("T")
 class CacheEntry(Generic[T]):
     """A cached value, and when it was loaded.
 
-    ``at`` is a monotonic time. ``changed`` is the cluster's change number (``Membership.changed``)
-    at that time.
+    ``at`` is a monotonic time. ``changed`` is the id of the latest audit entry at that time
+    (``Membership.changed``). A higher id means that something has been changed since.
     """
 
     value: T
@@ -30,9 +30,9 @@ class CacheEntry(Generic[T]):
 class QueryCache(Generic[T]):
     """Cache the result of ``load`` for ``seconds``, per language.
 
-    One thread reloads at a time, while other threads get the stale entry, however old. A caller
-    that has seen a newer change number (``Membership.changed``) waits for the reload instead, so
-    users always see their own changes.
+    One thread reloads at a time, while other threads get the stale entry, however old. A caller may
+    also pass the id of the latest audit entry (``Membership.changed``). If that id is higher than
+    when the entry was loaded, the caller waits for a reload, so users always see their own changes.
     """
 
     def __init__(self, load: Callable[..., T], seconds: float, clock: Clock | None = None) -> None:
@@ -46,8 +46,8 @@ class QueryCache(Generic[T]):
     def get(self, *args: Any, changed: int = 0) -> CacheEntry[T]:
         """Return the cached entry, calling ``load(*args)`` if needed. Errors propagate.
 
-        ``args`` are not part of the cache key. ``changed`` is ``Membership.changed``, read before
-        this call.
+        ``args`` are not part of the cache key. ``changed`` is the id of the latest audit entry
+        (``Membership.changed``), read before this call. An entry loaded at a lower id is reloaded.
         """
         language = site_language()
         entry = self._entries.get(language)
@@ -85,8 +85,9 @@ _caches: weakref.WeakSet[QueryCache[Any]] = weakref.WeakSet()
 def clear_caches() -> None:
     """Clear every ``QueryCache`` of this process, so that a user sees their action's result.
 
-    Comparing ``Membership.changed`` alone could miss the action, because concurrent changes can
-    commit out of order.
+    A cache normally notices a change because the highest audit entry id (``Membership.changed``)
+    has grown. That can miss this action: a concurrent change with a higher id may have committed
+    first.
     """
     for cache in tuple(_caches):
         cache.clear()

@@ -72,8 +72,8 @@ class TimelinePage(SingleZonePage):
         if until is not None:
             self.poll_seconds = SLOW_POLL_SECONDS if until > now else 0
             return timeline.TimeRange(start=until - length, end=until, now=now)
-        # Round the time up to an imperceptible step, so that the ETag does not change on every
-        # poll.
+        # Round the current time up to 1/360 of the chart's width, which is too little to notice.
+        # With the exact time, the chart and its ETag would change on every poll.
         step = length / 360
         now += -(now - datetime.fromtimestamp(0, UTC)) % step
         end = now + length / 40

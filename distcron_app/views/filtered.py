@@ -60,7 +60,8 @@ class FilteredPage(Page):
         changes: dict[str, str] = {}
         for name in ("since", "until"):
             day, at = f"{name}_date", f"{name}_time"
-            # Do not convert a time without a date, so that the form reports it as an error.
+            # Combine the date and time inputs into one parameter. If only the time is filled in,
+            # leave them as they are, so that the form reports the missing date.
             if day in query and (query[day] or not query.get(at)):
                 value = DateTimePicker().value_from_datadict(query, None, name)
                 changes |= {name: value, day: "", at: ""}

@@ -54,8 +54,8 @@ class NodesPage(Page):
         cluster = self.membership
         members = (*cluster.live, *cluster.silent, *cluster.celery)
         replaced = cleanly_replaced(cluster)
-        # Show the wake-up warning only if a node is awake. If all nodes are asleep, every page
-        # already has a banner about waking them.
+        # Warn that sleeping nodes cannot be woken only if some other node is awake. If all nodes
+        # are asleep, every page already has a banner about waking them.
         codes = [node_warnings.VERSIONS, *([node_warnings.WAKEUP] if cluster.alive else [])]
         return {
             "nodes": [

@@ -20,8 +20,8 @@ from django.http import HttpRequest
 from distcron_app.clock import Clock
 from distcron_app.language import site_language
 
-# Snapshots expire, because older data is of little use and the session may have ended in another
-# process.
+# Snapshots expire, because older data is of little use. The user may also have signed out through
+# another web process, which cannot clear this process's snapshots.
 MAX_AGE_SECONDS = 3600
 # This limit bounds the memory use: each snapshot takes about 50 kB.
 MAX_SNAPSHOTS = 100

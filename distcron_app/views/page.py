@@ -70,8 +70,9 @@ FAST_POLL_SECONDS, DEFAULT_POLL_SECONDS, SLOW_POLL_SECONDS = 2, 5, 15
 STALE_SECONDS = 20
 DATABASE_AWAY = (OperationalError, InterfaceError)
 
-# A marker that splits a page's auto-refreshed HTML in two, so that static content can stand between
-# the parts. See distcron.js.
+# A marker that splits a page's auto-refreshed HTML in two, so that other content can stand between
+# the parts without being replaced by a poll. The run page puts the run's output there. distcron.js
+# has the same marker.
 _REGION_BREAK = "<!--dc-break-->"
 
 _ViewFunction = Callable[..., HttpResponseBase]
@@ -223,9 +224,10 @@ class Page(View):
         return read_membership()
 
     def read_at(self, entry: CacheEntry[Any]) -> datetime | None:
-        """Return the load time of a stale cache entry, or None if it is fresh.
+        """Return when a cache entry was loaded, if it is older than ``STALE_SECONDS``, or None.
 
-        Entries go stale during a slow refresh, because other requests do not wait for it.
+        The page then shows the age of its data. An entry gets that old if one request is slow to
+        reload it, because other requests keep using it in the meantime.
         """
         seconds = Clock().monotonic() - entry.at
         is_stale = seconds > STALE_SECONDS
@@ -258,8 +260,9 @@ class Page(View):
             outage_cache.clear_session(request)
             return self.permission_denied(f"distcron.{self.permission}")
         try:
-            # Handle a POST in the site's language. render_page() switches to distcron's own
-            # language if the request renders a page.
+            # distcron shows its pages in a fallback language if it has no translation for the
+            # site's active one. Use that fallback for a GET, but handle a POST in the site's
+            # language. If the POST renders a page, render_page() switches to the fallback itself.
             with in_site_language() if request.method == "POST" else in_own_language():
                 return super().dispatch(request, *args, **kwargs)
         except Http404 as error:

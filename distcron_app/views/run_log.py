@@ -30,7 +30,8 @@ class RunLog(Page):
     def get(self, request: HttpRequest, **kwargs: Any) -> HttpResponseBase:
         if not request.user.has_perm("distcron.view_run"):
             return self.permission_denied("distcron.view_run")
-        # Read the state before the output, so that the output of a finished run is complete.
+        # Read the state before the output. In the opposite order, the run could finish between the
+        # two queries, and polling would stop although its last lines were missing.
         run = Run.objects.only("state", "attempt").filter(pk=kwargs["run_id"]).first()
         if run is None:
             raise run_not_found(kwargs["run_id"])

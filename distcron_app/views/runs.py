@@ -126,10 +126,12 @@ def _bulk_actions(form: RunFilters) -> dict[str, bool]:
 
 
 def _rerun_context(run: Run) -> dict[str, Any]:
-    """Return the template context about this run's rerun, if any.
+    """Return the run page's context about a rerun: another run for the same scheduled time.
 
-    Its flags tell the page whether the work is still undone, and whether the run or the rerun used
-    other arguments than the schedule has now.
+    ``is_undone`` means that the run was missed, or is a skipped chained run without a rerun, so the
+    page offers "Run now". ``is_uncorrected`` means that the run failed and its rerun used other
+    arguments, but the schedule still has those that failed. ``is_overridden`` means that this is a
+    manual run whose arguments differ from those of the scheduled runs.
     """
     rerun, schedule = find_rerun(run), run.schedule
     if schedule is None:
@@ -203,7 +205,7 @@ class RunPage(Page):
         if run.schedule.active_limit != 1:
             return None  # runs that may overlap do not hold their schedule's lock
         if run.is_dispatched or (run.node_id is None and SentTask.from_result(run.result)):
-            return None  # the Celery worker takes the lock when it starts the run
+            return None  # The run was sent to Celery, and holds no lock until a worker starts it.
         try:
             return locks.lock_for_run(run, self.membership.now)
         except ConfigurationError:

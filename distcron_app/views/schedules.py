@@ -154,7 +154,8 @@ class SchedulesPage(Page):
         number = form.cleaned_data["page"] or 1
         first, last = (number - 1) * PAGE_SIZE, number * PAGE_SIZE
         form.verdicts = verdicts = cached_verdicts(self.membership)
-        # Sorting is the expensive part, so one query provides both the page and the count.
+        # Fetch the sorted ids once, and take both the page and the (capped) count from them.
+        # Separate queries would repeat the sorting, which is the expensive part.
         matches = form.schedules().values_list("pk", flat=True)
         ids = list(matches[: max(_MAX_COUNT, last) + 1])
         rows = Schedule.objects.with_failing().select_related("calendar").in_bulk(ids[first:last])
@@ -284,7 +285,8 @@ class SchedulePage(Page):
         outcomes = trends.outcomes(days)
         releases = trends.releases_by_day(deployments, days)
         urls = daily_runs_urls((day.day for day in days), schedule.pk)
-        # Chart the long-term trend only if the chart of recent runs cannot show the whole history.
+        # Chart the long-term trend only if the schedule has enough runs to fill the duration chart.
+        # With fewer, that chart already shows the whole history.
         medians = period_medians(schedule.pk) if len(timed) == RECENT_RUNS else []
         return {
             "drift": trends.Drift(medians) if len(medians) > 1 else None,
@@ -339,7 +341,8 @@ def _hindrance(schedule: Schedule, verdicts: Verdicts, now: datetime) -> str:
 def _health(schedule: Schedule, last: LastOutcomes) -> str:
     """Return "failed", "dropped", "healthy" or "waiting" for a schedule that runs on time.
 
-    A schedule is "waiting" until a run has succeeded or failed.
+    "dropped" means that a chained run was recently skipped because the schedule was busy, and no
+    other run has made up for it. A schedule is "waiting" until a run has succeeded or failed.
     """
     if last.is_failing:
         return "failed"
@@ -385,7 +388,11 @@ def _changes(schedule: Schedule, deployments: Sequence[Deployment]) -> list[Chan
 
 
 def _differences(entry: AuditEntry, changes: Changes, schedule: Schedule) -> list[audit.Difference]:
-    """Return the changed fields, omitting state fields that the action already implies."""
+    """Return the fields that an audit entry changed, for the schedule's change history.
+
+    For an action other than an edit, such as a pause, ``state`` and ``state_reason`` are omitted,
+    because the action already implies them.
+    """
     if entry.before is None or entry.after is None:
         return []
     is_edit = entry.verb == AuditEntry.Verb.CHANGE

@@ -58,7 +58,8 @@ class AddJitter(ActionView[Peak]):
     def _select(self) -> tuple[list[Schedule], Batch]:
         """Return the schedules due in this minute to which the user may add start jitter.
 
-        The second value is a ``Batch`` that counts those skipped for lack of permission.
+        Schedules that already have jitter, or are defined in code, are left out. The second value
+        is a ``Batch`` that counts those skipped for lack of permission.
         """
         batch, rows = Batch(ids=[]), operations.spreadable(self.target.schedules)
         allowed = self.action.permitted(self.request.user, rows.only("name", "job"), batch)

@@ -40,10 +40,10 @@ def warn_about_options(request: HttpRequest) -> None:
 def change_schedules(
     action: actions.Action[..., Any], batch: Batch, options: Mapping[str, Any]
 ) -> None:
-    """Perform a bulk action on the batch's next schedules.
+    """Perform a bulk action on as many of the batch's schedules as fit in this request.
 
-    A schedule that refuses the action is skipped, unless it is the only one selected. In that case,
-    the error is raised.
+    If the action is refused for a schedule, that schedule is skipped, unless it is the only one
+    selected. In that case, the error is raised.
     """
     assert isinstance(action, actions.BulkAction)  # noqa: S101 - the others have their own function
     changed = selections.change(action, batch, options, skips_refused=batch.total > 1)

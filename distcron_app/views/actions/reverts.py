@@ -39,7 +39,8 @@ class RevertChange(SingleScheduleActionView):
 
     def missing_permission(self) -> str | None:
         user = self.request.user
-        # Check without a schedule first, so that a 404 reveals nothing about the audit log.
+        # Check the general permissions before loading the audit entry. A missing entry gives a 404,
+        # which would tell an unauthorized user which entries exist.
         missing = self.action.missing_permission(user, [])
         return missing or self.action.missing_permission(user, self.target, entry=self.entry)
 
@@ -57,7 +58,8 @@ class RevertChange(SingleScheduleActionView):
         try:
             saved = actions.REVERT.perform(self.target, self.entry, **options)
         except StaleVersion as error:
-            # Redirect to the confirmation page, so that it compares with the current version.
+            # The schedule was edited after the confirmation page was shown. Load that page again,
+            # so that it shows what a revert would change now.
             add_message(self.request, str(error), level=messages.WARNING)
             return redirect(self.request.path)
         if warning := no_run_warning(saved):

@@ -77,8 +77,8 @@ class CancelRun(_RunActionView):
         is_forced = options.pop("force", False)
         result = actions.CANCEL_RUN.perform(self.target, **options)
         if is_forced:
-            # RunMovedOn means that the job stopped after the cancellation, so nothing is left to
-            # force.
+            # The job may have stopped between the cancellation and this call. The call then raises
+            # RunMovedOn, which is harmless because nothing is left to stop.
             with contextlib.suppress(RunMovedOn):
                 result = actions.FORCE_STOP.perform(self.target, skips_grace=True, **options)
         return self.finish(result.in_words())
@@ -135,7 +135,10 @@ class RetryRun(_RunActionView):
         return self.finish(_("Run %s is queued for a retry.") % run.pk)
 
     def _run_current(self, schedule: Schedule, options: dict[str, Any]) -> HttpResponse:
-        """Queue a new run, so that the earlier one keeps the arguments that it ran with."""
+        """Queue a new run for the same scheduled time, with the schedule's current arguments.
+
+        The earlier run is not retried, so that it keeps the arguments that it ran with.
+        """
         run = actions.RUN_NOW.perform(
             schedule,
             nominal_at=self.target.scheduled_time,

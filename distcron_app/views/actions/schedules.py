@@ -68,8 +68,9 @@ def selected_batch(query: QueryDict) -> Batch:
 
 
 def _filter_errors(filters: ScheduleListFilters) -> list[tuple[str, str]]:
-    # For a selection by id, do not check the other parameters: ignoring them cannot select more
-    # schedules.
+    # If the user selected schedules by id, allow unknown and blank parameters: ignoring them cannot
+    # select more schedules. If the user selected all matches, reject them, because an ignored
+    # filter would widen the selection.
     is_by_id = not filters.data.get("all")
     return filters.selection_errors(filters.data if is_by_id else ("all", "id", "page"))
 
@@ -219,8 +220,9 @@ class RunSchedules(BatchActionView):
     def is_new_work(self) -> bool:
         """Return whether the form omits the scheduled time of the run that is being repeated.
 
-        The new run then gets a new idempotency key, so the job treats it as new work.
-        ``?same_time`` keeps the time.
+        It does if a run for that time has succeeded or has not ended yet. A new run for the same
+        time would get that run's idempotency key. Without the time, it gets a new key, so the job
+        treats it as new work. ``?same_time`` keeps the time regardless.
         """
         run = self.earlier_run
         if run is None or "same_time" in self.request.GET:

@@ -172,8 +172,9 @@ class Endpoint(PublicEndpoint):
         except IntegrityError:
             if not self.is_replay:
                 raise
-            # The repeated request could not find its earlier run, which has been pruned. It then
-            # violated the unique idempotency key of the first request's audit entry.
+            # This request repeats one that succeeded, and would normally return the run that the
+            # first one queued. That run has been pruned, so the action was performed again, and its
+            # audit entry violated the unique constraint on the idempotency key.
             raise Http404(
                 _("This request has already succeeded, and its run was pruned.")
             ) from None

@@ -21,7 +21,8 @@ from distcron_app.models import AuditEntry, IdempotencyKey
 from distcron_app.views.api.responses import ApiError
 
 MIN_LENGTH, MAX_LENGTH = 8, 64
-# Bounds on the search for the audit entry of a key's first request.
+# _first_reasons() searches the audit log for the reason that was sent with a key's first request.
+# It reads the entries written within this time after that request, up to this number.
 _AUDIT_WINDOW = timedelta(minutes=5)
 _MAX_AUDIT_ENTRIES = 100
 
@@ -53,8 +54,10 @@ def register(request: HttpRequest, body: Mapping[str, Any]) -> bool:
     # several prefixes.
     scope = [request.method, route.url_name, route.kwargs]
     bare = {name: value for name, value in body.items() if name != "reason"}
-    # A retry may give another reason. Web processes of 0.1.0 compare the digest of the whole body,
-    # so the main row keeps that digest, and a second row stores the digest without the reason.
+    # A retry may differ from the first request in its ``reason``, so the bodies are compared
+    # without it. During an upgrade, web processes of 0.1.0 still compare the digest of the whole
+    # body. The key's main row therefore keeps that digest, and a second row stores the digest
+    # without the reason.
     bare_row = {"key": _digest(key, [*scope, "without reason"]), "body_digest": _digest(key, bare)}
     stored, is_new = IdempotencyKey.objects.get_or_create(
         key=_digest(key, scope), defaults={"body_digest": _digest(key, body)}

@@ -76,7 +76,8 @@ def _document(base_url: str) -> dict[str, Any]:
         "paths": _with_references(paths),
         "components": {
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
-            # Pass a copy of each schema. The original would be replaced by a reference to itself.
+            # _with_references() recognizes a named schema by its identity. Pass it a copy, or each
+            # definition would be replaced by a reference to itself.
             "schemas": {name: _with_references(dict(item)) for name, item in _NAMED.items()},
         },
     }

@@ -207,8 +207,9 @@ def _writable_fields(body: Mapping[str, Any], schedule: Schedule) -> dict[str, A
     writable = OVERRIDABLE_FIELDS if schedule.is_in_code else COLUMNS
     fixed = {name: value for name, value in _settings(schedule).items() if name not in writable}
     if schedule.interval_anchor is None:
-        # A null ``interval_anchor`` is writable, but saving it would restart the interval. Drop it
-        # too if the stored value is already null.
+        # A client may send back the null ``interval_anchor`` that it has read. The field is
+        # writable, but saving a null would restart the interval, so treat it as unchanged and drop
+        # it.
         fixed["interval_anchor"] = None
     fields = {
         name: value for name, value in body.items() if name not in fixed or value != fixed[name]

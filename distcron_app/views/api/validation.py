@@ -19,8 +19,9 @@ from distcron_app.jobs.arguments import json_problem
 from distcron_app.transfer import COLUMNS
 from distcron_app.views.api.responses import ApiError, Problem, invalid_input
 
-# Matches a JSON string. The closing quotation mark is optional, so that an unclosed string is
-# scanned only once.
+# Matches a JSON string, so that _parse() can ignore the brackets inside strings. The closing
+# quotation mark is optional. Otherwise the search would scan an unclosed string again from each
+# escaped quotation mark in it.
 _STRING = re.compile(r'"(?:[^"\\]++|\\.)*+"?')
 # The nesting limit is above that of job arguments, and far below Python's recursion limit.
 _MAX_DEPTH = 32
@@ -60,7 +61,8 @@ def _body_bytes(request: HttpRequest) -> bytes:
     is_chunked = "chunked" in request.headers.get("Transfer-Encoding", "").lower()
     if body or not is_chunked or environ.get("CONTENT_LENGTH") or "wsgi.input" not in environ:
         return body
-    # Only a server that sets this flag decodes the chunks and ends the stream after them.
+    # Read the raw stream only if the WSGI server sets this flag. The flag says that the server
+    # decodes the chunks, and ends the stream after the last one.
     if not environ.get("wsgi.input_terminated"):
         message = _("This server cannot read a chunked body. Send a Content-Length header.")
         raise ApiError("bad_request", message)
@@ -76,7 +78,8 @@ def _body_bytes(request: HttpRequest) -> bytes:
 
 def _parse(body: bytes) -> Any:
     text = body.decode(json.detect_encoding(body), "surrogatepass")
-    # Count lists and objects before parsing. Creating very many of them is slow, because it
+    # Reject a body with too many lists and objects before parsing it, by counting the closing
+    # brackets outside strings. Parsing it would be slow, because creating that many objects
     # triggers garbage collections.
     if sum(map(_STRING.sub("", text).count, "]}")) > _MAX_VALUES:
         raise ApiError("invalid_json", _too_many_values())

@@ -25,9 +25,9 @@ def load_chart(
 ) -> SafeString:
     """Return the SVG bar chart of expected starts. Each interval's column links to its runs.
 
-    The ``chosen`` period is shaded. ``slots`` is the cluster's capacity, or 0 if unknown. If more
-    than ``slots`` schedules start together, their column has a triangle, and the capacity is drawn
-    as a line.
+    ``chosen`` is the period selected in the filters, which is shaded. ``slots`` is the number of
+    runs that the cluster can execute at once, or 0 if unknown. If more than ``slots`` schedules
+    start together, their column has a triangle, and that capacity is drawn as a line.
     """
     top = max([1, *(period.most for period in intervals)])
     width = 100 / len(intervals)

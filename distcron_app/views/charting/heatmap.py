@@ -16,7 +16,8 @@ from distcron_app.timetable.text.phrases import format_day, group_digits
 from distcron_app.views.charting.labels import LEGEND_SVG, outcome_text
 
 _CELL = 20  # row height
-# The maximum failure rate of each severity step. Higher rates belong to the last step.
+# A day's failure rate is shown as one of five severity steps. These are the highest rates of steps
+# 0 to 3; any higher rate is step 4.
 _FAILURE_RATES = (0.0, 0.01, 0.05, 0.2)
 # The fill height of a cell at each step.
 _FILL_HEIGHTS = (0, 5, 9, 13, 17)

@@ -23,7 +23,9 @@ from distcron_app.views.charting.labels import LEGEND_SVG, outcome_text
 _AXIS, _GAP = 24, 9  # height of the time axis; space below each row
 # Heights in pixels of a row's name, of a lane (one line of bars within a row) and of a bar.
 _NAME, _LANE, _THICKNESS = 19, 12, 8
-_COLUMN = 30  # maximum column height in an aggregated row
+# The maximum height of a column. Columns of run counts replace the bars if there are too many runs
+# to draw.
+_COLUMN = 30
 _MIN_BAR_PERCENT = 0.25  # keeps short runs visible and clickable
 # The axis uses the first interval that gives at most _MAX_TICKS ticks.
 _TICK_INTERVALS = [timedelta(minutes=minutes) for minutes in (3, 10, 60, 240)]

@@ -182,7 +182,9 @@ class _ConfirmationPage:
         return found | dict.fromkeys(self.forbidden, _("You do not have permission to do this."))
 
     def show(self) -> HttpResponse:
-        # Keep the idempotency key that a button in the change list has posted.
+        # A row's button in the change list posts an idempotency key. Put that key in the form
+        # instead of a new one, so that going back to the list and submitting again does not repeat
+        # the action.
         key = self.request.POST.get("idempotency_key")
         return self._render_form(self._form(initial={"idempotency_key": key} if key else {}))
 

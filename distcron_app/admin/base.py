@@ -42,7 +42,8 @@ else:
 
 # The HTML tag of the admin's breadcrumbs, which Django 6.1 changed to a list.
 BREADCRUMBS_TAG = "ol" if django.VERSION >= (6, 1) else "div"
-# A formset row posts at least this many inputs: two values, its id and its parent's id.
+# The fewest inputs that a formset row posts: two values, its id and its parent's id.
+# LabelledFormSet uses this to tell how many rows a POST can contain.
 _INPUTS_PER_ROW = 4
 
 _options: Any = import_module(

@@ -25,7 +25,10 @@ _OTHER_FIELDS = 10
 
 @dataclass(frozen=True, slots=True)
 class _Choice:
-    """One checkbox: the events of a category that have the same name."""
+    """One checkbox in the preview, with the events of one category that it selects.
+
+    The events share the ``label``, which is normally their name; see ``PendingImport.of()``.
+    """
 
     category: str
     label: str

@@ -102,7 +102,10 @@ class LinkForm(_LinkForm):
             self.initial["follower"] = self.instance.follower
 
     def clean_follower(self) -> Any:
-        """Return the follower unchanged, as a hook for subclasses. The formset checks the link."""
+        """Return the follower unchanged. ``LinkFormSet`` validates the link.
+
+        The method exists so that a project's subclass can override it and call ``super()``.
+        """
         return self.cleaned_data["follower"]
 
 
@@ -114,8 +117,8 @@ class LinkFormSet(base.LabelledFormSet, _LinkFormSet):
 
     # LinkInline.get_formset() sets this on the formset class that it builds for each request.
     request: Any = None
-    # The incoming links that the "Runs after" field removes in the same save. The cycle check
-    # leaves them out, so that a chain can be reversed in one step.
+    # The links to this schedule that the "Runs after" field removes in the same save. The cycle
+    # check leaves them out. A user can then replace "A starts B" with "B starts A" in one step.
     cleared: Sequence[ChainLink] = ()
 
     def __init__(self, *args: Any, **options: Any) -> None:
@@ -124,7 +127,8 @@ class LinkFormSet(base.LabelledFormSet, _LinkFormSet):
         links: Any = self.queryset
         self._visible = getattr(self.form, "visible_schedules", Schedule.objects.all())
         self.queryset = _with_visible(links, "follower", self._visible)
-        # Remember the stored key now, because validation overwrites the instance's key.
+        # Links are identified by the keys of their schedules. Remember the stored key now, because
+        # validation overwrites the instance's key with the submitted one.
         self._key = _stored_key(self.instance)
         # A project's own inline may list the links to this schedule instead of those from it.
         self._is_incoming = self.fk.name == "follower"
@@ -152,7 +156,12 @@ class LinkFormSet(base.LabelledFormSet, _LinkFormSet):
 
     @property
     def saves_itself(self) -> bool:
-        """Return whether Django must save this formset, because a project has customized it."""
+        """Return whether Django must save this formset, because a project has customized it.
+
+        That is so if a subclass overrides a method that saves or deletes, or if the inline lists
+        the links to this schedule. Otherwise ``ScheduleAdmin`` saves the links, together with those
+        of the "Runs after" field.
+        """
         hooks = [name for name in dir(_LinkFormSet) if name.startswith(("save", "delete_"))]
         has_hook = any(getattr(type(self), name) != getattr(LinkFormSet, name) for name in hooks)
         return has_hook or self.form.save is not LinkForm.save or self._is_incoming
@@ -191,7 +200,10 @@ class LinkFormSet(base.LabelledFormSet, _LinkFormSet):
         return added, removed
 
     def load_ids(self) -> None:
-        """Give ``new_objects`` the ids of their stored rows, for a subclass that reads them."""
+        """Set the primary keys of the formset's ``new_objects``, for a subclass that reads them.
+
+        ``ScheduleAdmin`` stores the links without saving these instances, so they have no ids yet.
+        """
         stored = self.instance.links.all() if self.new_objects else ()
         ids = {(link.event, link.follower_id): link.pk for link in stored}
         for link in self.new_objects:
@@ -232,7 +244,9 @@ class LinkInline(_Inline):
         # Setting an attribute is safe, because Django creates a new inline for each request.
         self.classes = () if obj and obj.links.exists() else ("collapse",)
         formset = super().get_formset(request, obj, **options)
-        if not issubclass(formset, LinkFormSet):  # A project's own formset needs the checks too.
+        # If a project has set its own formset class, mix in LinkFormSet, so that the links are
+        # still validated.
+        if not issubclass(formset, LinkFormSet):
             formset = type(formset.__name__, (LinkFormSet, formset), {})
         form = cast("type[LinkForm]", formset.form)
         # Setting class attributes is safe, because Django builds new classes for each request.
@@ -338,7 +352,8 @@ def _refusals(
 ) -> Iterator[tuple[Link, str]]:
     """Yield each link of the request that is refused, with its error message.
 
-    The chain graph stays locked until the commit, so no new conflict can arise before the save.
+    This takes the lock on all chain links (``ChainGraph``) and holds it until the commit. Another
+    request therefore cannot add a conflicting link between this check and the save.
     """
     if request.wanted or request.removes:
         ChainGraph.lock()
@@ -377,7 +392,11 @@ def _incoming(key: str, link: ChainLink) -> Link:
 
 
 def renamed_parent_warning(schedule: Schedule) -> str:
-    """Return a warning if an ``after()`` in code still uses the schedule's old key."""
+    """Return a warning if renaming the schedule's key breaks a link defined in code, or "".
+
+    A follower's ``after()`` names its parent by key. Unless the code is changed too, the next sync
+    of the schedules from code removes the link.
+    """
     link = schedule.links.filter(made_by_code=True).select_related("follower").first()
     if link is None or not link.follower.is_in_code:
         return ""

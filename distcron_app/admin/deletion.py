@@ -20,7 +20,11 @@ else:
 
 
 class ProtectionMixin(_AnyAdmin):
-    """Lists rows that block a deletion through a database constraint that Django overlooks."""
+    """Lists the project's rows that block a deletion through a ``DO_NOTHING`` foreign key.
+
+    Django's confirmation page ignores such keys, but the database's constraint would refuse the
+    deletion.
+    """
 
     def get_deleted_objects(self, objs: Any, request: HttpRequest) -> Any:
         *found, protected = super().get_deleted_objects(objs, request)

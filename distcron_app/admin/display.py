@@ -92,9 +92,10 @@ def state(obj: models.Model) -> SafeString:
 
 
 def lost_parent() -> SafeString:
-    """Render the state of a follower that has lost its parent.
+    """Render the state of a chained schedule that no parent schedule starts any more.
 
-    The parent is not named, because it may be hidden from the user.
+    Its last link is gone, or its parent was removed from the code. The parent is not named, because
+    it may be hidden from the user.
     """
     return named_state("blocked", pgettext("state", "lost its parent"))
 

@@ -120,7 +120,8 @@ _ADVANCED = (
     ),
 )
 _MAX_VALUE_LENGTH = 40  # The maximum length of a value in a fieldset's heading.
-# In the form of a schedule defined in code, editable overrides replace these read-only fields.
+# A schedule defined in code has an "Overrides" section with inputs for its arguments and notes.
+# These read-only fields would repeat them, so overridable() leaves them out.
 _REPLACED_BY_INPUTS = ("arguments_shown", "notes")
 
 
@@ -181,7 +182,9 @@ def displayable(
 ) -> list[Any]:
     """Drop the ``excluded`` fields from the fieldsets, except those that can be shown read-only.
 
-    Excluded arguments are replaced by their masked display.
+    Such a field must be in ``read_only``. If it exists only on the form, the ModelAdmin ``admin``
+    must also have an attribute that displays it. Read-only ``arguments`` are replaced by
+    ``arguments_shown``, which masks secrets.
     """
     declared = ScheduleForm.declared_fields.keys() - DEFINED_FIELDS
     inputs_only = {name for name in declared if not hasattr(admin, name)}
@@ -226,8 +229,8 @@ def missing_inputs(form: forms.BaseForm, layout: Layout) -> list[str]:
     """Return the hidden inputs that the page needs although its fieldsets do not list them."""
     inputs = [str(form[name]) for name in _HIDDEN if name in form.fields and name not in layout]
     if "kind" in form.fields and "kind" not in layout:
-        # Add a hidden, checked radio button for the schedule's kind. The style sheet uses the
-        # checked button to decide which timing rows to show.
+        # The page has no "Repeats" (``kind``) input, but the style sheet looks at its checked radio
+        # button to decide which timing rows to show. Add a hidden one with the current value.
         radio = '<span hidden><input type="radio" name="kind" value="{}" checked></span>'
         inputs.append(format_html(radio, form["kind"].value()))
     return inputs
@@ -287,7 +290,9 @@ def _classes(options: dict[str, Any], form: forms.BaseForm) -> list[str]:
 def _has_default(form: forms.BaseForm, name: str) -> bool:
     """Return whether the form field ``name`` is blank or has its default value.
 
-    Return False for a field that the form lacks, or that is not in ``DEFINED_FIELDS``.
+    Return False for a field that the form lacks, or that is not one of a schedule's own settings
+    (``DEFINED_FIELDS``), such as a field that a project has added. Its fieldset then stays
+    expanded.
     """
     if name not in form.fields or name not in DEFINED_FIELDS:
         return False

@@ -64,8 +64,8 @@ class _MappedFilter(_Filter):
 def _overdue(schedules: ScheduleQuerySet) -> ScheduleQuerySet:
     if not Schedule.objects.due().exists():
         return schedules.none()
-    # Include late schedules even if they are blocked, because the admin has no separate filter for
-    # blocked schedules.
+    # Include overdue schedules even if something blocks them from running. The dashboard has a
+    # separate "blocked" filter, but the admin does not.
     verdicts = stalls.classify_schedules(nodes.read_membership())
     return schedules.filter(pk__in=inline_ids(verdicts.late_ids(stalls.Lateness.STALLED)))
 
@@ -199,8 +199,8 @@ class TagFilter(_Filter):
         uses: Counter[str] = Counter()
         for tags, count in rows.order_by("-uses", "tags")[:_MAX_TAG_ROWS]:
             uses.update(dict.fromkeys(tags.split(), count))
-        # If several tags tie for the last place, leave them all out. That avoids an arbitrary
-        # choice among tags such as one for each customer.
+        # Offer at most _MAX_CHOICES tags. If equally common tags do not all fit, leave them all
+        # out. Otherwise a project with a tag for each customer would see an arbitrary few of those.
         too_few = max(sorted(uses.values(), reverse=True)[_MAX_CHOICES:], default=0)
         offered = {tag for tag, count in uses.items() if count > too_few}
         return [(tag, tag) for tag in sorted(offered.union(filter(None, [self.value()])))]

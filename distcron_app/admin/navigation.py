@@ -88,7 +88,8 @@ class DashboardLinksMixin(_AnyAdmin):
         return f"{url}?{urlencode({'next': back}, safe='/')}" if url and back else url
 
     def _may_view_in_dashboard(self, request: HttpRequest) -> bool:
-        # Unlike the admin, the dashboard does not accept the change permission for viewing.
+        # Require the view permission itself. The admin also lets a user with the change permission
+        # view an object, but the dashboard does not.
         return request.user.has_perm(f"distcron.view_{self.opts.model_name}")
 
 

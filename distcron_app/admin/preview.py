@@ -65,13 +65,16 @@ _TEMPLATE = "admin/distcron/schedule/_preview.html"
 _FRAGMENTS_TEMPLATE = "admin/distcron/schedule/_answer.html"
 # The POST parameter that carries the browser's time zone.
 _VIEWER_ZONE = "_viewer_zone"
-# The preview's response may overwrite these inputs, because their values are derived from other
-# inputs.
+# The inputs whose values follow from other inputs: the cron expression from the "Repeats" controls,
+# and the JSON from the argument inputs. The preview's response carries their new values, so that
+# the script can update the form.
 _DERIVED_INPUTS = ("cron", "arguments")
-_MAX_ZONE_LENGTH = 64  # bounds the cost of fuzzy matching
+# Only this many characters of an invalid time zone are searched for a similar name, which bounds
+# the cost of the search.
+_MAX_ZONE_LENGTH = 64
 _YEAR_SECONDS = 366 * 86_400
-# The limit is above normal use: the script debounces for 300 ms, so one form sends at most 200
-# requests a minute.
+# The number of previews that a user may request per minute. Normal use stays below it: the script
+# debounces for 300 ms, so one form sends at most 200 requests a minute.
 MAX_PER_MINUTE = 300
 
 
@@ -163,8 +166,9 @@ def build_preview(
             errors=[(_("Runs after"), text) for text in error.messages], notes=[], rows=[]
         )
     if stored and resumes_at(stored, now) and replanning.changed_fields(stored, edited):
-        # Saving may drop the scheduled times that were missed so far, so the preview drops them
-        # too.
+        # The user is changing the timing of a schedule whose pause ends automatically. Saving may
+        # skip the scheduled times that were missed so far, instead of running them on resume. Make
+        # the same decision here, so that the preview lists only times that will run.
         history = replanning.History([stored])
         edited.planned_from = replanning.settle_due(stored, edited, now, history)
     return _describe(edited, form.data, now, layout, planned)
@@ -397,7 +401,8 @@ def _dst_note(schedule: Schedule, now: datetime) -> str:
     """Describe the next DST change, if the schedule follows the local clock."""
     if schedule.kind not in (Schedule.Kind.CRON, Schedule.Kind.CALENDAR):
         return ""
-    # Pass the same arguments as the timetable does, so that its cached result is reused.
+    # Call changes_around() with the same arguments as the schedule's timetable does, so that the
+    # zone's clock changes come from the cache instead of being computed again.
     start = int(now.timestamp())
     found = changes_around(schedule.timezone, start, start).at
     change = next((at for at in found if start < at <= start + _YEAR_SECONDS), None)
@@ -489,8 +494,8 @@ def _has_own_delays(schedule: Schedule) -> bool:
 
 
 def _is_keyed(schedule: Schedule) -> bool:
-    # Return whether the exact jitter delay is known. It is derived from the jitter key or the
-    # schedule's id, and a new schedule has no id yet.
+    # Return whether the exact jitter delay can be computed. It is derived from the jitter key
+    # (``spread_key``) or else from the schedule's id, and a new schedule has no id yet.
     return bool(schedule.pk is not None or schedule.spread_key)
 
 

@@ -70,7 +70,8 @@ class CappedChangeList(OfferedChangeList):
         if not self.multi_page:
             self.result_list = self.paginator.get_page(1).object_list
         for row in self.result_list:
-            # Give each row the other rows of its page, which the node column compares it with.
+            # Give each row the list of all rows on its page. The node column uses it to add a
+            # node's id if another listed node had the same name at the same time.
             row.listed_with = self.result_list
 
 

@@ -61,7 +61,11 @@ _TEXTS = ("output", "traceback", "first_logged_error")
 
 
 class StateFilter(admin.ChoicesFieldListFilter):
-    """Filters by state with ``in_states()``, which avoids sorting all successful runs."""
+    """Filters by state with ``in_states()`` instead of a plain lookup.
+
+    For successful runs, a plain lookup would use the index on the state, and the database would
+    then read and sort all of them.
+    """
 
     def queryset(self, request: HttpRequest, queryset: Any) -> Any:
         if self.used_parameters.keys() == {self.lookup_kwarg}:

@@ -93,7 +93,8 @@ class AdminAction:
     icon: ClassVar[str]
     # Whether the action changes the definition, and so does not apply to schedules defined in code.
     changes_definition: ClassVar[bool] = False
-    # The maximum number of schedules for an action with a preview, which must fit in one request.
+    # For an action with a preview, the maximum number of selected schedules. The preview of all of
+    # them is computed in one request.
     preview_limit: ClassVar[int | None] = None
 
     @property
@@ -144,7 +145,7 @@ class AdminAction:
         return None
 
     def perform(self, submission: Submission) -> None:
-        """Perform the action on the batch's next schedules."""
+        """Perform the action on as many of the batch's schedules as fit in this request."""
         change_schedules(self.action, submission.batch, submission.options)
 
 

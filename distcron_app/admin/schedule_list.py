@@ -220,8 +220,8 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        # Restore any former default column that a subclass names in list_display_links. A subclass
-        # written for an earlier release may rely on it.
+        # A subclass written for an earlier release may name a column in list_display_links that is
+        # no longer shown by default. Add such a column back, so that the subclass keeps its link.
         columns = list(self.list_display)
         for position, name in enumerate(_FIRST_COLUMNS):
             if name in (self.list_display_links or ()) and name not in (*columns, *_COLUMNS):

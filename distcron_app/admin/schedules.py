@@ -177,8 +177,9 @@ class ScheduleAdmin(ScheduleListAdmin):
             return
         matches = filter(None, map(_FORMSET_TOTAL.fullmatch, request.POST))
         posted = {match["prefix"] for match in matches}
-        # A subclass can set any prefix in get_formset_kwargs(). An unknown posted prefix could
-        # belong to any formset, so keep them all in that case.
+        # A subclass can give a formset any prefix in get_formset_kwargs(). If the POST has a prefix
+        # that is no formset's default, there is no way to tell which formsets it contains, so skip
+        # none.
         has_custom = bool(posted - {formset.get_default_prefix() for formset, _inline in found})
         for formset, inline in found:
             if has_custom or formset.get_default_prefix() in posted:
@@ -209,8 +210,9 @@ class ScheduleAdmin(ScheduleListAdmin):
         form.visible_parents = self._visible_parents(request)
         form.check_links = staticmethod(functools.partial(check_incoming, self, request))
         form.is_preview = _is_preview(request)
-        # Find the fields that the page shows. Normally these are the fieldsets' fields, but a
-        # caller that passes fields=None gets all of the form's fields.
+        # Find the fields that the page shows. Django normally passes the fieldsets' fields to the
+        # form, which has them in _meta.fields. A caller that passes fields=None gets all of the
+        # form's fields.
         names = form.base_fields if options.get("fields", ()) is None else form._meta.fields or ()
         if picker.RUNS_AFTER in names and not any(inline_rights(self, request, obj)):
             form._meta.exclude = [*(form._meta.exclude or ()), picker.RUNS_AFTER]
@@ -357,8 +359,9 @@ class ScheduleAdmin(ScheduleListAdmin):
         form_url: str = "",
         extra_context: dict[str, Any] | None = None,
     ) -> HttpResponse:
-        # Only the full form posts a job. If the schedule is now defined in code, the form was
-        # opened before that, and must not be saved.
+        # Reject a form that was opened before the schedule became defined in code, because saving
+        # it would overwrite the definition. Such a form is recognized by its "job" input, which the
+        # form of a schedule defined in code does not have.
         if request.method == "POST" and object_id is not None and "job" in request.POST:
             schedule = super().get_object(request, object_id)
             if schedule is not None and schedule.is_in_code:
@@ -369,8 +372,8 @@ class ScheduleAdmin(ScheduleListAdmin):
                 request, object_id, form_url, extra_context
             )
         except IntegrityError:
-            # After a double click, the concurrent request may have saved first with the same
-            # idempotency key.
+            # A double click sends two concurrent requests with the same idempotency key, and the
+            # slower one violates its unique constraint. Tell the user that the schedule was saved.
             duplicate = self._duplicate_response(request)
             if duplicate is None:
                 raise
@@ -480,8 +483,9 @@ class ScheduleAdmin(ScheduleListAdmin):
         form.has_saved_links = True
         if plan.changed:
             form.audited_links = operations.links_text(schedule)
-        # The form has validated the links, but they can still conflict with links that an after()
-        # in code adds for a new key.
+        # The form has validated the links, but the save can still be refused. If an after() in code
+        # names the schedule's new key, that link is added too, and it may conflict with the entered
+        # ones.
         if plan.refused:
             text = _("The links were not saved, because they conflict with others. Check them.")
             self.message_user(request, text, messages.ERROR)
@@ -548,7 +552,8 @@ class ScheduleAdmin(ScheduleListAdmin):
         """
         schedule = None
         if "schedule" in request.GET:
-            # An invalid id gives None, which requires the add permission.
+            # An unknown id gives None. The preview is then that of a new schedule, and requires the
+            # add permission.
             schedule = super().get_object(request, request.GET["schedule"])
         if not self._may_edit(request, schedule):
             raise PermissionDenied
@@ -635,7 +640,11 @@ class ScheduleAdmin(ScheduleListAdmin):
 
 
 def _audit_own_links(request: HttpRequest, form: Any) -> None:
-    """Audit the links that a subclass has saved with its own inline or ``save_formset()``."""
+    """Audit the links that a subclass has saved with its own inline or ``save_formset()``.
+
+    Such a save writes no audit entry. It is detected by comparing the stored links with
+    ``form.audited_links``, which has the links as of the last audit.
+    """
     links = operations.links_text(form.instance)
     if links != getattr(form, "audited_links", links):
         before, after = {"links": form.audited_links}, {"links": links}

@@ -31,7 +31,7 @@ class StableSortChangeList(OfferedChangeList):
         shown = list(self.list_display)
         start = int(shown[:1] == ["action_checkbox"])
         end = start + len(self.default_columns)
-        # A subclass has its own columns, so the numbers refer to those.
+        # If a subclass has changed the columns, do not translate: the numbers refer to its columns.
         if tuple(shown[start:end]) != self.default_columns:
             return shown
         return [*shown[:start], *self.numbered_columns, *shown[end:]]
@@ -59,8 +59,8 @@ class StableSortChangeList(OfferedChangeList):
 
     def get_query_string(self, new_params: Any = None, remove: Any = None) -> str:
         if new_params and (order := new_params.get(ORDER_VAR)):
-            # The column headers pass positions among the shown columns. Convert these to the stable
-            # numbers.
+            # Django builds each header's sort link from the column's position in the current list.
+            # Convert these positions to those in ``numbered_columns``, which ``?o=`` refers to.
             numbers = _positions(self.list_display, self._numbered)
             parts = (part.rpartition("-") for part in order.split("."))
             order = ".".join(f"{sign}{numbers[int(shown)]}" for _none, sign, shown in parts)

@@ -20,7 +20,11 @@ else:
 
 
 class PublicSchemaMixin(_AnyAdmin):
-    """Denies access to a tenant's users, even if ``has_perm()`` is true for them."""
+    """Denies access in a tenant that has its own users or groups, but shares the scheduler.
+
+    ``has_perm()`` is not enough there, because it checks permissions that the tenant has granted,
+    not those of the public schema.
+    """
 
     @property
     def urls(self) -> list[Any]:

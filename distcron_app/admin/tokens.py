@@ -136,7 +136,10 @@ class TokenAdmin(ProtectionMixin, AuditHistoryMixin, _TokenAdmin):
     def response_add(
         self, request: HttpRequest, obj: ApiToken, post_url_continue: str | None = None
     ) -> HttpResponse:
-        """Show the token in this response, because a message could be stored in a cookie."""
+        """Show the new token in this response, instead of redirecting with a message.
+
+        The messages framework could store the token in a cookie.
+        """
         secret: str = request.distcron_token  # type: ignore[attr-defined]
         context = {
             **self.admin_site.each_context(request),

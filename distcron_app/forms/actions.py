@@ -69,7 +69,10 @@ class ActionForm(forms.Form):
         return [field for field in self if field.name in self.rare]
 
     def is_unfolded(self) -> bool:
-        """Return whether to expand the section of ``rare`` fields, as one has a value or error."""
+        """Return whether to expand the section of rarely used fields (``rare``).
+
+        It is expanded if any of them has a value or an error.
+        """
         return any(field.value() or field.errors for field in self.rare_fields())
 
     def options(self, via: audit.Via) -> dict[str, Any]:

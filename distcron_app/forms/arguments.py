@@ -60,7 +60,8 @@ _YES = "true"
 # The most lines that are parsed for a list argument. A longer list would exceed the size limit,
 # because each item takes at least a digit and a comma.
 _MAX_ITEMS = SIZE_LIMIT_BYTES // 2
-# Longer JSON is not copied into the inputs. The largest valid arguments fit, with indentation.
+# JSON that is longer than this is not parsed to fill the argument inputs. The limit leaves room for
+# the largest valid arguments with their indentation.
 _MAX_DISPLAYED_LENGTH = 30 * SIZE_LIMIT_BYTES
 _KINDS = {
     "int": gettext_lazy("whole number"),
@@ -121,8 +122,9 @@ def format_json(arguments: object) -> str:
 def merge_inputs(data: QueryDict, zone: tzinfo) -> None:
     """Write the values of the argument inputs into ``data["arguments"]``.
 
-    If the JSON was edited too, both edits apply; see ``refuse_conflicts()``. If another job was
-    selected, that job gets the arguments that it accepts, and the rest are kept in a hidden input.
+    If the user edited the JSON too, both edits apply. If they conflict, the error is stored in
+    ``data`` for ``refuse_conflicts()`` to raise. If another job was selected, that job gets the
+    arguments that it accepts. The rest are kept in a hidden input, in case the user switches back.
     """
     edited = _parse_object(data.get("arguments") or "{}")
     shown = _parse_object(data.get(_DISPLAYED, ""))
@@ -336,8 +338,9 @@ def _read_inputs(
 def _refuse_ambiguous(name: str, type_: ValueType, entered: str, shown: str) -> None:
     """Raise AmbiguousNumber if a newly typed number's separator could be read in two ways.
 
-    A separator may be a decimal mark or group thousands. Lines that the form displayed are exempt,
-    because their point is always a decimal point.
+    A point or comma may be a decimal mark or may group thousands. ``entered`` is the posted text,
+    and ``shown`` the text that the form displayed. Unchanged lines are exempt, because the form
+    always uses a point as the decimal mark.
     """
     kind = (type_.item or ValueType()).kind if type_.kind == "list" else type_.kind
     displayed = set(shown.splitlines())
@@ -486,7 +489,10 @@ def _format_value(type_: ValueType, value: Any) -> str:
 
 
 def _reads_as_json(type_: ValueType, text: str) -> bool:
-    """Return whether the unquoted text would be parsed as another JSON type."""
+    """Return whether a string value, shown without quotes, would be read back as JSON.
+
+    For example, the string "5" would become a number, so its input must show it in quotes.
+    """
     if type_.kind in TEXT_KINDS or has_too_many_values(text):
         return False
     try:

@@ -54,8 +54,9 @@ class PartialModelForm(_ModelForm):
         super().add_error(field, error)
 
     def _update_errors(self, errors: ValidationError) -> None:
-        # Override Django's private hook, because it receives only the model's errors. add_error()
-        # also receives those of a subclass's clean(), which must not be filtered.
+        # Django calls this private hook with only the model's errors, so filter them here.
+        # Filtering in add_error() would also affect the errors of a subclass's clean(), so that is
+        # only the fallback for a Django version without this hook.
         self._filter_model_errors(getattr(errors, "error_dict", {}))
         super()._update_errors(errors)  # type: ignore[misc]
 
@@ -152,8 +153,9 @@ class BaseScheduleForm(_ModelForm):
 
     def _prepare_arguments(self) -> None:
         value = self.initial.get("arguments", {})
-        # A string is JSON from the query string, and is shown as is. The exception is a string that
-        # was stored as the arguments through the ORM, which must be masked.
+        # Show the initial arguments as JSON, with secrets masked. An initial value that is a string
+        # normally comes from the URL's query string, and is shown as is. It is masked too if it is
+        # the stored value, which can be a string if it was written through the ORM.
         if not isinstance(value, str) or value == self.instance.arguments:
             masked = registry.masked_value(value, self.initial.get("job") or self.instance.job)
             self.initial["arguments"] = masked if isinstance(masked, str) else format_json(masked)

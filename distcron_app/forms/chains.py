@@ -144,8 +144,8 @@ def read_edit(
         wanted[_token(link)] = link
     cleared = set(entered.shown).difference(wanted)
     removed = [link for link in editable if _token(link) in cleared]
-    # Treat the links that the page showed as existing, so that an untouched row does not restore a
-    # link that another user has removed since.
+    # Never add a link that the page already showed, even if it is no longer stored. Otherwise
+    # saving an untouched row would restore a link that another user has removed since.
     existing = {*map(_token, stored), *entered.shown} if schedule.pk else set()
     return LinkEdit(
         kept=[link for link in stored if link not in removed],

@@ -67,16 +67,20 @@ class CronField(forms.CharField):
         if not value:
             return
         errors = self._length_errors(value)
-        # Skip the syntax check if the text exceeds a custom max_length. With the default limit, run
-        # it anyway: no schedule can store such a text, so the check quickly reports it as invalid
-        # too.
+        # If the text exceeds a custom max_length, report only that. If it exceeds the default
+        # limit, no schedule can store it, so also run the syntax check, which quickly reports it as
+        # invalid.
         if not errors or self.max_length == MAX_CRON_TEXT:
             errors += self._expression_errors(value)
         if errors:
             raise ValidationError(errors)
 
     def has_changed(self, initial: Any, data: Any) -> bool:
-        """Ignore line ends and blank lines, in which a stored value may differ."""
+        """Return whether the text has changed, ignoring the style of line endings.
+
+        With ``strip``, also ignore blank lines and surrounding spaces. A stored value may have
+        them, although the cleaned input does not.
+        """
         if self.strip:
             return super().has_changed(self.to_python(initial), data)
         return not self.disabled and (initial or "").splitlines() != (data or "").splitlines()

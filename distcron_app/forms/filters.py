@@ -160,7 +160,11 @@ class OneScheduleFilters(ListFilters):
 
 
 class RunFilters(OneScheduleFilters, SharedFilters):
-    """Run list filters. ``before``, ``after`` and ``top`` are pagination cursors (run ids)."""
+    """The filters of the run list.
+
+    ``before`` and ``after`` are pagination cursors (run ids). ``top`` is the id of the newest run
+    to show, which keeps the rows in place while the page refreshes.
+    """
 
     MAIN_FIELDS = ("schedule", "since", "until", "q", "state")
     LINKED_FIELDS = ("schedule_id", "schedule_key", "target", "failure")
@@ -637,7 +641,8 @@ class NotificationFilters(OneScheduleFilters, PagedFilters):
 def _find_id(value: str) -> int | None:
     """Return the id of the schedule with this id or key, or None.
 
-    A number is read as an id in preference to a key, even if that schedule has been deleted.
+    A number can be one schedule's id and another's key. It is read as the id if that schedule or
+    any of its runs still exists. A number that is not a key is always returned as an id.
     """
     by_key = id_of_key(value)
     if not (value.isascii() and value.isdigit()):

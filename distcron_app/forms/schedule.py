@@ -162,8 +162,8 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         return data
 
     def clean(self) -> dict[str, Any]:
-        # Read the overlap policy as submitted, before super().clean() replaces a blank with the
-        # default.
+        # Read the overlap policy as submitted, before super().clean() replaces a blank with "skip".
+        # For a one-off schedule the two differ: only an explicit "skip" is stored as max_queued=0.
         given = {"overlap": self.cleaned_data.get("overlap")} if "overlap" in self.data else {}
         cleaned = super().clean()
         if cleaned.keys() >= {*one_off_skips.FIELDS}:
@@ -308,9 +308,10 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         ]
 
     def _offer_default_overlap(self) -> None:
-        """Offer "default" as a separate overlap choice.
+        """Offer "default" as a separate overlap choice, although it is stored as "skip".
 
-        For a one-off schedule, an explicit "skip" behaves differently from the default.
+        The two differ for a one-off schedule. By default, its run waits for an active run to end;
+        with an explicit "skip", it is skipped.
         """
         if field := cast("forms.ChoiceField | None", self.fields.get("overlap")):
             field.choices = [("", _("default")), *Schedule.Overlap.choices]

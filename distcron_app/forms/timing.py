@@ -130,8 +130,8 @@ class TimingForm(EndingRepeatForm):
             data = self.complete_data(data, options.get("instance"), self.page_layout)
             data = self.normalize_data(data)
         super().__init__(data, *args, **options)
-        # Restore the declared fields that the admin removed as read-only, because cleaning the
-        # other fields needs them.
+        # The admin removes a field from the form if it is read-only. Restore the fields that this
+        # form declares, because cleaning the other fields needs their values.
         for name, field in self._own_fields().items():
             if name not in self.fields:
                 self.fields[name] = copy.deepcopy(field)
@@ -239,7 +239,8 @@ class TimingForm(EndingRepeatForm):
         today = utc_now().astimezone(tz).date()
         suggested: dict[str, Any] = {"calendar_date": today, "calendar_every": 2}
         if self.instance.kind != Schedule.Kind.INTERVAL:
-            # Starting at midnight aligns the runs with the hour.
+            # Prefill today's midnight as the start of the interval, in case the user selects that
+            # kind of schedule. An interval such as 15 minutes then runs on the quarter hours.
             suggested["interval_anchor"] = datetime.combine(today, time())
         for name, value in suggested.items():
             self.initial[name] = self.initial.get(name) or value

@@ -25,7 +25,8 @@ from distcron_app.timetable.text.phrases import describe_zone
 from distcron_app.timetable.zones import zone, zone_names
 
 _UNITS = ((1, _("seconds")), (60, _("minutes")), (3600, _("hours")))
-_MAX_DIGITS = 12  # longer input is left for the field to reject
+# An amount with more digits is not converted to a number here, but left for the field to reject.
+_MAX_DIGITS = 12
 
 
 class ZoneInput(forms.TextInput):
@@ -89,7 +90,11 @@ class TimesInput(TimeOfDayInput):
 
 
 class _InvalidAmount(str):
-    """An invalid amount, redisplayed as entered and with its unit still selected."""
+    """The text of an amount that ``SecondsInput`` could not convert to seconds.
+
+    It carries the error (``problem``) for ``IntervalField`` to raise, and the selected ``unit``, so
+    that the form can be shown again as it was entered.
+    """
 
     __slots__ = ("problem", "unit")
     problem: str

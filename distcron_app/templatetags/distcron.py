@@ -505,8 +505,8 @@ def _format_local(at: datetime, tz: tzinfo, now: datetime, *, has_day: bool = Tr
     time = f"{of_day} {_abbreviation(local, tz)}"
     if not has_day:
         return time
-    # Show the weekday only for future times. The margin excludes events that happened between
-    # reading ``now`` and reading the page's rows.
+    # Show the weekday only for future times. Allow a margin, because the page reads ``now`` before
+    # its rows, so a past event can be slightly later than ``now``.
     weekday = "D " if (at - now).total_seconds() > _STEP_SECONDS else ""
     year = "" if now.astimezone(tz).year == local.year else " Y"
     return f"{format_day(local.date(), f'{weekday}j M{year}')} {time}"

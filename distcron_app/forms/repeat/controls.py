@@ -26,8 +26,8 @@ KINDS = [
     (CRON, _("Cron expression")),
     (MANUAL, _("Manual or chained")),
 ]
-# The full form does not list these two choices. They remain for scripts that post them, and for a
-# project's page that has only the fields of 0.2.0.
+# The standard form does not offer these two older "Repeats" choices. They remain for scripts that
+# post them, and for a project's admin page that lists only the fields of release 0.2.0.
 DAILY, CALENDAR = "daily", Schedule.Kind.CALENDAR.value
 UNLISTED_KINDS = [
     (DAILY, _("Daily, weekly or monthly")),
@@ -47,8 +47,8 @@ _FREQUENCIES = {
     WEEKS: "weeks_frequency",
     MONTHS: "months_frequency",
 }
-# Maps each select that decides which other controls apply to a "Repeats" choice under which that
-# select is shown.
+# Some selects, such as the frequency, decide which further controls apply. This maps the name of
+# each such select to a "Repeats" choice under which it is shown.
 CHOICES = {name: kind for kind, name in _FREQUENCIES.items()} | {"plain_on": MONTHS}
 _PERIOD = ("period_from", "period_until", "period_weekdays")
 _CYCLE = ("calendar_every", "calendar_date")

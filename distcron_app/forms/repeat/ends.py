@@ -55,9 +55,10 @@ class EndingRepeatForm(RepeatForm):
     )
 
     def open_controls(self) -> None:
-        """Also prepare the "Ends" select.
+        """Set the initial "Repeats" controls, and prepare the "Ends" select.
 
-        Its choices and initial value are callables, because a subclass may change the fields later.
+        Its choices and initial value depend on which end fields are editable. They are callables,
+        because a subclass may still change those fields after this call.
         """
         super().open_controls()
         select: Any = self.fields["ends"]

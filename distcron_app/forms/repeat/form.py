@@ -223,8 +223,9 @@ class RepeatForm(PartialModelForm):
         if not self.instance.pk or cleaned.get("kind") != self.initial.get("kind"):
             return {}
         if cleaned.get("kind") == controls.INTERVAL and "interval_seconds" in self.changed_data:
-            # Restore nothing if the interval has changed, so that a script can replace a stored
-            # cron expression with an interval by posting only the seconds.
+            # A stored cron expression can be shown as an interval within certain hours. A script
+            # that posts only a new number of seconds means to replace it with a plain interval, so
+            # do not restore the controls that it has left out.
             return {}
         names = controls.controls_of(self.initial)
         omitted = {name for name in names if self._is_omitted(name)}
@@ -286,14 +287,19 @@ class RepeatForm(PartialModelForm):
         )
 
     def _means_stored_cron(self, text: str) -> bool:
-        # Return whether the cron text has the same times as the stored expression. Also try it
-        # without the AND marker: earlier releases stored the DAILY choice's day of the month and
-        # weekdays as alternatives, and posting such a schedule back unchanged must not alter it.
+        # Return whether the cron text has the same times as the stored expression. For the DAILY
+        # choice, the text has an AND marker ("&") if both the day of the month and the weekday must
+        # match. Earlier releases stored that choice without it, so that either could match. Compare
+        # without the marker too, so that saving such a schedule unchanged does not alter its times.
         spellings = {text, text.replace(AND, "")}
         return any(have_same_times(self.instance.cron, each) for each in spellings)
 
     def _filter_model_errors(self, by_field: dict[str, list[ValidationError]]) -> None:
-        """Move errors on timing fields that are hidden for the selected choice to a visible one."""
+        """Move the model's errors from hidden timing fields to a field that the user can see.
+
+        For example, "Monthly" is stored as a cron expression, but its form hides the ``cron``
+        input.
+        """
         names = controls.controls_of(self.data)
         hidden = [name for name in by_field if name in _COLUMNS and name not in names]
         errors = [error for name in hidden for error in by_field.pop(name)]

@@ -11,9 +11,9 @@ from typing import Any
 
 from distcron_app.forms.repeat import controls
 
-# The controls that came with the Daily, Weekly, Monthly and Yearly choices. A project's page that
-# has none of them was written for the older DAILY and CALENDAR choices, whose controls it often
-# puts in shared rows.
+# The controls that were added with the Daily, Weekly, Monthly and Yearly choices. If a project's
+# admin page lists none of them, it was written for the older DAILY and CALENDAR choices, and is
+# offered those instead. Such a page often has several of the older controls in one row.
 _RECENT = ("days_frequency", "weeks_frequency", "months_frequency", "plain_on", "plain_months")
 _UNITS = (controls.DAYS, controls.WEEKS, controls.MONTHS)
 _OPTIONAL = {

@@ -53,8 +53,9 @@ def repeat_controls(repeat: Repeat, working_day: str = "") -> dict[str, Any]:
 
 def _period(repeat: Repeat) -> dict[str, Any]:
     if repeat.length == repeat.step > _HOUR and repeat.step % _HOUR:
-        # Do not show a rule with just two times of day as an interval, unless they are whole hours
-        # or at most an hour apart. Any two times could be described as an interval.
+        # The rule has exactly two times of day. Any two times could be described as an interval, so
+        # show them as one only if the gap between them is at most an hour, or a whole number of
+        # hours.
         return {}
     return {
         "kind": controls.INTERVAL,
@@ -67,9 +68,10 @@ def _period(repeat: Repeat) -> dict[str, Any]:
 
 
 def _continuous(repeat: Repeat, schedule: Schedule) -> dict[str, Any]:
-    """Return interval controls for a rule that is the same in every hour, or else {}.
+    """Return interval controls for a cron rule that is the same in every hour, or else {}.
 
-    Only such a rule is unaffected by DST, and so equivalent to an interval.
+    An example is "*/15 * * * *". A cron rule follows the local clock and an interval does not, so
+    any other rule would differ from the interval after a DST change.
     """
     if repeat.length + repeat.step != _DAY or repeat.weekdays != WEEK or _HOUR % repeat.step:
         return {}

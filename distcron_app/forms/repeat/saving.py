@@ -34,8 +34,9 @@ _MISSING = {
 def to_columns(values: Mapping[str, Any]) -> dict[str, Any]:
     """Return the model values that the "Repeats" controls in ``values`` stand for.
 
-    Fields that the form already has the right value for are omitted. Raise ValidationError, keyed
-    by control name, if the combination is incomplete or cannot be stored.
+    Controls that are model fields themselves, such as ``run_at``, need no conversion and are
+    omitted. Raise ValidationError, keyed by control name, if the combination is incomplete or
+    cannot be stored.
     """
     kind, frequency = values["kind"], controls.frequency_of(values)
     if kind in (controls.ONCE, controls.CRON, controls.MANUAL, controls.CALENDAR):

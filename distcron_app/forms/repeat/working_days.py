@@ -28,8 +28,9 @@ _WEEKEND = {6, 7}
 def calendar_problem(calendar: Calendar, timezone: str, *clocks: time) -> str:
     """Return why the calendar cannot determine working days for a schedule, or "".
 
-    It may exclude no weekdays, or a run at one of the times of day in ``clocks`` may fall on
-    another date in the calendar's time zone than in ``timezone``.
+    There are two possible problems. The calendar has no weekly days off, so a run could fall on a
+    weekend. Or one of the schedule's times of day (``clocks``, in ``timezone``) falls on another
+    date in the calendar's time zone.
     """
     if not _days_off(calendar):
         message = _(

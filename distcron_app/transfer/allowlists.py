@@ -26,9 +26,10 @@ _UNSAFE_COMMANDS = frozenset({"shell", "shell_plus", "dbshell", "runscript", "lo
 
 
 def missing_entries(job: object, arguments: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-    """Yield a (setting, entry) pair for each allowlist entry that a job's arguments lack.
+    """Yield a (setting, entry) pair for each allowlist entry that a job needs but is missing.
 
-    Examples are a management command, a program, or an environment variable.
+    An entry is something that the job's arguments name, such as a management command, a program, or
+    an environment variable.
     """
     config = get_config()
     if job == MANAGEMENT_COMMAND and arguments["command"] not in config.management_commands:

@@ -1,8 +1,9 @@
 """Create, update and remove many schedules by key in one transaction, for the Python API.
 
 All entries are first checked without locks. Only the schedules that change are then locked, so the
-runs of an unchanged schedule are never delayed. Calls that rely on schedules which they do not lock
-are serialized, and recheck any of those schedules that were edited in the meantime.
+runs of an unchanged schedule are never delayed. A call with a prefix or with unchanged entries
+relies on schedules that it has not locked. Such calls therefore take turns, and each rechecks the
+unchanged schedules that were edited since it read them.
 """
 
 from __future__ import annotations
@@ -149,8 +150,9 @@ class _Call:
             if plan.outcomes[key] == "unchanged":
                 plan.unchanged[key] = (row.pk, row.version) if row else None
             else:
-                # Store the entry as it was given, and not the result of admit(). That result
-                # depends on the stored row, so admit() has to run again for the write.
+                # Keep the entry as it was given, and not as admit() in _results() has adjusted it.
+                # Those adjustments depend on the stored row, which may change before the write, so
+                # admit() has to run again then.
                 plan.pending.append(dataclasses.replace(self.entries[key], checked=result.checked))
                 plan.ids += [row.pk] if row else []
         # Write in a fixed order, so that two calls that create the same keys cannot deadlock.
@@ -178,8 +180,9 @@ class _Call:
                 upserts.log_job_warning(result)
                 outcomes[result.wanted.key] = result.outcome
                 unchanged.pop(result.wanted.key, None)
-            # Recheck the unchanged schedules last, because each statement above may have waited for
-            # another writer to commit.
+            # Another writer may have edited a schedule that was planned as unchanged, because those
+            # are not locked. Plan such entries again. Do this last, because each statement above
+            # may have waited for that writer to commit.
             plan, others = self.plan(_edited(unchanged), {}), []
             unchanged |= plan.unchanged
         created = {key for key, outcome in outcomes.items() if outcome == "created"}
@@ -231,8 +234,9 @@ class _Call:
 
     def _remove(self, *, has_written: bool) -> _Removal:
         others, author = self._others(), self.author
-        # If this call wrote nothing and only a rival's schedules remain, treat it as having run
-        # before the rival, and remove nothing.
+        # If this call wrote nothing and the only candidates for removal were created by a
+        # concurrent apply() (see _others()), treat this call as having run before that one, and
+        # remove nothing.
         if not (self.prefix and any(has_written or row.pk in self.earlier for row in others)):
             return [], {}
         reason = _("No longer among the schedules with the prefix %s") % self.prefix[:100]
@@ -248,7 +252,10 @@ class _Call:
 
 
 def _has_expired(result: ImportResult, now: Callable[[], datetime]) -> bool:
-    """Return whether the entry would bring back a one-off that KEEP_ONE_OFF_DAYS deletes."""
+    """Return whether the entry would create a one-off that is past KEEP_ONE_OFF_DAYS.
+
+    Such a schedule may already have run and been pruned, and must not be brought back.
+    """
     row = result.after
     if result.outcome != "created" or row is None or row.run_at is None:
         return False
@@ -280,7 +287,8 @@ def _with_prefix(prefix: str | None) -> list[Schedule]:
 def _take_turn(keys: Iterable[str]) -> None:
     """Lock out concurrent ``apply()`` calls that may affect these keys or prefixes.
 
-    There is one lock per first letter, which a key has in common with all its prefixes.
+    There is one lock per first letter. A key starts with the same letter as any prefix that matches
+    it, so calls that overlap always share a lock.
     """
     lock_numbers(ChainGraph, {ChainGraph.ONLY + ord(key.lower()[0]) for key in keys if key})
 

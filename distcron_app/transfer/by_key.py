@@ -21,8 +21,9 @@ def read_by_key(keys: Collection[str], *, lock: bool) -> dict[str, Schedule]:
     """Return the schedule for each key, as the database matches keys. MySQL ignores case."""
     found = Schedule.objects.filter(key__in=keys).order_by()
     if lock:
-        # Lock by primary key. On MySQL, transactions that lose a race to insert a key hold a shared
-        # lock on its index entry, and would deadlock if they upgraded that lock.
+        # Lock the rows by primary key, not through the index on "key". On MySQL, transactions that
+        # lose a race to insert a key hold a shared lock on its index entry, and would deadlock if
+        # they upgraded that lock.
         rows = lock_schedules(found.values_list("pk", flat=True))
     else:
         rows = list(found)

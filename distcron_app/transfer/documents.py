@@ -58,9 +58,10 @@ def export_document(
 ) -> dict[str, Any]:
     """Return the schedules and the calendars that they use, as JSON values.
 
-    A link from a parent that the export leaves out, such as one in code, is listed under its
-    follower's ``after``, unless that parent is not in ``visible``, the schedules that the user may
-    see. A follower's former parent (``lost_parent``) is listed there too.
+    Chain links are listed under the parent's ``starts``. If the export leaves out the parent, as it
+    does one defined in code, the link is listed under the follower's ``after`` instead. Such a link
+    is omitted if its parent is not in ``visible``, the schedules that the user may see. A
+    follower's former parent (``lost_parent``) is listed under ``after`` too.
     """
     ids = {schedule.pk for schedule in schedules}
     chains = read_chains(list(ids))
@@ -144,8 +145,9 @@ def parse_edited(schedule: Schedule, text: str) -> ImportEntry:
     if not isinstance(row, Mapping):
         raise ValueError(_("write one field per line, for example: cron: 30 2 * * *"))
     entry = _read_entry(1, {"key": schedule.key, **row})
-    # Unlike an imported file, the edited text started out with the stored links, so every missing
-    # link was removed on purpose.
+    # An import is cautious about removing links that a file's author may not know of.
+    # link_keys=None turns that off: the edited text started out with the stored links, so every
+    # missing link was removed on purpose.
     return dataclasses.replace(entry, key=schedule.key, version=schedule.version, link_keys=None)
 
 

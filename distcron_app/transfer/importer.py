@@ -433,7 +433,8 @@ def _fill(
     given = {"kind": COLUMNS["kind"].get_default(), **values} if entry.is_replacement else values
     values |= one_off_skips.implied_limit(given, vars(stored) if stored else None)
     if entry.is_replacement:
-        # Keep the stored anchor, so that an import does not restart the interval.
+        # Reset the omitted fields to their defaults, except a stored schedule's interval_anchor.
+        # Resetting that would restart the interval.
         kept = {"interval_anchor"} if stored else set()
         missing = COLUMNS.keys() - values.keys() - kept - {"name"}
         values |= {name: COLUMNS[name].get_default() for name in missing}
@@ -523,8 +524,8 @@ def _convert_values(entry: ImportEntry, row: Schedule) -> tuple[dict[str, Any], 
 
 
 def _verbatim_fields(row: Schedule, entry: ImportEntry, stored: Schedule | None) -> Iterator[str]:
-    # Do not validate an empty anchor. Validation would fill it in, which would move the runs of an
-    # existing schedule.
+    # Yield the fields that validation must skip. It would fill in an empty interval_anchor, which
+    # would move the runs of an existing schedule.
     is_interval = stored is not None and stored.kind == Schedule.Kind.INTERVAL
     is_kept = is_interval and "interval_anchor" not in entry.columns
     if row.interval_anchor is None and (is_kept or entry.is_exported):

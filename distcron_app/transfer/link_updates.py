@@ -113,8 +113,9 @@ class _Listing:
             if not is_kept or name in self._created:
                 link = Link(self._keys.get(name, name), event, key)
                 self.wanted[link].append((index, "after"))
-                # The link is optional if an export leaves out its parent, because the importing
-                # project may not have that parent.
+                # An export can list a link whose parent is not in the file. The importing project
+                # may not have that parent, so make the link optional: it is skipped instead of
+                # refused.
                 if entry.is_exported and name not in self._keys:
                     self._optional.add(link)
         if entry.starts is not None and not is_kept:

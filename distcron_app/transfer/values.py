@@ -30,8 +30,8 @@ _SEPARATORS = {
     "weekdays": ",",
 }
 _UNIT_SECONDS = {"seconds": 1, "minutes": 60, "days": 86_400}
-# Larger integers go through the duration parser's checks. SQLite could store them, but they
-# overflow as durations.
+# In a duration field, an integer above this is passed to the duration parser, which checks its
+# range. SQLite could store such a number, but it may overflow when it is used as a duration.
 _MAX_INTEGER = 2**32
 _MAX_REPORTED_KEYS = 10
 
@@ -82,7 +82,10 @@ def as_text(value: object) -> str:
 
 
 def comparable(name: str) -> str:
-    """Return a unique name as the database compares it. MySQL ignores case by default."""
+    """Return a key or another unique name in the form that the database compares.
+
+    MySQL ignores case by default, so the name is case-folded there.
+    """
     return name.casefold() if connection.vendor == "mysql" else name
 
 

@@ -105,8 +105,8 @@ def import_valid_entries(console: Console, options: dict[str, Any], source: Impo
     results = plan = plan_import(source.wanted, actor, if_missing=options["if_missing"])
     if review_plan(console, options, source, plan):
         results = apply_with_progress(console, source, plan, actor)
-        # Pause nothing after an interruption, because the schedule that replaces a removed one may
-        # not have been imported yet.
+        # If Ctrl-C interrupted the import, skip the pauses of --pause-removed. The schedule that
+        # replaces a removed one may not have been imported yet.
         pauses = source.pauses if len(results) == len(plan) else ()
         reason = options["reason"] or (_("Removed from %s") % source.name)[:REASON_LENGTH]
         change = actions.PAUSE.perform(pauses, reason=reason, **actor_kwargs(actor.user))
@@ -164,8 +164,8 @@ def apply_with_progress(
 
         def should_continue(count: int) -> bool:
             progress.show(count)
-            # After Ctrl-C, stop only before an entry from another place in the source, so that the
-            # schedules of one crontab line are imported together.
+            # One crontab line can produce several schedules, which share an origin. After Ctrl-C,
+            # continue until the origin changes, so that no line is half imported.
             origins = [item.origin for item in source.wanted[count - 1 : count + 1]]
             return not stopped.is_set() or origins[0] == origins[-1]
 

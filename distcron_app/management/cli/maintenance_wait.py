@@ -12,8 +12,9 @@ from distcron_app.clock import Clock
 from distcron_app.management.cli.output.console import Console
 from distcron_app.models import Maintenance, Node, Run, RunQuerySet
 
-# The time by which every node has noticed maintenance mode. Nodes claim until their next sweep,
-# which is due within 3 s, and claims can put it off for 2 s more.
+# Every node notices maintenance mode within this time. A node keeps claiming runs until its next
+# sweep (its periodic check of the database). That is due within 3 s, and claiming can delay it by
+# another 2 s.
 NOTICE_SECONDS = 6.0
 _POLL_SECONDS = 0.5
 _NAMED_RUNS = 5
@@ -61,8 +62,9 @@ def name_runs(runs: Sequence[tuple[int, str]]) -> str:
 def _executing() -> RunQuerySet:
     """Select the runs of live nodes, and those that this environment has sent to a task queue.
 
-    The mode applies to every environment, so all nodes count. Another environment's tasks do not,
-    because they stay open for ever in a copy of its database.
+    Maintenance mode applies to every environment, so all nodes count. Runs that another environment
+    sent to a task queue do not: if this database is a copy of that environment's, they never end
+    here.
     """
     on_nodes = Run.objects.filter(node__in=Node.objects.leased())
     return on_nodes | Run.objects.here().filter(node=None)

@@ -27,8 +27,9 @@ def find_nodes(query: str) -> list[Node]:
     Retired nodes are returned only if no other node matches.
     """
     members = list(Node.objects.scheduling().registered().order_by("name"))
-    # If no registered node matches, try the nodes with a valid lease. A sleeping node that a new
-    # node has marked as dead may still be running on its own host.
+    # If no registered node matches, try the nodes with a valid lease. This finds a sleeping node
+    # that a newly started node has marked as dead, but whose process may still be running on its
+    # own host.
     matches = _matching(members, query) or _matching(Node.objects.scheduling().leased(), query)
     if matches:
         return [node for node in matches if not node.retired_at] or matches

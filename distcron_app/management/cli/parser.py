@@ -35,7 +35,8 @@ def add_subcommands(parser: CommandParser, words: Collection[str] | None = None)
     subparsers = parser.add_subparsers(
         dest="verb", metavar="SUBCOMMAND", help=argparse.SUPPRESS, parser_class=SubcommandParser
     )
-    # Set after add_subparsers(), which would copy it into every subcommand's usage.
+    # Set the usage only now, because add_subparsers() would copy it into the usage of every
+    # subcommand.
     parser.usage = "%(prog)s SUBCOMMAND [...]"
     for name in NAMES:
         aliases = [alias for alias, target in ALIASES.items() if target == name]

@@ -220,7 +220,8 @@ def _show_matches(console: Console, batch: Batch) -> None:
 def _continuation(ended_by: datetime | None) -> str:
     """Return the command that continues an interrupted batch.
 
-    ``--ended-by`` leaves out the runs that were already retried and have failed again since.
+    For a retry, ``ended_by`` is the latest end of a selected run. Passing it as ``--ended-by``
+    leaves out the runs that were already retried and have failed again since.
     """
     command = current_command_line()
     return f"{command} --ended-by {ended_by.isoformat()}" if ended_by else command

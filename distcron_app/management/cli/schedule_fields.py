@@ -150,10 +150,10 @@ def parse_assignments(key: str, pairs: Sequence[tuple[str, str]]) -> ImportEntry
 
 
 def next_run_time(schedule: Schedule, *, is_planned: bool) -> datetime | None:
-    """Return the next scheduled time.
+    """Return the schedule's next scheduled time.
 
-    Unless ``is_planned`` says that ``next_run_at`` is up to date, compute it for an active
-    schedule.
+    Pass ``is_planned=False`` if ``next_run_at`` is not up to date, as after a dry run. The time is
+    then computed, provided that the schedule is active.
     """
     planned: datetime | None = schedule.next_run_at
     if is_planned or schedule.state != Schedule.State.ACTIVE:

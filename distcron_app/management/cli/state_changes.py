@@ -36,7 +36,7 @@ STATE_CHANGE = record(
     schedules=array(CHANGED_STATE),
 )
 _MAX_COUNTS = 20
-# Load only these columns, because reading whole rows would take a third of the time.
+# With --all, load only these columns. Reading whole rows would take a third of the command's time.
 _COLUMNS = (
     "key",
     "job",
@@ -128,9 +128,10 @@ def selected_schedules(options: dict[str, Any]) -> list[Schedule]:
 
 
 def _unfinished_one_offs(schedules: Sequence[Schedule]) -> set[int]:
-    """Return the ids of the finished one-offs that may still run again.
+    """Return the ids of the finished one-offs that may still run again, and so can be paused.
 
-    Either an open run can still give the schedule a new time, or one has just done so.
+    A one-off qualifies if it has an open run, which can still give it a new time, or if it has
+    become active again since ``schedules`` were read.
     """
     ids = [each.pk for each in schedules if each.state == Schedule.State.EXHAUSTED]
     has_open_run = Exists(Run.objects.open().filter(schedule=OuterRef("pk")))

@@ -173,12 +173,16 @@ class _ChildProcess:
 
     def __init__(self, argv: Sequence[str]) -> None:
         self._argv = argv
-        # On a terminal, a separate group would be stopped on reading and would miss Ctrl-C.
+        # On a terminal, keep the command in this process's group. A separate group would be in the
+        # background: it would be stopped when it reads from the terminal, and would not receive
+        # Ctrl-C.
         self._has_terminal = sys.stdin is not None and sys.stdin.isatty()
         self._process: subprocess.Popen[bytes] | None = None
         self._ended = threading.Event()
         self._pending_signals: list[int] = []
-        # Count each signal separately, because the command may ignore one and obey the other.
+        # A StopCounter filters out duplicates of a stop signal. Use one for each signal, so that a
+        # SIGTERM right after a SIGINT is still forwarded: the command may ignore one and obey the
+        # other.
         self._stops = {int(signum): StopCounter() for signum in STOP_SIGNALS}
         self._clock = Clock()
 

@@ -160,16 +160,16 @@ class Command(BaseCommand):
         if options.conflict:
             raise CommandError(options.conflict, returncode=EXIT_USAGE)
         if options.sleep:
-            # Store the resolved flags in the parsed options, because a subclass may read them in
-            # handle().
+            # --sleep implies --fresh, and may not be possible here. Store the resulting values in
+            # the parsed options, because a subclass may read them in handle().
             parsed.update(fresh=True, sleep=options.sleeps, stays_awake=options.why_awake)
         if options.is_parent:
-            # The parent skips the system checks. The node runs them, and is restarted until they
-            # pass.
+            # This process is the parent, which only supervises the node, so it skips the system
+            # checks. The node runs them, and is restarted until they pass.
             return super().execute(*args, **(parsed | {"skip_checks": True}))
         if options.is_service:
-            # Ignore SIGHUP in the node. It is meant for the parent and the server, even if every
-            # process gets it.
+            # This node runs under a parent process, and ignores SIGHUP. The signal is meant for the
+            # parent and the web server, but may be sent to every process of the service.
             for signum in signals_named("SIGHUP"):
                 signal.signal(signum, do_nothing)
         self._is_quiet = options.is_repeated
@@ -239,7 +239,8 @@ class Command(BaseCommand):
             server = launch.parse_server(options.servers) if options.servers else None
         except ValueError as error:
             raise CommandError(f"--with: {error}", returncode=EXIT_USAGE) from error
-        # Refuse invalid options here, but ignore invalid settings, which stop only the node.
+        # Refuse invalid command-line options here, but ignore invalid settings. Those should stop
+        # only the node, not the parent and the web server.
         with contextlib.suppress(ConfigurationError):
             _config(options)
         config = options.override(get_valid_config())

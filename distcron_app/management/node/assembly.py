@@ -66,8 +66,9 @@ from distcron_app.transfer.sync import sync_after_migrate
 
 logger = logging.getLogger("distcron.scheduler")
 
-# The length of the error that is sent to the parent. It is far more than an alert shows, so a
-# secret that the truncation splits, and masking then misses, never appears in the alert.
+# The maximum length of the error that is sent to the parent. Truncation may cut a secret in two,
+# which masking would then miss. The limit is far beyond what an alert shows, so such a fragment
+# never appears in the alert.
 _MAX_ERROR_LENGTH = 16_000
 
 
@@ -198,8 +199,8 @@ def _run_loop(
         with code_watched(config, options, scheduler.report_code):
             return scheduler.run(watchdog, lambda: _report_ready(config, options))
     except (DatabaseError, InterfaceError) as error:
-        # This happens only at startup, for example on a read-only standby. The loop handles its own
-        # errors.
+        # A database error gets here only at startup, for example on a read-only standby. Once the
+        # loop runs, it handles its own errors.
         message = _("The node cannot start. %s") % describe_failure(error)
         raise CommandError(message, returncode=EXIT_DEPENDENCY_DOWN) from error
 
@@ -261,11 +262,12 @@ def _scheduler_class(config: Config, options: NodeOptions) -> Callable[..., Sche
 
 
 def _report_ready(config: Config, options: NodeOptions) -> None:
-    # A node that replaces another is reported as ready by RestartRelay, after its first sweep.
+    # In a hot restart, do not report readiness yet. The parent then retires the old node, so
+    # RestartRelay reports it only after the new node's first sweep.
     if options.role.restart_id is None:
         system.report_to_parent(options.role.link, ready=True)
-    # A woken node skips this query: it has a run to start, and the parent still has the recipients
-    # from before the sleep.
+    # Tell the parent whom to alert if a later node cannot start. A woken node skips the query for
+    # that: it has a run to start, and the parent still has the recipients from before the sleep.
     if options.is_service and not options.role.sleeper_id:
         _report_audiences(config, options.role.link)
 
@@ -283,8 +285,8 @@ def _report_audiences(config: Config, link: int | None) -> None:
 def _tune_gc() -> None:
     """Exclude the loaded project from garbage collections, and make them less frequent.
 
-    A batch creates tens of thousands of objects that reference counting frees, and each full
-    collection would take as long as the batch.
+    Handling a batch of runs creates tens of thousands of objects, which reference counting frees
+    anyway. They would trigger full collections, each of which takes as long as the batch.
     """
     gc.freeze()
     gc.set_threshold(200_000, 20, 20)
@@ -332,7 +334,9 @@ def _start_workers(
 def _check_lock_database(console: TextConsole | JsonConsole, config: Config) -> None:
     """Check that database locks work. A problem is fatal if an active schedule needs them.
 
-    The level "critical" always exists, so nothing is checked until it is used or configured.
+    The built-in lock level "critical" uses database locks, but most projects never select it. The
+    check is therefore skipped unless an active schedule uses such a level, or the settings
+    configure database locks.
     """
     levels = [
         name

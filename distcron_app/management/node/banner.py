@@ -147,7 +147,8 @@ def _find_problems(config: Config) -> list[DeployProblem]:
     try:
         return sorted(find_problems(config.queues), key=lambda problem: not problem.is_fatal)
     except Exception:
-        # Validators are the project's code, and a warning must not keep a node from starting.
+        # Only log the error. The search runs the project's validators, which may raise anything,
+        # and a mere warning must not keep a node from starting.
         logger.exception("deploy_check_failed")
         return []
 

@@ -35,8 +35,9 @@ class CodeWatch:
     ) -> None:
         links = find_release_links(command)
         self._links = {*links.followed, *links.bypassed, *pinned}
-        # Leave out PWD when finding the links that workers follow. A worker inherits the real
-        # working directory, not the path that a shell has recorded.
+        # Find the release links that a newly started worker would follow to new code. Leave out PWD
+        # for this: a worker inherits the real working directory, not the path through a link that a
+        # shell has recorded.
         environment = {name: value for name, value in command.environment.items() if name != "PWD"}
         self._followed = find_release_links(command._replace(environment=environment)).followed
         self._is_fresh = is_fresh

@@ -50,15 +50,16 @@ class NodeAlarm:
         self._send_at = math.inf
         self._delay_seconds = _FIRST_DELAY_SECONDS
         self.sender: posix.Child | None = None
-        # The recipients reported by the last node that worked, in case the sender cannot read the
-        # schedules.
+        # The alert recipients that the last working node reported. The process that sends alerts
+        # falls back on them if it cannot read the schedules.
         self.audiences: list[object] = []
         os.set_inheritable(plan.state_file, False)
 
     def use_project(self, node: Invocation, project: dict[str, Any]) -> None:
-        """Send future alerts from the new release, because a deploy may delete the first one.
+        """Send future alerts from the new release, because a deploy may delete the old one.
 
-        ``project`` is the result of ``alert_sender.describe_project()``.
+        ``node`` is the node's command in that release, and ``project`` is the result of
+        ``alert_sender.describe_project()``.
         """
         request = {**self._plan.request, **project, "command": node.arguments}
         sender = node._replace(arguments=project["sender"])
@@ -85,13 +86,14 @@ class NodeAlarm:
             self._ready_at = min(self._ready_at, now)
         if now - self._ready_at >= _RECOVERED_SECONDS and not self._has_recovered:
             # Plan a recovery notice even if this process saw no failure. The usual fix is a deploy,
-            # which restarts the command, so the open alert may be from an earlier one.
+            # which restarts runscheduler, so an earlier parent process may have sent the failure
+            # alert.
             self._failure, self._has_recovered = None, True
             self._plan_sending(0)
         if now < self._send_at or (self.sender and self.sender.code is None):
             return
         if self._failure and has_node:
-            return  # Wait, because the node that is starting may succeed.
+            return  # Postpone the failure alert, because the node that is starting may succeed.
         if not (self._failure or os.fstat(self._plan.state_file).st_size):
             self._send_at = math.inf
             return

@@ -1,8 +1,9 @@
 """The process that reports a node that cannot start, or its recovery.
 
-It repeats the node's command, which then sends the messages without system checks. If the project
-does not load, this process sends them itself, with the settings that the parent started with. The
-parent may be of another release, so new keys of its request are optional.
+It runs the node's command again, in a mode that skips the system checks and only sends the
+messages. If the project does not load, this process sends them itself, with the settings that the
+parent has saved. The parent passes those in a JSON request. It may be of an older release, so any
+key that is added to the request must be optional.
 """
 
 from __future__ import annotations
@@ -201,8 +202,8 @@ def _fail_restarts(request: dict[str, Any]) -> None:
 def _store(request: dict[str, Any], notified: dict[str, str]) -> None:
     data = json.dumps(notified).encode() if notified else b""
     _overwrite(request["state_file"], data)
-    # Also write the state by path. The next command opens that path, and a cleanup of temporary
-    # files may have removed the file that is open here.
+    # Also write the state to the file's path. A cleanup of temporary files may have removed the
+    # file that is open here, and the next runscheduler process finds the state only by that path.
     if directory := request.get("state_directory"):
         with contextlib.suppress(OSError), open(_open_state(directory, request["key"])) as file:
             _overwrite(file.fileno(), data)

@@ -92,7 +92,9 @@ def run_site(
     node = original_invocation()
     for name in SERVER_ONLY_VARIABLES:
         node.environment.pop(name, None)
-    # A slim parent replaces this process through exec(), which Windows cannot do.
+    # The parent frees its memory by replacing itself with a script without Django (see slim.py).
+    # That needs exec(), which Windows lacks, and is not done under --reload, whose watcher needs
+    # Django.
     is_slim = IS_POSIX and not sources
     parent_id = str(uuid.uuid4()) if restarts_hot else ""
     plan = Plan(
@@ -118,7 +120,9 @@ def _add_hot_restart(plan: Plan, config: Config, parent_id: str) -> Plan:
     node = plan.node._replace(directory=os.path.realpath(plan.node.directory or os.curdir))
     started_at, links = Clock().monotonic(), find_release_links(node)
     for link in links.bypassed:
-        # Warn only about a link named "current". Other links may be mere shortcuts.
+        # The command line bypasses these symbolic links, so a restart would not follow them to a
+        # new release. Warn only about a link named "current", because other links may be mere
+        # shortcuts.
         if os.path.basename(link.path) == "current":
             plan.log("warning", "release_pinned", link=link.path, release=link.target)
     server = plan.server

@@ -128,8 +128,9 @@ class Parent:
             return self._nodes.code
         if not self._stops.count or self._server.code not in _STOPPED_CODES:
             return self._server.code
-        # A node's exit code outside DRAINED_CODES counts as success. It means that a node that was
-        # still starting died of the signal, or that a node failed with no job running.
+        # A stop was requested, so a node's exit code outside DRAINED_CODES counts as success. It
+        # means that a node that was still starting died of the signal, or that a node failed with
+        # no job running.
         return self._nodes.code if self._nodes.code in DRAINED_CODES else 0
 
     def _poll_alarms(self) -> None:

@@ -158,11 +158,13 @@ class NodeSupervisor:
 
     def _on_unexpected_exit(self, node: ChildRecord, code: int) -> None:
         if code == 0:
-            self._forget_sleeper()  # The node was drained while it slept.
+            # Exit code 0 without a sleep report means that the node was drained while it slept, so
+            # stop waiting to wake it.
+            self._forget_sleeper()
         verdict = self.policy.judge_exit(node)
         if verdict == "end_command" and self.children:
-            # Restart the node here instead of exiting for the process manager to do it, because
-            # exiting would stop the retired nodes' jobs.
+            # Retired nodes are still finishing their jobs, which would be stopped if the parent
+            # exited. Restart the node here instead of leaving that to the process manager.
             seconds = self._plan_restart(self._clock.monotonic() - node.started_at)
             self._plan.log("warning", "node_restarting", code=code, seconds=seconds)
             return

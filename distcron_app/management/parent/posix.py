@@ -42,7 +42,7 @@ class Child:
 
     @property
     def code(self) -> int | None:
-        """Return the exit code as a shell reports it, once ``reap()`` has collected it."""
+        """Return the exit code as a shell reports it, or None until ``reap()`` has collected it."""
         code: int | None = self.process.returncode
         return code if code is None or code >= 0 else 128 - code
 
@@ -223,7 +223,11 @@ def scratch_file(data: bytes) -> BinaryIO:
 
 
 def replace_process(command: list[str], environment: Mapping[str, str]) -> NoReturn:
-    """Execute another program in this process. Signals wait until it calls ``handling()``."""
+    """Execute another program in this process.
+
+    Signals are blocked until that program calls ``handling()``, so that none can kill it before it
+    has handlers.
+    """
     sys.stdout.flush()
     sys.stderr.flush()
     signal.pthread_sigmask(signal.SIG_BLOCK, _held_signals())

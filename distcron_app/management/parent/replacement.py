@@ -57,7 +57,8 @@ class Replacer:
         self._start = start
         self._alarms = [alarm for alarm in (node_alarm, restart_alarm) if alarm]
         self._restart_alarm = restart_alarm
-        # The release that last worked, and the one of the latest start.
+        # _release is the release that last loaded successfully, and _tried is the one that the
+        # latest start used. Each is a tuple of symbolic links with their targets.
         self._release = self._tried = hot.links.followed
         self._awaits_load = False
         self._request: dict[str, Any] = {}
@@ -116,8 +117,9 @@ class Replacer:
             self.has_failed, self._answered_hangups = True, self._sent_hangups
             if self._restart_alarm:
                 self._restart_alarm.note_failure(error=failure["error"], code=None)
-        # A crashed node's restart request is still served, because it may be for the release that
-        # ends the crashes.
+        # Take no restart request from a node that has drained, or while a restart is in progress. A
+        # crashed node's request is still served, because it may be for the release that ends the
+        # crashes.
         if node.process.code in DRAINED_CODES or self._having("candidate", "probe"):
             return
         if request := node.take_new("restart"):

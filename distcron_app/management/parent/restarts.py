@@ -35,12 +35,16 @@ class RestartPolicy:
         self._delay_seconds = _FIRST_DELAY_SECONDS
         self.has_worked = False
         self.load_limit_seconds = plan.load_limit_seconds
-        # Count the launch time twice: a node loads the project, and may then wait for spawned
-        # workers to do the same.
+        # Base the first node's load limit on how long this command took to load the project. Count
+        # that time twice: a node loads the project, and may then wait for spawned workers to do the
+        # same.
         self.note_load(2 * plan.launch_seconds)
 
     def note_load(self, seconds: float) -> None:
-        """Allow the next load twice the time of this one, so that a slow project still starts."""
+        """Set the next node's time limit for loading, given that a load has taken ``seconds``.
+
+        The limit is twice that time, within fixed bounds, so that a slow project still starts.
+        """
         if least := self._plan.load_limit_seconds:
             self.load_limit_seconds = max(least, min(2 * seconds, _MAX_LOAD_SECONDS))
 

@@ -15,8 +15,8 @@ from distcron_app.scheduler.liveness.systemd import ALIVE_FILE_VARIABLE
 # A node is started this long, plus twice its last load time, before it is needed.
 _LEAD_SECONDS = 5.0
 _MAX_LEAD_SECONDS = 30.0
-# The parent keeps touching the liveness file for this long after a wake-up. After that, the node
-# has to touch it itself.
+# The parent touches the liveness file while the node sleeps, and for this long after waking it, to
+# cover its load. After that, the node has to touch the file itself.
 _LOADING_SECONDS = 30.0
 
 
@@ -63,8 +63,8 @@ class Sleeper:
     def close(self, *, keeps_path: bool = False) -> None:
         """Close the wake-up pipe, and remove its path unless ``keeps_path``.
 
-        Keep the path if the node's row still says that it sleeps. The pipe then has no reader,
-        which shows that no parent is waiting.
+        Pass ``keeps_path`` if the database still lists the node as sleeping. Other processes then
+        find a pipe without a reader, which shows them that no parent is waiting to wake the node.
         """
         if not keeps_path:
             with contextlib.suppress(OSError):

@@ -311,7 +311,9 @@ class _ManagementReader:
         if self.steps and self._skipped - {"&&"}:
             if self._skipped - {"&&", "||", ";"} or step.operator == "||":
                 raise NeedsShell(max(self._skipped, key=len))
-            # "a; cd x && b" and "a || true && b" run b whatever the outcome of a.
+            # A dropped command lies between the previous step and this one, and is joined by ";" or
+            # "||". This step then runs whatever the previous one's outcome, as b does in "a; cd x
+            # && b" and in "a || true && b".
             step = dataclasses.replace(step, operator=";")
         self._skipped &= {"set"}
         self.steps.append(step)

@@ -181,7 +181,8 @@ def _checked_command(line: CrontabLine) -> CrontabLine:
             message = _("The command contains %r. Replace it with a plain space, hyphen or quote.")
             raise _InvalidLine(message % match[1])
     if tokens[-1].end < len(line.command):
-        # The line has a shell comment, so any percent sign is part of that comment.
+        # Cron passes the text after a percent sign to the command as input ("given"). The command
+        # ends in a shell comment here, so that text is only the rest of the comment. Drop it.
         return dataclasses.replace(line, given=None)
     if line.given is not None and (tokens[-1].text.startswith("+") or "://" in tokens[-1].text):
         raise _InvalidLine(percent)

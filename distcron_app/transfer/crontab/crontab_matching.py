@@ -25,8 +25,8 @@ from distcron_app.transfer.keys import command_name
 from distcron_app.transfer.removals import removed_schedules
 
 PIPE = "-"
-# Schedules imported without a source record begin their script with exports of the crontab's
-# variables. These exports are ignored when commands are compared.
+# A schedule from an older import, which has no ``imported_from``, begins its script with exports of
+# the crontab's variables. These exports are ignored when commands are compared.
 _EXPORTS = re.compile(r"""^(?:export \w+=(?:'[^']*'|"'"|[^\s;'"])*; )*""")
 
 
@@ -58,8 +58,9 @@ def keeps_positions(entry: Entry, stored: Mapping[int, Schedule]) -> bool:
     imported = (first.imported_from or {}).get("command") or _command_of_row(first)
     for count in range(len(steps), 0, -1):
         if _command(steps[:count]) == imported:
-            # The digest does not cover commands that --if-missing has appended, so compare those
-            # separately.
+            # The stored digest covers only the commands that the line had at its last full import.
+            # Schedules that a later import with --if-missing has appended must be compared one by
+            # one.
             appended = stored.keys() & range(count, len(steps))
             return all(_words(stored[i].arguments) == _words(steps[i].arguments) for i in appended)
     return False
@@ -90,8 +91,8 @@ class Matches:
     def _load(self, source: str | None, file_name: str) -> Iterable[_Stored]:
         rows = Schedule.objects.filter(left_code_at=None).order_by("pk")
         built_in = rows.filter(job__in=(MANAGEMENT_COMMAND, SHELL_COMMAND))
-        # Find the schedules that were copied from another. A copy has the notes of its original,
-        # but does not come from a crontab line.
+        # Find the schedules that were created as copies. A copy inherits notes that name the
+        # crontab, so the test below would otherwise mistake it for the schedule of a line.
         additions = AuditEntry.objects.filter(object_type="schedule", verb=AuditEntry.Verb.ADD)
         copies = set(additions.filter(after__has_key="copy_of").values_list("object_id", flat=True))
         for row in built_in | rows.filter(imported_from__isnull=False):
@@ -101,8 +102,8 @@ class Matches:
             elif "command" in record:
                 yield _Stored(row, record, record["source"] == source)
             elif isinstance(row.arguments, dict):
-                # Without a source record, recognize the source by the notes, in which every import
-                # has named the file.
+                # This schedule has no ``imported_from``, but may come from an older import. Every
+                # import names the file in the notes, so recognize the source by those.
                 is_own = source is not None and f" {file_name}, " in row.notes
                 is_own = is_own and str(row.pk) not in copies
                 timing = _timing(row.cron, row.timezone)

@@ -204,9 +204,10 @@ class _ScheduleBuilder:
     def _keep_line(
         self, entry: Entry, stored: dict[int, Schedule], origin: str
     ) -> list[ImportEntry]:
-        """Return entries that leave the line's schedules unchanged, and add a warning.
+        """Return entries that leave a changed line's schedules as they are, and add a warning.
 
-        A mix of old and new steps would repeat one command and lose another.
+        With --if-missing, the stored schedules of a chain are not updated. Adding new steps to the
+        old ones would then repeat one command and lose another.
         """
         message = _(
             "The commands of line %d have changed, but its schedules stay as they are. To update "
@@ -216,7 +217,11 @@ class _ScheduleBuilder:
         return [ImportEntry(key=stored[index].key, origin=origin) for index in sorted(stored)]
 
     def _new_key(self, step: Step) -> str:
-        """Name a schedule after its command, adding the first argument if lines differ in it."""
+        """Return a new key that is based on the step's command.
+
+        If the crontab calls that command with different arguments, add the first one if it is a
+        plain word.
+        """
         name, args = command_name(step), step.arguments.get("args") or [""]
         if len(self._variants[name]) > 1 and _KEY_WORD.fullmatch(args[0]):
             name = f"{name} {args[0]}"

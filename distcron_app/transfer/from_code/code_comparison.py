@@ -35,7 +35,8 @@ def compare(
         return "refused", ()
     if stored.left_code_at is not None:
         return "returned", changed
-    # Treat an invalid schedule as changed. Its definition is valid, so replanning repairs it.
+    # The stored schedule is marked invalid, but its definition is valid. Treat it as changed, so
+    # that the sync writes it again and thereby repairs it.
     is_broken = stored.state == Schedule.State.INVALID and not _override_error(definition, stored)
     return ("changed" if changed or is_broken else "unchanged"), changed
 

@@ -56,7 +56,8 @@ def find_problems(queues: Collection[str] = ()) -> list[DeployProblem]:
 def jobs_missing_after_deploy() -> list[DeployProblem]:
     """Return a problem for each scheduled job that no node will have after this deploy.
 
-    Running nodes count only if this code does not replace them.
+    A job of a running node counts as available only if this deploy does not replace that node's
+    code.
     """
     schedules = Schedule.objects.here().filter(
         state__in=[Schedule.State.ACTIVE, Schedule.State.INVALID]
@@ -184,8 +185,9 @@ def _unknown_jobs(schedules: ScheduleQuerySet, nodes: Sequence[Node]) -> Iterato
             continue
         rows = list(unknown.filter(job=job, queue=queue).order_by("defined_in", "key")[:_MAX_KEYS])
         more = [_("%d more") % (count - len(rows))] if count > len(rows) else []
-        # Schedules defined in code are fixed by a sync, unless a newer release has just synced them
-        # to use a job of its own. So the problem is not fatal for them.
+        # If the schedules are all defined in code, the problem is not fatal. Either they are out of
+        # date and a sync fixes them, or a newer release has just synced them to use a job that only
+        # it has.
         in_code = all(row.is_in_code for row in rows)
         rename = _("Change the schedule's job, or restore the name with @job(name=...).")
         try:

@@ -106,7 +106,8 @@ def _dump(field: str, value: object) -> str:
 
 
 def _timing(schedule: Any) -> dict[str, Any]:
-    # Compare exact class names to reject subclasses, which could run at any time.
+    # Compare exact class names in order to reject subclasses. A subclass can have its own timing
+    # logic, which cannot be translated.
     kind = f"{type(schedule).__module__}.{type(schedule).__name__}"
     if kind == "celery.schedules.schedule":
         schedule = schedule.run_every

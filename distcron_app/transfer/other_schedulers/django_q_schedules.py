@@ -70,7 +70,9 @@ def _definition(row: Mapping[str, Any]) -> dict[str, Any]:
     values = {name: row[name] for name in names} | {"timezone": _zone_name()}
     kind, next_run = row["schedule_type"], row["next_run"]
     if next_run is not None and (kind == "O" or kind in _CALENDAR_TYPES):
-        # Include only the parts of next_run that stay the same from run to run.
+        # django-q advances next_run with every run, but the definition must not change then.
+        # Include only the parts that stay the same, such as the weekday and time of a weekly
+        # schedule.
         unit = _CALENDAR_TYPES[kind][1] if kind in _CALENDAR_TYPES else ""
         day = {"days": "", "weeks": "%w", "months": "%d"}.get(unit, "%Y-%m-%d")
         values["next_run"] = _local(next_run).strftime(f"{day} %H:%M")

@@ -204,7 +204,8 @@ class SchedulerSource:
             )
         columns = {"name": title[:200], **({} if stored else draft.initial), **draft.columns}
         if stored is not None and stored.interval_anchor is not None:
-            # Keep the stored anchor, because the source moves its anchor with every run.
+            # The anchor is the time from which an interval is counted. The source moves it with
+            # every run, so a repeated import keeps the stored one.
             columns.pop("interval_anchor", None)
         if stored is not None and draft.counts_down and "max_runs" in columns:
             columns["max_runs"] += stored.runs_planned

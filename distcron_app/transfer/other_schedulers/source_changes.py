@@ -91,8 +91,9 @@ def _added(
         seen = {pk for record in records for pk in record["settings_ids"]}
         drafts = [draft for draft in drafts if settings_id(draft.name) not in seen]
         return [draft for draft in drafts if draft.is_static or draft.pk > last_id]
-    # Older imports did not record which entries they saw. An importable entry cannot have been
-    # skipped, so it is new, unless its schedule was imported and then deleted.
+    # No import has recorded which entries it saw, as in older releases. An entry that can be
+    # imported but has no schedule cannot have been skipped. It is therefore new, unless its
+    # schedule was imported and then deleted.
     deletions = AuditEntry.objects.filter(object_type="schedule", verb=AuditEntry.Verb.DELETE)
     deleted = set(deletions.values_list("object_label", flat=True)) if drafts else ()
     entries = zip(drafts, source.entries(drafts, {}), strict=True)
@@ -129,7 +130,8 @@ def _changed_by_history(
             continue
         values, history = audit.masked(audit.snapshot(result.after)), _past_values(row)
         if values["job"] not in history["job"]:
-            # These fields differ only because a different job was chosen.
+            # The schedule has never had the job that an import would choose now. These fields then
+            # differ because of that choice, and not because the source has changed.
             names -= {"job", "arguments", "queue"}
         if any(_is_new(values[name], history[name]) for name in names):
             yield row.key

@@ -272,8 +272,9 @@ class _Synchronizer:
                 else:
                     writes.append(prepare_pause(row, author, now))
             save_with_audit(writes)
-            # Use the same timestamp as for the pause. If the definition returns, the matching
-            # timestamps show that the sync paused the schedule.
+            # Mark the removal with the same timestamp as the pause. If the definition returns, the
+            # equal timestamps show that the sync and not a user paused the schedule, so that it can
+            # be resumed.
             Schedule.objects.filter(pk__in=[row.pk for row in rows]).mark_removed_from_code(now)
             audit.record_all(drafts)
 

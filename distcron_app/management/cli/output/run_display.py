@@ -15,8 +15,9 @@ from distcron_app.models import Run
 from distcron_app.queries import run_explanations
 from distcron_app.queries.documents.runs import RUN
 
-# If a run's stored output was truncated, this many characters from the end of the printed text are
-# searched for in it, to find where to continue.
+# When a run is followed, its stored output may be truncated between two reads. To find where to
+# continue, search the new output for this many characters from the end of the text that was already
+# printed.
 _ANCHOR_LENGTH = 400
 
 

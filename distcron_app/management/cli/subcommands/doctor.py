@@ -142,8 +142,8 @@ def _check_start_method() -> list[Finding]:
 
     # If the system checks raise, a node would not start, and doctor's other checks report why.
     with contextlib.suppress(Exception):
-        # Run the system checks as a node does, because they import the URLconf, and Pillow for an
-        # ImageField.
+        # Run the system checks as a node does before it forks, so that this process has loaded the
+        # same modules. The checks import the URLconf, and Pillow for an ImageField.
         run_checks()
     close_backends()
     used, megabytes = os.times(), resident_mb(os.getpid()) or 0.0

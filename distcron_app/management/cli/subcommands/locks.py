@@ -225,7 +225,7 @@ def _find_lock(options: dict[str, Any]) -> HeldLock:
 
 
 def _expected_locks(name: str, held: LockReport) -> list[HeldLock]:
-    """Return the lock that an active run should hold, for a name that no listed lock has.
+    """Return the lock that an active run should hold, although no backend lists it.
 
     ``name`` is a schedule key or a full lock name.
     """

@@ -79,7 +79,8 @@ class _Follower:
         self._clock = Clock()
         self._attempt = run.attempt
         self._printed = ""
-        # The unfinished last line, as the job wrote it and as it has been printed.
+        # _line is the unfinished last line as the job wrote it, and _shown is what has been printed
+        # of it.
         self._line = self._shown = ""
 
     def wait_until_finished(self) -> Run:
@@ -115,7 +116,8 @@ class _Follower:
         text, is_tty = self._line + new, self._console.out.is_tty
         self._line = text.rpartition("\n")[2]
         if "\r" in self._line and not is_tty:
-            # A pipe cannot overwrite text, so hold back a redrawn line until it is complete.
+            # The job is redrawing this line with a carriage return, as progress bars do. A pipe
+            # cannot overwrite text, so hold the line back until it is complete.
             text = text.removesuffix(self._line)
         if not text:
             return

@@ -118,8 +118,8 @@ def _warn_of_unsynced(console: Console) -> None:
     try:
         problems = code_problems()
     except Exception:
-        # Only log the error: validators are the project's code, and a warning must not fail a
-        # deploy.
+        # Only log the error. The comparison runs the project's validators, which may raise
+        # anything, and a mere warning must not fail a deploy.
         logger.exception("deploy_check_failed")
         return
     for problem in problems[:_MAX_PROBLEMS_SHOWN]:
@@ -193,7 +193,9 @@ def _wait(console: Console, restarts: list[RestartProgress], timeout: float) -> 
             with response_deadline():
                 update_progress(restarts, clock.monotonic())
         except (OperationalError, InterfaceError):
-            connection.close()  # Keep waiting, because the nodes survive an outage.
+            # The database is unreachable. Keep waiting, because the nodes survive an outage. Close
+            # the connection, so that the next poll reconnects.
+            connection.close()
         for each in restarts:
             if each.outcome is None and clock.monotonic() >= deadline:
                 message = _("It was not replaced within %g s, but still may be. Check its log.")

@@ -87,12 +87,12 @@ class Failure:
 
     error: FailureKey
     schedule: Schedule | None
-    # The keyword arguments of the operation: its reason, and who performs it.
+    # The keyword arguments of the silence action: the reason, and who performs it.
     actor: dict[str, Any]
 
     @property
     def arguments(self) -> tuple[Any, ...]:
-        """Return the positional arguments of the operation."""
+        """Return the positional arguments of the action that starts or ends the silence."""
         return (self.schedule, self.error.fingerprint) if self.schedule else (self.error,)
 
     @property

@@ -62,7 +62,8 @@ MAX_RUNS = 1000  # The most runs that --since shows.
 _PAST_LINES = 10  # The lines shown for each past run, if several runs are shown.
 _STATE_CELLS = 12
 _POLL_SECONDS = 0.5
-# Runs commit out of ID order, so each poll rereads this many IDs.
+# A run can be committed after one with a higher ID. To find such runs, each poll rereads this many
+# IDs below the highest that it has seen.
 _ID_OVERLAP = 200
 
 

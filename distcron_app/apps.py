@@ -115,7 +115,7 @@ def _sync_after_migrate(**options: Any) -> None:
 
 
 def _note_migrated(using: str = "", **_options: Any) -> None:
-    """Record after ``migrate`` that no migration is pending.
+    """Check for pending migrations right after ``migrate``, so that the answer is cached.
 
     Otherwise the first admin page in a project's test run would make two extra queries to find out.
     """

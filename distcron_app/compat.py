@@ -278,7 +278,8 @@ def constructor(cls: type[T]) -> type[T]:
 class _Listed(str):
     """An old name in ``__all__``, which ``import *`` can import without a warning.
 
-    ``import *`` passes this same object to ``__getattr__``, which recognizes its type.
+    ``import *`` passes each item of ``__all__`` to the module's ``__getattr__``. That recognizes
+    this type and omits the DeprecationWarning, which an explicit import of the name still gets.
     """
 
     __slots__ = ()

@@ -126,8 +126,8 @@ def _ask_routers(label: str) -> str:
 
     The system checks report such routers.
     """
-    # Ask new router instances, in an empty context. Some routers remember a write, and then send
-    # all reads to the primary.
+    # Ask new router instances, in an empty context, so that the question has no side effects. Some
+    # routers remember a call to db_for_write(), and then send all reads to the primary.
     try:
         alias = contextvars.Context().run(ConnectionRouter().db_for_write, apps.get_model(label))
     except Exception:  # noqa: BLE001 - a router may work only during a request

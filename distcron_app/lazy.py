@@ -16,9 +16,10 @@ from importlib.util import find_spec
 from types import ModuleType
 from typing import Any
 
-# How long a thread waits for ``_first_use`` before it imports without that lock. Only a thread that
-# holds one of Python's import locks can wait this long. Python resolves a deadlock among its own
-# locks, but not one that includes ``_first_use``.
+# How long a thread waits for ``_first_use`` before it imports without that lock. The limit breaks a
+# deadlock: the waiting thread may hold one of Python's import locks, which the holder of
+# ``_first_use`` needs. Python resolves a deadlock among its own locks, but not one that includes
+# ``_first_use``.
 _WAIT_SECONDS = 5.0
 # Module prefixes that preload() skips. Nodes and their workers use these modules only through
 # ordinary imports at the top of a module, never through a deferred one.
@@ -35,8 +36,8 @@ _FOR_REDIS = (
     ),
     *("django_redis.", "redis."),
 )
-# preload() imports this module although it skips the package, because jobs reach it through
-# ``schedules``. It imports everything else that ``schedules`` needs.
+# preload() skips distcron_app.transfer, but imports this module anyway, because jobs reach it
+# through ``distcron_app.schedules``. It imports everything else that ``schedules`` needs.
 _FOR_JOBS = "distcron_app.transfer.upserts"
 
 # Serializes deferred imports. Threads that enter a package through different modules could

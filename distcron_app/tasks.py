@@ -27,8 +27,8 @@ __all__: list[str] = []
 logger = logging.getLogger("distcron.consumer")
 
 _DATABASE_RETRY_SECONDS = 5.0
-# A message for another deployment is put back on its queue with the short delay this many times,
-# and with the long delay after that.
+# If deployments share a Celery queue, a worker can receive another deployment's message. It puts
+# the message back with the short delay this many times, and with the long delay after that.
 _QUICK_RETURNS, _QUICK_SECONDS, _SLOW_SECONDS = 20, 0.1, 2.0
 _SHARED_QUEUE_FIX = "Give each deployment its own broker or queue."
 _WINDOWS_FIX = "Celery does not support Windows. Empty CELERY_QUEUES to let the node run the jobs."
@@ -80,8 +80,9 @@ def _retry(task: Any, error: Exception, seconds: float) -> str:
     # message reaches the same worker every time.
     countdown = seconds * random.uniform(0.5, 1.5)  # noqa: S311
     if queue := _bound_queue(task):
-        # Celery's delayed delivery for quorum queues counts whole seconds, so wait at least one. It
-        # would also use the routing key of the default queue, so the queue is passed explicitly.
+        # An exchange routed this message, so the retry may use Celery's delayed delivery for quorum
+        # queues. That counts whole seconds, so wait at least one. It would also use the routing key
+        # of the default queue, so the queue is passed explicitly.
         countdown = max(countdown, 1)
     raise task.retry(exc=error, countdown=countdown, queue=queue) from error
 

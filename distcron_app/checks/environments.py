@@ -22,7 +22,10 @@ from distcron_app.models import Schedule
 def check_environments(
     app_configs: Sequence[AppConfig] | None, **kwargs: Any
 ) -> list[CheckMessage]:
-    """Report limits to environments in the settings or in code, if ENVIRONMENT is not set."""
+    """Report settings and definitions that restrict schedules to certain environments.
+
+    That is an error only if ENVIRONMENT is not set.
+    """
     if not _is_unnamed():
         return []
     messages = [

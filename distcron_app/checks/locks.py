@@ -63,9 +63,9 @@ _CLUSTER_FACTORY = "distcron_app.locks.cluster.ClusterConnectionFactory"
 # Warn about a Redis socket timeout above this. Up to this value, a hung Redis delays an iteration
 # of the scheduler loop by only about one second.
 _TIMEOUT_LIMIT_SECONDS = 1.0
-# A lease is renewed every third of its TTL.
+# A lease is renewed every third of its TTL, so the TTL must span at least this many polls.
 _RENEWALS_PER_TTL = 3
-# A quorum of two instances would need both, and so tolerate no failure.
+# The smallest quorum that tolerates a failure. With two instances, a majority needs both.
 _MIN_INSTANCES = 3
 
 

@@ -36,7 +36,8 @@ class Config:
     redis_alias: str = "distcron"
     # Cache aliases of three or more independent Redis instances, for the "quorum" lock level.
     quorum_aliases: tuple[str, ...] = ()
-    # Retries after a split quorum vote, and the delay before each (with 50% jitter).
+    # How often to retry a quorum lock after a split vote, in which no node won a majority, and the
+    # delay before each retry (with 50% jitter).
     quorum_retries: int = 3
     quorum_retry_delay_ms: int = 200
     # Database alias for the "critical" level. It must not use a transaction pooler.

@@ -41,11 +41,11 @@ class Environment(NamedTuple):
     def binding(self, environments: str, *, is_restricted: bool) -> str | None:
         """Return the environment name to which a new run must be tied, or None if there is none.
 
-        The result is stored as ``requested_in``. ``environments`` is the schedule's field, and the
-        result is None if that already limits the schedule to this environment. It is also None for
-        a schedule that runs here if ``is_restricted`` is false, meaning that neither the project
-        nor any schedule lists environments. ENVIRONMENT is then only a label, which may differ
-        between servers.
+        The result is stored as ``requested_in``. ``environments`` is the schedule's field. If the
+        schedule does not start automatically here, the run is always tied to this environment.
+        Otherwise no tie is needed if the schedule is already limited to this environment alone, or
+        if ``is_restricted`` is false. The latter means that neither the project nor any schedule
+        lists environments. ENVIRONMENT is then only a label, which may differ between servers.
         """
         if not self.runs(environments):
             return self.name

@@ -14,12 +14,13 @@ from distcron_app import timetable
 from distcron_app.conf import get_config
 from distcron_app.models import Run, Schedule
 
-# Sentry's limits.
+# Sentry's limits on a monitor's slug, check-in margin and maximum runtime.
 _SLUG_LENGTH = 50
 _MAX_MARGIN_MINUTES = 28 * 24 * 60
 _MAX_RUNTIME_MINUTES = 7 * 24 * 60
-# Sentry accepts six check-ins a minute for a monitor, and an attempt sends two. A schedule with a
-# shorter interval checks in only once per window.
+# Sentry accepts six check-ins a minute for a monitor, and an attempt sends two. A schedule whose
+# interval is below _MIN_INTERVAL_SECONDS would exceed that, so only one of its runs checks in per
+# _WINDOW_SECONDS.
 _MIN_INTERVAL_SECONDS = 20
 _WINDOW_SECONDS = 30
 
@@ -76,7 +77,8 @@ def monitor_config(schedule: Schedule) -> dict[str, Any] | None:
 
 def _timing(schedule: Schedule) -> dict[str, Any] | None:
     if schedule.calendar_id is not None:
-        return None  # Sentry would report each holiday as a missed run.
+        # Sentry cannot express a holiday calendar, and would report each holiday as a missed run.
+        return None
     if schedule.kind == Schedule.Kind.CRON and (crontab := _crontab(schedule.cron)):
         return {"type": "crontab", "value": crontab}
     if schedule.kind == Schedule.Kind.INTERVAL and schedule.interval_seconds:

@@ -200,8 +200,9 @@ def _apply_flags(rows: list[_Row], header: _Header | None) -> tuple[list[_Row], 
                 kept = [row.without(index) for row in rows if flags.get(row.number, True)]
                 return kept, len(rows) - len(kept)
         names = columns.get(header.name, {}) if header and header.name is not None else {}
-        # Reject a yes/no column of unknown meaning only if some days have no name. A table that
-        # names every day lists only holidays, whatever its other columns say.
+        # A yes/no column of unknown meaning may say that some rows are not holidays. Reject it only
+        # if some days have no name. A table that names every day lists only holidays, whatever its
+        # other columns say.
         if sum(bool(name.strip("0123456789.")) for name in names.values()) < len(dated):
             for index, cells in columns.items():
                 refuse_unknown_flags(cells, is_first=index == 0)
@@ -244,7 +245,8 @@ def _by_header(row: _Row, header: _Header, order: DateOrder | None) -> list[Even
     if end is None:
         raise _not_a_date(cells[header.last])
     last = end.last
-    # Outlook ends an all-day event at midnight at the start of the next day.
+    # Outlook ends an all-day event at midnight at the start of the next day, so that day is not
+    # part of the event.
     if last > start.first and MIDNIGHT.fullmatch(f" {cells.get(header.end_time, '')}"):
         last -= timedelta(days=1)
     if header.name is None:

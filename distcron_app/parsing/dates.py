@@ -141,7 +141,7 @@ def _year_last(match: re.Match[str], order: DateOrder | None) -> date:
 
 
 def _build(text: str, year: str, month: int, day: int) -> date:
-    # expand a two-digit year as POSIX does
+    # Expand a two-digit year as POSIX does: 69 to 99 are in the 1900s, and the rest in the 2000s.
     century = 0 if len(year) == 4 else 1900 if int(year) >= 69 else 2000
     try:
         return date(century + int(year), month, day)

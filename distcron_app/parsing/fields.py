@@ -53,8 +53,8 @@ class TimeField(forms.TimeField):
 class DateTimeField(forms.DateTimeField):
     """A date and time; without an offset it is in the current time zone."""
 
-    # The field's stored value. An input shows no microseconds or offset, so if its text is
-    # unchanged, this exact value is returned.
+    # The value that is stored in the database, if any. The input shows it without microseconds or
+    # offset, so to_python() returns this exact value if the user has left the text unchanged.
     stored: datetime | None = None
 
     def to_python(self, value: Any) -> datetime | None:
@@ -75,7 +75,8 @@ def _in_current_zone(value: object) -> datetime:
     parsed, current = parse_datetime(value), timezone.get_current_timezone()
     if parsed.tzinfo is not None:
         return parse_instant(value, current)
-    to_utc(parsed, current)  # refuses a year that would overflow in the database
+    # Call to_utc() only for its error, to refuse a year that would overflow in the database.
+    to_utc(parsed, current)
     return from_current_timezone(parsed)
 
 

@@ -33,7 +33,8 @@ def parse_number(value: object, *, point_is_decimal: bool = False) -> Decimal:
     ambiguous = _AMBIGUOUS.fullmatch(text) if isinstance(value, str) else None
     if ambiguous and not (point_is_decimal and ambiguous[2] == "."):
         whole, _separator, digits = ambiguous.groups()
-        # Suggest the decimal with fewer or more than three places, which makes it unambiguous.
+        # Suggest both readings. Write the decimal one with fewer or more than three places, as in
+        # 3.6 or 3.1250, because only exactly three digits are ambiguous.
         places = digits.rstrip("0") if digits.endswith("0") else f"{digits}0"
         raise AmbiguousNumber(
             _(

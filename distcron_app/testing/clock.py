@@ -75,8 +75,9 @@ def clock_at(at: datetime | timedelta) -> Iterator[FrozenClock]:
         yield clock
         return
     with _freeze(resolve_time(at)) as clock:
-        # Replan schedules that were planned after the frozen time, so that a test with a fixed date
-        # keeps working after that date.
+        # A schedule that the test has just created was planned from the real time, which may be
+        # later than the frozen time. Replan such schedules, so that a test with a fixed date keeps
+        # working after that date.
         _plan_from(Schedule.objects.filter(planned_from__gt=clock.now), clock.now)
         yield clock
 
@@ -89,7 +90,8 @@ def resolve_time(at: datetime | timedelta) -> datetime:
         at = database_now() + at
     elif timezone.is_naive(at):
         at = timezone.make_aware(at, timezone.get_default_timezone())
-    # SQLite's clock has milliseconds. Round up, so that a run at exactly this time is due.
+    # SQLite's clock has only millisecond precision. Round up to a whole millisecond, so that a run
+    # at exactly this time counts as due.
     return at.astimezone(UTC) + timedelta(microseconds=-at.microsecond % 1000)
 
 

@@ -140,8 +140,9 @@ class _InlineNode:
             # Renew the lease, because a job may have moved the clock past its end.
             nodes.heartbeat(self._config, self.id, nodes.NodeStats())
             self._finish_tasks()
-            # Create a new Sweeper each time, so that it never gets to prune the history. Pass a
-            # database uptime of 0, so that it sends no alerts.
+            # Sweep as a node does, but without pruning or alerts. A new Sweeper has not yet reached
+            # its time to prune the history, and a database uptime of 0 keeps it from sending
+            # alerts.
             sweeper = Sweeper(config=self._config, clock=self._clock)
             while (swept := sweeper.sweep(self.id, (), database_up_seconds=0)).has_backlog:
                 pass

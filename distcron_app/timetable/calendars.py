@@ -22,7 +22,9 @@ from distcron_app.timetable.walk import DstPolicy
 from distcron_app.timetable.zones import check_timezone, zone
 
 ACTIONS = ("skip", "next", "previous")
-MAX_SHIFT_DAYS = 366  # an occurrence with no allowed day within this distance is skipped
+# How far a holiday calendar may move an occurrence. If no allowed day is this close, the occurrence
+# is skipped.
+MAX_SHIFT_DAYS = 366
 
 _DAY = timedelta(days=1)
 # Searches give up after 50 years, as they do for cron expressions.
@@ -167,8 +169,9 @@ class Excluding(Timetable):
         if after >= _LATEST:
             return None
         day = self.exclusions.day_of(after) - _DAY
-        # Check three days, because DST that repeats the time around midnight can put occurrences of
-        # one day between those of the next.
+        # Look at the previous and the next day too. If DST repeats the time around midnight, the
+        # occurrences of two days are interleaved, so the first one after ``after`` may belong to
+        # either.
         days = [self._occurrences_on(day + later * _DAY) for later in range(3)]
         near = [times[bisect_right(times, after)] for times in days if times and times[-1] > after]
         if near:
@@ -210,8 +213,8 @@ class Excluding(Timetable):
         """
         last = min(max(day + sign * _SEARCH_LIMIT, _EARLIEST.date()), _LATEST.date())
         if self._shift == sign and not self.exclusions.allows(day):
-            # The search starts on an excluded day. Occurrences of the excluded days that follow
-            # move to the next allowed day in this direction, so that day is a candidate.
+            # The search starts on an excluded day, whose occurrences move in the direction of the
+            # search. The loop below would not see them, so yield the allowed day that they move to.
             target = self._nearest_allowed(day, sign)
             if target is not None:
                 yield target

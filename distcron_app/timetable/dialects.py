@@ -25,8 +25,8 @@ _RATE_SECONDS = {"minute": 60, "hour": 3600, "day": 86_400}
 _YEARS = re.compile(r"\*|\*/[0-9]+|[0-9]{4}[0-9,/-]*")
 _SECONDS = re.compile(r"[0-9*][0-9*,/-]*")
 _HASHED = re.compile(r"(?<![^,])[hr](?:\(([0-9]{1,2})-([0-9]{1,2})\))?(?:/([0-9]{1,2}))?(?![^,])")
-# The range of each field, from which a value is suggested for Jenkins' H. Days stop at the 28th, so
-# that the suggested day exists in every month.
+# The range of each field, from which a fixed value is suggested for Jenkins' H (a hashed time).
+# Days stop at the 28th, so that the suggested day exists in every month.
 _HASH_RANGES = ((0, 59), (0, 23), (1, 28), (1, 12), (0, 6))
 _ZONE_PREFIX = re.compile(r"(?:cron_)?tz=(\S+) (.*)")
 _DAILY_AT = re.compile(r"@daily (?:at )?([0-9]{1,2})[:.]([0-9]{2})")

@@ -28,12 +28,16 @@ from distcron_app.timetable.kinds import (
 
 MAX_HOURS = 24 * 31
 _MINUTE = timedelta(minutes=1)
-# Beyond this many occurrences, a binary search is faster than walking them.
+# end_of_first() enumerates up to this many occurrences. For more, a binary search over the time
+# range is faster.
 _MAX_WALKED = 30
 
 
 class Starts(NamedTuple):
-    """One schedule's forecast. Bit ``i`` of ``minutes`` is set if minute ``i`` has a run."""
+    """One schedule's forecast: the minutes in which it has a run, and its ``total`` runs.
+
+    ``minutes`` is a bitmap. Bit ``i`` is set if there is a run in minute ``i`` of the forecast.
+    """
 
     minutes: int
     total: int

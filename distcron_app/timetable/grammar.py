@@ -11,8 +11,9 @@
             then a date must match the day field as well, as in "13 * &fri"
 
 The canonical form has only ascending ranges, steps that fit their range and three-letter
-names. croniter 6 to 8 expand that subset alike, and the first 0.1.0 reads all of it except W and
-L-3. Text is at most MAX_TEXT characters, which bounds every cost. Pure: no settings, no clock.
+names. Versions 6 to 8 of croniter expand that subset alike, and the first build of distcron 0.1.0
+reads all of it except W and L-3. An expression has at most MAX_TEXT characters, which bounds the
+cost of handling it. This module uses neither the settings nor the clock.
 """
 
 from __future__ import annotations
@@ -452,8 +453,9 @@ def _star_term(token: _Token, last: str | None, step: int | None) -> Term:
     if step is None:
         return Term(text="*", numeric="*")
     size = field.top - field.first + 1
-    # Limit an oversized step to the size of the field. For the minute and hour that leaves only
-    # "0". The date fields keep their star, because it decides how day and weekday combine.
+    # A step can be larger than its field, as in "*/90". Reduce it to the field's size. For the
+    # minute and hour, write that as "0". The date fields keep their star, because a leading star
+    # decides whether both the day and the weekday must match.
     text = f"*/{min(step, size)}" if min(step, size) <= field.last else "0"
     return Term(text=text, numeric=text, oversized=token.text if step > size else "")
 

@@ -162,8 +162,9 @@ def _check_length(block: Block, event: Any) -> None:
         return
     start, end = event["DTSTART"].dt, event[line.name].dt
     if line.name == "DTEND" and isinstance(start, datetime) != isinstance(end, datetime):
-        # The date of an all-day value that has a time cannot be guessed: 14:00Z is midnight of the
-        # next day in Sydney. Reject the event instead.
+        # DTSTART and DTEND disagree on whether they have a time. If DTSTART is declared as a date
+        # but has a time, do not guess the day: 14:00Z is midnight of the next day in Sydney. Reject
+        # the event instead.
         if re.search(r";VALUE=DATE[;:]", block.single["DTSTART"].text, re.IGNORECASE):
             block.single["DTSTART"].refuse(_("VALUE=DATE allows no time. Write only the day."))
         line.refuse(_("DTSTART and DTEND must both have a time, or none."))
@@ -177,8 +178,8 @@ def _check_length(block: Block, event: Any) -> None:
 def _series(events: list[_Parsed]) -> Iterator[list[_Parsed]]:
     """Yield the latest revision of each event together with its changed occurrences.
 
-    Some generators give unrelated events the same UID, and the library would keep only one of them.
-    Each of those events is therefore yielded as a separate series.
+    Some programs give unrelated events the same UID, and recurring-ical-events would keep only one
+    of them. Each of those events is therefore yielded as a separate series.
     """
     by_uid = defaultdict(list)
     for event in events:

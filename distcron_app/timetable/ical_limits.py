@@ -20,7 +20,8 @@ MAX_RULES = 2000
 # The maximum number of BYSETPOS values. dateutil scans every period once per value.
 _MAX_POSITIONS = 5
 _MAX_RULE_LENGTH = 300
-# 7,600 years, or 19 cycles of 400 years: moves a rule close to the year 9999.
+# Rules are tried this much later than they start, so that dateutil's search soon ends at the year
+# 9999. It is 7,600 years, or 19 cycles of 400 years, which keeps the weekdays and leap years.
 _SHIFT = timedelta(days=146_097) * 19
 # The relative cost of searching one day, by frequency.
 _DAY_COST = {"YEARLY": 1, "MONTHLY": 2, "WEEKLY": 5, "DAILY": 25}

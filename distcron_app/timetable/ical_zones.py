@@ -15,7 +15,9 @@ from distcron_app.timetable.ical_source import SourceLine
 from distcron_app.timetable.zones import parse_zone, zone, zone_names
 
 _MAX_DEFINITIONS, _MAX_RULES, _MAX_LINES = 20, 20, 1000
-_FIRST_RULE_YEAR = "1804"  # a leap year before any real zone changed its offset
+# Zone rules that start earlier are moved to this year; see _value(). It is a leap year, so that any
+# date is valid, and no real zone had changed its offset by then.
+_FIRST_RULE_YEAR = "1804"
 _PROPERTIES = {"BEGIN", "END", "DTSTART", "RRULE", "RDATE", "TZOFFSETFROM", "TZOFFSETTO"}
 # Accept only rules with one change a year, as real zones have. Other rules could take unbounded
 # time to evaluate.

@@ -64,7 +64,10 @@ class SchedulingRules:
         )
 
     def may_be_late(self, late: timedelta) -> bool:
-        """Return whether a single missed run that is ``late`` still runs as if it were on time."""
+        """Return whether a single missed run, overdue by ``late``, still runs as if on time.
+
+        That is so under the "run_latest" policy, within the catch-up window.
+        """
         window = self.catchup_window or SHORTEST_CATCHUP
         return self.misfire == RUN_LATEST and late <= window
 

@@ -33,8 +33,9 @@ WEEK = (1, 2, 3, 4, 5, 6, 7)
 _HOUR, _DAY = 60, 1440  # in minutes
 _MONTH_NAMES, _WEEKDAY_NAMES = FIELDS[3].names, FIELDS[4].names
 _LONGEST_MONTH = 31
-# The maximum number of start times that ``_periods()`` tries. If the runs really repeat from a
-# start time to an end time, there is only one.
+# The maximum number of times of day that _periods() tries as the start of a repetition. Runs that
+# really repeat from a start time to an end time have only one such start, so more are not worth
+# trying.
 _MAX_STARTS = 8
 
 # A set of (days, minute of the day) pairs. ``days`` is a weekday number, or an Outline if the days
@@ -72,7 +73,8 @@ class Repeat:
         With ``until``, there may be more lines than a schedule accepts.
         """
         hours_by_rest: dict[tuple[str, str], list[int]] = defaultdict(list)
-        # Fixed times must not begin with *, which would turn off their DST policy.
+        # Do not write the minutes of a list of fixed times with *. That would make the expression a
+        # wildcard, to which the schedule's DST policy does not apply.
         spell = _list_text if self.until is None else _minute_text
         for hour, minutes in groupby(self._minutes(), key=lambda minute: minute // _HOUR):
             listed = spell([minute % _HOUR for minute in minutes])

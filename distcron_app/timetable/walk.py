@@ -20,7 +20,8 @@ from distcron_app.timetable.grammar import CronFields
 
 EPOCH_ORDINAL = EPOCH.toordinal()
 DAY_MINUTES = 1440
-# The search limit, 50 years. 29 February falls on a given weekday up to 40 years apart.
+# The search limit, 50 years. It must exceed the longest wait for a valid expression: 29 February
+# falls on a given weekday up to 40 years apart.
 _MAX_MONTHS = 600
 _MAX_YEAR = 9990  # later dates could overflow when converted to a time zone
 _MIN_MONTH = 12 * 2  # January of year 2; earlier dates could overflow likewise

@@ -168,8 +168,9 @@ def _walk(rule: WallRule, changes: Changes, after: int) -> int | None:
             return changes.at[index]
         index += 1
         low = _low(policy, changes, index)
-        # Keep ``wall`` if the new segment starts between ``bound`` and ``wall``: the rule has no
-        # other match in that range. Otherwise search again from the start of the segment.
+        # ``wall`` is the rule's first match from ``bound`` on. If the new segment starts between
+        # the two, ``wall`` is also the first match in that segment, so keep it. Otherwise search
+        # again from the start of the segment.
         if not bound <= low <= wall * 60:
             bound, wall = low, rule.next_wall(_minute_from(low))
     return None if wall is None else wall * 60 - changes.offsets[index]

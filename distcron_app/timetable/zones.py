@@ -173,7 +173,11 @@ def tzdata_version() -> str:
 
 
 def changes_around(name: str, first: int, last: int) -> Changes:
-    """Return the changes from a day before the UTC second ``first`` to beyond ``last``."""
+    """Return the zone's clock changes in a range that covers ``first`` to ``last``.
+
+    Both are UTC seconds. The range starts at least a day before ``first``, and ends beyond
+    ``last``.
+    """
     return changes(name, first // _BLOCK, last // _BLOCK + 1)
 
 
@@ -283,7 +287,8 @@ def _resolve(text: str) -> str:
     minutes = offset // timedelta(minutes=1)
     if minutes % 60:
         return _FRACTIONAL_OFFSETS.get(minutes, "")
-    name = f"Etc/GMT{-minutes // 60:+d}" if minutes else "UTC"  # POSIX inverts the sign
+    # Etc/GMT names have the opposite sign, as in POSIX: UTC+7 is Etc/GMT-7.
+    name = f"Etc/GMT{-minutes // 60:+d}" if minutes else "UTC"
     return name if name in zone_names() else ""
 
 

@@ -19,7 +19,7 @@ from distcron_app.queries.scheduling.dropped_work import (
 
 _CODE = "schedules.catching_up"
 # The number of runs that are assumed to arrive back to back, since the real length of a catch-up is
-# unknown. Only an overlap policy that queues several runs can take them all.
+# unknown. A schedule is reported if its overlap policy could skip any of this many.
 _BURST = 10
 _WITHOUT_PERIODS = (Schedule.Kind.ONCE, Schedule.Kind.MANUAL)
 

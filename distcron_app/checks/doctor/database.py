@@ -106,7 +106,8 @@ def check_database(
 
 def _read_info(alias: str, clock: Clock) -> DatabaseInfo:
     connection = connections[alias]
-    # The isolation level is only visible inside a transaction.
+    # Read the settings inside a transaction, because its isolation level is not visible outside
+    # one.
     with atomic(using=alias, writes=False), connection.cursor() as cursor:
         samples = [_round_trip_ms(cursor, clock) for _number in range(_LATENCY_SAMPLES)]
         return DatabaseInfo(

@@ -59,10 +59,11 @@ def evaluate_trigger(members: Membership, config: Config) -> Finding:
 
 
 def _separate_hosts(alive: Sequence[Node], celery_workers: Sequence[Node]) -> set[str]:
-    """Return the host names, or none if they are known to belong to containers of one machine.
+    """Return the nodes' host names, or an empty set if all are known to share one machine.
 
-    Each node listens on a pipe in its lock directory, and a pipe works only within one kernel. So
-    if there is a listener for every node, all nodes are on this machine.
+    Containers on one machine have different host names too. Each node listens on a pipe in its lock
+    directory, and a pipe works only within one kernel. So if this process finds a listener for
+    every node, all nodes are on this machine.
     """
     hosts = {node.host for node in alive}
     other_hosts = {worker.host for worker in celery_workers} - hosts
@@ -85,8 +86,8 @@ def evaluate_nodes(alive: Sequence[Node], *, suspect: Sequence[str] = ()) -> lis
                 level=PROBLEM,
                 text=_("no nodes are running"),
                 consequence=_("No jobs can run."),
-                # If nodes are alive here, a hot restart has retired them all, and their parent
-                # process is already trying to start a new node.
+                # If ``alive`` is not empty, a hot restart has retired all of its nodes. Their
+                # parent process is already trying to start a new one, so point to the log instead.
                 fix=_("Check the node's log.")
                 if alive
                 else _("Start a node: python manage.py runscheduler"),

@@ -104,8 +104,9 @@ class _Prober:
         except _UnusableAlias as error:
             findings.append(_unusable(source, error))
         except redis.ResponseError as error:
-            # After a failed save, Redis replies with MISCONF even to the health check of a new
-            # connection, so the error can come before the test lock.
+            # Redis has answered, but with an error. After a failed save, it replies with MISCONF
+            # even to the health check of a new connection. Report that like a rejected test lock,
+            # although the lock was not tried yet.
             self.reachable.pop(source, None)
             findings.append(_refused(source, str(error)))
         except (redis.RedisError, OSError, LockUnavailable) as error:

@@ -18,7 +18,8 @@ LATENCY_LIMIT_MS = 2.0
 CLOCK_LIMIT_SECONDS = 1.0
 _NEARLY_FULL = 0.9
 _REPLICA_LAG_SECONDS = 10
-# The client library needs the Redis 6.0 protocol, and the scripts need nothing newer.
+# The oldest Redis that works. redis-py needs the protocol of Redis 6.0, and the lock scripts need
+# nothing newer.
 _MIN_VERSION = (6, 0)
 # Redis versions older than this no longer receive security fixes.
 _MIN_MAINTAINED_VERSION = (6, 2)

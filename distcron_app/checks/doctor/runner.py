@@ -117,8 +117,9 @@ def _check_live_nodes(config: Config, info: DatabaseInfo, offset_ms: int) -> lis
     members = read_membership()
     alive = members.live
     growth = take_growth_warnings(alive)
-    # Count extra idle connections. While a separate process uses a slot, a shared worker may still
-    # hold the connection that it opened for that slot.
+    # Some jobs run in a separate process with its own connection. While such a job uses a slot, a
+    # shared worker may still hold the idle connection that it opened for that slot. Count one extra
+    # for each such schedule.
     idle_count = count_in_separate_processes() if alive and config.connection_idle_seconds else 0
     slots = [node.busy_slots if node.retired_at else node.slots for node in alive]
     offsets = [(node.name, node.clock_offset_ms) for node in alive if not node.retired_at]

@@ -19,9 +19,10 @@ from distcron_app.queries.locks.types import SESSION_BACKENDS
 
 
 def check_shared_locks(config: Config, clock: Clock) -> Iterator[Finding]:
-    """Warn about each lock backend that has run locks without a run in this database.
+    """Warn about each lock backend that holds run locks with no active run in this database.
 
-    This may block for two seconds per backend.
+    Such locks suggest that the nodes of another database use the same backend and namespace. This
+    may block for two seconds per backend.
     """
     backends: dict[str, LockBackend] = {}
     # Ignore a backend that is misconfigured or unavailable, because other checks report it.

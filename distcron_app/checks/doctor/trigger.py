@@ -22,10 +22,12 @@ from distcron_app.models.timetables import timetable_of
 from distcron_app.queries.findings import OK, WARNING, Finding
 from distcron_app.queries.scheduling.dropped_work import list_keys
 
-# The number of scheduled times to compare. It is enough to include the gap from one hour's last
-# minute to the next hour, or from one day's last hour to the next day.
+# How many upcoming scheduled times are searched for a gap that is shorter than the trigger's
+# interval. This many include the gap from one hour's last minute to the next hour, or from one
+# day's last hour to the next day.
 _SAMPLE_SIZE = 62
-# Daylight saving time shortens a day by up to this many seconds.
+# Daylight saving time shortens a day by up to this many seconds. _is_frequent() allows for that, so
+# that a daily schedule does not count as more frequent than a daily trigger.
 _DST_SECONDS = 3600
 _DAY_SECONDS = 86_400
 

@@ -33,7 +33,8 @@ _SHORTEST_MONTH, _LONGEST_MONTH = 28, 31
 _FIFTH = 5
 _DAY = 86_400
 _FAR_FUTURE = datetime(9999, 1, 1, tzinfo=UTC)  # leaves room for any UTC offset
-_SAMPLE_SIZE = 10  # occurrences used to find the shortest period
+# The number of upcoming periods that are compared with the job's duration to warn of overlap.
+_SAMPLE_SIZE = 10
 # The number of values in the minute, hour, month and weekday fields, by field index.
 _CYCLES = {0: 60, 1: 24, 3: 12, 4: 7}
 

@@ -56,8 +56,8 @@ def find_problems(queues: Collection[str] = ()) -> list[DeployProblem]:
 def jobs_missing_after_deploy() -> list[DeployProblem]:
     """Return a problem for each scheduled job that no node will have after this deploy.
 
-    A job of a running node counts as available only if this deploy does not replace that node's
-    code.
+    A running node's jobs count as available only if that node runs a different codebase, which this
+    deploy does not replace.
     """
     schedules = Schedule.objects.here().filter(
         state__in=[Schedule.State.ACTIVE, Schedule.State.INVALID]

@@ -38,7 +38,8 @@ MAX_SUGGESTIONS = 100
 # parents.
 _MAX_SHOWN = 20
 _MAX_NAMED = 5  # The most schedules that an error message names.
-_MAX_TEXT_LENGTH = 310  # The maximum length of a label, which is a name with its key.
+# Entered text is cut to this length, which fits the longest "name (key)" label.
+_MAX_TEXT_LENGTH = 310
 _MAX_SEARCH_WORDS = 8
 
 

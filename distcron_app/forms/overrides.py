@@ -87,7 +87,11 @@ class OverrideForm(BaseScheduleForm, PartialModelForm):
 
 
 def _normalize_data(data: QueryDict, schedule: Schedule) -> QueryDict:
-    """Return the POST data with the argument inputs merged and the job set from the code."""
+    """Return a copy of the POST data, completed for validation as a schedule form.
+
+    ``job`` is set to the schedule's job, which cannot be overridden. The values of the separate
+    input for each argument are merged into the ``arguments`` JSON.
+    """
     data = data.copy()
     data["job"] = schedule.job
     for name in OVERRIDABLE_FIELDS:

@@ -30,10 +30,12 @@ def pause_node(
     until: datetime | None = None,
     idempotency_key: str | None = None,
 ) -> bool:
-    """Stop the nodes with this node's name and environment from claiming. Their jobs finish.
+    """Stop all nodes with this node's name and environment from claiming new runs.
 
-    An existing pause gets the new reason and end. Return False for a repeated idempotency key.
-    Raise ValueError without a reason or if ``until`` has passed, and PauseRefused for an old node.
+    Their running jobs finish. If they are already paused, the pause gets the new ``reason`` and
+    ``until``. Return False if the idempotency key was already used. Raise ValueError if ``reason``
+    is empty or ``until`` has passed, and PauseRefused if one of the nodes runs an older distcron,
+    which ignores pauses.
     """
     require_reason(reason)
     check_until(until)

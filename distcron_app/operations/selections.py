@@ -1,8 +1,8 @@
-"""Record which runs or schedules a user has selected, and apply a bulk action to them.
+"""Record which runs or schedules a user has selected, and apply a bulk action.
 
-The selection is fixed when it is counted, so the action affects no other objects. The dashboard,
-the admin, the CLI and the API share these functions. Each object is checked and audited as in a
-single action.
+The ids are recorded when the selection is made, so the action does not affect objects that match
+the filter only later. The dashboard, the admin, the CLI and the API share these functions. Each
+object is checked and audited as in a single action.
 """
 
 from __future__ import annotations
@@ -81,7 +81,8 @@ def change(
             batch.changed += len(done)
 
     action.check(options["user"])
-    # Catch up one schedule at a time, because each is a separate backfill that can be refused.
+    # If a resume is to catch up on missed runs, process one schedule at a time. Each schedule gets
+    # its own backfill, and a refused backfill must not affect the other schedules.
     is_set_based = options.get("missed") not in Schedule.CatchUp.values
     batch.process(action.rows(), step, is_set_based=is_set_based, seconds=seconds)
     return changed

@@ -28,5 +28,6 @@ __all__ = [
     "serialize_finding",
 ]
 
-# Import these lazily, because a node's startup banner uses only two of the checks.
+# Import these lazily, so that a node's startup banner can import the few checks that it uses
+# without loading all the others.
 lazy.exports(__name__, {"runner": ["diagnose"], "system_checks": ["run_deployment_checks"]})

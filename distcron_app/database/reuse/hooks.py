@@ -19,9 +19,9 @@ from distcron_app.private_apis import has_private
 
 logger = logging.getLogger("distcron.runner")
 
-# A session older than this is closed instead of reused. Busy workers therefore follow DNS and
-# configuration changes, and the outcome of a long job does not wait for the reset of a connection
-# that a firewall has dropped.
+# A session older than this is closed instead of reused, unless Django's pool manages it. Busy
+# workers therefore pick up DNS and configuration changes. Also, a firewall may have dropped the
+# connection during a long job, and resetting it would then hang and delay the job's outcome.
 MAX_AGE_SECONDS = 60.0
 
 _SESSION_CLASSES: dict[tuple[str, str], type[Session]] = {

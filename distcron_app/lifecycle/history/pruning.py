@@ -110,7 +110,10 @@ def delete_runs(candidates: Mapping[int, str]) -> int:
 
 
 def _lock(cursor: CursorWrapper, ids: Collection[int]) -> list[tuple[int, str]]:
-    """Lock the runs that are still finished, and return their ids with ``RUN_VERSION``."""
+    """Lock the runs that are still finished, and return (id, version) pairs.
+
+    The version is the finish time as text, which tells the caller whether a run has been retried.
+    """
     features = connection.features
     lock = "FOR UPDATE" if features.has_select_for_update else ""
     skip = "SKIP LOCKED" if features.has_select_for_update_skip_locked else ""

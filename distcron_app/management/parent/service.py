@@ -14,8 +14,9 @@ import sys
 from distcron_app.clock import Clock
 from distcron_app.scheduler.liveness.systemd import NOTIFY_VARIABLE, notify
 
-# systemd's variables that hold the pid for which its sockets, its watchdog and the journal's stream
-# are meant.
+# The environment variables in which systemd names the pid of the process that it started. A program
+# may ignore systemd's sockets or watchdog unless that pid is its own, so the parent replaces it
+# with the server's pid.
 PID_VARIABLES = ("LISTEN_PID", "WATCHDOG_PID", "SYSTEMD_EXEC_PID")
 SERVER_ONLY_VARIABLES = (
     *(NOTIFY_VARIABLE, "WATCHDOG_USEC", "WATCHDOG_PID"),
@@ -25,8 +26,9 @@ SERVER_ONLY_VARIABLES = (
 # uWSGI report it sooner.
 _SILENT_SECONDS = 5.0
 # Messages that are not relayed. MAINPID and STOPPING are dropped because the parent remains the
-# main process, and may start the server again. BARRIER is dropped because systemd discards a
-# message that has it beside other lines; receiving it here has already released its sender.
+# main process, and may start the server again. BARRIER is dropped because lines are relayed
+# together, and systemd discards a message that combines BARRIER with other lines. Its sender only
+# waits for the message to be received, which has happened here.
 _DROPPED = ("MAINPID", "STOPPING=", "BARRIER=")
 _CREDENTIALS = struct.Struct("iII")
 

@@ -15,8 +15,8 @@ from distcron_app.models import Node, NodeRestart
 from distcron_app.queries.cluster.old_code import is_foreign
 from distcron_app.queries.cluster.retired_nodes import FinishingRun, finishing_runs
 
-# After a crash or an outage, a parent process needs some time to start a new node. A restart is
-# only reported as failed once the parent has had no claiming node for this long.
+# If a parent process has no claiming node for this long, its restart is reported as failed. The
+# delay gives the parent time to start a new node after a crash or an outage.
 _MISSING_SECONDS = 30
 
 
@@ -79,11 +79,13 @@ def _update(restart: RestartProgress, error: str | None, alive: list[Node], now:
 
 
 def _other_release(old: Node, new: Node, alive: list[Node]) -> str:
-    """Return an error if a hot restart has loaded an old release directory again, or "".
+    """Return an error if a hot restart has loaded the old release again, or "".
 
     This happens if the node's command line names a release directory instead of a symbolic link to
-    the current one, which the parent process cannot detect. It is assumed if a node on this host
-    has stayed in its directory, while this command runs from a sibling directory that no node uses.
+    the current one, which the parent process cannot detect. Assume so if a node on this host has
+    kept its directory, while this command runs from another release that no node uses. Two
+    directories count as releases if their paths differ in exactly one part other than the last, as
+    /releases/1/app and /releases/2/app do.
     """
     own = project_directory()
     if new.host != gethostname() or new.directory != old.directory:

@@ -77,7 +77,10 @@ def protections(rows: Iterable[models.Model]) -> dict[int, str]:
 
 
 def delete_permissions(rows: Iterable[Row]) -> list[str]:
-    """Return the permissions to delete these rows."""
+    """Return the names of the permissions that a user needs to delete these rows.
+
+    Each has the form "app_label.codename". Models without a delete permission add none.
+    """
     return sorted(filter(None, map(_delete_permission, {model for model, _pk in rows})))
 
 

@@ -75,8 +75,8 @@ def sync_after_migrate(
                 (stdout or sys.stdout).write(f"  {line.replace('→', '->')}\n")
         warnings += report.problems
     if is_migrate:
-        # Do not compare with the code at verbosity 0, at which the test runner migrates an empty
-        # database.
+        # If sync is off, warn where the stored schedules differ from their definitions in code.
+        # Skip that at verbosity 0, which the test runner uses to migrate its empty database.
         warnings += _deploy_warnings(compares=not syncs and verbosity >= 1)
     if has_changes and (until := wakeups.read_delay()):
         local = until.astimezone(timezone.get_current_timezone())

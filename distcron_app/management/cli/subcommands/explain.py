@@ -1,4 +1,4 @@
-"""``schedulerctl explain``."""
+"""``schedulerctl explain``: say why a schedule did or did not run at a given time."""
 
 from __future__ import annotations
 

@@ -200,7 +200,7 @@ def serialize_occurrence(schedule: Schedule, upcoming: UpcomingRun, zone: tzinfo
 
 
 def read_schedule_statuses(schedules: ScheduleQuerySet) -> list[ScheduleStatus]:
-    """Return the status of each schedule, in the queryset's order. Up to nine queries."""
+    """Return the status of each schedule, in the queryset's order, reading them in bulk."""
     newest = Run.objects.of_schedule(OuterRef("pk")).filter(state__in=_OUTCOMES).newest()
     annotated: Any = schedules.with_failing().annotate(outcome_id=newest)
     rows = list(annotated.values_list("pk", "outcome_id", "is_failing"))

@@ -60,6 +60,7 @@ def test_released_migrations_are_unchanged(release):
         "apps.DistcronConfig",
         "contrib.opentelemetry.OpenTelemetryMiddleware",
         "contrib.sentry.SentryMiddleware",
+        "database.failures.is_outage",
         "database.instants.InstantField",
         "locks.cluster.ClusterConnectionFactory",
         "models.calendars.default_timezone",

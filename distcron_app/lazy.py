@@ -130,6 +130,8 @@ def preload(*, uses_redis: bool = True, **_signal_arguments: object) -> None:
     in one process.
     """
     skipped = _NOT_FOR_NODES if uses_redis else _NOT_FOR_NODES + _FOR_REDIS
+    # A job may import the Python API inside its function, after a deploy has replaced the package.
+    _import("distcron_app.schedules")
     seen: set[str] = set()
     while pending := sorted(_declared - seen):
         seen.update(pending)

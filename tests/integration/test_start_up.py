@@ -103,10 +103,11 @@ def test_importing_schedules_in_models_stays_light(tmp_path: Path) -> None:
 
 def test_preload_imports_all_that_schedules_uses_in_a_job(tmp_path: Path) -> None:
     job = """
-from distcron_app import cron, lazy, schedules
+from distcron_app import cron, lazy
 from distcron_app.models import Schedule
 lazy.preload()
 before = set(sys.modules)
+from distcron_app import schedules
 schedules.apply([schedules.Entry("a", Schedule.objects.first().job, cron("0 8 * * *"))])
 schedules.pause("a", reason="Test")
 schedules.delete("a", reason="Test")

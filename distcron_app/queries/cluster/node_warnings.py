@@ -98,7 +98,7 @@ def _old_code(members: Membership) -> Iterator[Finding]:
 
 
 def _unreachable_sleeper(members: Membership) -> Iterator[Finding]:
-    if members.sleeping and not can_wake_host():
+    if any(node.is_here for node in members.sleeping) and not can_wake_host():
         yield Finding(
             code=WAKEUP,
             level=WARNING,

@@ -46,6 +46,7 @@ def warned(text):
         pytest.param({}, set(), id="alike"),
         pytest.param(ZONES, {"zone_data"}, id="zones"),
         pytest.param(ZONES | ASLEEP, {"zone_data", "wakeup"}, id="zones-asleep"),
+        pytest.param(ASLEEP | {"environment": "staging"}, set(), id="asleep-elsewhere"),
         pytest.param(ZONES | CELERY, set(), id="zones-celery"),
         pytest.param(VERSION, {"versions"}, id="version"),
         pytest.param(VERSION | ASLEEP, {"versions", "wakeup"}, id="version-asleep"),

@@ -212,7 +212,10 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         return self.is_bound and not any(each in self.data for each in posted)
 
     def _keep_if_omitted(self, name: str) -> Any:
-        return self[name].initial if self._is_omitted(name) else self.cleaned_data[name]
+        value = self[name].initial if self._is_omitted(name) else self.cleaned_data[name]
+        column = cast("models.Field[Any, Any]", Schedule._meta.get_field(name))
+        # A subclass may use a field that allows no answer, such as NullBooleanField.
+        return column.get_default() if value is None and not column.null else value
 
     def clean_key(self) -> str:
         """Return the key, or generate one if it is blank or was copied by "Save as new"."""

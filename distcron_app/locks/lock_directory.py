@@ -11,6 +11,7 @@ import contextlib
 import functools
 import os
 import stat
+from pathlib import Path
 
 from django.utils.translation import gettext as _
 
@@ -140,11 +141,11 @@ def is_on_local_disk(path: str) -> bool:
 
 def _filesystem_type(path: str) -> str:
     """Return the file system type of ``path``, or "" if it is unknown."""
-    real = os.path.realpath(path)
+    real = Path(os.path.realpath(path))
     best = ("", "")
     with contextlib.suppress(FileNotFoundError), open("/proc/self/mounts") as mounts:
         for line in mounts:
             _device, point, kind, *_rest = line.split(" ")
-            if os.path.commonpath([point, real]) == point and len(point) >= len(best[0]):
+            if real.is_relative_to(point) and len(point) >= len(best[0]):
                 best = (point, kind)
     return best[1]

@@ -85,6 +85,9 @@ class Watchdog:
 
     def __exit__(self, *_: object) -> None:
         if self._until_exit:
+            # The interpreter restores the default handlers as it exits. A forwarded signal would
+            # then kill the node, and replace its exit code.
+            self._stops.wait_for_repeats()
             self.reset()
             return
         signal.set_wakeup_fd(self._previous_fd)

@@ -1,12 +1,33 @@
-"""When the watchdog ends a node, in simulated time."""
+"""When the watchdog ends a node, and with which exit code."""
 
 import signal
+import subprocess
+import sys
 
 import pytest
 
 from distcron_app.scheduler.liveness.watchdog import EXIT_BROKEN, Watchdog
 from distcron_app.stop_signals import EXIT_DRAIN_TIMEOUT, EXIT_INTERRUPTED
 from tests.clock import ManualClock
+
+# The module's objects are destroyed after the interpreter has restored the default handlers.
+DUPLICATE_DURING_EXIT = """
+import os, signal, sys, threading, time
+from distcron_app.scheduler.liveness.watchdog import Watchdog
+
+class Wrapper:
+    def __del__(self, now=time.monotonic, kill=os.kill, pid=os.getpid(), term=signal.SIGTERM):
+        if now() < self.forwards_until:
+            kill(pid, term)
+
+wrapper, stopping = Wrapper(), threading.Event()
+with Watchdog(log=None, wake=threading.Event().set, until_exit=True) as watchdog:
+    watchdog.catch_stop_signals(stopping.set, 60)
+    wrapper.forwards_until = time.monotonic() + 0.5
+    signal.raise_signal(signal.SIGINT)
+    stopping.wait()
+sys.exit(7)
+"""
 
 
 class Exited(Exception):
@@ -67,3 +88,7 @@ def test_it_exits_on_time_with_few_wakeups(events, second, code):
         node._watch()
     assert exited.value.args == (second, code)
     assert "signal" in events.values() or node.waits < 20
+
+
+def test_a_forwarded_signal_does_not_replace_the_exit_code():
+    assert subprocess.call([sys.executable, "-c", DUPLICATE_DURING_EXIT], timeout=60) == 7

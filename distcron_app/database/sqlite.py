@@ -9,6 +9,10 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import functools
+import math
+import os
+import traceback
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
@@ -16,7 +20,7 @@ from django.db import DEFAULT_DB_ALIAS, Error, connections  # noqa: TID251
 from django.db.backends.signals import connection_created
 from django.utils.translation import gettext as _
 
-from distcron_app.db import db_alias, reserve_write
+from distcron_app.db import db_alias, on_commit, reserve_write
 
 RECOMMENDED_OPTIONS = (
     '{"transaction_mode": "IMMEDIATE", "timeout": 10, '
@@ -26,9 +30,16 @@ _IMMEDIATE = '"transaction_mode": "IMMEDIATE"'
 _WAL = "journal_mode=WAL"
 _FULL = "synchronous=FULL"
 
-# How many times a job waits for the write lock. Each wait takes the default timeout of 5 seconds,
-# which makes a minute in all.
-_JOB_WAITS = 12
+# How long a job waits for the write lock, unless the project has set a timeout.
+_JOB_WAIT_SECONDS = 60
+# How long a job waits while nobody writes. After that, the holder of the lock is taken to be a
+# reader, so that long transactions that only read can overlap.
+_IDLE_WAIT_SECONDS = 3
+# The methods of models, querysets and related managers that are known to write.
+_WRITING_METHODS = frozenset(
+    {"save_base", "delete", "update", "bulk_create", "get_or_create", "update_or_create"}
+    | {"add", "remove", "set", "clear"}
+)
 
 # Whether each alias uses WAL. This is cached because checking takes a PRAGMA, and a connection that
 # has run a PRAGMA is not reused for the next job.
@@ -119,18 +130,16 @@ class _JobReserver(WriteReserver):
 
     def _reserve(self, connection: Any) -> None:
         run_id, holder = self._current_run(), _holders.get(connection.alias)
+        seconds = connection.settings_dict["OPTIONS"].get("timeout", _JOB_WAIT_SECONDS)
         if holder and holder.is_other_thread_of(run_id, connection):
             # Another thread of the same job holds the write lock, and may itself be waiting for
-            # this thread, so wait only once. If that wait times out, the job's threads stop waiting
-            # for that holder and continue without the lock.
-            has_lock = not holder.has_outlasted_a_wait and _wait_for_lock(connection, 1)
+            # this thread, so wait only briefly. If that wait times out, the job's threads stop
+            # waiting for that holder and continue without the lock.
+            seconds = min(seconds, _IDLE_WAIT_SECONDS)
+            has_lock = not holder.has_outlasted_a_wait and _take_lock(connection, seconds)
             holder.has_outlasted_a_wait = not has_lock
         else:
-            # Unless the project has set a timeout, wait longer than the default. If this
-            # transaction gave up, it would start to read, and a reader keeps the holder from
-            # committing.
-            has_timeout = "timeout" in connection.settings_dict["OPTIONS"]
-            has_lock = _wait_for_lock(connection, 1 if has_timeout else _JOB_WAITS)
+            has_lock = _take_lock(connection, seconds)
         if has_lock:
             _holders[connection.alias] = _Holder(run_id, connection)
 
@@ -145,12 +154,63 @@ class _JobReserver(WriteReserver):
         return not _uses_wal[connection.alias]
 
 
-def _wait_for_lock(connection: Any, times: int) -> bool:
-    for _wait in range(times):
+def _take_lock(connection: Any, seconds: float) -> bool:
+    """Try to take the write lock for a job's transaction, and return whether that succeeded."""
+    with connection.wrap_database_errors:
+        (timeout_ms,) = connection.connection.execute("PRAGMA busy_timeout").fetchone()
+    _set_timeout(connection, min(timeout_ms, 1000))
+    if not _wait_for_lock(connection, seconds):
+        _set_timeout(connection, timeout_ms)
+        return False
+    # With the write lock, the commit has to wait for all readers, even if nothing has changed.
+    # Those include the jobs that have stopped waiting for this transaction.
+    _set_timeout(connection, max(timeout_ms, _JOB_WAIT_SECONDS * 1000))
+    on_commit(functools.partial(_set_timeout, connection, timeout_ms), connection.alias)
+    return True
+
+
+def _wait_for_lock(connection: Any, seconds: float) -> bool:
+    """Wait for the write lock a second at a time.
+
+    A transaction that might only read stops waiting if the holder seems to be a reader too.
+    """
+    path = connection.settings_dict["NAME"]
+    committed_at, idle_seconds = _committed_at(path), 0
+    for _second in range(max(1, math.ceil(seconds))):
         with contextlib.suppress(Error):
             reserve_write(connection.alias)
             return True
+        # SQLite keeps the journal file from a transaction's first change until its end.
+        before, committed_at = committed_at, _committed_at(path)
+        is_written = committed_at != before or os.path.exists(f"{path}-journal")
+        idle_seconds = 0 if is_written else idle_seconds + 1
+        if idle_seconds == _IDLE_WAIT_SECONDS and not _is_about_to_write():
+            break
     return False
+
+
+def _is_about_to_write() -> bool:
+    """Return whether the current query comes from a method such as ``update_or_create()``."""
+    return any(
+        frame.f_code.co_name in _WRITING_METHODS
+        and frame.f_globals.get("__name__", "").startswith("django.db.models.")
+        for frame, _line in traceback.walk_stack(None)
+    )
+
+
+def _committed_at(path: str) -> int | None:
+    # Never open the file here. Closing it would release all of this process's locks on it.
+    try:
+        return os.stat(path).st_mtime_ns
+    except OSError:
+        return None
+
+
+def _set_timeout(connection: Any, milliseconds: int) -> None:
+    # One of the job's own on_commit callbacks may have closed the connection.
+    if connection.connection is not None:
+        with connection.wrap_database_errors:
+            connection.connection.execute(f"PRAGMA busy_timeout = {milliseconds}")
 
 
 def reserve_writes_in_worker(current_run: CurrentRun) -> None:

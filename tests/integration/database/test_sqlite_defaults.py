@@ -2,9 +2,12 @@
 
 import contextlib
 import io
+import itertools
 import json
+import os
 import sqlite3
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from django.contrib.auth.models import Group
@@ -67,7 +70,7 @@ def other_writer(*, until_awaited=False):
     connection.ensure_connection()
     connection.connection.set_trace_callback(release)
     try:
-        yield
+        yield other
     finally:
         for thread in released:
             thread.join()
@@ -166,14 +169,86 @@ def test_a_job_that_only_reads_outlasts_another_writer(configure):
         assert not Schedule.objects.exists()
 
 
-@pytest.mark.parametrize(("options", "waits"), [({}, 12), ({"timeout": 5}, 1)])
-def test_a_job_waits_longer_unless_the_project_has_set_a_timeout(configure, options, waits):
+def count_waits(query, on_wait=lambda: None):
+    """Return how many times a job tries to take the write lock for ``query``."""
+    waits = []
+
+    def trace(sql):
+        if "sqlite_sequence" in sql:
+            waits.append(on_wait())
+
+    connection.connection.set_trace_callback(trace)
+    with sqlite.reserving_in_job(1), transaction.atomic():
+        query()
+    connection.connection.set_trace_callback(None)
+    return len(waits)
+
+
+def busy_timeout():
+    return connection.connection.execute("PRAGMA busy_timeout").fetchone()[0]
+
+
+@pytest.mark.parametrize(("options", "waits"), [({}, 60), ({"timeout": 5}, 5)])
+def test_a_job_waits_for_a_writer_for_a_minute_or_the_projects_timeout(configure, options, waits):
     configure(**options, init_command="PRAGMA busy_timeout=0")
-    statements = []
-    with other_writer(), sqlite.reserving_in_job(1), transaction.atomic():
-        connection.connection.set_trace_callback(statements.append)
+    with other_writer() as other:
+        other.execute("INSERT INTO auth_group (name) VALUES ('stock')")
+        assert count_waits(Group.objects.count) == waits
+
+
+def test_a_job_keeps_waiting_while_others_commit(configure):
+    configure(init_command="PRAGMA busy_timeout=0")
+    path, seconds = connection.settings_dict["NAME"], itertools.count()
+    with other_writer() as other:
+
+        def commit():
+            other.execute("INSERT INTO auth_group (name) VALUES (hex(randomblob(8)))")
+            other.commit()
+            other.execute("BEGIN IMMEDIATE")
+            os.utime(path, (0, next(seconds)))  # File times can be coarser than these commits.
+
+        assert count_waits(Group.objects.count, commit) == 60
+
+
+def test_a_job_that_may_only_read_stops_waiting_for_a_reader(configure):
+    configure(init_command="PRAGMA busy_timeout=1")
+    with other_writer():
+        assert count_waits(Group.objects.count) == 3
+    assert busy_timeout() == 1
+
+
+def test_a_job_that_is_about_to_write_outwaits_a_reader(configure):
+    configure(init_command="PRAGMA busy_timeout=0")
+    tries = itertools.count(1)
+    with other_writer() as other:
+        assert count_waits(add_group, lambda: next(tries) == 10 and other.rollback()) == 10
+    assert Group.objects.filter(name="stock").exists()
+
+
+def test_the_holder_can_commit_after_a_reader_that_stopped_waiting(configure):
+    configure()
+    with sqlite.reserving_in_job(1), transaction.atomic():
         Group.objects.count()
-    assert sum("sqlite_sequence" in each for each in statements) == waits
+        assert busy_timeout() == 60_000
+    assert busy_timeout() == 5000
+
+
+def test_the_transactions_of_jobs_that_only_read_overlap(configure):
+    configure(init_command="PRAGMA busy_timeout=10")
+    all_have_read = threading.Barrier(4)
+
+    def read(run_id):
+        with (
+            contextlib.closing(connections["default"]),
+            sqlite.reserving_in_job(run_id),
+            transaction.atomic(),
+        ):
+            count = Schedule.objects.count()
+            all_have_read.wait(timeout=30)
+        return count
+
+    with ThreadPoolExecutor(4) as pool:
+        assert list(pool.map(read, range(4))) == [0] * 4
 
 
 def test_the_threads_of_a_job_wait_only_once_for_its_own_transaction(configure):
@@ -182,7 +257,7 @@ def test_the_threads_of_a_job_wait_only_once_for_its_own_transaction(configure):
 
     def read():
         with contextlib.closing(connections["default"]), sqlite.reserving_in_job(1):
-            for _ in range(3):
+            for _ in range(5):
                 with transaction.atomic():
                     connection.connection.set_trace_callback(statements.append)
                     Group.objects.count()
@@ -192,8 +267,8 @@ def test_the_threads_of_a_job_wait_only_once_for_its_own_transaction(configure):
         thread = threading.Thread(target=read)
         thread.start()
         thread.join()
-    assert sum("COUNT" in each for each in statements) == 3
-    assert sum("sqlite_sequence" in each for each in statements) == 1
+    assert sum("COUNT" in each for each in statements) == 5
+    assert sum("sqlite_sequence" in each for each in statements) == 3
 
 
 def test_a_transactional_job_takes_the_lock_even_with_wal(configure):

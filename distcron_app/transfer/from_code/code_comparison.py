@@ -11,9 +11,10 @@ from distcron_app.database.exact_json import same_value
 from distcron_app.errors import InvalidArguments
 from distcron_app.formatting import field_error
 from distcron_app.jobs.secrets.restoring import ExposedSecret
-from distcron_app.models import Schedule
+from distcron_app.models import DEFINED_FIELDS, Schedule
+from distcron_app.models.code_changes import changed_fields
 from distcron_app.operations.saving import keep_arguments
-from distcron_app.transfer.from_code.code_schedules import COLUMNS, CodeSchedule
+from distcron_app.transfer.from_code.code_schedules import CodeSchedule
 
 SyncOutcome = Literal[
     "created", "changed", "adopted", "returned", "left", "unchanged", "refused", "unusable"
@@ -28,7 +29,7 @@ def compare(
         return "unusable", ()
     if stored is None:
         return "created", ()
-    changed = _changed_fields(stored, definition.row)
+    changed = changed_fields(stored, definition.row, DEFINED_FIELDS)
     if not stored.defined_in:
         return ("adopted", changed) if definition.key in adopt else ("refused", ())
     if _exposure(definition, stored):
@@ -55,19 +56,6 @@ def sync_errors(
     if error := _override_error(definition, stored):
         return (error,)
     return tuple(field_error(Schedule, field, problem) for field, problem in definition.problems)
-
-
-def _changed_fields(stored: Schedule, definition: Schedule) -> tuple[str, ...]:
-    """Return the fields whose value in code has changed since the last sync."""
-    code_values = stored.code_values
-    return tuple(
-        name
-        for name, column in COLUMNS.items()
-        if not same_value(
-            code_values.get(name, getattr(stored, column.attname)),
-            getattr(definition, column.attname),
-        )
-    )
 
 
 def overridden_fields(definition: CodeSchedule, stored: Schedule | None) -> tuple[str, ...]:

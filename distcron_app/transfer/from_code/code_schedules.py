@@ -26,6 +26,7 @@ from distcron_app.jobs.conversion import to_json
 from distcron_app.jobs.defined import all_definitions, defined_parents
 from distcron_app.jobs.definitions import default_name
 from distcron_app.models import DEFINED_FIELDS, Calendar, ChainLink, Schedule
+from distcron_app.models.code_changes import split_calendar_start
 from distcron_app.operations.saving import validate_schedule
 from distcron_app.timetable import build
 
@@ -195,9 +196,7 @@ def _resolve_fields(
     columns: dict[str, Any], calendars: Mapping[str, Calendar] | None
 ) -> dict[str, object]:
     """Replace the start time and the calendar name with field values; return any errors."""
-    start: datetime | None = columns.pop("calendar_start", None)
-    if start is not None:
-        columns["calendar_date"], columns["calendar_time"] = start.date(), start.time()
+    split_calendar_start(columns)
     name = columns.pop("calendar", None)
     if name is None or calendars is None:
         return {}

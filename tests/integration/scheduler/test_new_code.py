@@ -104,6 +104,19 @@ def test_a_node_that_has_started_since_the_sync_has_no_allowance(member, frozen_
     assert list(verdicts().stalls) == [schedule.pk]
 
 
+def test_a_roll_forward_without_a_sync_is_overdue_and_then_runs(member, frozen_clock):
+    """The rollback's sync stored arguments that the newest code refuses."""
+    schedule = synced(frozen_clock, NEW_ARGUMENT)
+    frozen_clock.advance(60)
+    Node.objects.update(started_at=frozen_clock.now())
+    assert member.tick().claimed.runs == ()
+    assert verdicts().ids("overdue") == [schedule.pk]
+
+    frozen_clock.advance(ALLOWANCE_SECONDS - 60)
+    # The worker then fails the run for its arguments.
+    assert any(member.tick().claimed.runs for _tick in range(2))
+
+
 @pytest.mark.parametrize(("has_changed", "claims"), [(False, 0), (True, 1)])
 def test_a_fresh_node_waits_only_until_its_workers_load_other_code(
     member, frozen_clock, has_changed, claims

@@ -6,59 +6,85 @@ Only a node knows the code that it runs, so it stores these schedules in ``Node.
 
 from __future__ import annotations
 
-import itertools
+import zlib
 from collections.abc import Collection, Mapping
 from typing import Any, TypedDict
 
+from django.db.models import F, OuterRef, Q, Subquery
+
+from distcron_app.clock import utc_now
 from distcron_app.conf import current_environment
 from distcron_app.database.instants import database_now
 from distcron_app.database.rejections import escaped
+from distcron_app.jobs import registry
 from distcron_app.jobs.defined import all_definitions
-from distcron_app.models import Node, Schedule
+from distcron_app.jobs.definitions import After
+from distcron_app.models import (
+    DEFINED_FIELDS,
+    OVERRIDABLE_FIELDS,
+    Calendar,
+    ChainLink,
+    Node,
+    Schedule,
+)
+from distcron_app.models.code_changes import changed_fields, split_calendar_start
 from distcron_app.models.normalization import normalized
+from distcron_app.models.schedule_fields import PLANNING_FIELDS
 
 # The state of a schedule that has no row.
 MISSING = ""
 # Limit the size of ``Node.unsynced``, because every page reads the rows of the nodes.
 _MAX_ENTRIES = 100
-_ALERT_FIELDS = ("name", "queue", "notify", "notify_on", "owner", "runbook_url")
-# The timing fields to compare. Dates are left out, because a definition may compute a different one
-# each time it is imported.
-_FIELDS_BY_KIND = {
-    "cron": ("cron",),
-    "interval": ("interval_seconds",),
-    "calendar": ("calendar_every", "calendar_unit"),
-}
-_TIMING_FIELDS = ("kind", *itertools.chain(*_FIELDS_BY_KIND.values()))
+_ALERT_FIELDS = ("name", "job", "queue", "notify", "notify_on", "owner", "runbook_url")
+# The fields that decide when a job runs, and that a definition gives in their stored form.
+_COMPARED = tuple(
+    name
+    for name in DEFINED_FIELDS
+    if name in PLANNING_FIELDS or name in ("job", "spread_seconds", "spread_by", "spread_key")
+)
+# The fields that a definition may compute from the clock each time it is imported.
+_DATES = ("run_at", "starts_at", "ends_at", "interval_anchor", "calendar_date", "calendar_time")
+_STORED = (*_COMPARED, "environments", "calendar_id")
 
 
 class Entry(TypedDict):
     """Describes one unsynced schedule in ``Node.unsynced``.
 
-    ``fields`` has the values from the code that an alert needs if the schedule has no row.
+    ``fields`` has the values that an alert needs if the schedule has no row in this environment.
     """
 
     fields: dict[str, str]
     # The schedule's value in ``stored_states()``. If that changes, a sync has happened since.
     state: str
+    # A checksum of each value in the code that is not stored. A value that is computed anew at each
+    # import, such as a random minute, has another checksum in each process.
+    changes: list[str]
     # When a node first found the schedule in this state, in ISO 8601.
     since: str
 
 
-def find_unsynced() -> dict[str, Entry]:
-    """Return the schedules in this process's code that are not stored as defined, by key.
+def find_unsynced(reported: Collection[str] | None = None) -> dict[str, Entry]:
+    """Return the schedules that are not stored as this process's code defines them, by key.
 
-    There is no query if the code defines no schedule.
+    The search for schedules that were removed from the code reads the whole table. To skip it, pass
+    the keys of the last result as ``reported``.
     """
-    environment = current_environment()
-    defined = {
-        key: {**definition.columns, "job": job.name}
-        for key, job, definition in all_definitions()
-        if environment.runs(str(definition.columns.get("environments") or ""))
-    }
-    states = stored_states(defined)
-    keys = sorted(key for key, state in states.items() if state != _timing(defined[key]))
-    if not keys:
+    defined = {key: (job.name, definition) for key, job, definition in all_definitions()}
+    wanted = Q(key__in=[*defined, *(reported or ())])
+    if reported is None:
+        wanted |= Q(job__in=registry.names()) & ~Q(defined_in="")
+    rows = _read_rows(wanted)
+    found = {}
+    for key in sorted({*defined, *rows}):
+        row = rows.get(key)
+        if key in defined:
+            job, definition = defined[key]
+            columns = {**definition.columns, **normalized(definition.columns), "job": job}
+            if changes := _changes(columns, definition.after, row):
+                found[key] = columns, changes
+        elif row and _is_left_running(row):
+            found[key] = {"queue": row.queue}, ["removed"]
+    if not found:
         return {}
     # ``since`` is when a node first found a schedule unsynced, and the deploy allowance before an
     # alert counts from it. Take it over from other nodes' rows, so that a restart, a wake or the
@@ -66,38 +92,123 @@ def find_unsynced() -> dict[str, Entry]:
     latest = Node.objects.scheduling().here().order_by("-heartbeat_at")
     earlier = [node.unsynced for node in (*latest[:1], *latest.leased()) if node.unsynced]
     now, entries = database_now().isoformat(), {}
-    for key in keys[:_MAX_ENTRIES]:
+    for key, (columns, changes) in list(found.items())[:_MAX_ENTRIES]:
+        fields = {name: escaped(str(columns[name])) for name in _ALERT_FIELDS if columns.get(name)}
+        entry = Entry(fields=fields, state=_state(rows.get(key)), changes=changes, since=now)
         known = [each[key] for each in earlier if key in each]
-        since = min((each["since"] for each in known if each["state"] == states[key]), default=now)
-        columns = defined[key]
-        names = [name for name in ("job", *_ALERT_FIELDS) if columns.get(name)]
-        fields = {name: escaped(str(columns[name])) for name in names}
-        entries[key] = Entry(fields=fields, state=states[key], since=since)
+        same = [each for each in known if each["state"] == entry["state"] and agree(each, entry)]
+        entry["since"] = min((each["since"] for each in same), default=now)
+        entries[key] = entry
     return entries
 
 
+def agree(*entries: Entry) -> bool:
+    """Return whether these reports of one schedule have a change in common."""
+    first, *others = (set(entry["changes"]) for entry in entries)
+    return bool(first.intersection(*others))
+
+
 def stored_states(keys: Collection[str]) -> dict[str, str]:
-    """Return a text that describes the stored state of each schedule, by key.
+    """Return a text for each schedule that changes when a sync changes whether or when it runs.
 
-    The text is ``MISSING`` if there is no row, the time of removal if a sync removed the schedule,
-    and otherwise its timing. Schedules that a user has created, paused, or resumed after their
-    removal are left out.
+    Schedules that are under a user's control are left out.
     """
-    names = ("key", "state", "state_at", "left_code_at", "defined_in", *_TIMING_FIELDS)
-    rows = Schedule.objects.only(*names).order_by().in_bulk(list(keys), field_name="key")
-    states = {}
-    for key in keys:
-        if key not in rows:
-            states[key] = MISSING
-        elif rows[key].is_paused_by_code:
-            states[key] = f"removed {rows[key].left_code_at.timestamp()}"
-        elif rows[key].is_in_code and rows[key].state != Schedule.State.PAUSED:
-            states[key] = _timing({name: getattr(rows[key], name) for name in _TIMING_FIELDS})
-    return states
+    rows = _read_rows(Q(key__in=list(keys)))
+    return {key: _state(rows.get(key)) for key in keys if not _is_with_user(rows.get(key))}
 
 
-def _timing(values: Mapping[str, Any]) -> str:
-    """Return a schedule's timing as text, to compare a definition in code with its row."""
-    timing = {name: values[name] for name in ("kind", *_FIELDS_BY_KIND.get(values["kind"], ()))}
-    words = " ".join(map(str, (timing | normalized(timing)).values())).split()
-    return escaped(" ".join(words))
+def _read_rows(condition: Q) -> dict[str, Any]:
+    """Return schedules by key, with their calendar's name and the link of their ``after()``."""
+    # Ignore a link to a parent that has left the code, because a sync keeps such a link while that
+    # parent has open runs.
+    links = ChainLink.objects.filter(
+        follower=OuterRef("pk"), made_by_code=True, schedule__left_code_at=None
+    ).order_by("pk")
+    names = ("key", "queue", "state", "state_at", "left_code_at", "defined_in", "overridden")
+    rows = Schedule.objects.filter(condition).only(*names, *_STORED, *OVERRIDABLE_FIELDS)
+    annotated = rows.order_by().annotate(
+        calendar_name=F("calendar__name"),
+        parent_key=Subquery(links.values("schedule__key")[:1]),
+        parent_event=Subquery(links.values("event")[:1]),
+    )
+    return {row.key: row for row in annotated}
+
+
+def _state(row: Any) -> str:
+    if row is None:
+        return MISSING
+    if row.left_code_at is not None:
+        return f"removed {row.left_code_at.timestamp()}"
+    return _checksum(*(getattr(row, name) for name in (*_STORED, "parent_key", "parent_event")))
+
+
+def _is_with_user(row: Schedule | None) -> bool:
+    """Return whether a user has created or paused the schedule, or resumed it after its removal."""
+    if row is None or row.is_paused_by_code:
+        return False
+    if row.state == Schedule.State.EXHAUSTED:
+        return not row.defined_in
+    return row.state == Schedule.State.PAUSED or not row.is_in_code
+
+
+def _is_left_running(row: Schedule) -> bool:
+    """Return whether a schedule without a definition still runs here, until a sync pauses it.
+
+    If this process lacks the job, the schedule may belong to a newer release or another project.
+    """
+    is_active = row.is_in_code and row.state == Schedule.State.ACTIVE
+    return is_active and row.runs_here and row.job in registry.names()
+
+
+def _changes(columns: Mapping[str, Any], after: After | None, row: Any) -> list[str]:
+    """Return what a sync would change about whether and when the schedule runs here."""
+    runs_here = current_environment().runs(str(columns.get("environments") or ""))
+    if _is_with_user(row):
+        return []
+    if row is None or row.is_paused_by_code or not row.runs_here:
+        return ["added"] if runs_here else []
+    if not runs_here:
+        return ["removed"]
+    changes = _changed_values(columns, row)
+    calendar = columns.get("calendar")
+    # A sync keeps the stored calendar if the name in the code is unknown, as after a rename.
+    if calendar != row.calendar_name and (
+        calendar is None or Calendar.objects.filter(name=str(calendar)).exists()
+    ):
+        changes["calendar"] = calendar
+    # A missing link is no sign of a skipped sync, because a sync makes none if the parent is
+    # missing, if it would close a cycle, or if a user has made the same link.
+    if row.parent_key and after != After(row.parent_key, row.parent_event):
+        changes["after"] = after
+    return [_checksum(name, value) for name, value in changes.items()]
+
+
+def _changed_values(columns: Mapping[str, Any], row: Schedule) -> dict[str, Any]:
+    """Return the values in the code that differ from the row, apart from dates from the clock."""
+    values = dict(columns)
+    # A date with microseconds comes from now(), and differs after every sync.
+    from_clock = {name for name, value in values.items() if getattr(value, "microsecond", 0)}
+    if "calendar_start" in from_clock:
+        from_clock |= {"calendar_date", "calendar_time"}
+    split_calendar_start(values)
+    defined = Schedule(**{name: values[name] for name in _COMPARED if name in values})
+    names = changed_fields(row, defined, (name for name in _COMPARED if name not in from_clock))
+    changed = {name: getattr(defined, name) for name in names}
+    # A date that is computed from today's looks like any other, so dates count only if they change
+    # the next run.
+    dates = {name: changed.pop(name) for name in _DATES if name in changed}
+    if dates and _changes_next_run(row, dates):
+        return changed | dates
+    return changed
+
+
+def _changes_next_run(row: Schedule, dates: dict[str, Any]) -> bool:
+    stored, now = {name: getattr(row, name) for name in _COMPARED}, utc_now()
+    try:
+        return Schedule(**stored).first_after(now) != Schedule(**stored | dates).first_after(now)
+    except Exception:  # noqa: BLE001 - an invalid definition can have values of any type
+        return True
+
+
+def _checksum(*values: object) -> str:
+    return f"{zlib.crc32(ascii([str(value) for value in values]).encode()):08x}"

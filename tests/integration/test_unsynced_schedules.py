@@ -4,18 +4,20 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 from django.core import mail
+from django.db import models
 
 from distcron_app import after, cron, every, once
 from distcron_app.conf import get_config
 from distcron_app.lifecycle import nodes
 from distcron_app.lifecycle.unsynced import find_unsynced
-from distcron_app.models import Incident, Node, Notification, Schedule
+from distcron_app.models import Calendar, ChainLink, Incident, Node, Notification, Schedule
 from distcron_app.notifications import deliver, scanner, wake_times
 from distcron_app.notifications.events import has_recipients
 from distcron_app.notifications.incidents import check_incidents
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring.stalls import classify_schedules
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
+from distcron_app.scheduler.housekeeping.unsynced_watch import UnsyncedWatch
 from tests.clock import OffsetClock
 from tests.code import Code
 from tests.factories import make_node
@@ -28,6 +30,9 @@ pytestmark = pytest.mark.django_db
 BACKUP = cron("0 2 1 1 *", key="backup")
 REMEDY = "python manage.py schedulerctl sync"
 ALLOWANCE_SECONDS = 300
+DAY = timedelta(days=1)
+LATER = datetime(2090, 1, 1, 9, tzinfo=UTC)
+NINE = LATER.replace(tzinfo=None)
 
 
 @pytest.fixture
@@ -71,9 +76,45 @@ def change_the_timing(code):
     code.define(BACKUP)
 
 
+def bring_it_to_this_environment(code):
+    code.define(backup(environments="staging"))
+    ctl("sync")
+    scanner.open_cursor()
+    code.define(BACKUP)
+
+
+def remove_the_definition(code):
+    code.define(BACKUP)
+    ctl("sync")
+    code.define()
+
+
+def backup(**options):
+    return cron("0 2 1 1 *", key="backup", **options)
+
+
+def deploy(code, clock, before, now):
+    """Sync one version of the code, start a node with another, and let the allowance pass."""
+    code.define(*before)
+    synced = ctl("sync")
+    assert Schedule.objects.count() >= len(before), synced.error
+    code.define(*now)
+    start_node()
+    clock.advance(ALLOWANCE_SECONDS)
+
+
 @pytest.mark.tier("ci")
 @pytest.mark.every_database
-@pytest.mark.parametrize("mistake", [skip_the_sync, roll_back_a_removal, change_the_timing])
+@pytest.mark.parametrize(
+    "mistake",
+    [
+        skip_the_sync,
+        roll_back_a_removal,
+        change_the_timing,
+        bring_it_to_this_environment,
+        remove_the_definition,
+    ],
+)
 def test_every_interface_names_it_until_it_is_synced(code, frozen_clock, admin_client, mistake):
     mistake(code)
     assert REMEDY in ctl("restart").error
@@ -98,7 +139,8 @@ def test_every_interface_names_it_until_it_is_synced(code, frozen_clock, admin_c
     ctl("sync")
     frozen_clock.advance(2)
     assert (ctl("status").code, check()) == (0, ["blocked", "recovered"])
-    assert "Backup is no longer blocked" in mail.outbox[1].subject
+    outcome = "was paused" if mistake is remove_the_definition else "is no longer blocked"
+    assert f"Backup {outcome}" in mail.outbox[1].subject
     assert not Incident.objects.exists()
 
 
@@ -136,11 +178,129 @@ def test_no_kind_of_definition_differs_from_its_own_sync(code):
         every(2, "weeks", start=start, key="weeks"),
         once(start.replace(tzinfo=UTC), key="once"),
         after("macro", key="follower"),
+        cron("@daily", key="options", timezone="asia/tokyo", max_runs=3, ends_at=LATER),
     )
-    assert len(find_unsynced()) == 11
+    assert len(find_unsynced()) == 12
     synced = ctl("sync")
     assert synced.code == 0, synced.error
     assert find_unsynced() == {}
+
+
+CHANGES = {
+    "timezone": (BACKUP, backup(timezone="Asia/Tokyo")),
+    "default timezone": (backup(timezone="Asia/Tokyo"), BACKUP),
+    "leaves": (BACKUP, backup(environments="staging")),
+    "arrives": (backup(environments="staging"), BACKUP),
+    "max_runs": (backup(max_runs=1), backup(max_runs=2)),
+    "starts_at": (BACKUP, backup(starts_at=LATER)),
+    "ends_at": (backup(ends_at=datetime(2020, 1, 1, tzinfo=UTC)), BACKUP),
+    "calendar": (BACKUP, backup(calendar="Holidays")),
+    "no calendar": (backup(calendar="Holidays"), BACKUP),
+    "spread": (BACKUP, backup(spread_seconds=600)),
+    "once": (once(LATER, key="backup"), once(LATER + DAY, key="backup")),
+    "once again": (once(LATER.replace(year=2020), key="backup"), once(LATER, key="backup")),
+    "anchor": (
+        every(8000, "hours", key="backup"),
+        every(8000, "hours", start=LATER.replace(minute=30), key="backup"),
+    ),
+    "time of day": (
+        every(1, "days", start=NINE, key="backup"),
+        every(1, "days", start=NINE.replace(hour=10), key="backup"),
+    ),
+    "parent": (after("a", key="backup"), after("b", key="backup")),
+    "outcome": (after("a", key="backup"), after("a", outcome="failed", key="backup")),
+}
+PARENTS = (cron("0 1 1 1 *", key="a"), cron("0 1 1 1 *", key="b"))
+
+
+@pytest.mark.parametrize(("before", "now"), CHANGES.values(), ids=CHANGES)
+def test_a_change_to_whether_or_when_it_runs_needs_a_sync(code, frozen_clock, before, now):
+    Calendar.objects.create(name="Holidays")
+    deploy(code, frozen_clock, [*PARENTS, before], [*PARENTS, now])
+    assert stalled() == ["backup"]
+
+    ctl("sync")
+    assert (stalled(), find_unsynced()) == ([], {})
+
+
+def test_a_key_that_moves_to_another_job_needs_a_sync(code):
+    remove_the_definition(code)
+    code.define(BACKUP, name="shop.archive")
+    assert list(find_unsynced()) == ["backup"]
+
+
+@pytest.mark.parametrize(
+    ("before", "now"),
+    [
+        (BACKUP, backup(arguments={"batch": 1}, notes="New", owner="ops", max_attempts=3)),
+        (BACKUP, backup(environments="*")),
+        (backup(environments="staging"), backup(environments="staging", max_runs=1)),
+    ],
+)
+def test_other_changes_raise_nothing(code, frozen_clock, before, now):
+    deploy(code, frozen_clock, [before], [now])
+    assert stalled() == []
+
+
+@pytest.mark.parametrize(
+    "row",
+    [
+        {"job": "other_project.backup"},
+        {"environments": "staging"},
+        {"defined_in": ""},
+        {"state": "paused"},
+        {"state": "exhausted"},
+        {"left_code_at": LATER},
+    ],
+    ids=lambda row: str(*row.values()),
+)
+def test_only_a_running_schedule_of_this_code_counts_as_removed(code, row):
+    remove_the_definition(code)
+    models.QuerySet(Schedule).update(**row)
+    assert find_unsynced() == {}
+
+
+def test_a_node_without_definitions_stops_looking_after_the_sync(code, django_assert_num_queries):
+    remove_the_definition(code)
+    node_id, clock = start_node(), OffsetClock()
+    watch = UnsyncedWatch(get_config(), clock)
+
+    def look():
+        clock.ahead += 30
+        watch.update(node_id)
+
+    for _look in range(2):
+        look()
+        assert list(Node.objects.get().unsynced) == ["backup"]
+    ctl("sync")
+    look()
+    assert Node.objects.get().unsynced == {}
+    with django_assert_num_queries(0):
+        look()
+
+
+def test_what_a_sync_leaves_alone_raises_nothing(code):
+    Calendar.objects.create(name="Holidays")
+    code.define(*PARENTS, backup(calendar="Holidays"), after("typo", key="orphan"))
+    ctl("sync")
+    Calendar.objects.update(name="Bank holidays")
+    parent, orphan = Schedule.objects.get(key="a"), Schedule.objects.get(key="orphan")
+    ChainLink.objects.create(schedule=parent, event="failed", follower=orphan)
+    assert find_unsynced() == {}
+
+
+@pytest.mark.parametrize(
+    "invalid",
+    [
+        backup(starts_at="tomorrow"),
+        backup(starts_at=NINE, timezone=7, max_runs=[1], calendar=3, environments=None),
+        once(None, key="backup"),
+        every(1, "days", start="Monday", key="backup"),
+    ],
+)
+def test_an_invalid_definition_does_not_stop_a_node(code, frozen_clock, invalid):
+    deploy(code, frozen_clock, [BACKUP], [invalid])
+    assert stalled() == ["backup"]
 
 
 def test_an_ordinary_deploy_raises_nothing(code, frozen_clock):
@@ -190,6 +350,14 @@ def test_a_restart_does_not_start_the_allowance_again(code, frozen_clock):
     assert stalled() == ["backup"]
 
 
+def test_another_spelling_of_this_environment_raises_nothing(code, settings):
+    settings.DISTCRON = settings.DISTCRON | {"ENVIRONMENT": "staging"}
+    code.define(backup(environments="Staging, production"))
+    assert list(find_unsynced()) == ["backup"]
+    ctl("sync")
+    assert find_unsynced() == {}
+
+
 def test_its_own_recipient_and_environment_are_enough(code, settings, frozen_clock):
     settings.DISTCRON = settings.DISTCRON | {
         "NOTIFY": [],
@@ -232,3 +400,37 @@ def test_a_sleeping_node_wakes_to_look_at_its_code_again(code, settings, frozen_
     code.define()
     assert nodes.wake_up(get_config(), node_id)
     assert Node.objects.get().unsynced == {}
+
+
+def dates_from_the_clock(now):
+    today = now.replace(hour=0, minute=0, second=0, microsecond=0)
+    return [
+        once(now + DAY, key="once"),
+        every(1, "hours", start=now, key="anchor"),
+        every(1, "hours", start=today, key="hourly"),
+        every(1, "days", start=today.replace(tzinfo=None), key="daily"),
+        backup(starts_at=today, ends_at=today + 1000 * DAY),
+    ]
+
+
+def test_a_date_from_the_clock_raises_nothing(code, frozen_clock):
+    now = frozen_clock.now().replace(microsecond=1)
+    earlier = now - 3 * DAY - timedelta(seconds=7)
+    deploy(code, frozen_clock, dates_from_the_clock(earlier), dates_from_the_clock(now))
+    assert Node.objects.get().unsynced == {}
+
+
+@pytest.mark.parametrize("is_restart", [False, True], ids=["two nodes", "one after another"])
+@pytest.mark.parametrize(("zone", "expected"), [("UTC", []), ("Asia/Tokyo", ["backup"])])
+def test_a_value_that_differs_between_loads_raises_nothing_and_hides_nothing(
+    code, frozen_clock, is_restart, zone, expected
+):
+    code.define(backup(timezone="UTC"))
+    ctl("sync")
+    for minute in (17, 42):
+        code.define(cron(f"{minute} 2 1 1 *", key="backup", timezone=zone))
+        node_id = start_node()
+        frozen_clock.advance(ALLOWANCE_SECONDS - 1 if is_restart else ALLOWANCE_SECONDS)
+        if is_restart and minute == 17:
+            nodes.deregister(node_id)
+    assert stalled() == expected

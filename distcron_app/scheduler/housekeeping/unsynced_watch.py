@@ -9,7 +9,6 @@ from uuid import UUID
 
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
-from distcron_app.jobs.defined import all_definitions
 from distcron_app.lifecycle import nodes
 from distcron_app.lifecycle.unsynced import Entry, find_unsynced
 
@@ -24,12 +23,14 @@ class UnsyncedWatch:
         self._seconds = config.misfire_grace_seconds
         self._clock = clock
         self._next_at = clock.monotonic() + self._seconds
-        self._stored: dict[str, Entry] | None = None
+        # The last report, by node id, because a node that registers again has a new row.
+        self._stored: dict[UUID, dict[str, Entry]] = {}
 
     def update(self, node_id: UUID) -> None:
         if self._clock.monotonic() < self._next_at:
             return
         self._next_at = self._clock.monotonic() + self._seconds
-        if all_definitions() and (found := find_unsynced()) != self._stored:
+        stored = self._stored.get(node_id)
+        if (found := find_unsynced(stored)) != stored:
             nodes.report_unsynced(node_id, found)
-            self._stored = found
+            self._stored = {node_id: found}

@@ -118,7 +118,9 @@ def _blocked(verdicts: Verdicts) -> list[Finding]:
             level=PROBLEM,
             subject=schedule.key,
             text=stalls[schedule.pk].describe(schedule),
-            consequence=_("The schedule is not running."),
+            consequence=_("Nodes follow the database, not the code.")
+            if stalls[schedule.pk].unsynced
+            else _("The schedule is not running."),
             fix=sync_advice()
             if stalls[schedule.pk].unsynced
             else _("For details run: python manage.py schedulerctl show %s")

@@ -163,7 +163,7 @@ class Notification(PrimaryModel):
     planned_at = InstantField(_("planned"))
     due_at = InstantField(_("due"), null=True)
     # During delivery, this token marks the rows that the sending node has reserved. Afterwards, it
-    # identifies the message in which they were sent.
+    # identifies the message in which they were sent, or is empty while they wait for a retry.
     token = models.CharField(_("message"), max_length=32, blank=True, default="")
     tries = models.PositiveSmallIntegerField(_("delivery attempts"), default=0)
     sent_at = InstantField(_("sent"), null=True)

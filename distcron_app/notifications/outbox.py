@@ -75,12 +75,16 @@ def _reserve(recipient: str, config: Config, *, limit: int | None = None) -> lis
         if not due.exists() or _hold(recipient, pending, config):
             return []
         due = pending
+    tried = waiting.filter(tries__gt=0, due_at__gt=DatabaseNow())
     channel = config.channels.get(recipient)
-    if channel is not None and channel.webhook:
-        # Skip schedules that have a notification waiting for a retry. If a resolution arrived
-        # before its alert, the alert would stay open.
-        retrying = waiting.filter(tries__gt=0, due_at__gt=DatabaseNow())
-        due = due.exclude(schedule__in=set(retrying.values_list("schedule", flat=True)))
+    if channel is None or not channel.webhook:
+        # Retry an email early, together with its schedule's next one, because waiting for one
+        # refused address would delay the channel's other addresses. This extra try does not count.
+        early = tried.filter(token="", schedule__in=set(due.values_list("schedule", flat=True)))
+        early.update(due_at=DatabaseNow(), tries=F("tries") - 1)
+    # Skip schedules that have a notification that is being sent or waits for a retry. If a recovery
+    # arrived before its alert, the alert would stay open.
+    due = due.exclude(schedule__in=set(tried.values_list("schedule", flat=True)))
     if limit is not None:
         due = due.filter(pk__in=list(due.order_by("at", "pk").values_list("pk", flat=True)[:limit]))
     token = uuid.uuid4().hex
@@ -113,9 +117,10 @@ def _send_together(recipient: str, rows: list[Notification], config: Config) -> 
     groups: dict[frozenset[str], list[Notification]] = {}
     for row in rows:
         groups.setdefault(frozenset(row.accepted_by or ()), []).append(row)
-    for group in groups.values():
-        if error := _send(recipient, group, config):
-            _schedule_retry(recipient, group, error)
+    # Of a schedule's rows, the earlier ones have reached more addresses, so send those first.
+    for accepted_by in sorted(groups, key=len, reverse=True):
+        if error := _send(recipient, groups[accepted_by], config):
+            _schedule_retry(recipient, groups[accepted_by], error)
 
 
 def _send_separately(recipient: str, rows: list[Notification], config: Config) -> bool:
@@ -178,6 +183,7 @@ def _schedule_retry(recipient: str, rows: list[Notification], error: NotSent) ->
         delay = max(requested, min(_FIRST_BACKOFF * 2 ** (tries - 1), _MAX_BACKOFF))
         storing.update(
             reserved.filter(pk__in=[row.pk for row in retryable]),
+            token="",
             due_at=DatabaseNow(delay),
             retry_after=DatabaseNow(requested) if requested else None,
             error=problem[:500],

@@ -1,5 +1,6 @@
 """Alerts and pings reach loopback servers, whatever those respond."""
 
+import re
 from contextlib import ExitStack
 from datetime import timedelta
 
@@ -308,3 +309,67 @@ def test_a_wrong_setting_is_named_without_its_secret(given, named):
     (problem,) = setting_errors(given)
     assert has_terms(str(problem), named)
     assert "T0P53CRET" not in str(problem)
+
+
+class TestEmailOrder:
+    """The last email about a schedule has its latest event, even if an earlier one is retried."""
+
+    @pytest.fixture
+    def server(self, settings):
+        configure(settings, {"mail": ["ops@example.com", "oncall@example.com"]})
+        with mail_server() as server:
+            for name, value in server.settings.items():
+                setattr(settings, name, value)
+            yield server
+
+    @staticmethod
+    def events(server, address="oncall@example.com"):
+        texts = [each.get_content() for each in server.messages if each["To"] == address]
+        return re.findall(r"^Invoices (failed|recovered)", "\n".join(texts), re.MULTILINE)
+
+    @staticmethod
+    def fail():
+        schedule = ended(make_schedule(name="Invoices"), ago=4 * SECOND).schedule
+        deliver()
+        return schedule
+
+    @pytest.mark.parametrize("busy", [["oncall"], ["ops", "oncall"]])
+    def test_a_retried_failure_does_not_follow_its_recovery(self, server, busy):
+        server.busy = {f"{name}@example.com" for name in busy}
+        schedule = self.fail()
+        server.busy = set()
+        ended(make_schedule(name="Other"), ago=4.5 * SECOND)
+        ended(schedule, "succeeded")
+        deliver()
+        retry()
+        assert self.events(server) == ["failed", "recovered"]
+        assert self.events(server, "ops@example.com") == ["failed", "recovered"]
+
+    def test_a_retried_recovery_does_not_follow_the_next_failure(self, server):
+        schedule = self.fail()
+        server.refusal = "451 try again later"
+        ended(schedule, "succeeded", ago=3 * SECOND)
+        deliver()
+        server.refusal = ""
+        ended(schedule)
+        deliver()
+        retry()
+        assert self.events(server) == ["failed", "recovered", "failed"]
+
+    def test_a_refused_address_delays_no_other_and_loses_no_try(self, server):
+        server.busy = {"oncall@example.com"}
+        ended(self.fail(), "succeeded")
+        deliver()
+        assert self.events(server, "ops@example.com") == ["failed", "recovered"]
+        assert [row.tries for row in Notification.objects.waiting()] == [1, 1]
+
+    def test_a_recovery_waits_for_a_failure_that_another_node_is_sending(self, server):
+        server.refusal = "451 try again later"
+        schedule = self.fail()
+        server.refusal = ""
+        Notification.objects.update(token="reserved")
+        ended(schedule, "succeeded")
+        deliver()
+        assert server.messages == []
+        retry()
+        assert self.events(server) == ["failed", "recovered"]

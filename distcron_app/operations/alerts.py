@@ -8,9 +8,11 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Literal
 
 from django.db import Error
+from django.utils.translation import gettext as _
 
 from distcron_app import notifications
 from distcron_app.conf import Config, get_config
+from distcron_app.conf.email_backend import email_backend_problem
 from distcron_app.lifecycle import audit
 from distcron_app.models import Notification
 from distcron_app.operations.actor import Actor, audit_key, idempotent
@@ -28,6 +30,12 @@ class AlertDelivery:
     addresses: list[str]
     sent: bool = True
     error: str = ""
+
+    @property
+    def warning(self) -> str:
+        """Return why an email that the backend has accepted will not arrive, or ""."""
+        problem = email_backend_problem() if self.sent and self.by == "mail" else ""
+        return problem and _("The test alert will not arrive: %s.") % problem
 
 
 def configured_recipients() -> tuple[str, ...]:

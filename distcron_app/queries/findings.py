@@ -61,8 +61,8 @@ class Finding:
 
     @property
     def area_name(self) -> str:
-        """Return the translated name of the area."""
-        return str(AREAS[self.area])
+        """Return the translated name of the area, or the prefix of another app's check."""
+        return str(AREAS.get(self.area, self.area))
 
 
 def merge_passed(findings: Sequence[Finding]) -> Iterator[Finding]:

@@ -9,7 +9,8 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from distcron_app.conf import Config
-from distcron_app.conf.recipients import recipients_problem
+from distcron_app.conf.email_backend import SMTP_BACKEND, email_backend_problem
+from distcron_app.conf.recipients import recipients_problem, resolve_recipients
 from distcron_app.models import Notification, Schedule
 from distcron_app.queries.findings import PROBLEM, WARNING, Finding
 
@@ -29,6 +30,11 @@ def check_notifications(config: Config) -> list[Finding]:
 
 
 def check_alerting(config: Config) -> list[Finding]:
+    """Advise on the settings with which a failure would alert nobody."""
+    return [*_check_missing_recipients(config), *_check_email_backend(config)]
+
+
+def _check_missing_recipients(config: Config) -> list[Finding]:
     """Report the active schedules whose failures would reach no recipient and no ping.
 
     If the project has no schedules yet, warn anyway, because new ones would have no recipient.
@@ -51,6 +57,33 @@ def check_alerting(config: Config) -> list[Finding]:
             fix=_('Add "NOTIFY": ["ops@example.com"] to the DISTCRON setting.'),
         )
     ]
+
+
+def _check_email_backend(config: Config) -> list[Finding]:
+    # Look for a recipient first, so that a node without one does not import the project's backend.
+    problem = email_backend_problem() if _has_email_recipient(config) else ""
+    if not problem:
+        return []
+    return [
+        Finding(
+            code="notifications.email_backend",
+            level=WARNING,
+            is_advice=True,
+            text=problem,
+            consequence=_("Nobody is alerted by email."),
+            fix=_("Use your mail provider's backend, or %s.") % SMTP_BACKEND,
+        )
+    ]
+
+
+def _has_email_recipient(config: Config) -> bool:
+    active = Schedule.objects.here().filter(state=Schedule.State.ACTIVE).exclude(notify="")
+    # The empty text stands for the recipients in NOTIFY.
+    for text in ("", *active.order_by().values_list("notify", flat=True).distinct()):
+        for name in resolve_recipients(text, config):
+            if name not in config.channels or config.channels[name].addresses:
+                return True
+    return False
 
 
 def _list_keys(keys: Sequence[str]) -> str:

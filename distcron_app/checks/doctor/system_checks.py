@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Iterable, Iterator
 
 from django.core import checks
@@ -16,9 +17,17 @@ def run_system_checks() -> list[Finding]:
 
 
 def run_deployment_checks() -> list[Finding]:
-    """Run Django's security checks, as ``check --deploy`` does."""
+    """Run Django's security and email checks, as ``check --deploy`` does.
+
+    The email checks, which Django has since 6.1, are only advice, because jobs run without email.
+    """
     messages = checks.run_checks(tags=["security"], include_deployment_checks=True)
-    return list(evaluate_messages(messages, code="security.checks"))
+    findings = list(evaluate_messages(messages, code="security.checks"))
+    messages = checks.run_checks(tags=["mail"], include_deployment_checks=True)
+    for finding in evaluate_messages(messages):
+        if finding.level != OK:
+            findings.append(dataclasses.replace(finding, level=WARNING, is_advice=True))
+    return findings
 
 
 def evaluate_messages(

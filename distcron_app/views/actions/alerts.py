@@ -53,6 +53,8 @@ class SendTestAlert(ActionView[Schedule | None]):
         if not deliveries:
             return self.finish(_("This test alert was already submitted."), level=messages.INFO)
         (delivery,) = deliveries
+        if delivery.warning:
+            return self.finish(delivery.warning, level=messages.WARNING)
         if delivery.sent:
             return self.finish(_("A test alert was sent to %s.") % delivery.recipient)
         text = _("Could not send the test alert to %(recipient)s: %(error)s")

@@ -69,6 +69,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         console.json("test-notify", messages=list(map(dataclasses.asdict, deliveries)))
     else:
         console.table(_COLUMNS, [_row(delivery) for delivery in deliveries])
+    for warning in {delivery.warning for delivery in deliveries} - {""}:
+        console.info(warning, "yellow")
     failed = [delivery for delivery in deliveries if not delivery.sent]
     if failed:
         names = ", ".join(delivery.recipient for delivery in failed)
@@ -100,6 +102,8 @@ def _row(delivery: AlertDelivery) -> list[Cell | str]:
         name = f"{name} ({', '.join(delivery.addresses)})"
     by = _("webhook") if delivery.by == "webhook" else _("email")
     outcome = Cell("✔ " + _("accepted"), "green")
-    if not delivery.sent:
+    if delivery.warning:
+        outcome = Cell("! " + _("not delivered"), "yellow")
+    elif not delivery.sent:
         outcome = Cell(f"✖ {delivery.error}", "red")
     return [name, by, outcome]

@@ -1,0 +1,34 @@
+"""Email backends of a project, and the settings that select a backend."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import django
+from django.core.mail.backends import base, console, locmem, smtp
+
+SETTING = "MAILERS['default']" if django.VERSION >= (6, 1) else "EMAIL_BACKEND"
+
+
+class Captured(locmem.EmailBackend):
+    pass
+
+
+class SentAndPrinted(smtp.EmailBackend, console.EmailBackend):
+    pass
+
+
+class Service(base.BaseEmailBackend):
+    def send_messages(self, email_messages: Any) -> int:
+        return len(email_messages)
+
+
+def use_backend(settings: Any, name: str) -> None:
+    """Select one of Django's backends by its module's name, or a class of this module."""
+    path = f"django.core.mail.backends.{name}.EmailBackend"
+    if not name.islower():
+        path = f"{__name__}.{name}"
+    if django.VERSION >= (6, 1):
+        settings.MAILERS = {"default": {"BACKEND": path}}
+    else:
+        settings.EMAIL_BACKEND = path

@@ -49,6 +49,7 @@ _NOT_ALIASED = {
         "presume_dead",
         "project_directory",
         "retire",
+        "settings_digests",
         "wakeup_pipes",
     },
     "wakeup": {"redis_connection"},

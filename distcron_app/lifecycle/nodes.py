@@ -20,6 +20,7 @@ from django.utils.translation import pgettext_lazy
 
 import distcron_app
 from distcron_app.conf import Config, current_environment, get_config
+from distcron_app.conf.digests import settings_digests
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.rowlocks import lock_available, locked_keys
@@ -206,6 +207,7 @@ def _this_process(
         release=config.release,
         environment=current_environment().stamp,
         zone_data=tzdata_version(),
+        settings_digests=settings_digests(config),
         started_at=DatabaseNow(),
         heartbeat_at=DatabaseNow(),
         expires_at=DatabaseNow(_lease(config)),

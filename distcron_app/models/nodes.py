@@ -176,6 +176,8 @@ class Node(PrimaryModel):
     follows_code = models.BooleanField(default=False, db_default=False, editable=False)
     # The schedules in the node's code that are not synced; see lifecycle/unsynced.py.
     unsynced = models.JSONField(null=True, editable=False)
+    # Checksums of the node's settings, from conf/digests.py; None if its release stores none.
+    settings_digests = models.JSONField(null=True, editable=False)
 
     objects = NodeQuerySet.as_manager()  # type: ignore[misc]
 

@@ -128,6 +128,7 @@ def _check_live_nodes(config: Config, info: DatabaseInfo, offset_ms: int) -> lis
         *evaluate_connections(info, slots, idle_count=idle_count, has_alerts=bool(has_alerts)),
         *evaluate_clocks([(_("this host"), offset_ms), *offsets]),
         *check_nodes(config, members, vendor=info.vendor),
+        *node_warnings.node_findings(members, node_warnings.OTHER_SETTINGS),
         *growth,
         *node_warnings.node_findings(members, node_warnings.PAUSED, node_warnings.IGNORED_PAUSE),
         *check_long_jobs(config, alive),

@@ -13,13 +13,15 @@ from django.utils.translation import gettext as _
 
 from distcron_app.conf import current_environment
 from distcron_app.conf.config import get_valid_config
+from distcron_app.conf.digests import settings_digests
 from distcron_app.locks.wakeup_pipes import can_wake_host
 from distcron_app.queries.cluster.node_pauses import describe_older
 from distcron_app.queries.cluster.nodes import Membership, unserved_queues
-from distcron_app.queries.cluster.old_code import find_old_code
+from distcron_app.queries.cluster.old_code import find_old_code, is_foreign
 from distcron_app.queries.cluster.versions import (
     VersionGroup,
     group_by_version,
+    shorten_names,
     version_warning,
 )
 from distcron_app.queries.findings import OK, WARNING, Finding
@@ -28,6 +30,7 @@ from distcron_app.queries.run_explanations import describe_unserved_queue
 VERSIONS = "nodes.versions"
 ZONE_DATA = "nodes.zone_data"
 OLD_CODE = "nodes.old_code"
+OTHER_SETTINGS = "nodes.settings"
 WAKEUP = "nodes.wakeup"
 PAUSED = "nodes.paused"
 IGNORED_PAUSE = "nodes.ignored_pause"
@@ -97,6 +100,34 @@ def _old_code(members: Membership) -> Iterator[Finding]:
         )
 
 
+def _other_settings(members: Membership) -> Iterator[Finding]:
+    """Warn about this environment's nodes whose settings differ from those of this process."""
+    own = settings_digests(get_valid_config())
+    nodes = [node for node in (*members.alive, *members.waiting) if node.takes_runs]
+    # A node that lacks the right settings may lack ENVIRONMENT too. So if this environment has no
+    # node, look at the nodes that name no environment.
+    here = [node for node in nodes if node.is_here]
+    names: dict[str, set[str]] = {}
+    for node in here or [node for node in nodes if not node.environment]:
+        theirs = node.settings_digests or {}
+        differing = [key for key in own if key in theirs and theirs[key] != own[key]]
+        if differing and not is_foreign(node):
+            names.setdefault(", ".join(differing), set()).add(node.name)
+    for keys, group in sorted(names.items()):
+        yield Finding(
+            code=OTHER_SETTINGS,
+            level=WARNING,
+            subject=shorten_names(sorted(group)),
+            text=_("started with other settings than this process: %s") % keys,
+            consequence=_("The other checks may not apply to these nodes' locks and alerts."),
+            fix=_(
+                "Give the nodes and this process the same settings module and environment "
+                "variables, and restart the runscheduler service."
+            ),
+            is_advice=True,
+        )
+
+
 def _unreachable_sleeper(members: Membership) -> Iterator[Finding]:
     if any(node.is_here for node in members.sleeping) and not can_wake_host():
         yield Finding(
@@ -160,6 +191,7 @@ _CHECKS: dict[str, Callable[[Membership], Iterator[Finding]]] = {
     VERSIONS: _mixed_versions,
     ZONE_DATA: _mixed_zone_data,
     OLD_CODE: _old_code,
+    OTHER_SETTINGS: _other_settings,
     WAKEUP: _unreachable_sleeper,
     PAUSED: _paused,
     IGNORED_PAUSE: _ignored_pauses,

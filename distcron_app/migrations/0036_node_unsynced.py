@@ -1,4 +1,4 @@
-"""Let a node report its unsynced schedules and its settings. Old code may run beside this."""
+"""Let a node report the schedules in its code that are not synced. Old code may run beside this."""
 
 from django.db import migrations, models
 
@@ -16,11 +16,6 @@ class Migration(YieldingMigration):
         migrations.AddField(
             model_name='node',
             name='unsynced',
-            field=models.JSONField(editable=False, null=True),
-        ),
-        migrations.AddField(
-            model_name='node',
-            name='settings_digests',
             field=models.JSONField(editable=False, null=True),
         ),
     ]

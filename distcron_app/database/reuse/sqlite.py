@@ -17,25 +17,19 @@ class SQLiteSession(Session):
     def __init__(self, raw: Any, params: dict[str, Any], opened_at: float) -> None:
         super().__init__(raw, params, opened_at)
         self._is_changed = False
-        (self._timeout_ms,) = raw.execute("PRAGMA busy_timeout").fetchone()
         raw.set_authorizer(self._observe)
 
     def reset(self, connection: Any) -> bool:
-        self.raw.execute(f"PRAGMA busy_timeout = {self._timeout_ms}")
         return not (self._is_changed or self.raw.in_transaction)
 
     def is_alive(self, idle_seconds: float) -> bool:
         return True
 
-    def _observe(self, action: int, name: object, _b: object, schema: object, _view: object) -> int:
+    def _observe(self, action: int, _a: object, _b: object, schema: object, _view: object) -> int:
         """The authorizer callback, which allows every statement.
 
         It marks the session as changed after PRAGMA, ATTACH, DETACH or a use of temporary objects.
-        The busy timeout is an exception, because a job's transaction changes it, and ``reset()``
-        restores it.
         """
-        if (action, name) == (_PRAGMA, "busy_timeout"):
-            return _OK
         if action in (_PRAGMA, _ATTACH, _DETACH) or schema == "temp":
             self._is_changed = True
         return _OK

@@ -10,7 +10,7 @@ import logging
 import threading
 from collections.abc import Callable, Iterable, Iterator
 
-from distcron_app.clock import Clock
+from distcron_app.clock import Clock, utc_now
 from distcron_app.conf import Config
 from distcron_app.management.node.node_options import NodeOptions
 from distcron_app.management.node.project_files import ProjectFiles, code_directories
@@ -67,13 +67,14 @@ def code_watched(
     # Report now: a node that has woken for one run may exit before the first scan.
     report(watch.read())
     stop = threading.Event()
+    loaded_at = utc_now().timestamp() if options.sleeps else None
 
     def scan() -> None:
         # Delay the first scan of a --sleep node. Each wake-up loads the files again, so changes
         # matter only if the node stays awake.
         if options.sleeps and Clock().wait(stop, SCAN_SECONDS):
             return
-        files = ProjectFiles(code_directories())
+        files = ProjectFiles(code_directories(), loaded_at=loaded_at)
         while not stop.is_set():
             try:
                 report(watch.read(files))

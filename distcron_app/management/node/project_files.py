@@ -42,11 +42,13 @@ def code_directories() -> set[str]:
 class ProjectFiles:
     """Detects changes to the Python files in the given directories.
 
-    A file or a directory is read again only if its size or times have changed.
+    A file or a directory is read again only if its size or times have changed. If the first scan
+    comes late, pass the timestamp at which the code was loaded as ``loaded_at``.
     """
 
-    def __init__(self, directories: Iterable[str]) -> None:
+    def __init__(self, directories: Iterable[str], *, loaded_at: float | None = None) -> None:
         self._roots = frozenset(directories)
+        self._loaded_at = loaded_at
         # By path, the hashes of the file's status and of its content.
         self._known: dict[str, tuple[int, int]] = {}
         # By path, the hash of the directory's status, its Python files and its subdirectories.
@@ -66,8 +68,17 @@ class ProjectFiles:
         self._known = found
         fingerprint = sum(content for _status, content in found.values())
         if self._first is None:
-            self._first = fingerprint
+            # If a file is newer than the loaded code, that code's fingerprint is unknown.
+            self._first = 0 if any(map(self._is_newer, found)) else fingerprint
         return fingerprint != self._first
+
+    def _is_newer(self, path: str) -> bool:
+        if self._loaded_at is None:
+            return False
+        # A copy can keep its modification time, but not its change time.
+        stat = os.stat(path)
+        times = (stat.st_mtime, stat.st_ctime)
+        return any(self._loaded_at < each <= utc_now().timestamp() for each in times)
 
     def _read(self, path: str) -> tuple[int, int]:
         status = _status_hash(os.stat(path))

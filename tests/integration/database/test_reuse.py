@@ -358,14 +358,6 @@ def test_changed_sqlite_connection_is_replaced(start):
         worker.query("ATTACH ':memory:' AS extra")
 
 
-@sqlite
-def test_the_sqlite_timeout_is_restored_on_the_same_connection(start):
-    worker = start()
-    raw = worker.session()
-    assert_undone(worker, "PRAGMA busy_timeout = 7", "PRAGMA busy_timeout")
-    assert worker.session() is raw
-
-
 def test_temporary_table_is_dropped(start):
     worker = start(CONN_MAX_AGE=None)
     worker.query("CREATE TEMPORARY TABLE leftover (n int)")

@@ -33,6 +33,15 @@ def files(tmp_path, request):
     return files
 
 
+@pytest.mark.parametrize("is_newer", [False, True])
+def test_a_late_first_scan_notices_a_file_that_is_newer_than_the_loaded_code(tmp_path, is_newer):
+    path = tmp_path / "jobs.py"
+    write(path, "A = 1")
+    os.utime(path, (1, 1))  # as after rsync
+    files = ProjectFiles([str(tmp_path)], loaded_at=path.stat().st_ctime + (-1 if is_newer else 1))
+    assert [files.have_changed(), files.have_changed()] == [is_newer, is_newer]
+
+
 @pytest.mark.parametrize(
     ("name", "counts"),
     [

@@ -42,8 +42,10 @@ _COMPARED = tuple(
     for name in DEFINED_FIELDS
     if name in PLANNING_FIELDS or name in ("job", "spread_seconds", "spread_by", "spread_key")
 )
-# The fields that a definition may compute from the clock each time it is imported.
-_DATES = ("run_at", "starts_at", "ends_at", "interval_anchor", "calendar_date", "calendar_time")
+# These dates are not compared, because a definition may compute them from the day of its import.
+_DATES = ("starts_at", "ends_at", "interval_anchor", "calendar_date")
+# These fields count only if they change the next run. For example, an interval ignores its zone.
+_CONDITIONAL = ("run_at", "calendar_time", "timezone", "gap", "fold")
 _STORED = (*_COMPARED, "environments", "calendar_id")
 
 
@@ -172,13 +174,15 @@ def _changes(columns: Mapping[str, Any], after: After | None, row: Any) -> list[
     changes = _changed_values(columns, row)
     calendar = columns.get("calendar")
     # A sync keeps the stored calendar if the name in the code is unknown, as after a rename.
-    if calendar != row.calendar_name and (
-        calendar is None or Calendar.objects.filter(name=str(calendar)).exists()
-    ):
+    # Compare the names here, because the database may ignore their case.
+    names = Calendar.objects.filter(name=str(calendar)).values_list("name", flat=True)
+    if calendar != row.calendar_name and (calendar is None or calendar in names):
         changes["calendar"] = calendar
     # A missing link is no sign of a skipped sync, because a sync makes none if the parent is
     # missing, if it would close a cycle, or if a user has made the same link.
-    if row.parent_key and after != After(row.parent_key, row.parent_event):
+    # If the parent in the code does not exist, a user may have renamed it, which keeps the link.
+    is_different = row.parent_key and after != After(row.parent_key, row.parent_event)
+    if is_different and (after is None or Schedule.objects.filter(key=str(after.parent)).exists()):
         changes["after"] = after
     return [_checksum(name, value) for name, value in changes.items()]
 
@@ -186,26 +190,22 @@ def _changes(columns: Mapping[str, Any], after: After | None, row: Any) -> list[
 def _changed_values(columns: Mapping[str, Any], row: Schedule) -> dict[str, Any]:
     """Return the values in the code that differ from the row, apart from dates from the clock."""
     values = dict(columns)
-    # A date with microseconds comes from now(), and differs after every sync.
-    from_clock = {name for name, value in values.items() if getattr(value, "microsecond", 0)}
-    if "calendar_start" in from_clock:
-        from_clock |= {"calendar_date", "calendar_time"}
     split_calendar_start(values)
+    # A time with microseconds comes from now(), and differs after every sync.
+    ignored = {*_DATES, *(name for name in values if getattr(values[name], "microsecond", 0))}
     defined = Schedule(**{name: values[name] for name in _COMPARED if name in values})
-    names = changed_fields(row, defined, (name for name in _COMPARED if name not in from_clock))
+    names = changed_fields(row, defined, (name for name in _COMPARED if name not in ignored))
     changed = {name: getattr(defined, name) for name in names}
-    # A date that is computed from today's looks like any other, so dates count only if they change
-    # the next run.
-    dates = {name: changed.pop(name) for name in _DATES if name in changed}
-    if dates and _changes_next_run(row, dates):
-        return changed | dates
+    conditional = {name: changed.pop(name) for name in _CONDITIONAL if name in changed}
+    if conditional and _changes_next_run(row, conditional):
+        return changed | conditional
     return changed
 
 
-def _changes_next_run(row: Schedule, dates: dict[str, Any]) -> bool:
+def _changes_next_run(row: Schedule, values: dict[str, Any]) -> bool:
     stored, now = {name: getattr(row, name) for name in _COMPARED}, utc_now()
     try:
-        return Schedule(**stored).first_after(now) != Schedule(**stored | dates).first_after(now)
+        return Schedule(**stored).first_after(now) != Schedule(**stored | values).first_after(now)
     except Exception:  # noqa: BLE001 - an invalid definition can have values of any type
         return True
 

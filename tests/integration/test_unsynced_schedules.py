@@ -20,7 +20,7 @@ from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.scheduler.housekeeping.unsynced_watch import UnsyncedWatch
 from tests.clock import OffsetClock
 from tests.code import Code
-from tests.factories import make_node
+from tests.factories import make_node, make_run, make_schedule
 from tests.integration.notifications.incidents import check
 from tests.integration.schedulerctl import ctl
 from tests.prometheus import samples_of
@@ -32,6 +32,7 @@ REMEDY = "python manage.py schedulerctl sync"
 ALLOWANCE_SECONDS = 300
 DAY = timedelta(days=1)
 LATER = datetime(2090, 1, 1, 9, tzinfo=UTC)
+PAST = LATER.replace(year=2020)
 NINE = LATER.replace(tzinfo=None)
 
 
@@ -192,17 +193,11 @@ CHANGES = {
     "leaves": (BACKUP, backup(environments="staging")),
     "arrives": (backup(environments="staging"), BACKUP),
     "max_runs": (backup(max_runs=1), backup(max_runs=2)),
-    "starts_at": (BACKUP, backup(starts_at=LATER)),
-    "ends_at": (backup(ends_at=datetime(2020, 1, 1, tzinfo=UTC)), BACKUP),
     "calendar": (BACKUP, backup(calendar="Holidays")),
     "no calendar": (backup(calendar="Holidays"), BACKUP),
     "spread": (BACKUP, backup(spread_seconds=600)),
     "once": (once(LATER, key="backup"), once(LATER + DAY, key="backup")),
-    "once again": (once(LATER.replace(year=2020), key="backup"), once(LATER, key="backup")),
-    "anchor": (
-        every(8000, "hours", key="backup"),
-        every(8000, "hours", start=LATER.replace(minute=30), key="backup"),
-    ),
+    "once again": (once(PAST, key="backup"), once(LATER, key="backup")),
     "time of day": (
         every(1, "days", start=NINE, key="backup"),
         every(1, "days", start=NINE.replace(hour=10), key="backup"),
@@ -234,6 +229,8 @@ def test_a_key_that_moves_to_another_job_needs_a_sync(code):
     [
         (BACKUP, backup(arguments={"batch": 1}, notes="New", owner="ops", max_attempts=3)),
         (BACKUP, backup(environments="*")),
+        (every(1, "hours", key="backup"), every(1, "hours", key="backup", timezone="Asia/Tokyo")),
+        (once(PAST, key="backup"), once(PAST, key="backup", timezone="Asia/Tokyo")),
         (backup(environments="staging"), backup(environments="staging", max_runs=1)),
     ],
 )
@@ -279,11 +276,30 @@ def test_a_node_without_definitions_stops_looking_after_the_sync(code, django_as
         look()
 
 
-def test_what_a_sync_leaves_alone_raises_nothing(code):
+def test_a_renamed_parent_raises_nothing(code):
+    make_schedule("reports")
+    code.define(after("reports", key="backup"))
+    ctl("sync")
+    models.QuerySet(Schedule).filter(key="reports").update(key="renamed")
+    assert (ChainLink.objects.count(), find_unsynced()) == (1, {})
+
+
+def test_a_link_that_outlasts_its_removed_parent_raises_nothing(code):
+    code.define(*PARENTS, after("a", key="backup"))
+    ctl("sync")
+    make_run(Schedule.objects.get(key="a"), state="running")
+    code.define(PARENTS[1], after("b", key="backup"))
+    ctl("sync")
+    assert (ChainLink.objects.count(), find_unsynced()) == (2, {})
+
+
+@pytest.mark.every_database
+@pytest.mark.parametrize("new_name", ["Bank holidays", "HOLIDAYS"])
+def test_what_a_sync_leaves_alone_raises_nothing(code, new_name):
     Calendar.objects.create(name="Holidays")
     code.define(*PARENTS, backup(calendar="Holidays"), after("typo", key="orphan"))
     ctl("sync")
-    Calendar.objects.update(name="Bank holidays")
+    Calendar.objects.update(name=new_name)
     parent, orphan = Schedule.objects.get(key="a"), Schedule.objects.get(key="orphan")
     ChainLink.objects.create(schedule=parent, event="failed", follower=orphan)
     assert find_unsynced() == {}
@@ -292,7 +308,7 @@ def test_what_a_sync_leaves_alone_raises_nothing(code):
 @pytest.mark.parametrize(
     "invalid",
     [
-        backup(starts_at="tomorrow"),
+        backup(timezone="Mars/Olympus"),
         backup(starts_at=NINE, timezone=7, max_runs=[1], calendar=3, environments=None),
         once(None, key="backup"),
         every(1, "days", start="Monday", key="backup"),
@@ -409,6 +425,9 @@ def dates_from_the_clock(now):
         every(1, "hours", start=now, key="anchor"),
         every(1, "hours", start=today, key="hourly"),
         every(1, "days", start=today.replace(tzinfo=None), key="daily"),
+        every(1, "hours", start=now.replace(microsecond=0), key="rounded"),
+        every(2, "weeks", start=today.replace(hour=23, tzinfo=None), key="fortnightly"),
+        cron("@hourly", starts_at=today + DAY, key="tomorrow"),
         backup(starts_at=today, ends_at=today + 1000 * DAY),
     ]
 

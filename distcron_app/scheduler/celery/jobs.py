@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterator, Mapping
 
 from distcron_app.clock import Clock
 from distcron_app.database.cancellation import StatementCanceller
-from distcron_app.database.sqlite import reserving_in_job
+from distcron_app.database.sqlite_jobs import reserving_in_job
 from distcron_app.errors import JobError, RunStopped
 from distcron_app.jobs import registry
 from distcron_app.jobs.context import TIMEOUT, JobContext

@@ -18,7 +18,7 @@ from django.urls import reverse
 from distcron_app import job, schedules
 from distcron_app.clock import utc_now
 from distcron_app.conf import Config
-from distcron_app.database import sqlite
+from distcron_app.database import sqlite, sqlite_jobs
 from distcron_app.db import atomic
 from distcron_app.jobs.execution.runner import Assignment, execute
 from distcron_app.locks.memory import MemoryLockBackend
@@ -47,7 +47,7 @@ def configure(monkeypatch):
     def reconnect(**options):
         connection.close()
         monkeypatch.setitem(connection.settings_dict, "OPTIONS", options)
-        monkeypatch.setattr(sqlite, "_uses_wal", {})
+        monkeypatch.setattr(sqlite_jobs, "_journal_modes", {})
 
     reconnect(timeout=30, init_command="PRAGMA journal_mode=DELETE")
     connection.ensure_connection()
@@ -127,7 +127,7 @@ def test_only_a_block_that_writes_takes_the_lock():
 
 
 def test_a_jobs_first_query_takes_the_lock():
-    with sqlite.reserving_in_job(1), transaction.atomic():
+    with sqlite_jobs.reserving_in_job(1), transaction.atomic():
         assert not holds_write_lock()
         Group.objects.count()
         assert holds_write_lock()
@@ -142,7 +142,7 @@ def test_a_worker_covers_the_threads_of_its_jobs():
         connections.close_all()
 
     try:
-        sqlite.reserve_writes_in_worker(lambda: 1)
+        sqlite_jobs.reserve_writes_in_worker(lambda: 1)
         thread = threading.Thread(target=query)
         thread.start()
         thread.join()
@@ -150,6 +150,7 @@ def test_a_worker_covers_the_threads_of_its_jobs():
     finally:
         connection_created.disconnect(dispatch_uid="distcron_sqlite")
         connection.execute_wrappers.clear()
+        del connection.commit
     assert found == [(0, True), (0, True)]
 
 
@@ -158,14 +159,14 @@ def test_jobs_follow_what_the_project_has_chosen(configure, choice):
     if choice == "WAL":
         connection.cursor().execute("PRAGMA journal_mode=WAL")  # The file remembers it.
     configure(**{"transaction_mode": "DEFERRED"} if choice == "mode" else {})
-    with sqlite.reserving_in_job(1), transaction.atomic():
+    with sqlite_jobs.reserving_in_job(1), transaction.atomic():
         Group.objects.count()
         assert not holds_write_lock()
 
 
 def test_a_job_that_only_reads_outlasts_another_writer(configure):
     configure(timeout=0)
-    with other_writer(), sqlite.reserving_in_job(1), transaction.atomic():
+    with other_writer(), sqlite_jobs.reserving_in_job(1), transaction.atomic():
         assert not Schedule.objects.exists()
 
 
@@ -178,59 +179,129 @@ def count_waits(query, on_wait=lambda: None):
             waits.append(on_wait())
 
     connection.connection.set_trace_callback(trace)
-    with sqlite.reserving_in_job(1), transaction.atomic():
+    with sqlite_jobs.reserving_in_job(1), transaction.atomic():
         query()
     connection.connection.set_trace_callback(None)
     return len(waits)
 
 
-def busy_timeout():
-    return connection.connection.execute("PRAGMA busy_timeout").fetchone()[0]
+@contextlib.contextmanager
+def other_reader():
+    with contextlib.closing(sqlite3.connect(connection.settings_dict["NAME"])) as other:
+        other.execute("BEGIN")
+        other.execute("SELECT count(*) FROM auth_group").fetchall()
+        yield
 
 
-@pytest.mark.parametrize(("options", "waits"), [({}, 60), ({"timeout": 5}, 5)])
-def test_a_job_waits_for_a_writer_for_a_minute_or_the_projects_timeout(configure, options, waits):
+@pytest.mark.parametrize(("options", "waits"), [({}, 12), ({"timeout": 5}, 1)])
+def test_a_job_waits_for_a_writer_for_a_minute_or_the_projects_timeout(
+    configure, frozen_clock, options, waits
+):
     configure(**options, init_command="PRAGMA busy_timeout=0")
+    set_last_commit(frozen_clock, seconds_ago=10)
     with other_writer() as other:
         other.execute("INSERT INTO auth_group (name) VALUES ('stock')")
         assert count_waits(Group.objects.count) == waits
 
 
-def test_a_job_keeps_waiting_while_others_commit(configure):
+def set_last_commit(clock, *, seconds_ago):
+    os.utime(connection.settings_dict["NAME"], (0, clock.now().timestamp() - seconds_ago))
+
+
+@pytest.mark.parametrize(("seconds_ago", "waits"), [(0.5, 12), (1.5, 1)])
+def test_a_job_that_may_only_read_waits_while_others_commit(
+    configure, frozen_clock, seconds_ago, waits
+):
     configure(init_command="PRAGMA busy_timeout=0")
-    path, seconds = connection.settings_dict["NAME"], itertools.count()
-    with other_writer() as other:
-
-        def commit():
-            other.execute("INSERT INTO auth_group (name) VALUES (hex(randomblob(8)))")
-            other.commit()
-            other.execute("BEGIN IMMEDIATE")
-            os.utime(path, (0, next(seconds)))  # File times can be coarser than these commits.
-
-        assert count_waits(Group.objects.count, commit) == 60
-
-
-def test_a_job_that_may_only_read_stops_waiting_for_a_reader(configure):
-    configure(init_command="PRAGMA busy_timeout=1")
+    set_last_commit(frozen_clock, seconds_ago=seconds_ago)
     with other_writer():
-        assert count_waits(Group.objects.count) == 3
-    assert busy_timeout() == 1
+        assert count_waits(Group.objects.count) == waits
 
 
-def test_a_job_that_is_about_to_write_outwaits_a_reader(configure):
+def insert_group():
+    connection.cursor().execute("INSERT INTO auth_group (name) VALUES ('stock')")
+
+
+@pytest.mark.parametrize("write", [add_group, insert_group], ids=["ORM", "SQL"])
+def test_a_job_that_is_about_to_write_outwaits_a_reader(configure, frozen_clock, write):
     configure(init_command="PRAGMA busy_timeout=0")
+    set_last_commit(frozen_clock, seconds_ago=10)
     tries = itertools.count(1)
     with other_writer() as other:
-        assert count_waits(add_group, lambda: next(tries) == 10 and other.rollback()) == 10
+        assert count_waits(write, lambda: next(tries) == 10 and other.rollback()) == 10
     assert Group.objects.filter(name="stock").exists()
 
 
-def test_the_holder_can_commit_after_a_reader_that_stopped_waiting(configure):
-    configure()
-    with sqlite.reserving_in_job(1), transaction.atomic():
-        Group.objects.count()
-        assert busy_timeout() == 60_000
-    assert busy_timeout() == 5000
+def read_and_write():
+    Group.objects.count()
+    insert_group()
+
+
+def test_a_job_that_has_stopped_waiting_can_write_once_the_reader_ends(configure, frozen_clock):
+    configure(init_command="PRAGMA busy_timeout=0")
+    set_last_commit(frozen_clock, seconds_ago=10)
+    tries = itertools.count(1)
+    with other_writer() as other:
+        assert count_waits(read_and_write, lambda: next(tries) == 20 and other.rollback()) == 20
+    assert Group.objects.filter(name="stock").exists()
+
+
+def test_a_job_that_has_stopped_waiting_does_not_block_a_writer(configure, frozen_clock):
+    configure(init_command="PRAGMA busy_timeout=0")
+    set_last_commit(frozen_clock, seconds_ago=10)
+    tries = itertools.count(1)
+    with other_writer() as other:
+
+        def write_later():
+            if next(tries) == 3:
+                other.execute("INSERT INTO auth_group (name) VALUES ('other')")
+
+        with pytest.raises(OperationalError, match="locked"):
+            count_waits(read_and_write, write_later)
+        other.commit()
+    assert next(tries) == 4
+
+
+def test_a_job_that_has_only_read_ends_beside_another_reader(configure):
+    configure(timeout=0)
+    committed = []
+    with other_reader(), sqlite_jobs.reserving_in_job(1), transaction.atomic():
+        with transaction.atomic():
+            Group.objects.count()
+        transaction.on_commit(lambda: committed.append(holds_write_lock()))
+    assert committed == [False]
+    assert "commit" not in vars(connections["default"])
+
+
+@pytest.mark.parametrize("journal", ["DELETE", "MEMORY"])
+@pytest.mark.parametrize(
+    ("is_raw", "change"),
+    [
+        (False, "WITH names AS (SELECT 1) INSERT INTO scratch SELECT * FROM names"),
+        (False, "/* comment */ DROP TABLE scratch"),
+        (False, "CREATE INDEX scratch_name ON scratch (name)"),
+        (True, "INSERT INTO scratch VALUES (1)"),
+        (True, "CREATE INDEX scratch_name ON scratch (name)"),
+    ],
+)
+def test_every_change_after_a_read_is_committed(configure, journal, is_raw, change):
+    configure(init_command=f"PRAGMA journal_mode={journal}")
+    cursor = connection.cursor()
+    cursor.execute("CREATE TABLE scratch (name TEXT)")
+
+    def dump():
+        return [line for line in connection.connection.iterdump() if "scratch" in line]
+
+    before = dump()
+    try:
+        with sqlite_jobs.reserving_in_job(1), transaction.atomic():
+            Group.objects.count()
+            (connection.connection if is_raw else cursor).execute(change)
+            Group.objects.count()
+            changed = dump()
+        assert before != changed == dump()
+    finally:
+        cursor.execute("DROP TABLE IF EXISTS scratch")
 
 
 def test_the_transactions_of_jobs_that_only_read_overlap(configure):
@@ -240,7 +311,7 @@ def test_the_transactions_of_jobs_that_only_read_overlap(configure):
     def read(run_id):
         with (
             contextlib.closing(connections["default"]),
-            sqlite.reserving_in_job(run_id),
+            sqlite_jobs.reserving_in_job(run_id),
             transaction.atomic(),
         ):
             count = Schedule.objects.count()
@@ -256,19 +327,19 @@ def test_the_threads_of_a_job_wait_only_once_for_its_own_transaction(configure):
     statements = []
 
     def read():
-        with contextlib.closing(connections["default"]), sqlite.reserving_in_job(1):
+        with contextlib.closing(connections["default"]), sqlite_jobs.reserving_in_job(1):
             for _ in range(5):
                 with transaction.atomic():
                     connection.connection.set_trace_callback(statements.append)
                     Group.objects.count()
 
-    with sqlite.reserving_in_job(1), transaction.atomic():
+    with sqlite_jobs.reserving_in_job(1), transaction.atomic():
         Group.objects.count()
         thread = threading.Thread(target=read)
         thread.start()
         thread.join()
     assert sum("COUNT" in each for each in statements) == 5
-    assert sum("sqlite_sequence" in each for each in statements) == 3
+    assert sum("sqlite_sequence" in each for each in statements) == 1
 
 
 def test_a_transactional_job_takes_the_lock_even_with_wal(configure):

@@ -20,7 +20,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.cancellation import StatementCanceller
 from distcron_app.database.failover import retire_connections
-from distcron_app.database.sqlite import reserve_writes_in_worker
+from distcron_app.database.sqlite_jobs import reserve_writes_in_worker
 from distcron_app.jobs.context import JobContext, current_context
 from distcron_app.jobs.execution import stop_signal
 from distcron_app.jobs.execution.connections import reuse_connections

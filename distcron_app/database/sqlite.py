@@ -63,6 +63,9 @@ class WriteReserver:
     def __call__(
         self, execute: Callable[..., Any], sql: str, params: Any, many: bool, context: Any
     ) -> Any:
+        if sql.startswith(("SAVEPOINT", "RELEASE SAVEPOINT", "ROLLBACK TO")):
+            # A nested block makes no query by itself.
+            return execute(sql, params, many, context)
         is_first, self._is_begun = self._is_begun, False
         with contextlib.suppress(Error):
             if is_first:

@@ -25,17 +25,13 @@ from distcron_app.db import reserve_write
 # How many times a job waits for the write lock. Each wait takes the default timeout of 5 seconds,
 # which makes a minute in all.
 _JOB_WAITS = 12
-# The statements that cannot change the schema or the file's settings.
-_READS = re.compile(r"[\s(]*(SELECT|WITH|SAVEPOINT|RELEASE|ROLLBACK TO)\b", re.IGNORECASE)
+# The statements that are known to write.
+_WRITES = re.compile(r"\s*(INSERT|UPDATE|DELETE|REPLACE)\b", re.IGNORECASE)
 # The methods of models, querysets and related managers that are known to write.
 _WRITING_METHODS = frozenset(
     {"save_base", "delete", "update", "bulk_create", "get_or_create", "update_or_create"}
     | {"add", "remove", "set", "clear"}
 )
-
-# Each alias's journal mode. This is cached because checking takes a PRAGMA, and a connection that
-# has run a PRAGMA is not reused for the next job.
-_journal_modes: dict[str, str] = {}
 
 # Returns the id of the run that the calling thread works for.
 CurrentRun = Callable[[], int | None]
@@ -54,7 +50,40 @@ class _Holder:
         return bool(is_open and self.run_id == run_id)
 
 
+@dataclasses.dataclass(frozen=True, slots=True)
+class _File:
+    """A connection's main database file."""
+
+    # The resolved path, or "" for a database in memory.
+    path: str
+    journal_mode: str
+    # Whether the connection also has an attached or a temporary database.
+    has_others: bool
+
+    @classmethod
+    def of(cls, connection: Any) -> _File:
+        with connection.wrap_database_errors:
+            (mode,) = connection.connection.execute("PRAGMA journal_mode").fetchone()
+            main, *others = connection.connection.execute("PRAGMA database_list").fetchall()
+        return cls(os.fsdecode(main[2]), os.fsdecode(mode), bool(others))
+
+    def may_have_changes(self) -> bool:
+        """Return False if no open transaction has changed the file.
+
+        In the default mode, the journal exists from a transaction's first change until its end.
+        """
+        is_visible = self.path and self.journal_mode == "delete"
+        return not is_visible or os.path.exists(f"{self.path}-journal")
+
+    def is_being_written(self) -> bool:
+        """Return whether the file may have changes, or has had a commit in the last second."""
+        # Never open the file here. Closing it would release all of this process's locks on it.
+        return self.may_have_changes() or utc_now().timestamp() - os.path.getmtime(self.path) < 1
+
+
 _holders: dict[str, _Holder] = {}
+# The file of each alias. This is cached, because reading it can wait for a writer.
+_files: dict[str, _File] = {}
 
 
 class _JobReserver(WriteReserver):
@@ -68,37 +97,41 @@ class _JobReserver(WriteReserver):
         super().__init__()
         self._current_run = current_run
         self._connection = connection
-        # The driver's count of changed rows when the lock was taken, or None after a statement that
-        # may have written.
-        self._changes_at_lock: int | None = None
-        # Whether the transaction has stopped waiting for the lock, and has only read since.
-        self._reads_without_lock = False
+        # The driver's count of changed rows when the transaction began.
+        self._changes_at_begin = 0
+        # The result of the transaction's wait for the lock, or None once that has been acted on.
+        self._has_lock: bool | None = None
 
     def __call__(
         self, execute: Callable[..., Any], sql: str, params: Any, many: bool, context: Any
     ) -> Any:
-        if _READS.match(sql):
-            return super().__call__(execute, sql, params, many, context)
-        try:
-            if self._reads_without_lock:
-                _outwait_reader(self._connection)
-            return super().__call__(execute, sql, params, many, context)
-        finally:
-            self._changes_at_lock, self._reads_without_lock = None, False
+        if self._has_lock is False and _WRITES.match(sql):
+            self._has_lock = None
+            _outwait_reader(self._connection)
+        return super().__call__(execute, sql, params, many, context)
 
     def commit(self) -> None:
-        """Commit the transaction, or roll it back if it has only read.
+        """Commit the transaction, or roll it back if it has changed nothing.
 
         This replaces the connection's ``commit()``. With the write lock, COMMIT waits until nobody
         reads, even if nothing has changed. ROLLBACK then has the same result, and does not wait.
         """
-        connection, changes = self._connection, self._changes_at_lock
-        self._changes_at_lock, driver = None, connection.connection
-        if changes is not None and driver is not None and not connection.in_atomic_block:
-            with connection.wrap_database_errors:
-                if driver.total_changes == changes and not _may_have_changes(connection):
-                    driver.rollback()
+        connection = self._connection
+        if self._has_lock and not connection.in_atomic_block:
+            self._has_lock = None
+            with contextlib.suppress(Error), connection.wrap_database_errors:
+                if self._is_unchanged():
+                    connection.connection.rollback()
         type(connection).commit(connection)
+
+    def _is_unchanged(self) -> bool:
+        # The count omits changes to the schema, and the journal omits what a virtual table has
+        # buffered, so check both. Do not use the cached file: the job may have changed the mode.
+        driver = self._connection.connection
+        if driver is None or driver.total_changes != self._changes_at_begin:
+            return False
+        file = _File.of(self._connection)
+        return not (file.has_others or file.may_have_changes())
 
     def _reserve(self, connection: Any, sql: str) -> None:
         run_id, holder = self._current_run(), _holders.get(connection.alias)
@@ -114,20 +147,18 @@ class _JobReserver(WriteReserver):
             # committing.
             has_timeout = "timeout" in connection.settings_dict["OPTIONS"]
             has_lock = _wait_for_lock(connection, sql, 1 if has_timeout else _JOB_WAITS)
-        self._reads_without_lock = not has_lock
+        self._has_lock = has_lock
         if has_lock:
             _holders[connection.alias] = _Holder(run_id, connection)
-            self._changes_at_lock = connection.connection.total_changes
 
     def _begins(self, sql: str, connection: Any) -> bool:
         # Match only a plain BEGIN. A longer one means that the project has set a transaction mode.
         if sql != "BEGIN":
             return False
-        if connection.alias not in _journal_modes:
-            with connection.wrap_database_errors:
-                (mode,) = connection.connection.execute("PRAGMA journal_mode").fetchone()
-            _journal_modes[connection.alias] = mode
-        return _journal_modes[connection.alias] != "wal"
+        self._has_lock, self._changes_at_begin = None, connection.connection.total_changes
+        if connection.alias not in _files:
+            _files[connection.alias] = _File.of(connection)
+        return _files[connection.alias].journal_mode != "wal"
 
 
 def _wait_for_lock(connection: Any, sql: str, times: int) -> bool:
@@ -140,8 +171,8 @@ def _wait_for_lock(connection: Any, sql: str, times: int) -> bool:
         with contextlib.suppress(Error):
             reserve_write(connection.alias)
             return True
-        is_idle = not (_may_have_changes(connection) or _has_just_changed(connection))
-        if is_idle and _READS.match(sql) and not _is_in_writing_method():
+        is_writer = _WRITES.match(sql) or _is_in_writing_method()
+        if not is_writer and not _files[connection.alias].is_being_written():
             break
     return False
 
@@ -158,7 +189,7 @@ def _outwait_reader(connection: Any) -> None:
         with contextlib.suppress(Error):
             reserve_write(connection.alias)
             return
-        if _may_have_changes(connection) or time.monotonic() >= deadline:
+        if _files[connection.alias].may_have_changes() or time.monotonic() >= deadline:
             return
         time.sleep(0.005)
 
@@ -170,22 +201,6 @@ def _is_in_writing_method() -> bool:
         and frame.f_globals.get("__name__", "").startswith("django.db.models.")
         for frame, _line in traceback.walk_stack(None)
     )
-
-
-def _has_just_changed(connection: Any) -> bool:
-    """Return whether a change was committed in the last second."""
-    # Never open the file here. Closing it would release all of this process's locks on it.
-    return utc_now().timestamp() - os.path.getmtime(connection.settings_dict["NAME"]) < 1
-
-
-def _may_have_changes(connection: Any) -> bool:
-    """Return False if no open transaction has changed the database.
-
-    In the default mode, the journal file exists from a transaction's first change until its end.
-    """
-    path = os.path.realpath(connection.settings_dict["NAME"])
-    is_visible = _journal_modes[connection.alias] == "delete" and os.path.exists(path)
-    return not is_visible or os.path.exists(f"{path}-journal")
 
 
 def _add_job_reserver(connection: Any, current_run: CurrentRun) -> _JobReserver | None:

@@ -58,7 +58,7 @@ class ProjectFiles:
     def have_changed(self) -> bool:
         """Return whether any Python file was added, removed or edited since the first call.
 
-        Raise OSError if a file cannot be read.
+        A file that is newer than ``loaded_at`` counts too. Raise OSError if a file cannot be read.
         """
         found = {}
         for root in self._roots:

@@ -47,7 +47,7 @@ def configure(monkeypatch):
     def reconnect(**options):
         connection.close()
         monkeypatch.setitem(connection.settings_dict, "OPTIONS", options)
-        monkeypatch.setattr(sqlite_jobs, "_journal_modes", {})
+        monkeypatch.setattr(sqlite_jobs, "_files", {})
 
     reconnect(timeout=30, init_command="PRAGMA journal_mode=DELETE")
     connection.ensure_connection()
@@ -127,7 +127,7 @@ def test_only_a_block_that_writes_takes_the_lock():
 
 
 def test_a_jobs_first_query_takes_the_lock():
-    with sqlite_jobs.reserving_in_job(1), transaction.atomic():
+    with sqlite_jobs.reserving_in_job(1), transaction.atomic(), transaction.atomic():
         assert not holds_write_lock()
         Group.objects.count()
         assert holds_write_lock()
@@ -262,46 +262,58 @@ def test_a_job_that_has_stopped_waiting_does_not_block_a_writer(configure, froze
     assert next(tries) == 4
 
 
-def test_a_job_that_has_only_read_ends_beside_another_reader(configure):
-    configure(timeout=0)
-    committed = []
-    with other_reader(), sqlite_jobs.reserving_in_job(1), transaction.atomic():
-        with transaction.atomic():
+@pytest.mark.parametrize("name", ["{path}", "file:{path}?mode=rw", "{link}"])
+def test_a_job_that_has_only_read_ends_beside_another_reader(
+    configure, monkeypatch, tmp_path, name
+):
+    committed, path = [], connection.settings_dict["NAME"]
+    (tmp_path / "link").symlink_to(path)
+    with other_reader():
+        configure(timeout=0)
+        name = name.format(path=path, link=tmp_path / "link")
+        monkeypatch.setitem(connection.settings_dict, "NAME", name)
+        with sqlite_jobs.reserving_in_job(1), transaction.atomic():
             Group.objects.count()
-        transaction.on_commit(lambda: committed.append(holds_write_lock()))
+            connection.cursor().execute("-- A report\nSELECT 1")
+            connection.cursor().execute("PRAGMA table_info(auth_group)")
+            transaction.on_commit(lambda: committed.append(holds_write_lock()))
     assert committed == [False]
     assert "commit" not in vars(connections["default"])
 
 
-@pytest.mark.parametrize("journal", ["DELETE", "MEMORY"])
+@pytest.mark.parametrize("reads_first", [False, True])
 @pytest.mark.parametrize(
-    ("is_raw", "change"),
+    ("set_up", "change"),
     [
-        (False, "WITH names AS (SELECT 1) INSERT INTO scratch SELECT * FROM names"),
-        (False, "/* comment */ DROP TABLE scratch"),
-        (False, "CREATE INDEX scratch_name ON scratch (name)"),
-        (True, "INSERT INTO scratch VALUES (1)"),
-        (True, "CREATE INDEX scratch_name ON scratch (name)"),
+        ("SELECT 1", "INSERT INTO scratch VALUES (1)"),
+        ("SELECT 1", "DROP TABLE scratch"),
+        ("PRAGMA journal_mode=MEMORY", "INSERT INTO scratch VALUES (1)"),
+        ("PRAGMA journal_mode=OFF", "CREATE INDEX scratch_name ON scratch (name)"),
+        ("PRAGMA journal_mode=WAL", "DROP TABLE scratch"),
+        ("SELECT 1", "CREATE TEMP TABLE copy AS SELECT 1"),
+        ("ATTACH ':memory:' AS other", "CREATE TABLE other.copy AS SELECT 1"),
+        (
+            "CREATE VIRTUAL TABLE words USING fts5(word, content='', columnsize=0)",
+            "INSERT INTO words (rowid, word) VALUES (1, 'buffered')",
+        ),
     ],
 )
-def test_every_change_after_a_read_is_committed(configure, journal, is_raw, change):
-    configure(init_command=f"PRAGMA journal_mode={journal}")
-    cursor = connection.cursor()
-    cursor.execute("CREATE TABLE scratch (name TEXT)")
-
-    def dump():
-        return [line for line in connection.connection.iterdump() if "scratch" in line]
-
-    before = dump()
-    try:
-        with sqlite_jobs.reserving_in_job(1), transaction.atomic():
-            Group.objects.count()
-            (connection.connection if is_raw else cursor).execute(change)
-            Group.objects.count()
-            changed = dump()
-        assert before != changed == dump()
-    finally:
-        cursor.execute("DROP TABLE IF EXISTS scratch")
+def test_every_change_is_committed(configure, monkeypatch, tmp_path, set_up, change, reads_first):
+    (tmp_path / "link").symlink_to(tmp_path / "file")
+    configure()
+    monkeypatch.setitem(connection.settings_dict, "NAME", tmp_path / "link")
+    cursor, statements = connection.cursor(), []
+    cursor.execute("CREATE TABLE scratch (name INTEGER PRIMARY KEY AUTOINCREMENT)")
+    steps = [lambda: connection.connection.execute(change), lambda: cursor.execute("SELECT 1")]
+    with sqlite_jobs.reserving_in_job(1):
+        with transaction.atomic():
+            cursor.execute("SELECT 1")
+        cursor.execute(set_up).fetchall()
+        connection.connection.set_trace_callback(statements.append)
+        with transaction.atomic():
+            for step in reversed(steps) if reads_first else steps:
+                step()
+    assert ("COMMIT" in statements, "ROLLBACK" in statements) == (True, False)
 
 
 def test_the_transactions_of_jobs_that_only_read_overlap(configure):

@@ -156,3 +156,16 @@ def test_a_sleeper_that_stays_awake_watches_its_files(tmp_path, monkeypatch):
         assert not (at_start.has_changed or first_scan.has_changed)
         write(tmp_path / "jobs.py")
         wait_for(lambda: states.get(timeout=10).has_changed, 10)
+
+
+def test_a_sleeper_notices_an_edit_before_its_first_scan(tmp_path, monkeypatch):
+    def directories():
+        write(tmp_path / "jobs.py")
+        return {str(tmp_path)}
+
+    monkeypatch.setattr(code_watch, "SCAN_SECONDS", 0.05)
+    monkeypatch.setattr(code_watch, "code_directories", directories)
+    role, states = types.SimpleNamespace(release=()), queue.SimpleQueue()
+    options = types.SimpleNamespace(once=False, reload=False, sleeps=True, role=role)
+    with code_watch.code_watched(get_config(), options, states.put):
+        assert [states.get(timeout=30).has_changed for _ in range(2)] == [False, True]

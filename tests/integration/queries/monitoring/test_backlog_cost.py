@@ -124,6 +124,9 @@ class Backlog:
 def growth(backlog, actions, *, prepare):
     """Return the costs with both backlogs, for each action that costs more with the longer one."""
     costs = {action.__name__: [] for action in actions}
+    if connection.vendor == "mysql":
+        # Until InnoDB has purged the rows that earlier tests deleted, ANALYZE samples their pages.
+        execute("ALTER TABLE distcron_run FORCE")
     for length in (BACKLOG, 10 * BACKLOG):
         backlog.extend(length)
         prepare()

@@ -18,7 +18,7 @@ from typing import Any
 from django.db import Error, connections
 from django.db.backends.signals import connection_created
 
-from distcron_app.clock import utc_now
+from distcron_app.clock import Clock, utc_now
 from distcron_app.database.sqlite import WriteReserver, written_aliases
 from distcron_app.db import reserve_write
 
@@ -184,12 +184,12 @@ def _outwait_reader(connection: Any) -> None:
     lock and only reads can end, so poll until the holder has changed something.
     """
     seconds = connection.settings_dict["OPTIONS"].get("timeout", _JOB_WAITS * 5)
-    deadline = time.monotonic() + seconds
+    deadline = Clock().monotonic() + seconds
     while True:
         with contextlib.suppress(Error):
             reserve_write(connection.alias)
             return
-        if _files[connection.alias].may_have_changes() or time.monotonic() >= deadline:
+        if _files[connection.alias].may_have_changes() or Clock().monotonic() >= deadline:
             return
         time.sleep(0.005)
 

@@ -65,8 +65,15 @@ class RestartRelay:
     Its methods may raise DatabaseError, and the next call then repeats the step.
     """
 
-    def __init__(self, link: ParentLink, session: NodeSession, shutdown: Shutdown) -> None:
+    def __init__(
+        self,
+        link: ParentLink,
+        session: NodeSession,
+        shutdown: Shutdown,
+        on_problem: Callable[[], None],
+    ) -> None:
         self._link = link
+        self._on_problem = on_problem
         self._session = session
         self._shutdown = shutdown
         self._has_begun = False
@@ -158,6 +165,8 @@ class RestartRelay:
         self._error = restarts.last_error(self._link.parent_id)
         # Report the problem now, because the node may fall asleep before its next heartbeat.
         if self.problem:
+            # Tell the loop first, or a heartbeat with its earlier status would erase the report.
+            self._on_problem()
             nodes.report_problem(self._session.node_id, self.problem)
 
 

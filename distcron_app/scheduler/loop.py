@@ -94,7 +94,9 @@ class Scheduler:
         self._shutdown = Shutdown(
             session, pool, supervisor=self._supervisor, health=self._health, on_drain=self._on_drain
         )
-        self._restarts = RestartRelay(parent, session, self._shutdown) if parent else None
+        self._restarts = (
+            RestartRelay(parent, session, self._shutdown, self._publish_status) if parent else None
+        )
         self._publisher = CeleryPublisher(
             config=config, clock=clock, find_level=find_level, heartbeat=session.heartbeat, log=log
         )

@@ -1,0 +1,27 @@
+"""A node's report of a failed restart must survive its next heartbeat."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from distcron_app.scheduler import hot_restart
+from tests.factories import make_node
+
+
+@pytest.mark.django_db
+def test_the_loop_learns_of_a_failed_restart_before_it_is_stored(monkeypatch):
+    node, seen = make_node(), []
+    monkeypatch.setattr(hot_restart.restarts, "last_error", lambda parent_id: "no such module")
+
+    def publish_status():
+        node.refresh_from_db()
+        seen.append((relay.problem, node.alert))
+
+    link = SimpleNamespace(parent_id=node.pk, restart_id=None, started_at=None)
+    session, shutdown = SimpleNamespace(node_id=node.pk), SimpleNamespace(is_draining=False)
+    relay = hot_restart.RestartRelay(link, session, shutdown, publish_status)
+    relay.check_requests()
+
+    node.refresh_from_db()
+    assert node.alert == "the last restart failed: no such module"
+    assert seen == [(node.alert, "")]

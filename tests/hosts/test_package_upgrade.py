@@ -12,7 +12,7 @@ from tests.hosts.hot_releases import Releases
 from tests.receivers import webhook_server
 
 ROOT = Path(distcron_app.__file__).parents[1]
-RELEASED, CURRENT = "0.7.0", distcron_app.__version__
+RELEASED, CURRENT = "0.8.0", distcron_app.__version__
 JOBS = """
     import logging, os
     from django.contrib.auth.models import Group
@@ -70,7 +70,7 @@ def releases(make_host, webhook):
 @pytest.fixture
 def install(releases, tmp_path):
     """A function that replaces the host's copy of the package with a version."""
-    archive = subprocess.run(["git", "archive", "da7d1beb"], cwd=ROOT, capture_output=True)
+    archive = subprocess.run(["git", "archive", "f8fde8d0"], cwd=ROOT, capture_output=True)
     if archive.returncode:
         pytest.skip("The release is not in this checkout's history.")
     sources = {RELEASED: tmp_path / "released", CURRENT: ROOT}

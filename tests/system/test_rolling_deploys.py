@@ -84,7 +84,7 @@ def test_rolling_restart_fails_or_repeats_each_job_that_it_cuts_off(make_cluster
 def test_upgrade_from_the_last_release_and_rollback_double_and_overlap_nothing(
     make_cluster, default_lease, tmp_path
 ):
-    archive = subprocess.run(["git", "archive", "da7d1beb"], cwd=ROOT, capture_output=True)
+    archive = subprocess.run(["git", "archive", "f8fde8d0"], cwd=ROOT, capture_output=True)
     if archive.returncode:
         pytest.skip("The release is not in this checkout's history.")
     subprocess.run(["tar", "-x"], input=archive.stdout, cwd=tmp_path, check=True)

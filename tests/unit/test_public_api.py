@@ -39,7 +39,7 @@ def test_new_exports_are_documented():
 def test_records_of_the_releases_are_found():
     migrations = {release.commit: len(release.checksums) for release in RELEASES}
     expected = {"3a15c24": 10, "569c4cb9": 18, "90a155f3": 24, "ff2a4ae1": 28}
-    expected |= {"6404634a": 29, "72636c4f": 29, "a073c855": 32, "da7d1beb": 37}
+    expected |= {"6404634a": 29, "72636c4f": 29, "a073c855": 32, "da7d1beb": 37, "f8fde8d0": 39}
     assert migrations.items() >= expected.items()
 
 

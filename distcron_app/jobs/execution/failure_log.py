@@ -12,6 +12,8 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
 
+from distcron_app.jobs.execution.tracebacks import ExceptionInfo
+
 
 class FailureRecord(NamedTuple):
     """The ERROR log record of a failed attempt or a lost run.
@@ -41,17 +43,20 @@ class FailureRecord(NamedTuple):
         vars(record).update(self._asdict())
         return record
 
-    def log(self, exception: BaseException | None = None) -> None:
-        """Emit the record in this thread. A broken handler does not affect the run."""
+    def log(self, exception: BaseException | None = None) -> ExceptionInfo | None:
+        """Emit the record in this thread, and return its ``exc_info``.
+
+        A broken handler does not affect the run.
+        """
         logger, record = failure_logger(), self.record()
-        if exception is not None:
-            record.exc_info = (type(exception), exception, exception.__traceback__)
+        record.exc_info = exc_info = None if exception is None else ExceptionInfo.of(exception)
         try:
             if logger.isEnabledFor(logging.ERROR):
                 with _sentry_transaction(self.job):
                     _emit(logger, record)
         except Exception:  # noqa: BLE001 - handlers and filters belong to the host project
             logging.Handler().handleError(record)
+        return exc_info
 
     def log_in_background(self, exception: BaseException | None = None) -> None:
         """Emit the record in another thread: a handler that sends email must not stall a node."""

@@ -61,12 +61,14 @@ from distcron_app.jobs.execution.error_text import (
 from distcron_app.jobs.execution.failure_log import FailureRecord
 from distcron_app.jobs.execution.logged_errors import LoggedErrors
 from distcron_app.jobs.execution.results import cleaned, storable_result
+from distcron_app.jobs.execution.tracebacks import drop_tracebacks
 from distcron_app.jobs.history import find_last_success
 from distcron_app.jobs.middleware import AttemptResult, JobAttempt, run_middleware
 from distcron_app.jobs.output.capture import OutputBuffer, captured, write
 from distcron_app.jobs.secrets.masking import MASK, masker
 
-# Keyword arguments for Outcome.
+# Keyword arguments for Outcome. Until the attempt ends, they can also have its "exception", and the
+# "exc_info" with which that was logged.
 OutcomeFields = dict[str, Any]
 _TIMED_OUT = RunTimedOut.__name__
 _NOT_MAIN_THREAD = "only works in main thread"
@@ -206,7 +208,7 @@ def execute(
     """Run the job, blocking until it ends, and turn its result or exception into an outcome.
 
     ``transact`` is required for transactional delivery. ``observe`` receives the exception that
-    ended the attempt, if any.
+    ended the attempt, if any. Without it, the exception is released before this returns.
 
     ``prepare`` checks the thread's database connections and returns the aliases to leave alone.
     Afterwards, broken and expired ones are closed and transactions left open by the job are rolled
@@ -239,12 +241,15 @@ def _execute(
     finally:
         clean_up_connections(outer_transactions)
     seconds = context.clock.monotonic() - started
-    exception = fields.pop("exception", None)
-    if exception is not None and observe is not None:
-        observe(exception)
-    if exception is not None and fields["state"] == "failed" and "is_logged" not in fields:
-        log_failure(fields, exception, assignment, context)
-        # Clean up again, because a log handler may have used the database.
+    if "exception" in fields:
+        if has_unlogged_failure(fields):
+            log_failure(fields, assignment, context)
+        if observe is None:
+            release_exception(fields)
+        else:
+            observe(fields.pop("exception"))
+            fields.pop("exc_info", None)
+        # Clean up again, because a log handler or a finalizer may have used the database.
         clean_up_connections(outer_transactions)
     return Outcome(
         run_id=assignment.run_id,
@@ -255,9 +260,11 @@ def _execute(
     )
 
 
-def log_failure(
-    fields: OutcomeFields, exception: BaseException, assignment: Assignment, context: JobContext
-) -> None:
+def has_unlogged_failure(fields: OutcomeFields) -> bool:
+    return "exception" in fields and fields["state"] == "failed" and "is_logged" not in fields
+
+
+def log_failure(fields: OutcomeFields, assignment: Assignment, context: JobContext) -> None:
     # Log inside a capture buffer of size 0. The buffer masks the run's secrets in the record, as it
     # does for the job's own records, but adds nothing to the run's output.
     mask = assignment.masker()
@@ -266,8 +273,21 @@ def log_failure(
         # second time.
         buffer.takes_records = mask is not str
         run = (assignment.schedule_key, assignment.run_id, assignment.job, assignment.attempt)
-        FailureRecord(*run, "failed", fields["reason"], fields["error"]).log(exception)
+        record = FailureRecord(*run, "failed", fields["reason"], fields["error"])
+        fields["exc_info"] = record.log(fields["exception"])
     fields["is_logged"] = True
+
+
+def release_exception(fields: OutcomeFields) -> None:
+    """Remove the exception from an ended attempt's fields, and free the job's frames.
+
+    If a log handler has kept the failure's record, the frames are freed together with the record.
+    """
+    exception, exc_info = fields.pop("exception", None), fields.pop("exc_info", None)
+    if exc_info is not None:
+        exc_info.release()
+    elif exception is not None:
+        drop_tracebacks(exception)
 
 
 def attempt_with_middleware(
@@ -283,16 +303,15 @@ def attempt_with_middleware(
     fields: OutcomeFields = {}
 
     def finish() -> AttemptResult:
-        exception = fields.get("exception")
-        if exception is not None and fields["state"] == "failed":
-            log_failure(fields, exception, assignment, context)
+        if has_unlogged_failure(fields):
+            log_failure(fields, assignment, context)
         return AttemptResult(
             state=fields["state"],
             reason=str(fields.get("reason", "")),
             value=copy.deepcopy(fields.get("result")),
             error=fields.get("error", ""),
             traceback=fields.get("traceback", ""),
-            exception=exception,
+            exception=fields.get("exception"),
         )
 
     def run() -> AttemptResult:
@@ -462,6 +481,7 @@ def error_fields(
 ) -> OutcomeFields:
     """Return the outcome of a job that raised ``error``."""
     if isinstance(error, SystemExit) and not error.code:
+        drop_tracebacks(error)
         return {"state": "succeeded"}
     if isinstance(error, RunStopped):
         return _stopped(error, assignment, context)

@@ -63,13 +63,13 @@ class LoopAttempt:
             released = threads.middleware.submit(finished_threads.release_connections)
             await asyncio.wrap_future(released)
         seconds = context.clock.monotonic() - started
-        exception = fields.pop("exception", None)
-        if exception is not None and fields["state"] == "failed" and "is_logged" not in fields:
+        if runner.has_unlogged_failure(fields):
             on_failure()
             # Log in a thread, because a log handler may block on email or the database.
             await sync_to_async(
                 runner.log_failure, thread_sensitive=False, executor=threads.failure_log
-            )(fields, exception, assignment, context)
+            )(fields, assignment, context)
+        runner.release_exception(fields)
         return Outcome(
             run_id=assignment.run_id,
             fencing_token=assignment.fencing_token,

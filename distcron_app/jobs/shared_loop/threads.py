@@ -105,3 +105,5 @@ def _resolve(future: Future[T], function: Callable[[], T]) -> None:
             future.set_result(function())
         except BaseException as error:  # noqa: BLE001 - raised where the call is awaited
             future.set_exception(error)
+            # The error's traceback keeps this frame, which must not refer back to the future.
+            del future

@@ -1,8 +1,8 @@
-"""Release the ``lock()`` leases of killed jobs, which would otherwise last for their TTL.
+"""Release the ``lock()`` leases of stopped jobs, which would otherwise last for their TTL.
 
-A job's process reports each lease to its node's fork server (see ``held_locks``). The
-server passes the reports to ``release()`` once the worker and everything that it started have
-exited. If a report is lost, the lock simply expires.
+A worker reports each lease to its node's fork server, and later that it has cancelled its SQL
+statements. The server decides whether the leases go to ``release()`` (see ``held_locks``). If a
+report is lost, the lock simply expires.
 """
 
 from __future__ import annotations
@@ -33,11 +33,18 @@ def report_held(lease: Lease, level: str, hold_until: float) -> None:
     """
     if not _EXPIRING_PARTS.isdisjoint(get_config().levels.get(level, ())):
         sent = [lease.name, lease.owner_token, lease.expires_at]
-        _send(lease, {"pid": os.getpid(), "lease": sent, "level": level, "hold_until": hold_until})
+        report = {"pid": os.getpid(), "lease": sent, "level": level, "hold_until": hold_until}
+        _send(lease.owner_token, report)
 
 
 def report_released(lease: Lease) -> None:
-    _send(lease, None)
+    _send(lease.owner_token, None)
+
+
+def report_statements(event: str) -> None:
+    """Report an event of this worker's ``StatementCanceller``."""
+    # The fork server of 0.8.0 takes this for the release of a lock that it does not know.
+    _send(event, None)
 
 
 def release(reports: Iterable[Mapping[str, Any]]) -> None:
@@ -60,12 +67,12 @@ def release(reports: Iterable[Mapping[str, Any]]) -> None:
             logger.warning("lock_release_failed name=%r error=%r", lease.name, str(error))
 
 
-def _send(lease: Lease, report: Mapping[str, Any] | None) -> None:
+def _send(subject: str, report: Mapping[str, Any] | None) -> None:
     with contextlib.suppress(KeyError, OSError, ValueError):
         path, inode, worker = os.environ["DISTCRON_LOCK_PIPE"].split()
-        # Check that the path is still the server's pipe. A detached process can outlive the server,
-        # and another process may then have the pid in that path.
-        if os.stat(path).st_ino == int(inode):
-            line = json.dumps([int(worker), lease.owner_token, report]) + "\n"
+        # Only the worker reports, because nothing cancels the statements of a job's programs. A
+        # detached program can outlive the server, and both pids may then have been reused.
+        if int(worker) == os.getpid() and os.stat(path).st_ino == int(inode):
+            line = json.dumps([int(worker), subject, report]) + "\n"
             with open(os.open(path, os.O_WRONLY | os.O_NONBLOCK), "wb", buffering=0) as pipe:
                 pipe.write(line.encode())

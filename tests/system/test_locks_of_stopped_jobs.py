@@ -1,4 +1,4 @@
-"""A job's ``lock()`` is released once its node has ended the job, and no sooner."""
+"""A job's ``lock()`` is released early only if its node has stopped all of the job's work."""
 
 import os
 import signal
@@ -54,25 +54,83 @@ def start(make_cluster, mode="thread", **arguments):
     ("mode", "end"),
     [
         pytest.param("thread", "drain", marks=pytest.mark.tier("ci")),
-        pytest.param("thread", "kill", marks=pytest.mark.tier("ci")),
-        *(("thread", end) for end in ("cancel", "crash")),
+        ("thread", "cancel"),
         *(("own", end) for end in ("drain", "cancel")),
-        *(("fresh", end) for end in ("drain", "kill", "crash")),
-        ("spawn", "kill"),
+        ("fresh", "drain"),
+        ("spawn", "drain"),
     ],
 )
 def test_the_lock_is_released_after_the_jobs_processes_have_ended(make_cluster, mode, end):
     cluster, node, run, pids = start(make_cluster, mode, child="subprocess.Popen")
-    {
-        "drain": lambda: node.send(signal.SIGTERM),
-        "kill": lambda: os.killpg(node.pid, signal.SIGKILL),
-        "crash": lambda: os.kill(pids[0], signal.SIGKILL),
-        "cancel": lambda: force_stop(cluster, run, mode),
-    }[end]()
+    if end == "drain":
+        node.send(signal.SIGTERM)
+    else:
+        force_stop(cluster, run, mode)
     wait(lambda: not lock_ttls(cluster), "the release")
     assert not ProcessTable().descendants(pids)
-    if end in ("drain", "kill"):
-        wait(lambda: not node.members(), "the node's processes to exit")
+
+
+def long_statements(cluster):
+    return cluster.database.value(
+        "SELECT count(*) FROM pg_stat_activity WHERE state = 'active' "
+        "AND datname = current_database() AND query = 'SELECT pg_sleep(300)'"
+    )
+
+
+def start_statement(make_cluster, job, mode, **arguments):
+    flags, config, options = MODES[mode]
+    cluster = make_cluster(config={"DRAIN_SECONDS": 1, **config})
+    node = cluster.start_node(*flags)
+    cluster.add("export", job, first=next_second(), arguments=arguments, **ONCE, **options)
+    wait(lambda: long_statements(cluster), "the statement")
+    return cluster, node, cluster.wait_for_run("export", state="running")
+
+
+@pytest.mark.parametrize(
+    ("mode", "killed"),
+    [
+        pytest.param("thread", "workers", marks=pytest.mark.tier("ci")),
+        ("thread", "node"),
+        ("own", "workers"),
+        ("fresh", "workers"),
+        ("fresh", "node"),
+    ],
+)
+def test_the_lock_outlasts_a_kill_that_leaves_a_statement_running(make_cluster, mode, killed):
+    cluster, node, _run = start_statement(make_cluster, "query_under_lock", mode)
+    if killed == "node":
+        os.killpg(node.pid, signal.SIGKILL)
+    else:
+        for worker in node.workers():
+            os.kill(worker, signal.SIGKILL)
+        wait(lambda: not cluster.runs("export", state="running"), "the end of the run")
+        node.terminate()
+    wait(lambda: not node.members(), "the node's processes to exit")
+    assert long_statements(cluster) == 1
+    assert lock_ttls(cluster)
+
+
+@pytest.mark.parametrize(
+    ("mode", "job", "arguments", "has_stopped"),
+    [
+        ("thread", "query_under_lock", {}, True),
+        ("thread", "query_under_lock", {"repeats": True}, True),
+        ("own", "query_under_lock", {}, True),
+        pytest.param(
+            "own", "query_under_lock", {"repeats": True}, False, marks=pytest.mark.tier("ci")
+        ),
+        pytest.param("own", "program_queries_under_lock", {}, False, marks=pytest.mark.tier("ci")),
+    ],
+)
+def test_a_stop_releases_the_lock_only_if_no_statement_is_left(
+    make_cluster, mode, job, arguments, has_stopped
+):
+    cluster, node, run = start_statement(make_cluster, job, mode, **arguments)
+    force_stop(cluster, run, mode)
+    cluster.wait_for_run("export", state="cancelled")
+    node.terminate()
+    wait(lambda: long_statements(cluster) == (not has_stopped), "the cancellation")
+    assert bool(lock_ttls(cluster)) != has_stopped
 
 
 @pytest.mark.parametrize(("level", "quorum"), [("standard", 0), ("critical", 0), ("quorum", 3)])

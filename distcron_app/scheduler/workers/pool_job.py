@@ -11,6 +11,7 @@ import threading
 from collections.abc import Iterator
 from typing import Any
 
+from distcron_app.database.cancellation import cancel_own_statements
 from distcron_app.errors import RunStopped
 from distcron_app.jobs.context import JobContext
 from distcron_app.platforms import IS_POSIX
@@ -96,6 +97,9 @@ class PoolJob:
         if self._is_frozen:
             threading.Event().wait()
         if self._context.cancelled:
+            # The exception makes the job leave its locks, so its statement must not keep running.
+            if self._context.is_in_job:
+                cancel_own_statements()
             self._context.terminate(_STOPPED_BY)
 
     def _raise_in_greenlet(self) -> None:

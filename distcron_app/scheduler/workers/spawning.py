@@ -76,12 +76,6 @@ def run_worker(kind: WorkerKind, link: socket.socket, options: WorkerOptions) ->
         from distcron_app.scheduler.workers.worker_side.windows_worker import WindowsWorker
 
         WindowsWorker(link, options).run()
-    elif kind == "unlock":
-        from distcron_app.locks import orphans
-
-        link.setblocking(True)  # Override any socket.setdefaulttimeout().
-        with link, link.makefile() as lines:
-            orphans.release(json.loads(lines.readline()))
     elif kind == "shared":
         SharedWorker(link, options).run()
     elif kind == "loop":

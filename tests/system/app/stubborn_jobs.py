@@ -9,6 +9,7 @@ import subprocess
 import threading
 import time
 
+from django.db import connection
 from django.utils.module_loading import import_string
 
 from distcron_app import JobContext, job
@@ -84,6 +85,31 @@ def keep_lock(
         # Through a name, so that the job stays in a shared worker.
         pids = [os.getpid(), *([import_string(child)(["sleep", "300"]).pid] if child else [])]
         context.progress(1, " ".join(map(str, pids)))
+        while True:
+            with contextlib.suppress(BaseException):
+                time.sleep(300)
+
+
+@job(name="tests.system.app.query_under_lock")
+def query_under_lock(repeats: bool = False) -> None:
+    """Hold a lock for good, and run a long statement, again if it is cancelled and ``repeats``."""
+    with lock("export", ttl=3600):
+        is_first = True
+        while True:
+            with contextlib.suppress(BaseException), connection.cursor() as cursor:
+                if is_first or repeats:
+                    is_first = False
+                    cursor.execute("SELECT pg_sleep(300)")
+                time.sleep(300)
+            connection.close()
+
+
+@job(name="tests.system.app.program_queries_under_lock")
+def program_queries_under_lock() -> None:
+    """Hold a lock for good, while a child process runs a long statement."""
+    with lock("export", ttl=3600):
+        if not os.fork():
+            connection.cursor().execute("SELECT pg_sleep(300)")
         while True:
             with contextlib.suppress(BaseException):
                 time.sleep(300)

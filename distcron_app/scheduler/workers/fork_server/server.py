@@ -7,8 +7,7 @@ been reused. A worker's exit is reported after everything it started has been ki
 the detached processes of successful runs (see ``detached_processes``).
 
 If the node dies, the control socket closes and the fork server kills all workers. It leads its own
-session, so that it survives a SIGKILL to the node's process group long enough to do so. It then
-has a last worker release the ``lock()`` leases of the killed jobs, as the node would have done.
+session, so that it survives a SIGKILL to the node's process group long enough to do so.
 
 A new interpreter imports this module without Django, so it must need only the standard library.
 """
@@ -32,16 +31,13 @@ from distcron_app.scheduler.workers.fork_server.error_pipes import ErrorPipes
 from distcron_app.scheduler.workers.fork_server.held_locks import HeldLocks
 
 # shared: runs jobs in threads. loop: runs async jobs on a shared event loop. dedicated: runs one
-# job at a time. own: runs one job and exits. unlock: runs no job, and releases the locks that it
-# reads from its link.
-WorkerKind = Literal["shared", "loop", "dedicated", "own", "unlock"]
+# job at a time. own: runs one job and exits.
+WorkerKind = Literal["shared", "loop", "dedicated", "own"]
 WorkerMain = Callable[[WorkerKind, socket.socket], None]
 
 # The environment variable that gives a spawned worker its kind, its socket's descriptor and its
 # options.
 SPAWN_VARIABLE = "DISTCRON_SPAWNED_WORKER"
-# Time to load the project and release locks after the node has died.
-_UNLOCK_SECONDS = 60.0
 
 
 def serve_spawned() -> None:
@@ -82,8 +78,6 @@ class Server:
         self._workers: set[int] = set()
         self._spared = SparedProcesses()
         self._locks = HeldLocks()
-        # The locks of killed jobs that the node can no longer release.
-        self._orphaned_locks: list[Any] = []
         self._errors = ErrorPipes()
         self._fork_process = self._errors.fork if keeps_errors else os.fork
         self._buffer = b""
@@ -118,7 +112,6 @@ class Server:
                 data = self._receive()
                 if not data:
                     self._kill_all()
-                    self._release_orphaned_locks()
                     return
                 *lines, self._buffer = (self._buffer + data).split(b"\n")
                 for line in lines:
@@ -140,7 +133,11 @@ class Server:
             self._spared.note_start(pid)
             self._send({"spawned": pid})
         elif request["pid"] in self._workers:
-            _signal_group(request["pid"], request["signal"])
+            self._signal(request["pid"], request["signal"])
+
+    def _signal(self, worker: int, signum: int) -> None:
+        self._locks.forget_if_programs_are_connected(worker)
+        _signal_group(worker, signum)
 
     def _fork(self, kind: WorkerKind, descriptor: int) -> int:
         parent = os.getpid()
@@ -183,6 +180,7 @@ class Server:
         for pid, exit_code in exited.items():
             self._workers.remove(pid)
             self._spared.note_exit(pid, exit_code)
+            self._locks.forget_if_programs_are_connected(pid)
 
         def find() -> tuple[processes.ProcessTable, set[int]]:
             table = processes.ProcessTable(os.getpid(), skip=self._workers)
@@ -192,42 +190,27 @@ class Server:
 
         sessions = {pid: self._spared.take_sessions(pid) for pid in exited}
 
-        def has_survivors(worker: int, holders: set[int]) -> bool:
+        def has_survivors(worker: int) -> bool:
             table, unkillable = find()
             spared = table.started_by([worker]) | table.in_sessions(sessions[worker])
-            return bool(unkillable or spared or table.descendants(holders))
+            return bool(unkillable or spared)
 
         killed = processes.kill_named(find) or set()
         # Send the dead workers' locks to the node, which releases them. Do so before reporting the
         # exit, so that they are free when a run is repeated.
         locks = [each for pid in exited for each in self._locks.take(pid, has_survivors)]
-        if locks and not self._send({"locks": locks}):
-            self._orphaned_locks += locks
+        if locks:
+            self._send({"locks": locks})
         return killed
 
-    def _send(self, message: Mapping[str, object]) -> bool:
-        try:
-            self._control.sendall(json.dumps(message).encode() + b"\n")
-        # The node has exited, which the next read of the control socket also detects.
-        except OSError:
-            return False
-        return True
-
-    def _release_orphaned_locks(self) -> None:
-        if not self._orphaned_locks:
-            return
-        ours, theirs = socket.socketpair()
-        self._fork("unlock", theirs.detach())
-        ours.settimeout(_UNLOCK_SECONDS)
+    def _send(self, message: Mapping[str, object]) -> None:
+        # If the node has exited, the next read of the control socket detects that.
         with contextlib.suppress(OSError):
-            ours.sendall(json.dumps(self._orphaned_locks).encode() + b"\n")
-            # Wait until the unlock worker has finished and closed its end, because it would be
-            # killed when this process exits.
-            ours.recv(1)
+            self._control.sendall(json.dumps(message).encode() + b"\n")
 
     def _kill_all(self) -> None:
         for pid in self._workers:
-            _signal_group(pid, signal.SIGKILL)
+            self._signal(pid, signal.SIGKILL)
         statuses = dict(os.waitpid(pid, 0) for pid in self._workers)
         self._kill_leftovers({pid: os.waitstatus_to_exitcode(statuses[pid]) for pid in statuses})
         self._report_ended()

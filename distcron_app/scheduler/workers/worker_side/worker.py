@@ -28,6 +28,7 @@ from distcron_app.jobs.execution.environment import save_startup_context
 from distcron_app.jobs.execution.error_text import with_hint
 from distcron_app.jobs.execution.runner import Assignment, Outcome, execute
 from distcron_app.jobs.output import capture
+from distcron_app.locks import orphans
 from distcron_app.scheduler.logging.log_files import follow_rotations
 from distcron_app.scheduler.logging.log_records import RecordHandler
 from distcron_app.scheduler.workers import worker_signals
@@ -66,7 +67,7 @@ class Worker(abc.ABC):
         self._leaks = LeakDetector(link, self._clock)
         # The schedules that may have used up the file descriptors.
         self._leaking: list[str] = []
-        self._statements = StatementCanceller()
+        self._statements = StatementCanceller(orphans.report_statements)
         worker_signals.ignore_stop_signals()
         stop_signal.listen()
 

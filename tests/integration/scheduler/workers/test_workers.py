@@ -14,6 +14,7 @@ import textwrap
 import threading
 import uuid
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -22,9 +23,11 @@ import pytest
 from django.db import connection, connections
 from django.test import override_settings
 
+from distcron_app.clock import Clock
 from distcron_app.jobs.context import ParentRun
 from distcron_app.jobs.execution.runner import Assignment
 from distcron_app.platforms.origin import Invocation
+from distcron_app.scheduler.celery.jobs import CeleryJobs
 from distcron_app.scheduler.workers import (
     Died,
     Ended,
@@ -837,3 +840,22 @@ def test_each_outcome_of_a_burst_includes_the_time_in_its_process(pool, isolatio
     outcomes = [event for event in events if isinstance(event, Ended)]
     assert [event.outcome.state for event in outcomes] == ["succeeded"] * 12
     assert all(event.process_seconds > event.outcome.seconds for event in outcomes)
+
+
+@pytest.mark.databases("postgresql")
+@pytest.mark.django_db(transaction=True)
+def test_interrupting_a_job_in_a_celery_process_cancels_its_statement():
+    alias = f"blocked_{uuid.uuid4().hex}"
+    job = limited(1, "tests.slow_statement", alias=alias, in_thread=False)
+    jobs = CeleryJobs(clock=Clock(), output_limit_bytes=100, is_prefork=False, before_kill=print)
+
+    def interrupt():
+        with contextlib.closing(connections["default"]):
+            wait_for(lambda: count_running(f"AS {alias}$"))
+        jobs.kill_runs({1: "enough"}, reason="cancelled")
+
+    with ThreadPoolExecutor(1) as thread:
+        interrupted = thread.submit(interrupt)
+        assert jobs.execute(job, job.context()).state == "cancelled"
+        interrupted.result()
+    wait_for(lambda: not count_running(f"AS {alias}$"))

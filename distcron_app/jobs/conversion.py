@@ -76,6 +76,12 @@ class ValueType:
             return None
         return _CONVERTERS[self.kind](value, self)
 
+    def without_factories(self) -> ValueType:
+        """Return this type with dictionaries for its records, whose classes are the project's."""
+        item = self.item and self.item.without_factories()
+        fields = tuple(each.without_factories() for each in self.fields)
+        return dataclasses.replace(self, item=item, fields=fields, factory=dict)
+
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Parameter:
@@ -94,6 +100,9 @@ class Parameter:
     def is_secret(self) -> bool:
         """Whether values must be masked."""
         return is_secret_name(self.name) if self.declared_secret is None else self.declared_secret
+
+    def without_factories(self) -> Parameter:
+        return dataclasses.replace(self, type=self.type.without_factories())
 
 
 def to_json(value: object, *, field_values: bool = True) -> Any:

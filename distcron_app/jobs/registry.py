@@ -121,6 +121,15 @@ class Job:
             raise InvalidArguments(self.name, masked)
         return values
 
+    def without_own_checks(self) -> Job:
+        """Return this job with a ``check()`` that runs none of the project's code.
+
+        It then has no ``validate`` function, and builds no dataclass.
+        """
+        parameters = tuple(each.without_factories() for each in self.parameters)
+        signature = dataclasses.replace(self.signature, parameters=parameters)
+        return dataclasses.replace(self, signature=signature, validate=None)
+
     def dump(self, arguments: Mapping[str, Any]) -> dict[str, Any]:
         """Return the JSON form of ``arguments``, which may hold Python values.
 

@@ -11,7 +11,7 @@ from datetime import datetime
 from typing import Any
 
 from distcron_app.conf import Config
-from distcron_app.errors import InvalidArguments
+from distcron_app.errors import InvalidArguments, UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.models import Schedule
 
@@ -30,12 +30,15 @@ def is_newly_synced(synced_at: datetime | None, now: datetime, config: Config) -
 
 
 def refuses_arguments(job: str, arguments: Any) -> bool:
-    """Return whether this process has the job, and the job rejects these arguments."""
+    """Return whether this process has the job, and these arguments do not fit its parameters.
+
+    The job's validator is not called, because it could block the node's loop.
+    """
     try:
-        registry.get(job).check(arguments)
+        registry.get(job).without_own_checks().check(arguments)
     except InvalidArguments:
         return True
-    except Exception:  # noqa: BLE001 - the worker reports the error of a job's validator
+    except UnknownJob:
         return False
     return False
 

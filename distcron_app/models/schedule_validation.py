@@ -29,9 +29,11 @@ from distcron_app.lazy import deferred
 
 if TYPE_CHECKING:
     from distcron_app import locks
+    from distcron_app.jobs import background_validation
     from distcron_app.models.schedules import Schedule
     from distcron_app.timetable import spread
 else:
+    background_validation = deferred("distcron_app.jobs.background_validation")
     spread = deferred("distcron_app.timetable.spread")
     locks = deferred("distcron_app.locks")
 
@@ -70,7 +72,7 @@ def invalid_reason(schedule: Schedule) -> str:
     """Return why the schedule cannot run, or "". It may have been stored without validation."""
     try:
         schedule.timetable()
-        registry.get(schedule.job).check(schedule.arguments)
+        background_validation.check_arguments(registry.get(schedule.job), schedule.arguments)
     except (TimetableError, UnknownJob, InvalidArguments) as error:
         return str(error)[:500]
     except Exception:

@@ -27,7 +27,7 @@ from distcron_app.models.calendar_changes import forget_changed_calendars
 from distcron_app.models.replanning import History
 from distcron_app.scheduler.housekeeping.time_slice import BATCH, TimeSlices
 
-# Validation runs the job's own code, so an unchanged invalid schedule is not checked each sweep.
+# Validation calls the job's own code, so an unchanged invalid schedule is not checked each sweep.
 RECHECK_SECONDS = 15.0
 # The state reason of a schedule whose claim or plan the database rejected. It is stored in English,
 # so that every node recognizes it. Only another attempt shows whether the problem persists, so the

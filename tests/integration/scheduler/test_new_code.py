@@ -1,11 +1,14 @@
 """Between ``migrate`` and ``restart``, old nodes leave the new code's work alone."""
 
+import dataclasses
 from datetime import timedelta
 
 import pytest
 from django.db import models
 
-from distcron_app import lifecycle
+from distcron_app import job, lifecycle
+from distcron_app.jobs import registry
+from distcron_app.lifecycle.new_code import refuses_arguments
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import ChainLink, Node, Run, Schedule
 from distcron_app.queries.cluster.nodes import read_membership
@@ -174,3 +177,31 @@ def test_a_queued_run_waits_for_half_of_its_start_deadline(member, frozen_clock)
         frozen_clock.advance(seconds)
         claimed.append(len(member.dispatcher.claim_queued(member.row.pk, 4).runs))
     assert claimed == [0, 1]
+
+
+@pytest.mark.parametrize("is_queued", [False, True])
+def test_a_claim_runs_none_of_the_projects_checks(member, frozen_clock, monkeypatch, is_queued):
+    monkeypatch.setattr(registry, "_jobs", dict(registry._jobs))
+    calls = []
+
+    @dataclasses.dataclass
+    class Row:
+        size: int
+
+        def __post_init__(self):
+            calls.append("dataclass")
+
+    @job(name="shop.checked", validate=lambda rows: calls.append("validator"))
+    def checked(rows: list[Row]):
+        pass
+
+    values = {"job": "shop.checked", "arguments": {"rows": [{"size": 1}]}}
+    schedule = synced(frozen_clock, values, ago=-3600 if is_queued else 1)
+    if is_queued:
+        lifecycle.queue_manual(schedule, by="test")
+    calls.clear()
+    claimed = (
+        member.dispatcher.claim_queued(member.row.pk, 4) if is_queued else member.tick().claimed
+    )
+    assert (len(claimed.runs), calls) == (1, [])
+    assert refuses_arguments("shop.checked", {"rows": [{"size": "large"}]})

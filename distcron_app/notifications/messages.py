@@ -152,7 +152,7 @@ def compose_test_message(recipient: str, config: Config) -> Message:
 
 
 def compose_node_message(message_id: str, event: dict[str, Any], config: Config) -> Message:
-    """Return the message for the failure or recovery of a node, or of its hot restart."""
+    """Return the message for an event of a node: a failure, a recovery or a growing worker."""
     with in_own_language(settings.LANGUAGE_CODE):
         template, details = _("Node %(name)s recovered"), []
         if "error" in event:
@@ -163,6 +163,9 @@ def compose_node_message(message_id: str, event: dict[str, Any], config: Config)
                 template = _("Node %(name)s was not restarted")
                 advice = _("The old node keeps running. Fix the cause, and restart it again.")
             details = [error, advice, _reminder_text(config)]
+            if event["event"] == "worker_growing":
+                template = _("A worker of node %(name)s keeps growing")
+                details = [error, _("Its jobs still run, but the host may run out of memory.")]
         name = _one_line(event["node"])[:_MAX_NAME_LENGTH]
         line = ChatLine(template=template, name=name, cause=_one_line(event.get("error", "")))
         return Message(

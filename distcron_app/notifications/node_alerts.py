@@ -1,4 +1,4 @@
-"""Alerts about a node that cannot start.
+"""Alerts about a node that cannot start, or whose worker keeps growing.
 
 These alerts use no table, because the database may be the cause. Instead, the caller stores
 ``notified``, which has the time of the last message to each recipient whose alert is open.
@@ -126,6 +126,15 @@ class NodeAlert:
             if not error:
                 del notified[recipient]
             yield recipient, error
+
+    def report_growth(self, notified: dict[str, str], *, cause: str) -> Results:
+        """Warn the recipients in ``NOTIFY`` of a growing worker, each of them once."""
+        for recipient in self._expand(self.config.notify):
+            if recipient not in notified:
+                error = self._send(recipient, {"event": "worker_growing", "error": cause}, after="")
+                if not error:
+                    notified[recipient] = utc_now().isoformat()
+                yield recipient, error
 
     def _recipients(self, now: datetime) -> list[str]:
         """Return ``NOTIFY``, plus the failure recipients of schedules that are due by now."""

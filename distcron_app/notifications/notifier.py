@@ -6,6 +6,7 @@ import atexit
 import dataclasses
 import logging
 import threading
+import uuid
 import weakref
 from collections.abc import Callable
 from datetime import timedelta
@@ -26,6 +27,7 @@ from distcron_app.db import connection
 from distcron_app.models import Node, Notification
 from distcron_app.notifications.events import has_recipients
 from distcron_app.notifications.incidents import check_incidents, is_check_due
+from distcron_app.notifications.node_alerts import NodeAlert
 from distcron_app.notifications.outbox import deliver
 from distcron_app.notifications.pings import ping_fleet
 from distcron_app.notifications.scanner import open_cursor, recent_scan, scan, scan_until_now
@@ -44,6 +46,8 @@ _ERROR_SECONDS = 3.0
 # A scan or stall check that takes this long counts as hung; it normally takes seconds. Deliveries
 # are exempt, because they may take long and have their own timeouts.
 _HANG_SECONDS = 120.0
+# How often to try again if the warning about a growing worker could not be sent.
+_WARNING_RETRY_SECONDS = 600.0
 
 
 @compiled
@@ -82,7 +86,13 @@ class Notifier:
         self._pinging = _BackgroundTask("ping", kept.borrowed()(ping_fleet))
         self._ping_at = 0.0
         self._flushing = _BackgroundTask("flush", kept.borrowed()(_notify_now))
-        self._work = (self._scanning, self._checking, self._sending, self._pinging, self._flushing)
+        self._growth = _GrowthWarning()
+        self._warning = _BackgroundTask("growth", self._growth)
+        self._warn_at = 0.0
+        self._work = (
+            *(self._scanning, self._checking, self._sending),
+            *(self._pinging, self._flushing, self._warning),
+        )
         self._poll_error = ""
         self._working_at = clock.monotonic()
         self._idle_at = dict.fromkeys((self._scanning, self._checking), clock.monotonic())
@@ -128,6 +138,16 @@ class Notifier:
         """
         if has_recipients(self._config):
             open_cursor()
+
+    def report_growth(self, cause: str) -> None:
+        """Warn the default recipients of a growing worker, once in the life of this node.
+
+        Call it for as long as the worker is growing, so that a failed message is retried.
+        """
+        now = self._clock.monotonic()
+        if now >= self._warn_at:
+            self._warn_at, self._growth.cause = now + _WARNING_RETRY_SECONDS, cause
+            self._warning.start(self._config)
 
     def invalidate(self) -> None:
         """Check for recipients again on the next poll, because a schedule was edited."""
@@ -214,6 +234,22 @@ def _notify_now(config: Config) -> str | None:
     scan_until_now(config)
     check_incidents(config)
     return deliver(config)
+
+
+class _GrowthWarning:
+    """Sends the warning about a growing worker, and remembers who has received it."""
+
+    cause = ""
+
+    def __init__(self) -> None:
+        self._key = f"growth-{uuid.uuid4().hex}"
+        self._notified: dict[str, str] = {}
+
+    def __call__(self, config: Config) -> None:
+        alert = NodeAlert(key=self._key, node=config.label, config=config)
+        for recipient, error in alert.report_growth(self._notified, cause=self.cause):
+            if error:
+                logger.warning("notification_put_off recipient=%s error=%s", recipient, error)
 
 
 class _ConnectionProbe:

@@ -22,6 +22,7 @@ from distcron_app.conf import Config
 from distcron_app.database.compiled import ExistsBatch
 from distcron_app.database.failover import current_primary, follow_primary
 from distcron_app.database.limits import short_sqlite_waits
+from distcron_app.jobs.background_validation import validating_in_background
 from distcron_app.lifecycle import Claimed, node_pauses
 from distcron_app.locks.wakeup import WakeupListener
 from distcron_app.locks.wakeup_pipes import PipeListener
@@ -138,7 +139,7 @@ class Scheduler:
             self._pruner.start()
             self._liveness.ready()
             on_ready()
-            with short_sqlite_waits():
+            with short_sqlite_waits(), validating_in_background():
                 return self._loop(watchdog)
         except PoolBroken as error:
             self._log("pool_broken", error=str(error))
@@ -297,6 +298,7 @@ class Scheduler:
         # the text at GROWTH_MARK.
         if growing := self._pool.growing:
             problems.append(GROWTH_MARK + describe_growth(*growing))
+            self._sweeper.notifier.report_growth(describe_growth(*growing))
         alert = "; ".join(filter(None, dict.fromkeys(problems)))
         self._heartbeat.update_stats(running=self._pool.taken_slots, alert=alert)
         if self._status_requested:

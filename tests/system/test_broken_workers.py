@@ -111,7 +111,10 @@ def test_job_that_blocks_every_loop_is_kept_away_from_the_next(cluster):
     assert len(node.events("worker_broken")) == 2
 
 
-def test_a_growing_worker_is_reported_once_and_keeps_running(cluster, default_lease):
+def test_a_growing_worker_is_reported_once_and_keeps_running(make_cluster, default_lease, stack):
+    hook = stack.enter_context(webhook_server())
+    channels = {"ops": {"webhook": hook.url}}
+    cluster = make_cluster(config={"NOTIFY_CHANNELS": channels, "NOTIFY": ["ops"]})
     node = cluster.start_node()
     cluster.add("cache", "keep_memory", every=1, max_runs=4)
 
@@ -122,3 +125,6 @@ def test_a_growing_worker_is_reported_once_and_keeps_running(cluster, default_le
     cluster.wait_for_run("cache", count=4, state="succeeded")
     assert node.events("worker_growing") == [event]
     assert event["pid"] in node.workers()
+    (post,) = wait(lambda: hook.posts, "the warning")
+    assert post["events"][0]["event"] == "worker_growing"
+    assert "tests.system.app.keep_memory" in post["text"]

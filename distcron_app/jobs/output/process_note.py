@@ -19,7 +19,10 @@ def kill_note(names: Collection[str] = ()) -> str:
     note = _("distcron killed the processes that the job left running")
     if names:
         note += f" ({', '.join(sorted(names)[:_LISTED_NAMES])})"
-    remedy = _("A process outlives a run only if it has its own session and the run succeeds.")
+    remedy = _(
+        "A process outlives a run only if it has its own session and the run succeeds. Start it "
+        "with setsid, or with start_new_session=True in Python."
+    )
     if not IS_POSIX:
         remedy = _("On Windows, no process outlives its run.")
     return f"[{note}. {remedy}]\n"

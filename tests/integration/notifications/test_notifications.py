@@ -442,6 +442,17 @@ class TestNodes:
     def notifier(self) -> notifications.Notifier:
         return notifications.Notifier(config=get_config(), clock=Clock())
 
+    def test_a_growing_worker_is_reported_once(self, smtp: MailServer, frozen_clock: Any) -> None:
+        notifier, counts = self.notifier(), []
+        for smtp.refusal in ("450 busy", "", ""):
+            notifier.report_growth("worker process 7 keeps growing")
+            notifier.wait(30)
+            counts.append(len(smtp.messages))
+            frozen_clock.advance(3600)
+        assert counts == [0, 1, 1]
+        assert smtp.messages[0]["Subject"].endswith("keeps growing")
+        assert "worker process 7" in smtp.messages[0].get_content()
+
     @pytest.mark.tier("ci")
     def test_many_that_sweep_at_once_send_one_message(self, smtp: MailServer) -> None:
         for _ in range(3):

@@ -46,8 +46,12 @@ def own_language(language: str = "") -> str:
     That is ``language`` or the active one if distcron is translated into it. Otherwise it is
     LANGUAGE_CODE if that is translated, or else English.
     """
+    # Alerts and badges name their language. They use no template that a project could override.
+    may_use_templates = not language
     language = language or translation.get_language() or ""
-    if not language or language.startswith("en") or _overrides_need_site_language():
+    if not language or language.startswith("en"):
+        return language
+    if may_use_templates and _overrides_need_site_language():
         return language
     candidates = (language, settings.LANGUAGE_CODE) if settings.USE_I18N else ()
     return next((each for each in candidates if _has_catalogue(each, *settings.LOCALE_PATHS)), "en")
@@ -57,7 +61,7 @@ def own_language(language: str = "") -> str:
 def in_own_language(language: str = "") -> Iterator[None]:
     """Activate ``own_language()`` for a block or, as a decorator, for a function."""
     active = translation.get_language() or ""
-    own = own_language(language or active)
+    own = own_language(language)
     if not language and own == active:
         yield
         return
@@ -99,18 +103,13 @@ MONTHS, MONTHS_3, WEEKDAYS, WEEKDAYS_ABBR = (
 
 
 def _overrides_need_site_language() -> bool:
-    """Return whether a project's overridden dashboard templates need the site's language.
+    """Return whether the project overrides dashboard templates, which need the site's language.
 
-    That is so if URLs have language prefixes, because links in those templates would otherwise get
-    the wrong prefix.
+    Otherwise their text would not be translated, and their links could get another language's
+    prefix or route.
     """
     folders = (folder for engine in settings.TEMPLATES for folder in engine.get("DIRS", ()))
-    if not _has_overrides(*folders):
-        return False
-    # Imported here because it loads Django's views.
-    from django.conf.urls.i18n import is_language_prefix_patterns_used
-
-    return is_language_prefix_patterns_used(settings.ROOT_URLCONF)[0]
+    return _has_overrides(*folders)
 
 
 @functools.cache

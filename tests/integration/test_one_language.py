@@ -264,6 +264,19 @@ def test_a_link_in_an_overridden_template_keeps_its_prefix(
     assert login.startswith("/de/")
 
 
+def test_an_overridden_template_keeps_the_sites_language_but_alerts_do_not(
+    reader: Client, settings: Any, tmp_path: Path
+) -> None:
+    (tmp_path / "distcron_app").mkdir()
+    link = """{% load i18n %}<a id="own">{% translate "Log out" %}</a>"""
+    (tmp_path / "distcron_app/_brand.html").write_text(link)
+    settings.TEMPLATES = [{**each, "DIRS": [tmp_path]} for each in settings.TEMPLATES]
+    settings.LANGUAGE_CODE = "de"
+    page = reader.get("/cron/", headers={"Accept-Language": "de"})
+    assert '<a id="own">Abmelden</a>' in page.text
+    assert language.own_language(settings.LANGUAGE_CODE) == "en"
+
+
 @pytest.mark.parametrize(("code", "expected"), [("de", "Monday"), ("id", "Senin")])
 def test_names_of_days_can_be_cached_and_stay_lazy(code: str, expected: str) -> None:
     monday = pickle.loads(pickle.dumps(language.WEEKDAYS[0]))

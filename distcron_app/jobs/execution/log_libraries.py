@@ -14,6 +14,8 @@ import threading
 from types import FrameType
 from typing import Any
 
+from django.utils.translation import gettext as _
+
 from distcron_app.jobs.output import capture
 
 _STRUCTLOG_ERRORS = frozenset({"err", "error", "exception", "failure", "critical", "fatal"})
@@ -112,6 +114,11 @@ def _add_processor(structlog: Any) -> object:
     if _on_structlog_event not in processors:
         if not isinstance(processors, list):
             structlog.configure(processors=(processors := list(processors)))
+            text = _(
+                "fail_on_logged_error misses the errors of structlog loggers that were bound "
+                "earlier, because the processors are a tuple. Configure them as a list."
+            )
+            logging.getLogger("distcron.runner").warning(text)
         # Change the list in place, as structlog.testing does, because bound loggers keep a
         # reference to it. Insert the hook after the processors that drop or redact events, and just
         # before the renderer.

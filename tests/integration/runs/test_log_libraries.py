@@ -187,3 +187,12 @@ def test_a_library_that_is_not_loaded_is_not_imported(monkeypatch):
         monkeypatch.delitem(sys.modules, name)
     assert run_once(lambda: standard.error("not paid")).state == "failed"
     assert not {"loguru", "structlog"} & sys.modules.keys()
+
+
+@pytest.mark.parametrize("kind", [list, tuple])
+def test_a_structlog_logger_that_was_bound_earlier_counts_or_is_warned_of(kind):
+    structlog.configure(processors=kind([structlog.processors.KeyValueRenderer()]))
+    log = structlog.get_logger().bind(shop=1)
+    run = run_once(lambda: log.error("not paid"))
+    assert (run.state == "failed") == (kind is list)
+    assert ("Configure them as a list" in run.text.output) == (kind is tuple)

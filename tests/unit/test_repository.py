@@ -157,5 +157,5 @@ def test_a_clone_is_installed_by_its_path(page: str) -> None:
 def test_requirements_match_the_package_server_and_postgresql_dependencies() -> None:
     wanted = {*project()[""], *project()["server"], *project()["postgres"]}
     # The server asks for the same redis with its C parser.
-    wanted.discard("redis>=5,<9")
+    wanted.discard("redis>=5.0.1,<9")
     assert lines_of("requirements.txt") == wanted

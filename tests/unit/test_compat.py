@@ -3,6 +3,7 @@
 import dataclasses
 import inspect
 import os
+import pickle
 import pkgutil
 import subprocess
 import sys
@@ -10,6 +11,7 @@ import sys
 import pytest
 
 import distcron_app
+import distcron_app.models.silences
 from distcron_app import compat, conf, forms, lifecycle, models, notifications, operations, transfer
 from distcron_app.forms.timing import TimingForm
 from distcron_app.lifecycle import ClaimedRun, nodes
@@ -123,3 +125,9 @@ def test_renamed_keyword_argument_is_accepted(function, old, new):
     with pytest.raises(TypeError, match="'colour'"):
         function(**{old: None, "colour": None})
     assert new in inspect.signature(function).parameters
+
+
+@pytest.mark.parametrize("name", ["FailureSilence", "JobSilence"])
+def test_a_pickle_can_name_a_silence_by_its_earlier_module(name):
+    pickled = f"cdistcron_app.models.failures\n{name}\n.".encode()
+    assert pickle.loads(pickled) is getattr(distcron_app.models.silences, name)

@@ -354,6 +354,19 @@ def test_the_threads_of_a_job_wait_only_once_for_its_own_transaction(configure):
     assert sum("sqlite_sequence" in each for each in statements) == 1
 
 
+def test_a_job_keeps_waiting_for_another_job_of_its_process(configure):
+    configure(init_command="PRAGMA busy_timeout=0")
+
+    def read():
+        with contextlib.closing(connections["default"]):
+            connection.ensure_connection()
+            return count_waits(Group.objects.count)
+
+    with sqlite_jobs.reserving_in_job(2), transaction.atomic(), ThreadPoolExecutor(1) as thread:
+        insert_group()
+        assert thread.submit(read).result() == 12
+
+
 def test_a_transactional_job_takes_the_lock_even_with_wal(configure):
     configure(init_command="PRAGMA journal_mode=WAL")
     attempt = Assignment(1, 1, "stock", "tests.add_group", {}, utc_now(), 1, 1)

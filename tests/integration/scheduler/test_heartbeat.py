@@ -252,3 +252,19 @@ def test_the_sessions_of_a_node_wait_for_nothing_long_and_compile_no_statement(o
                 assert cursor.fetchone() == (value,), name
     finally:
         session.close()
+
+
+def test_a_lock_that_a_renewal_restores_after_its_run_has_ended_is_released():
+    class EndingBackend(MemoryLockBackend):
+        def renew(self, held, ttl_ms):
+            leases.release_runs([1])
+            return super().renew(held, ttl_ms)
+
+    backend, leases, name = EndingBackend(), LeaseRegistry(60_000), schedule_lock_name(1)
+    token = new_owner_token()
+    lease = backend.acquire({name: token}, 60_000)[name]
+    level = Level(name="standard", parts=("memory",), backend=backend)
+    leases.hold([(1, 1, Grant(level, name, token, lease))], since=utc_now())
+
+    assert leases.renew() == {}
+    assert backend.acquire({name: new_owner_token()}, 60_000)

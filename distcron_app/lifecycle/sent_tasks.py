@@ -12,7 +12,7 @@ from distcron_app.database.bulk import update_instances
 from distcron_app.db import atomic
 from distcron_app.jobs.tasks.sent_tasks import SentTask
 from distcron_app.lifecycle.attempts.outcome import FinishResult, finish
-from distcron_app.lifecycle.attempts.output import store_logged_errors, store_output
+from distcron_app.lifecycle.attempts.output import store_output, store_problems
 from distcron_app.lifecycle.attempts.ownership import lock_owned
 from distcron_app.lifecycle.chains import queue_followers
 from distcron_app.lifecycle.repairs.interruptions import report_interrupted
@@ -34,7 +34,7 @@ def detach_sent(reports: Sequence[Finished]) -> list[Finished]:
         rows = [Run(pk=report.run_id, node=None, result=report.result) for report in owned]
         update_instances(rows, ["node_id", "result"])
         store_output(RunOutput(run_id=report.run_id, output=report.output) for report in owned)
-        store_logged_errors(owned)
+        store_problems(owned)
     return owned
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Sequence
 from datetime import datetime
 from typing import Any, NamedTuple
 
@@ -265,6 +266,7 @@ class Finished(NamedTuple):
     failure: Failure | None = None
     logged_error_count: int = 0
     first_logged_error: str = ""
+    caveats: Sequence[str] = ()
 
     @property
     def stored_fingerprint(self) -> str | None:

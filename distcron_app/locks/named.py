@@ -33,6 +33,7 @@ from typing import Literal, ParamSpec, TypeVar
 
 from django.utils.translation import gettext as _
 
+from distcron_app import signals
 from distcron_app.clock import Clock
 from distcron_app.conf import STANDARD, get_config
 from distcron_app.errors import (
@@ -368,6 +369,7 @@ class NamedLock:
         held._backend.disconnect_if_idle()
         if held.lost:
             logger.warning("lock_left_after_loss name=%r cause=%r", held.name, held.cause)
+            signals.emit(signals.lock_lost)
 
 
 class _Renewer:

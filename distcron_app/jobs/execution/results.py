@@ -7,6 +7,8 @@ import reprlib
 from collections.abc import Callable
 from typing import Any
 
+from django.utils.translation import gettext as _
+
 from distcron_app.jobs.output.capture import clean_text
 
 # The maximum size of a stored result. A larger or non-JSON result is stored as its truncated repr.
@@ -16,7 +18,10 @@ _SHORT = reprlib.Repr()
 _SHORT.maxstring = _SHORT.maxother = RESULT_REPR_LENGTH
 
 
-def storable_result(result: object, mask: Callable[[str], str]) -> Any:
+def storable_result(
+    result: object, mask: Callable[[str], str], *, on_cut: Callable[[str], None]
+) -> Any:
+    """Return the value to store. ``on_cut`` receives a note if that is not the whole result."""
     if result is None:
         return None
     try:
@@ -24,8 +29,14 @@ def storable_result(result: object, mask: Callable[[str], str]) -> Any:
         if len(text) <= RESULT_LIMIT_BYTES:
             return cleaned(json.loads(text), mask)
     except (TypeError, ValueError, RecursionError, MemoryError):
-        pass
-    return {"repr": cleaned(_short_repr(result), mask)}
+        text = ""
+    short = _short_repr(result)
+    if text:
+        note = _("The result was cut: it has %(size)d bytes of JSON, and the limit is %(limit)d.")
+        on_cut(note % {"size": len(text), "limit": RESULT_LIMIT_BYTES})
+    elif _SHORT.fillvalue in short or len(short) == RESULT_REPR_LENGTH:
+        on_cut(_("The result was cut, because it is not JSON serializable."))
+    return {"repr": cleaned(short, mask)}
 
 
 def cleaned(value: Any, mask: Callable[[str], str]) -> Any:

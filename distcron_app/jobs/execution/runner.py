@@ -15,7 +15,7 @@ import inspect
 import os
 import subprocess
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from datetime import datetime, timedelta
 from typing import Any, Literal, NamedTuple
 
@@ -42,6 +42,7 @@ from distcron_app.jobs.context import (
     use_context,
 )
 from distcron_app.jobs.execution import memory, stop_signal
+from distcron_app.jobs.execution.caveats import Caveats, note_cut_result
 from distcron_app.jobs.execution.connections import (
     clean_up_connections,
     prepare_connections,
@@ -194,6 +195,8 @@ class Outcome(NamedTuple):
     # The job's own log records of level ERROR and above.
     logged_error_count: int = 0
     first_logged_error: str = ""
+    # The codes from ``caveats``.
+    caveats: Sequence[str] = ()
 
 
 def execute(
@@ -364,8 +367,9 @@ def _attempt(assignment: Assignment, context: JobContext, logged: LoggedErrors) 
     if isinstance(call, dict):
         return call
     started, pid = context.clock.monotonic(), os.getpid()
-    fields = final_fields(_call(call, assignment, context), context, started=started, pid=pid)
-    return with_logged_errors(fields, logged, assignment, context)
+    with Caveats(assignment.run_id) as caveats:
+        fields = final_fields(_call(call, assignment, context), context, started=started, pid=pid)
+    return caveats.added_to(with_logged_errors(fields, logged, assignment, context))
 
 
 def with_logged_errors(
@@ -473,7 +477,13 @@ def _call(call: Callable[[], Any], assignment: Assignment, context: JobContext) 
             if hint := " ".join(hints):
                 fields["error"] = with_hint(fields["error"], hint)
         return fields
-    return {"state": "succeeded", "result": storable_result(result, assignment.masker())}
+    return success_fields(result, assignment)
+
+
+def success_fields(result: object, assignment: Assignment) -> OutcomeFields:
+    """Return the outcome of a job that returned ``result``."""
+    stored = storable_result(result, assignment.masker(), on_cut=note_cut_result)
+    return {"state": "succeeded", "result": stored}
 
 
 def error_fields(

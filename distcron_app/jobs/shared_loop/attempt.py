@@ -15,7 +15,8 @@ from distcron_app.conf import get_config
 from distcron_app.errors import RunStopped, UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.jobs.context import JobContext, use_context
-from distcron_app.jobs.execution import finished_threads, results, runner
+from distcron_app.jobs.execution import finished_threads, runner
+from distcron_app.jobs.execution.caveats import Caveats
 from distcron_app.jobs.execution.connections import clean_up_connections, prepare_connections
 from distcron_app.jobs.execution.logged_errors import LoggedErrors
 from distcron_app.jobs.execution.runner import Assignment, Outcome, OutcomeFields
@@ -121,13 +122,14 @@ class LoopAttempt:
 
     async def _run(self) -> OutcomeFields:
         started, pid = self._context.clock.monotonic(), os.getpid()
-        with self._logged as logged:
+        with self._logged as logged, Caveats(self._assignment.run_id) as caveats:
             try:
                 fields = await self._scope.run(self._call_job())
             except BaseException as error:  # noqa: BLE001 - it ends this run only
                 fields = runner.error_fields(error, self._assignment, self._context)
             fields = runner.final_fields(fields, self._context, started=started, pid=pid)
-            return runner.with_logged_errors(fields, logged, self._assignment, self._context)
+            fields = runner.with_logged_errors(fields, logged, self._assignment, self._context)
+            return caveats.added_to(fields)
 
     async def _call_job(self) -> OutcomeFields:
         if self._has_validator():  # A validator may use the ORM, so it must run in a thread.
@@ -139,8 +141,7 @@ class LoopAttempt:
         result: Any = call()
         if inspect.iscoroutine(result):  # a synchronous decorator may have returned a plain value
             result = await result
-        result = results.storable_result(result, self._assignment.masker())
-        return {"state": "succeeded", "result": result}
+        return runner.success_fields(result, self._assignment)
 
     def _has_validator(self) -> bool:
         try:

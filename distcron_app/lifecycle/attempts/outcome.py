@@ -29,13 +29,14 @@ from distcron_app.database.compiled import Placeholder, compiled
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.prepared import execute_prepared
 from distcron_app.db import atomic, connection, db_alias
+from distcron_app.jobs.execution.caveats import RESULT_CUT
 from distcron_app.jobs.execution.results import RESULT_REPR_LENGTH
 from distcron_app.lifecycle.arrays import (
     array_literal,
     datetime_array_literal,
     force_index_scan,
 )
-from distcron_app.lifecycle.attempts.output import store_logged_errors, store_output
+from distcron_app.lifecycle.attempts.output import store_output, store_problems
 from distcron_app.lifecycle.attempts.ownership import lock_owned, lock_owned_rows, tokens_of
 from distcron_app.lifecycle.attempts.retrying import queue_retries
 from distcron_app.lifecycle.attempts.starting import start_batch
@@ -147,6 +148,7 @@ def finish(reports: Sequence[Finished]) -> FinishResult:
     """
     if not reports:
         return FinishResult()
+    reports = [_noting_cut_result(report) for report in reports]
     if len(reports) == 1 and _finish_alone(reports[0]):
         return FinishResult(accepted=frozenset([reports[0].run_id]))
     with atomic():
@@ -162,7 +164,7 @@ def finish(reports: Sequence[Finished]) -> FinishResult:
         )
         written = accepted.keys() | retried.keys()
         _store_output(report for report in reports if report.run_id in written)
-        store_logged_errors(report for report in final if report.run_id in accepted)
+        store_problems(report for report in final if report.run_id in accepted)
         rejected = [report for report in final if report.run_id not in accepted]
         rejected += [
             each._replace(state="failed") for each in missing if each.run_id not in uncommitted
@@ -191,12 +193,12 @@ def finish(reports: Sequence[Finished]) -> FinishResult:
 def _finish_alone(report: Finished) -> bool:
     """Write a plain success with one statement and no transaction, as a fast path.
 
-    It applies if the run has no output, traceback or logged errors, and its schedule has no
-    followers. Return False if nothing was written, so that the caller takes the general path.
+    It applies if the run has no output, traceback, logged errors or caveats, and its schedule has
+    no followers. Return False if nothing was written, so that the caller takes the general path.
     """
     if report.state != Run.State.SUCCEEDED or report.committed:
         return False
-    if report.output or report.traceback or report.logged_error_count:
+    if report.output or report.traceback or report.logged_error_count or report.caveats:
         return False
     connection = connections[db_alias()]
     finished_at = _FINISHED_AT.get_db_prep_value(report.finished_at, connection)
@@ -224,7 +226,7 @@ def _store_committed_output(reports: Sequence[Finished]) -> frozenset[int]:
         return frozenset()
     accepted = frozenset(lock_owned(tokens_of(reports), ["succeeded"]))
     _store_output(report for report in reports if report.run_id in accepted)
-    store_logged_errors(report for report in reports if report.run_id in accepted)
+    store_problems(report for report in reports if report.run_id in accepted)
     return accepted
 
 
@@ -311,6 +313,12 @@ def _finish_portable(reports: Sequence[Finished]) -> dict[int, Accepted]:
     return accepted
 
 
+def _noting_cut_result(report: Finished) -> Finished:
+    if report.result is None or _storable(report.result) is report.result:
+        return report
+    return report._replace(caveats=[*report.caveats, RESULT_CUT])
+
+
 def _storable(result: Any) -> Any:
     """Return the result, or its short repr if the database would refuse it.
 
@@ -353,7 +361,7 @@ def finish_in_transaction(report: Finished) -> bool:
         store_output(
             [RunOutput(run_id=report.run_id, output=report.output, traceback=report.traceback)]
         )
-    store_logged_errors([report])
+    store_problems([report])
     if is_followed:
         queue_followers([report.run_id])
     return True

@@ -14,6 +14,9 @@ from distcron_app.db import connection
 from distcron_app.lifecycle.types import Finished
 from distcron_app.models import Attempt, Run, RunOutput
 
+# The key of ``Finished.caveats`` in a run's details, which each new attempt clears.
+CAVEATS = "caveats"
+
 
 def store_output(
     rows: Iterable[RunOutput], fields: Sequence[str] = ("output", "traceback")
@@ -29,21 +32,24 @@ def store_output(
         )
 
 
-def store_logged_errors(reports: Iterable[Finished]) -> None:
-    """Store the logged errors of runs that the caller has locked.
+def store_problems(reports: Iterable[Finished]) -> None:
+    """Store the logged errors and the caveats of runs that the caller has locked.
 
-    There is no query if none of the runs logged an error.
+    There is no query if none of the runs has any.
     """
-    logged = {report.run_id: report for report in reports if report.logged_error_count}
-    if not logged:
+    found = {each.run_id: each for each in reports if each.logged_error_count or each.caveats}
+    if not found:
         return
-    runs = list(Run.objects.filter(pk__in=inline_ids(logged)).order_by().only("details"))
+    runs = list(Run.objects.filter(pk__in=inline_ids(found)).order_by().only("details"))
+    texts = []
     for run in runs:
-        run.details = (run.details or {}) | {Run.LOGGED_ERRORS: logged[run.pk].logged_error_count}
+        report, run.details = found[run.pk], run.details or {}
+        if report.caveats:
+            run.details[CAVEATS] = list(report.caveats)
+        if report.logged_error_count:
+            run.details[Run.LOGGED_ERRORS] = report.logged_error_count
+            texts.append(RunOutput(run_id=run.pk, first_logged_error=report.first_logged_error))
     update_instances(runs, ["details"])
-    texts = [
-        RunOutput(run_id=pk, first_logged_error=logged[pk].first_logged_error) for pk in logged
-    ]
     store_output(texts, ["first_logged_error"])
 
 

@@ -26,6 +26,7 @@ from distcron_app.queries.history.shutdowns import (
     translate_error,
     was_killed,
 )
+from distcron_app.queries.run_explanations.caveats import describe_caveats
 from distcron_app.queries.run_explanations.maintenance import MaintenancePeriod
 from distcron_app.queries.run_explanations.output import escape_control_characters
 from distcron_app.queries.run_explanations.stopping import describe_edited_limits, describe_stopping
@@ -76,6 +77,7 @@ def explain_run(
     one. ``maintenance`` is the period that holds the run back, or in which it was missed.
     """
     warning = _environment_warning(run) or _lock_warning(run) or _queue_warning(run, served)
+    warning = f"{warning} {describe_caveats(run)}".strip()
     explanation = _explain_task(run) or _explain_state(run, now, attempts)
     if blocking_schedule and explanation.blocked_by is not None:
         explanation = dataclasses.replace(
@@ -518,7 +520,7 @@ def _was_released(attempts: Sequence[Attempt]) -> bool:
 
 def _explain_finished(run: Run) -> Explanation:
     if run.state == Run.State.SUCCEEDED:
-        if run.logged_error_count:
+        if run.logged_error_count or describe_caveats(run) or _lock_warning(run):
             return Explanation(why=_("The job ended without raising an exception."))
         return Explanation(why=_("The job completed successfully."))
     ended = _explain_cancelled(run) if run.state == Run.State.CANCELLED else _explain_failed(run)

@@ -280,6 +280,7 @@ def _build_report(run: ClaimedRun, outcome: Outcome, finished_at: datetime) -> F
         committed=outcome.committed,
         logged_error_count=outcome.logged_error_count,
         first_logged_error=outcome.first_logged_error,
+        caveats=outcome.caveats,
         failure=_retryable_failure(run, outcome) if outcome.state == "failed" else None,
     )
 

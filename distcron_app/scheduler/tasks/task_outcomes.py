@@ -13,6 +13,7 @@ from django.utils.translation import gettext as _
 from distcron_app.database.instants import database_now
 from distcron_app.jobs import registry
 from distcron_app.jobs.execution import error_text, results
+from distcron_app.jobs.execution.caveats import RESULT_CUT
 from distcron_app.jobs.output.capture import clean_text
 from distcron_app.jobs.secrets.masking import masker
 from distcron_app.jobs.tasks import celery_tasks, django_tasks
@@ -104,6 +105,8 @@ def _report(run: Run, outcome: TaskOutcome) -> Finished:
     )
     sent = SentTask.from_result(run.result)
     fingerprint = f"{classes[0].__name__} in {sent.task}" if classes and sent else ""
+    cut_notes: list[str] = []
+    result = results.storable_result(outcome.result, mask, on_cut=cut_notes.append)
     return Finished(
         run_id=run.pk,
         fencing_token=run.fencing_token,
@@ -111,7 +114,8 @@ def _report(run: Run, outcome: TaskOutcome) -> Finished:
         state=outcome.state,
         finished_at=database_now(),
         reason=outcome.reason,
-        result=results.storable_result(outcome.result, mask),
+        result=result,
+        caveats=[RESULT_CUT] if cut_notes else (),
         error=" ".join(clean_text(mask(outcome.error)).split())[: error_text.ERROR_LENGTH],
         fingerprint=fingerprint[: error_text.FINGERPRINT_LENGTH],
         traceback=clean_text(mask(outcome.traceback))[-error_text.TRACEBACK_LIMIT_BYTES :],

@@ -243,6 +243,8 @@ def test_a_result_that_the_database_refuses_is_stored_as_its_repr(node, finish) 
     for index, run in enumerate(Run.objects.order_by("schedule_id")):
         assert run.state == "succeeded"
         assert list(run.result) == ["repr"] if index in refused else run.result == results[index]
+        if finish is lifecycle.finish:
+            assert run.details == ({"caveats": ["result_cut"]} if index in refused else None)
 
 
 @pytest.mark.tier("ci")

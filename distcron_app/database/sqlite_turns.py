@@ -1,0 +1,137 @@
+"""Measure how long a run holds SQLite's write lock, and make it pause for other writers.
+
+SQLite has no queue for that lock. A waiting writer polls for it, so a job that begins its next
+transaction at once would keep the node and the site from ever writing.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import re
+import threading
+import time
+from collections.abc import Callable
+from typing import Any
+
+from django.db import DEFAULT_DB_ALIAS  # noqa: TID251
+from django.utils.translation import gettext as _
+
+from distcron_app.clock import Clock
+from distcron_app.database.sqlite import options_advice
+
+# A waiting writer polls at least every 100 ms, so it finds the lock free in a pause of this length.
+PAUSE_SECONDS = 0.12
+# A run pauses at most once in this time, and only if it has wanted the lock for half of it.
+PERIOD_SECONDS = 1.0
+# A run that has held the lock for this long in all gets a note in its output.
+NOTE_SECONDS = 3.0
+# The statements that are known to write.
+WRITES = re.compile(r"\s*(INSERT|UPDATE|DELETE|REPLACE)\b", re.IGNORECASE)
+_LOCKING_BEGINS = ("BEGIN IMMEDIATE", "BEGIN EXCLUSIVE")
+
+_clock = Clock()
+_by_run: dict[int | None, WriteLockUse] = {}
+
+
+@dataclasses.dataclass(slots=True)
+class _Transaction:
+    """A transaction, or a single statement that writes. The times are monotonic."""
+
+    began_at: float
+    # The last time at which it was known to be open. Django has no hook for a rollback.
+    seen_at: float
+    locked_at: float | None = None
+
+
+class WriteLockUse:
+    """Follows the transactions of one run, in all of its threads, from ``start`` to ``stop``."""
+
+    # The time in which the run has kept the site's transactions from writing.
+    _held_seconds = 0.0
+    # The start of the current period, and how much of it the run has held or awaited the lock.
+    _period_start = _busy_seconds = _released_at = 0.0
+
+    def __init__(self, run_id: int) -> None:
+        self._run_id = run_id
+        self._open: dict[Any, _Transaction] = {}
+
+    def start(self) -> None:
+        _by_run[self._run_id] = self
+
+    def stop(self) -> None:
+        _by_run.pop(self._run_id, None)
+
+    def execute(
+        self, execute: Callable[[], Any], sql: str, connection: Any, *, has_lock: bool
+    ) -> Any:
+        """Execute a statement. ``has_lock`` says that its transaction has taken the lock for it."""
+        takes_lock = sql.startswith(_LOCKING_BEGINS) or bool(WRITES.match(sql))
+        if not _is_in_transaction(connection):
+            if not (takes_lock or sql.startswith("BEGIN")):
+                return execute()
+            self._end_rolled_back()
+            self._pause_if_busy()
+        began_at, cpu_seconds = _clock.monotonic(), time.thread_time()
+        result = execute()
+        now = _clock.monotonic()
+        transaction = self._open.setdefault(connection, _Transaction(began_at, now))
+        transaction.seen_at = now
+        if transaction.locked_at is None and has_lock:
+            transaction.locked_at = began_at
+        elif transaction.locked_at is None and takes_lock:
+            # The statement may have waited for another writer, so count only its own work.
+            transaction.locked_at = now - (time.thread_time() - cpu_seconds)
+        if not _is_in_transaction(connection):
+            self.end(connection)
+        return result
+
+    def end(self, connection: Any, *, is_seen: bool = True) -> None:
+        """Count a transaction that ends now, or at an unknown earlier time unless ``is_seen``."""
+        transaction, now = self._open.pop(connection, None), _clock.monotonic()
+        if transaction is None or transaction.locked_at is None:
+            return
+        if not self._busy_seconds:
+            self._period_start = transaction.began_at
+        self._busy_seconds += now - transaction.began_at
+        self._released_at = now
+        has_mode = connection.settings_dict["OPTIONS"].get("transaction_mode")
+        if connection.alias == DEFAULT_DB_ALIAS and not has_mode:
+            self._held_seconds += (now if is_seen else transaction.seen_at) - transaction.locked_at
+
+    def note(self, *, has_failed: bool) -> str:
+        """Return a line for the output of a job that has ended, if it held the lock for long."""
+        for connection in list(self._open):
+            # The last transaction of a failed job was most likely ended by its exception.
+            self.end(connection, is_seen=has_failed or _is_in_transaction(connection))
+        if self._held_seconds < NOTE_SECONDS:
+            return ""
+        text = _(
+            "This run held SQLite's write lock for %(seconds)d seconds in all. Meanwhile, the "
+            "site's saves may have failed with “database is locked”."
+        )
+        return f"[{text % {'seconds': self._held_seconds}} {options_advice()}]\n"
+
+    def _end_rolled_back(self) -> None:
+        for connection in list(self._open):
+            if not _is_in_transaction(connection):
+                self.end(connection, is_seen=False)
+
+    def _pause_if_busy(self) -> None:
+        now = _clock.monotonic()
+        period, free_seconds = now - self._period_start, now - self._released_at
+        if free_seconds < PAUSE_SECONDS:
+            if period < PERIOD_SECONDS:
+                return
+            if self._busy_seconds > period / 2:
+                _clock.wait(threading.Event(), PAUSE_SECONDS - free_seconds)
+        self._busy_seconds = 0.0
+
+
+def lock_use(run_id: int | None) -> WriteLockUse | None:
+    """Return the record of a run whose job is executing."""
+    return _by_run.get(run_id)
+
+
+def _is_in_transaction(connection: Any) -> bool:
+    driver = connection.connection
+    return driver is not None and not connection.closed_in_transaction and driver.in_transaction

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import functools
 import os
-import re
 import time
 import traceback
 from collections.abc import Callable, Iterator
@@ -20,13 +20,12 @@ from django.db.backends.signals import connection_created
 
 from distcron_app.clock import Clock, utc_now
 from distcron_app.database.sqlite import WriteReserver, written_aliases
+from distcron_app.database.sqlite_turns import WRITES, lock_use
 from distcron_app.db import reserve_write
 
 # How many times a job waits for the write lock. Each wait takes the default timeout of 5 seconds,
 # which makes a minute in all.
 _JOB_WAITS = 12
-# The statements that are known to write.
-_WRITES = re.compile(r"\s*(INSERT|UPDATE|DELETE|REPLACE)\b", re.IGNORECASE)
 # The methods of models, querysets and related managers that are known to write.
 _WRITING_METHODS = frozenset(
     {"save_base", "delete", "update", "bulk_create", "get_or_create", "update_or_create"}
@@ -105,10 +104,17 @@ class _JobReserver(WriteReserver):
     def __call__(
         self, execute: Callable[..., Any], sql: str, params: Any, many: bool, context: Any
     ) -> Any:
-        if self._has_lock is False and _WRITES.match(sql):
+        if self._has_lock is False and WRITES.match(sql):
             self._has_lock = None
             _outwait_reader(self._connection)
-        return super().__call__(execute, sql, params, many, context)
+        measured = functools.partial(self._execute_measured, execute)
+        return super().__call__(measured, sql, params, many, context)
+
+    def _execute_measured(self, execute: Callable[..., Any], sql: str, *rest: Any) -> Any:
+        if (use := lock_use(self._current_run())) is None:
+            return execute(sql, *rest)
+        statement = functools.partial(execute, sql, *rest)
+        return use.execute(statement, sql, self._connection, has_lock=bool(self._has_lock))
 
     def commit(self) -> None:
         """Commit the transaction, or roll it back if it has changed nothing.
@@ -123,6 +129,8 @@ class _JobReserver(WriteReserver):
                 if self._is_unchanged():
                     connection.connection.rollback()
         type(connection).commit(connection)
+        if use := lock_use(self._current_run()):
+            use.end(connection)
 
     def _is_unchanged(self) -> bool:
         # The count omits changes to the schema, and the journal omits what a virtual table has
@@ -171,7 +179,7 @@ def _wait_for_lock(connection: Any, sql: str, times: int) -> bool:
         with contextlib.suppress(Error):
             reserve_write(connection.alias)
             return True
-        is_writer = _WRITES.match(sql) or _is_in_writing_method()
+        is_writer = WRITES.match(sql) or _is_in_writing_method()
         if not is_writer and not _files[connection.alias].is_being_written():
             break
     return False

@@ -1,0 +1,149 @@
+"""A job lets other writers have SQLite's write lock, and says if it has held the lock for long."""
+
+import contextlib
+import json
+import sqlite3
+
+import pytest
+from django.contrib.auth.models import Group
+from django.db import connection, transaction
+
+from distcron_app import job
+from distcron_app.clock import Clock
+from distcron_app.database import sqlite, sqlite_jobs
+from distcron_app.jobs import registry
+from distcron_app.jobs.execution.runner import execute
+from distcron_app.scheduler.transactional import run_in_transaction
+from tests.unit.jobs.assignments import assignment
+
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.databases("sqlite")]
+
+UNTOUCHED = {"init_command": "PRAGMA journal_mode=DELETE"}
+RECOMMENDED = json.loads(sqlite.RECOMMENDED_OPTIONS)
+DEFERRED = {"transaction_mode": "DEFERRED"}
+
+
+@pytest.fixture
+def pauses(frozen_clock, monkeypatch):
+    """The lengths of a job's pauses, in each of which another connection takes the write lock."""
+    found = []
+
+    def wait(self, event, seconds):
+        name = connection.settings_dict["NAME"]
+        with contextlib.closing(sqlite3.connect(name, timeout=0)) as other:
+            other.execute("BEGIN IMMEDIATE")
+        found.append(round(seconds, 2))
+        frozen_clock.advance(seconds)
+
+    monkeypatch.setattr(Clock, "wait", wait)
+    return found
+
+
+@pytest.fixture
+def run_job(monkeypatch, pauses):
+    monkeypatch.setattr(registry, "_jobs", dict(registry._jobs))
+
+    def run(function, options=UNTOUCHED, **fields):
+        connection.close()
+        monkeypatch.setitem(connection.settings_dict, "OPTIONS", options)
+        monkeypatch.setattr(sqlite_jobs, "_files", {})
+        job(name="test.job")(function)
+        given = assignment(**fields)
+        with sqlite_jobs.reserving_in_job(given.run_id):
+            return execute(
+                given, context=given.context(), output_limit_bytes=1000, transact=run_in_transaction
+            )
+
+    yield run
+    connection.close()
+
+
+def write():
+    Group.objects.filter(name="stock").update(name="stock")
+
+
+def looping(clock, query, *, inside, outside=0.0, times=20, rolls_back=False):
+    def loop():
+        for _ in range(times):
+            with transaction.atomic():
+                query()
+                clock.advance(inside)
+                transaction.set_rollback(rolls_back)
+            clock.advance(outside)
+
+    return loop
+
+
+@pytest.mark.parametrize("rolls_back", [False, True])
+@pytest.mark.parametrize(
+    ("options", "query"),
+    [(UNTOUCHED, Group.objects.count), (RECOMMENDED, Group.objects.count), (DEFERRED, write)],
+    ids=["untouched", "recommended", "deferred"],
+)
+def test_a_loop_of_transactions_pauses_each_second(
+    run_job, frozen_clock, pauses, options, query, rolls_back
+):
+    outcome = run_job(looping(frozen_clock, query, inside=0.21, rolls_back=rolls_back), options)
+    assert (outcome.state, pauses) == ("succeeded", [0.12] * 3)
+
+
+def test_a_loop_of_single_statements_pauses_too(run_job, frozen_clock, pauses):
+    def slowly(execute, *arguments):
+        frozen_clock.advance(0.21)
+        return execute(*arguments)
+
+    def loop():
+        with connection.execute_wrapper(slowly):
+            for _ in range(20):
+                write()
+
+    run_job(loop)
+    assert pauses == [0.12] * 3
+
+
+@pytest.mark.parametrize(
+    ("options", "inside", "outside"),
+    [(UNTOUCHED, 0.04, 0.06), (UNTOUCHED, 0.5, 0.13), (DEFERRED, 0.5, 0)],
+    ids=["mostly free", "own pauses", "no lock"],
+)
+def test_a_job_that_leaves_room_is_not_slowed(
+    run_job, frozen_clock, pauses, options, inside, outside
+):
+    loop = looping(frozen_clock, Group.objects.count, inside=inside, outside=outside, times=40)
+    assert (run_job(loop, options).state, pauses) == ("succeeded", [])
+
+
+@pytest.mark.parametrize(
+    ("options", "times", "has_note"),
+    [(UNTOUCHED, 9, True), (UNTOUCHED, 5, False), (RECOMMENDED, 9, False)],
+)
+def test_a_long_hold_on_untouched_settings_is_noted(
+    run_job, frozen_clock, options, times, has_note
+):
+    loop = looping(frozen_clock, Group.objects.count, inside=0.5, outside=10, times=times)
+    output = run_job(loop, options).output
+    assert bool(output) == has_note
+    assert ("for 4 seconds" in output and sqlite.RECOMMENDED_OPTIONS in output) == has_note
+
+
+@pytest.mark.parametrize("delivery", ["", "transactional"])
+def test_the_transaction_in_which_a_job_fails_counts(run_job, frozen_clock, delivery):
+    @transaction.atomic
+    def fail():
+        write()
+        frozen_clock.advance(7.5)
+        raise ValueError
+
+    assert "for 7 seconds" in run_job(fail, delivery=delivery).output
+
+
+def test_the_time_before_a_query_and_after_a_rollback_does_not_count(run_job, frozen_clock):
+    def work():
+        for _ in range(2):
+            with transaction.atomic():
+                frozen_clock.advance(60)
+                write()
+                transaction.set_rollback(True)
+            frozen_clock.advance(60)
+
+    assert run_job(work).output == ""

@@ -28,7 +28,7 @@ BENCHMARKS: Mapping[str, int] = {
     "waiting_runs": 4,
     "celery_workers": 4,
     "databases": 3,
-    "soak": 33,
+    "soak": 37,
     "idle": 8,
     "footprint": 8,
     "many_schedules": 8,

@@ -6,9 +6,13 @@ import asyncio
 import os
 import time
 
+from asgiref.sync import sync_to_async
+
 from benchmarks.counting import count_one, count_schedule
 from benchmarks.query import run_counted_query, run_query
 from distcron_app import JobContext, job
+
+HELD_BYTES = 2_000_000
 
 
 @job
@@ -98,3 +102,21 @@ def report_progress(context: JobContext) -> None:
     """Report progress once."""
     context.progress(50, "Halfway")
     count_schedule(context.schedule_id)
+
+
+@job
+def hold_and_fail(context: JobContext, seconds: float) -> None:
+    """Hold memory, a file and a connection for ``seconds``, and then raise."""
+    download, file = os.urandom(HELD_BYTES), open(os.devnull)  # noqa: SIM115 - left to be freed
+    run_query()
+    context.wait(seconds)
+    raise ValueError(len(download), file.name)
+
+
+@job(shared_loop=True)
+async def hold_and_fail_on_loop(seconds: float) -> None:
+    """Like ``hold_and_fail``, but on the shared event loop."""
+    download, file = os.urandom(HELD_BYTES), await asyncio.to_thread(open, os.devnull)
+    await sync_to_async(run_query)()
+    await asyncio.sleep(seconds)
+    raise ValueError(len(download), file.name)

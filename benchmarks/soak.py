@@ -1,23 +1,30 @@
 """Benchmark sustained load with pruning.
 
-    python -m benchmarks.soak [--quick] [--seconds 1800] [--rate 0]
+    python -m benchmarks.soak [--quick] [--seconds 1800] [--rate 0] [--failures 5000]
+        [load|failures]
 
 Prints one JSON line, and the samples to stderr. Two default nodes run recurring no-op schedules
 with ``keep_succeeded=2``, at ``--rate`` runs per second or else at half their measured maximum.
 
 The run is divided into six windows. The rate in the last is compared with the first. Rows, database
 size and memory in the last are compared with the third, by which time autovacuum has settled.
+
+The target ``failures`` then runs ``--failures`` jobs that fail, time out or are cancelled; see
+``soak_failures``.
 """
 
 from __future__ import annotations
 
+import argparse
 import math
 import statistics
 import sys
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
+from typing import Any
 
+from benchmarks import soak_failures
 from benchmarks.backlog import Backlog, Backlogs
 from benchmarks.counting import schedule_counts
 from benchmarks.figures import Target, machine, target, zero_targets
@@ -67,10 +74,22 @@ Figures = Mapping[str, float]
 
 
 def main() -> None:
-    options = read_options(
-        __doc__, {"seconds": 1_800, "rate": 0, "rounds": 3}, {"seconds": 60, "rounds": 1}
-    )
+    sizes = {"seconds": 1_800, "rate": 0, "rounds": 3, "failures": 5_000}
+    quick = {"seconds": 60, "rounds": 1, "failures": 500}
+    options = read_options(__doc__, sizes, quick, ["load", "failures"])
     environment = machine(**server_versions())
+    results, found = measure_load(options) if "load" in options.targets else ({}, [])
+    if "failures" in options.targets:
+        samples = soak_failures.soak(options.failures)
+        means = soak_failures.thirds(samples)
+        show("third", means)
+        results["failures"] = {**means, "samples": samples}
+        found += soak_failures.targets(means)
+    report("soak", options, environment, results, found)
+
+
+def measure_load(options: argparse.Namespace) -> tuple[dict[str, Any], list[Target]]:
+    """Return the results and targets of the sustained load."""
     noop_rate = None if options.rate else measure_noop_rate(options.rounds)
     rate = options.rate if noop_rate is None else noop_rate // 2
     interval = max(MIN_INTERVAL_SECONDS, math.ceil(options.seconds / MAX_OCCURRENCES))
@@ -88,7 +107,7 @@ def main() -> None:
         **counts,
         "samples": samples,
     }
-    report("soak", options, environment, results, targets(means, rate, counts))
+    return results, targets(means, rate, counts)
 
 
 def measure_noop_rate(rounds: int) -> int:

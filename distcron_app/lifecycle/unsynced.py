@@ -8,17 +8,19 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Collection, Mapping
+from datetime import date
 from typing import Any, TypedDict
 
 from django.db.models import F, OuterRef, Q, Subquery
 
-from distcron_app.clock import utc_now
+from distcron_app.clock import EPOCH, utc_now
 from distcron_app.conf import current_environment
 from distcron_app.database.instants import database_now
 from distcron_app.database.rejections import escaped
 from distcron_app.jobs import registry
 from distcron_app.jobs.defined import all_definitions
 from distcron_app.jobs.definitions import After
+from distcron_app.lifecycle.literal_dates import is_literal
 from distcron_app.models import (
     DEFINED_FIELDS,
     OVERRIDABLE_FIELDS,
@@ -42,10 +44,10 @@ _COMPARED = tuple(
     for name in DEFINED_FIELDS
     if name in PLANNING_FIELDS or name in ("job", "spread_seconds", "spread_by", "spread_key")
 )
-# These dates are not compared, because a definition may compute them from the day of its import.
+# A definition may compute these from the day of its import, so only fixed values are compared.
 _DATES = ("starts_at", "ends_at", "interval_anchor", "calendar_date")
 # These fields count only if they change the next run. For example, an interval ignores its zone.
-_CONDITIONAL = ("run_at", "calendar_time", "timezone", "gap", "fold")
+_CONDITIONAL = ("run_at", "calendar_time", "timezone", "gap", "fold", *_DATES)
 _STORED = (*_COMPARED, "environments", "calendar_id")
 
 
@@ -71,7 +73,7 @@ def find_unsynced(reported: Collection[str] | None = None) -> dict[str, Entry]:
     The search for schedules that were removed from the code reads the whole table. To skip it, pass
     the keys of the last result as ``reported``.
     """
-    defined = {key: (job.name, definition) for key, job, definition in all_definitions()}
+    defined = {key: (job, definition) for key, job, definition in all_definitions()}
     wanted = Q(key__in=[*defined, *(reported or ())])
     if reported is None:
         wanted |= Q(job__in=registry.names()) & ~Q(defined_in="")
@@ -81,8 +83,9 @@ def find_unsynced(reported: Collection[str] | None = None) -> dict[str, Entry]:
         row = rows.get(key)
         if key in defined:
             job, definition = defined[key]
-            columns = {**definition.columns, **normalized(definition.columns), "job": job}
-            if changes := _changes(columns, definition.after, row):
+            columns = {**definition.columns, **normalized(definition.columns), "job": job.name}
+            module = job.source.partition(":")[0]
+            if changes := _changes(columns, definition.after, row, module):
                 found[key] = columns, changes
         elif row and _is_left_running(row):
             found[key] = {"queue": row.queue}, ["removed"]
@@ -162,7 +165,7 @@ def _is_left_running(row: Schedule) -> bool:
     return is_active and row.runs_here and row.job in registry.names()
 
 
-def _changes(columns: Mapping[str, Any], after: After | None, row: Any) -> list[str]:
+def _changes(columns: Mapping[str, Any], after: After | None, row: Any, module: str) -> list[str]:
     """Return what a sync would change about whether and when the schedule runs here."""
     runs_here = current_environment().runs(str(columns.get("environments") or ""))
     if _is_with_user(row):
@@ -171,7 +174,7 @@ def _changes(columns: Mapping[str, Any], after: After | None, row: Any) -> list[
         return ["added"] if runs_here else []
     if not runs_here:
         return ["removed"]
-    changes = _changed_values(columns, row)
+    changes = _changed_values(columns, row, module)
     calendar = columns.get("calendar")
     # A sync keeps the stored calendar if the name in the code is unknown, as after a rename.
     # Compare the names here, because the database may ignore their case.
@@ -187,19 +190,27 @@ def _changes(columns: Mapping[str, Any], after: After | None, row: Any) -> list[
     return [_checksum(name, value) for name, value in changes.items()]
 
 
-def _changed_values(columns: Mapping[str, Any], row: Schedule) -> dict[str, Any]:
+def _changed_values(columns: Mapping[str, Any], row: Schedule, module: str) -> dict[str, Any]:
     """Return the values in the code that differ from the row, apart from dates from the clock."""
     values = dict(columns)
     split_calendar_start(values)
-    # A time with microseconds comes from now(), and differs after every sync.
-    ignored = {*_DATES, *(name for name in values if getattr(values[name], "microsecond", 0))}
     defined = Schedule(**{name: values[name] for name in _COMPARED if name in values})
-    names = changed_fields(row, defined, (name for name in _COMPARED if name not in ignored))
-    changed = {name: getattr(defined, name) for name in names}
+    differing = {name: getattr(defined, name) for name in changed_fields(row, defined, _COMPARED)}
+    changed = {name: value for name, value in differing.items() if _is_fixed(name, value, module)}
     conditional = {name: changed.pop(name) for name in _CONDITIONAL if name in changed}
     if conditional and _changes_next_run(row, conditional):
         return changed | conditional
     return changed
+
+
+def _is_fixed(name: str, value: object, module: str) -> bool:
+    """Return whether a definition's value is the same whenever its module is imported."""
+    # A time with microseconds comes from now(), and differs after every sync.
+    if getattr(value, "microsecond", 0):
+        return False
+    if name in _DATES and isinstance(value, date) and value != EPOCH:
+        return is_literal(value, module)
+    return True
 
 
 def _changes_next_run(row: Schedule, values: dict[str, Any]) -> bool:

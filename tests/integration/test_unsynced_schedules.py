@@ -34,6 +34,8 @@ DAY = timedelta(days=1)
 LATER = datetime(2090, 1, 1, 9, tzinfo=UTC)
 PAST = LATER.replace(year=2020)
 NINE = LATER.replace(tzinfo=None)
+MONDAY = datetime.fromisoformat("2020-01-06 09:00")
+FRIDAY = datetime(year=2020, month=1, day=10, hour=9, tzinfo=UTC).replace(tzinfo=None)
 
 
 @pytest.fixture
@@ -99,7 +101,7 @@ def deploy(code, clock, before, now):
     code.define(*before)
     synced = ctl("sync")
     assert Schedule.objects.count() >= len(before), synced.error
-    code.define(*now)
+    code.define(*now, at=f"{__name__}:1")
     start_node()
     clock.advance(ALLOWANCE_SECONDS)
 
@@ -202,6 +204,23 @@ CHANGES = {
         every(1, "days", start=NINE, key="backup"),
         every(1, "days", start=NINE.replace(hour=10), key="backup"),
     ),
+    "weekday": (
+        every(1, "weeks", start=MONDAY, key="backup"),
+        every(1, "weeks", start=FRIDAY, key="backup"),
+    ),
+    "weekday as text": (
+        every(1, "weeks", start=FRIDAY, key="backup"),
+        every(1, "weeks", start=MONDAY, key="backup"),
+    ),
+    "anchor": (
+        every(24, "hours", start=PAST, key="backup"),
+        every(24, "hours", start=datetime(2020, 1, 1, 11, tzinfo=UTC), key="backup"),
+    ),
+    "no anchor": (every(24, "hours", start=PAST, key="backup"), every(24, "hours", key="backup")),
+    "start": (BACKUP, backup(starts_at=LATER)),
+    "no start": (backup(starts_at=LATER), BACKUP),
+    "later end": (backup(ends_at=PAST), backup(ends_at=LATER)),
+    "no end": (backup(ends_at=PAST), BACKUP),
     "parent": (after("a", key="backup"), after("b", key="backup")),
     "outcome": (after("a", key="backup"), after("a", outcome="failed", key="backup")),
 }
@@ -229,6 +248,11 @@ def test_a_key_that_moves_to_another_job_needs_a_sync(code):
     [
         (BACKUP, backup(arguments={"batch": 1}, notes="New", owner="ops", max_attempts=3)),
         (BACKUP, backup(environments="*")),
+        (BACKUP, backup(ends_at=LATER)),
+        (
+            every(1, "days", start=MONDAY, key="backup"),
+            every(1, "days", start=FRIDAY, key="backup"),
+        ),
         (every(1, "hours", key="backup"), every(1, "hours", key="backup", timezone="Asia/Tokyo")),
         (once(PAST, key="backup"), once(PAST, key="backup", timezone="Asia/Tokyo")),
         (backup(environments="staging"), backup(environments="staging", max_runs=1)),
@@ -437,6 +461,12 @@ def test_a_date_from_the_clock_raises_nothing(code, frozen_clock):
     earlier = now - 3 * DAY - timedelta(seconds=7)
     deploy(code, frozen_clock, dates_from_the_clock(earlier), dates_from_the_clock(now))
     assert Node.objects.get().unsynced == {}
+
+
+def test_a_date_in_a_module_without_source_raises_nothing(code):
+    remove_the_definition(code)
+    code.define(backup(starts_at=LATER), at="sys:1")
+    assert find_unsynced() == {}
 
 
 @pytest.mark.parametrize("is_restart", [False, True], ids=["two nodes", "one after another"])

@@ -167,6 +167,25 @@ def test_a_running_node_notices_the_sync_of_an_abandoned_deploy(
     assert stalled() == expected
 
 
+@pytest.mark.parametrize("release", [[], [cron("0 2 1 2 *", key="backup")]], ids=["gone", "moved"])
+def test_status_says_that_the_nodes_run_other_code(code, frozen_clock, release):
+    code.define(BACKUP)
+    ctl("sync")
+    code.define(*release)
+    ctl("sync")
+    code.define(BACKUP)
+    start_node()
+    frozen_clock.advance(ALLOWANCE_SECONDS)
+
+    (with_old_code,) = ctl("status", "--json").data["warnings"]
+    code.define(*release)
+    (with_new_code,) = ctl("status", "--json").data["warnings"]
+
+    assert "backup. The definition in the nodes' code is not synced. Restart" in with_old_code
+    assert "backup. The database matches this command's code" in with_new_code
+    assert ctl("status").code == 1
+
+
 def test_no_kind_of_definition_differs_from_its_own_sync(code):
     start = datetime.fromisoformat("2090-01-01 09:00")
     code.define(

@@ -20,6 +20,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.db import connection
 from distcron_app.formatting import LATENESS_LABELS
 from distcron_app.lifecycle.nodes import ALIVE, computed_state
+from distcron_app.lifecycle.unsynced import find_unsynced
 from distcron_app.locks import get_backend
 from distcron_app.management.cli.arguments import add_watch
 from distcron_app.management.cli.exits import DEPENDENCY_DOWN, FAILED, Exit
@@ -52,7 +53,6 @@ from distcron_app.queries.monitoring.health import (
     read_scheduler_health,
 )
 from distcron_app.queries.monitoring.stalls import Lateness
-from distcron_app.transfer.from_code.deploy_problems import sync_advice
 
 HELP = gettext_lazy("Show a health summary; exit 1 if unhealthy.")
 EXAMPLES = ("", "--scheduler-only --json")
@@ -262,8 +262,20 @@ def _schedule_rows(health: Health) -> Iterator[list[Cell | str]]:
 
 
 def _unsynced_lines(health: Health) -> list[str]:
+    """Return a line for each remedy. A sync cannot help if this process's code is synced."""
     keys = health.verdicts.unsynced_keys
-    return [f"{shorten_names(keys)}. {sync_advice()}"] if keys else []
+    here = find_unsynced(keys) if keys else {}
+    other_code = _(
+        "The database matches this command's code, so the nodes run other code. If this command "
+        "has the deployed code, restart or replace the nodes. Otherwise, run this with the "
+        "deployed code: python manage.py schedulerctl sync"
+    )
+    by_advice: dict[str, list[str]] = {}
+    for stall in health.verdicts.stalls.values():
+        if schedule := stall.unsynced:
+            advice = stall.describe(schedule) if schedule.key in here else other_code
+            by_advice.setdefault(advice, []).append(schedule.key)
+    return [f"{shorten_names(sorted(names))}. {advice}" for advice, names in by_advice.items()]
 
 
 def _count_and_keys(ids: list[int], health: Health) -> str:

@@ -23,7 +23,7 @@ from django.utils.translation import gettext_noop
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.errors import InvalidArguments
-from distcron_app.jobs.commands.command_line import reads_command_line, run_command_line
+from distcron_app.jobs.commands.command_line import own_argv, reads_command_line, run_command_line
 from distcron_app.jobs.commands.shell_environment import (
     environment_problems,
     is_absolute,
@@ -34,7 +34,8 @@ from distcron_app.jobs.execution import log_libraries
 from distcron_app.jobs.output import capture
 from distcron_app.jobs.output.descriptors import UNBUFFERED
 from distcron_app.jobs.output.process_note import DETACH_SECONDS, kill_note
-from distcron_app.jobs.registry import job
+from distcron_app.jobs.registry import declared_secrets, job
+from distcron_app.jobs.secrets.masking import masked_arguments
 from distcron_app.platforms import native
 
 MANAGEMENT_COMMAND = "distcron.management_command"
@@ -114,14 +115,18 @@ def management_command(command: str, args: list[str] | None = None) -> None:
         args: Command-line arguments, one per item, such as "--verbosity=2".
     """
     _check_management_command(command)
-    # reads_command_line() imports the command. It must come before watch_new_imports(), which hooks
-    # into the logging libraries that the command has imported.
-    has_own_parsing = reads_command_line(command)
-    log_libraries.watch_new_imports()
-    if has_own_parsing and run_command_line(command, args or []):
-        return
-    stream = _CaptureStream()
-    call_command(command, *(args or []), stdout=stream, stderr=stream, no_color=True)
+    # Secrets are masked in sys.argv, because Sentry and other libraries send it with their events.
+    given = {"command": command, "args": [str(arg) for arg in args or ()]}
+    masked = masked_arguments(given, declared_secrets(MANAGEMENT_COMMAND, given))
+    with own_argv(command, masked["args"]):
+        # reads_command_line() imports the command. It must come before watch_new_imports(), which
+        # hooks into the logging libraries that the command has imported.
+        has_own_parsing = reads_command_line(command)
+        log_libraries.watch_new_imports()
+        if has_own_parsing and run_command_line(command, args or []):
+            return
+        stream = _CaptureStream()
+        call_command(command, *(args or []), stdout=stream, stderr=stream, no_color=True)
 
 
 @job(name=SHELL_COMMAND, validate=_check_shell_command)

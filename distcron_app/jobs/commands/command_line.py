@@ -1,4 +1,4 @@
-"""Run a management command that reads its own command line, as ``manage.py`` does.
+"""Give a management command its own command line, as ``manage.py`` does.
 
 ``call_command()`` skips ``run_from_argv()``, in which wrappers such as django-tenants'
 ``tenant_command`` take their options.
@@ -6,7 +6,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import asyncio
+import contextlib
+import sys
+import threading
+from collections.abc import Iterator, Sequence
 from importlib import import_module
 from typing import Any
 
@@ -20,6 +24,29 @@ from distcron_app.private_apis import has_private
 # These options are dropped, because they would let a schedule editor load any code in the worker or
 # in its child processes.
 _IGNORED_OPTIONS = ("--pythonpath", "--settings")
+
+
+@contextlib.contextmanager
+def own_argv(name: str, args: Sequence[str]) -> Iterator[None]:
+    """Put the command in ``sys.argv`` during the block, unless other jobs share the process."""
+    if _shares_process():
+        yield
+        return
+    original = sys.argv
+    sys.argv = [*(original[:1] or ["manage.py"]), name, *_without_ignored(args)]
+    try:
+        yield
+    finally:
+        sys.argv = original
+
+
+def _shares_process() -> bool:
+    """Return whether other jobs may run now, which takes a thread pool or an event loop."""
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return threading.current_thread() is not threading.main_thread()
+    return True
 
 
 def reads_command_line(name: str) -> bool:
@@ -57,8 +84,10 @@ def run_command_line(name: str, args: Sequence[str]) -> bool:
         # Use call_command() for arguments such as "all_tenants_command NAME -- --option". The "--"
         # is how an option reaches the wrapped command under call_command().
         return False
+    kept = _without_ignored(args)
+    _refuse_abbreviations(command, name, kept)
     try:
-        _run(command, ["manage.py", name, *_without_ignored(command, name, args)])
+        _run(command, ["manage.py", name, *kept])
     except CommandError as error:
         # Fall back to call_command() if a wrapper took an option for the command's name, as in
         # "tenant_command --schema=acme NAME". That order works only with call_command().
@@ -93,27 +122,29 @@ def _run(command: Any, argv: list[str]) -> None:
         raise
 
 
-def _without_ignored(command: Any, name: str, args: Sequence[str]) -> list[str]:
-    """Return ``args`` without --pythonpath and --settings, which ``call_command()`` ignores.
-
-    Raise CommandError for an abbreviation of either, unless it is one of the command's own options.
-    """
+def _without_ignored(args: Sequence[str]) -> list[str]:
+    """Return ``args`` without --pythonpath and --settings, which ``call_command()`` ignores."""
     kept: list[str] = []
     remaining = iter(args)
     for arg in remaining:
         option, equals, _value = arg.partition("=")
-        if option in _IGNORED_OPTIONS:
-            if not equals:
-                next(remaining, None)
-            continue
+        if option not in _IGNORED_OPTIONS:
+            kept.append(arg)
+        elif not equals:
+            next(remaining, None)
+    return kept
+
+
+def _refuse_abbreviations(command: Any, name: str, args: Sequence[str]) -> None:
+    """Raise CommandError for an abbreviation of an ignored option, unless the command has it."""
+    for index, arg in enumerate(args):
+        option = arg.partition("=")[0]
         meant = [each for each in _IGNORED_OPTIONS if len(option) > 2 and each.startswith(option)]
-        if meant and not _is_own_option(option, command, name, kept):
+        if meant and not _is_own_option(option, command, name, args[:index]):
             message = _(
                 "%(given)s may stand for %(option)s, which is not supported. Use the full name."
             )
             raise CommandError(message % {"given": option, "option": meant[0]})
-        kept.append(arg)
-    return kept
 
 
 def _is_own_option(option: str, command: Any, name: str, before: Sequence[str]) -> bool:

@@ -1,0 +1,89 @@
+"""A scheduled command sees its own ``sys.argv``."""
+
+import asyncio
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import sentry_sdk
+from django.core.management import BaseCommand, CommandError, get_commands
+from sentry_sdk.integrations.argv import ArgvIntegration
+
+from distcron_app.jobs.builtin import management_command
+
+NODE = ["/srv/manage.py", "runscheduler", "--hot-restart"]
+
+
+class Report(BaseCommand):
+    requires_system_checks = ()
+
+    def add_arguments(self, parser):
+        parser.add_argument("-t", "--token")
+        parser.add_argument("--fail", action="store_true")
+
+    def handle(self, **options):
+        self.argv, self.token = list(sys.argv), options["token"]
+        sentry_sdk.capture_message("Reporting")
+        if options["fail"]:
+            raise CommandError("Not today")
+
+
+class OwnParsing(Report):
+    def run_from_argv(self, argv):
+        super().run_from_argv(argv)
+
+
+@pytest.fixture(params=[Report, OwnParsing])
+def command(request, settings, monkeypatch):
+    settings.DISTCRON = settings.DISTCRON | {"MANAGEMENT_COMMANDS": ["report"]}
+    monkeypatch.setitem(get_commands(), "report", request.param())
+    monkeypatch.setattr(sys, "argv", list(NODE))
+    return get_commands()["report"]
+
+
+def test_the_command_line_is_restored_after_a_failure(command):
+    with pytest.raises(CommandError, match="Not today"):
+        management_command("report", ["--fail"])
+    assert (command.argv, sys.argv) == (["/srv/manage.py", "report", "--fail"], NODE)
+
+
+def test_options_that_load_code_are_left_out(command):
+    management_command("report", ["--pythonpath", "/nowhere", "--settings=other", "-v", "0"])
+    assert command.argv[1:] == ["report", "-v", "0"]
+
+
+@pytest.mark.parametrize(
+    ("args", "shown"),
+    [
+        (["--token", "hunter22"], ["--token", "••••"]),
+        (["--tok=hunter22"], ["--tok=••••"]),
+        (["-thunter22"], ["-t••••"]),
+    ],
+)
+def test_a_secret_reaches_the_command_but_not_sentry(command, args, shown):
+    events = []
+    client = sentry_sdk.Client(
+        default_integrations=False,
+        integrations=[ArgvIntegration()],
+        before_send=lambda event, hint: events.append(event),
+    )
+    with sentry_sdk.new_scope() as scope:
+        scope.set_client(client)
+        management_command("report", args)
+    assert command.token == "hunter22"
+    assert [event["extra"]["sys.argv"][1:] for event in events] == [["report", *shown]]
+
+
+def test_a_shared_thread_leaves_the_command_line_alone(command):
+    with ThreadPoolExecutor() as pool:
+        pool.submit(management_command, "report").result()
+    assert command.argv == NODE
+
+
+@pytest.mark.parametrize("command", [Report], indirect=True)
+def test_a_shared_loop_leaves_the_command_line_alone(command):
+    async def job():
+        management_command("report")
+
+    asyncio.run(job())
+    assert command.argv == NODE

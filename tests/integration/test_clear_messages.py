@@ -83,7 +83,8 @@ def test_error_of_apply_names_its_field_once() -> None:
 def twins() -> list[Run]:
     """Return a run on each of two nodes with the same name."""
     schedule = make_schedule("close")
-    return [make_past_run(schedule, node=make_node("web-1")) for _ in range(2)]
+    started = database_now() - timedelta(seconds=10)
+    return [make_past_run(schedule, node=make_node("web-1", started_at=started)) for _ in range(2)]
 
 
 @pytest.mark.parametrize(
@@ -102,6 +103,31 @@ def test_a_restarted_node_is_listed_by_name_alone(root: Client, page: str) -> No
         make_past_run(schedule, node=node)
     text = root.get(reverse(page)).text
     assert (text.count(">web-1<"), text.count(">web-2<")) == (2, 1)
+
+
+@pytest.mark.parametrize(
+    ("state", "seconds_ago", "is_ambiguous"),
+    [
+        pytest.param("active", {"heartbeat_at": 601}, False, id="killed"),
+        pytest.param("left", {"heartbeat_at": 570}, False, id="stopped-after-the-new-start"),
+        pytest.param("left", {"drain_until": -2995}, False, id="long-drain"),
+        pytest.param("draining", {"retired_at": 595}, False, id="hot-restart"),
+        pytest.param("dead", {"heartbeat_at": 60}, True, id="twin-that-died"),
+        pytest.param("left", {"drain_until": -3540}, True, id="twin-that-stopped"),
+    ],
+)
+def test_a_successor_keeps_the_plain_name_although_the_leases_overlap(
+    root: Client, state: str, seconds_ago: dict[str, int], is_ambiguous: bool
+) -> None:
+    now, schedule = database_now(), make_schedule("close")
+    times = {name: now - timedelta(seconds=ago) for name, ago in seconds_ago.items()}
+    old = make_node(
+        "web-1", state=state, started_at=now - timedelta(days=1), drain_seconds=3600, **times
+    )
+    for node in (old, make_node("web-1", started_at=now - timedelta(seconds=600))):
+        make_past_run(schedule, "running", node=node)
+    for page in ("distcron:runs", "distcron:overview", "admin:distcron_run_changelist"):
+        assert (str(old) in root.get(reverse(page)).text) == is_ambiguous
 
 
 def test_runs_are_filtered_by_the_label_or_the_name(root: Client, twins: list[Run]) -> None:

@@ -308,6 +308,25 @@ def _took_over(new: Node, old: Node) -> bool:
     return is_near and new.queues == old.queues and new.host != old.host
 
 
+def worked_side_by_side(one: Node, other: Node) -> bool:
+    """Return whether two nodes took runs at the same time, rather than one replacing the other.
+
+    A replaced node overlaps its successor during the handover, while it drains and, if it was
+    killed, until its lease expires. None of these counts.
+    """
+    later_start: datetime = max(one.started_at, other.started_at)
+    overlap = min(_took_runs_until(one), _took_runs_until(other)) - later_start
+    are_active = one.state == other.state == Node.State.ACTIVE
+    return overlap > (timedelta(0) if are_active else _HANDOVER_TIME)
+
+
+def _took_runs_until(node: Node) -> datetime:
+    drain = timedelta(seconds=node.drain_seconds or 0)
+    ends = (node.heartbeat_at, node.retired_at, node.drain_until and node.drain_until - drain)
+    earliest: datetime = min(filter(None, ends))
+    return earliest
+
+
 def deployments_since(members: Membership, since: datetime) -> list[Deployment]:
     """Return the release changes after ``since``, oldest first.
 

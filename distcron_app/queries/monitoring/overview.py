@@ -49,6 +49,7 @@ _COLUMNS = (
     *("cancel_requested_at", "details", "schedule__job"),
     *("schedule__name", "schedule__state", "schedule__timezone", "schedule__lock_level"),
     *("node__name", "node__state", "node__started_at", "node__heartbeat_at", "node__expires_at"),
+    *("node__retired_at", "node__drain_until", "node__drain_seconds"),
 )
 _MISSED_COLUMNS = ("schedule_name", "scheduled_at", "details", "schedule__timezone")
 # A run is slow if it takes this many times its schedule's median.

@@ -21,6 +21,7 @@ from distcron_app.jobs.tasks.sent_tasks import SentTask
 from distcron_app.models import Attempt, ChainStart, Node, Run, Schedule
 from distcron_app.models.nodes import KILLED_IN_DRAIN
 from distcron_app.queries.chains.dropped_children import DROPPED_ADVICE
+from distcron_app.queries.cluster.nodes import worked_side_by_side
 from distcron_app.queries.history.shutdowns import (
     shutdown_advice,
     translate_error,
@@ -229,9 +230,7 @@ def node_name_among(run: Any, rows: Iterable[Any]) -> str:
     """
     node = run.node
     is_ambiguous = node is not None and any(
-        other.name == node.name
-        and other.pk != node.pk
-        and max(other.started_at, node.started_at) < min(other.expires_at, node.expires_at)
+        other.name == node.name and other.pk != node.pk and worked_side_by_side(node, other)
         for other in (row.node for row in rows)
         if other is not None
     )

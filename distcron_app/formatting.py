@@ -6,6 +6,7 @@ import re
 from datetime import datetime
 from typing import Any, NamedTuple
 
+from django.conf import settings
 from django.utils import formats
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext, pgettext_lazy
@@ -185,6 +186,18 @@ def field_error(model: Any, name: str, message: object) -> str:
     """Prefix a model field's error with the field's name, as code and files spell it."""
     titles = (field.verbose_name for field in model._meta.fields if field.name == name)
     return labelled_error(name, message, synonym=next(titles, ""))
+
+
+def zone_to_name(schedule: Any, words: str) -> str:
+    """Return the time zone that a schedule's timing in ``words`` leaves unclear, or ""."""
+    zone: str = schedule.timezone
+    return "" if zone == settings.TIME_ZONE or zone in words or not schedule.has_timetable else zone
+
+
+def format_attempt(run: Any) -> str:
+    """Return "attempt 3" for the attempt that a run has reached or waits for, unless the first."""
+    number = run.attempt + run.is_waiting
+    return _("attempt %d") % number if number > 1 else ""
 
 
 def format_logged_errors(count: int | None) -> str:

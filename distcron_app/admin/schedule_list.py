@@ -11,13 +11,13 @@ import uuid
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from django.conf import settings
 from django.contrib import admin
 from django.contrib.admin.views.main import ORDER_VAR, SEARCH_VAR, ChangeList
 from django.core.exceptions import PermissionDenied
 from django.db.models import F, OrderBy, QuerySet
 from django.http import HttpRequest, HttpResponse
 from django.http.response import HttpResponseBase
+from django.utils import timezone
 from django.utils.html import format_html, format_html_join
 from django.utils.http import urlencode
 from django.utils.safestring import SafeString
@@ -29,7 +29,7 @@ from distcron_app.admin import base, display, filters
 from distcron_app.admin.audit_log import AuditHistoryMixin
 from distcron_app.admin.navigation import DashboardLinksMixin
 from distcron_app.admin.sort_numbers import StableSortChangeList
-from distcron_app.formatting import format_duration, format_logged_errors
+from distcron_app.formatting import format_duration, format_logged_errors, zone_to_name
 from distcron_app.language import gettext_lazy
 from distcron_app.lazy import deferred
 from distcron_app.models import Run, Schedule
@@ -254,9 +254,8 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
 
     @admin.display(description=gettext_lazy("name"), ordering="name")
     def name_listed(self, schedule: Schedule) -> SafeString:
-        words, zone = schedule.in_words(), schedule.timezone
-        if zone == settings.TIME_ZONE or zone in words or not schedule.has_timetable:
-            zone = ""
+        words = schedule.in_words()
+        zone = zone_to_name(schedule, words)
         return format_html(
             '<strong>{name}</strong> <span class="distcron-quiet distcron-timing">'
             '<span title="{words}">{words}</span>{zone}</span>',
@@ -299,7 +298,8 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
         if (row := getattr(schedule, "row", None)) and row.has_lost_parent:
             return display.lost_parent()
         at = schedule_queries.next_effective_run(schedule)
-        time = display.instant(at, display.display_zone(schedule), has_zone=False)
+        is_elsewhere = schedule.timezone != timezone.get_current_timezone_name()
+        time = display.instant(at, display.display_zone(schedule), has_zone=is_elsewhere)
         if schedule.state == Schedule.State.ACTIVE:
             return time
         reason = translate_reason(schedule.state_reason)

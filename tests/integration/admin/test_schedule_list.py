@@ -14,6 +14,7 @@ from distcron_app.admin import ScheduleAdmin, display
 from distcron_app.models import Schedule
 from distcron_app.queries.scheduling.schedules import next_effective_run
 from tests.factories import make_past_run, make_schedule
+from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db
 
@@ -32,13 +33,16 @@ def render(rf, user, query="", **options):
     return model_admin.changelist_view(request).render()
 
 
-@pytest.mark.parametrize(("zone", "note"), [("Asia/Jakarta", ""), ("UTC", " · UTC")])
-def test_the_zone_is_named_once_and_only_if_it_differs(admin_client, settings, zone, note):
+@pytest.mark.parametrize(
+    ("zone", "note", "time"), [("Asia/Jakarta", "", "02:30"), ("UTC", " · UTC", "02:30 UTC")]
+)
+def test_the_zone_is_named_only_if_it_differs(admin_client, settings, zone, note, time):
     settings.TIME_ZONE = "Asia/Jakarta"
     make_schedule("close", timezone=zone)
     page = admin_client.get(LIST)
     assert cell(page, "name") == f"Close At 02:30 every day{note}"
-    assert re.search(r" 02:30 in ", cell(page, "next_run"))
+    assert f" {time} in " in cell(page, "next_run")
+    assert f"At 02:30 every day{note}  " in ctl("list").out
 
 
 def test_a_timed_pause_shows_its_reason_and_the_run_after_it(admin_client):

@@ -9,7 +9,12 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, pgettext
 
-from distcron_app.formatting import format_duration, format_logged_errors, format_relative
+from distcron_app.formatting import (
+    format_duration,
+    format_logged_errors,
+    format_relative,
+    zone_to_name,
+)
 from distcron_app.jobs.commands.command_names import shown_name
 from distcron_app.management.cli.arguments import add_exact_job, add_shared_filters, schedule_state
 from distcron_app.management.cli.lookup import SCHEDULE_FILTERS, filter_schedules
@@ -83,10 +88,11 @@ def handle(console: Console, options: dict[str, Any]) -> None:
 
 def _row(status: ScheduleStatus, zone: str) -> list[Cell | str]:
     schedule = status.schedule
+    words = schedule.in_words()
     return [
         _state(status),
         schedule.key,
-        schedule.in_words(),
+        " · ".join(filter(None, (words, zone_to_name(schedule, words)))),
         _last(status),
         _next(status, zone or schedule.timezone),
         _time_until_next(status),

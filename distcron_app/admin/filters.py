@@ -11,10 +11,10 @@ from django.contrib import admin
 from django.db.models import Count, Q
 from django.http import HttpRequest
 from django.utils.functional import Promise
-from django.utils.translation import gettext_lazy
 
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import DatabaseNow
+from distcron_app.language import gettext_lazy
 from distcron_app.lazy import deferred
 from distcron_app.models import Node, Schedule, ScheduleQuerySet
 from distcron_app.models.job_targets import job_name

@@ -8,7 +8,6 @@ from django.contrib import admin
 from django.db.models import Exists, OuterRef
 from django.http import HttpRequest
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy
 
 from distcron_app.admin import base, display
 from distcron_app.admin.audit_log import AuditHistoryMixin
@@ -17,6 +16,7 @@ from distcron_app.admin.read_only import (
     ReadOnlyMixin,
 )
 from distcron_app.database.instants import DatabaseNow
+from distcron_app.language import gettext_lazy
 from distcron_app.lazy import deferred
 from distcron_app.models import Node
 

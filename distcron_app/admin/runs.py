@@ -9,9 +9,8 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from django.contrib import admin, messages
 from django.db import models
 from django.http import HttpRequest, HttpResponse
-from django.utils.html import format_html
+from django.utils.html import format_html, format_html_join
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy
 
 from distcron_app.admin import base, display
 from distcron_app.admin.audit_log import AuditHistoryMixin
@@ -24,8 +23,9 @@ from distcron_app.admin.read_only import (
 )
 from distcron_app.conf.routes import in_site, page_url
 from distcron_app.database.instants import database_now
-from distcron_app.formatting import format_duration, format_logged_errors
+from distcron_app.formatting import format_attempt, format_duration, format_logged_errors
 from distcron_app.jobs.commands.command_names import shown_name
+from distcron_app.language import gettext_lazy
 from distcron_app.lazy import deferred
 from distcron_app.models import Attempt, Run, RunOutput
 
@@ -238,9 +238,8 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
 
     @admin.display(description=gettext_lazy("state"))
     def state_shown(self, run: Run) -> SafeString:
-        if logged := format_logged_errors(run.logged_error_count):
-            return format_html("{}<div>{}</div>", display.state(run), logged)
-        return display.state(run)
+        notes = filter(None, (format_attempt(run), format_logged_errors(run.logged_error_count)))
+        return display.state(run) + format_html_join("", "<div>{}</div>", zip(notes))
 
     @admin.display(description=gettext_lazy("schedule"))
     def schedule_shown(self, run: Run) -> SafeString:

@@ -11,7 +11,6 @@ from django.db.models import Exists, Q
 from django.db.models.functions import Coalesce
 from django.db.models.lookups import Exact
 from django.utils.translation import gettext
-from django.utils.translation import gettext_lazy as _
 
 from distcron_app import compat
 from distcron_app.conf import Environment, current_environment
@@ -27,6 +26,7 @@ from distcron_app.database.plans import (
     SortedExact,
     rarely,
 )
+from distcron_app.language import gettext_lazy as _
 from distcron_app.models.backfills import Backfill
 from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet, annotatable
 from distcron_app.models.environments import (
@@ -827,19 +827,27 @@ class Run(PrimaryModel):
         return self.state == self.State.RUNNING and self.over_limit_at is not None
 
     @property
+    def is_waiting(self) -> bool:
+        """Return whether an attempt is yet to start. Any ``started_at`` is an earlier attempt's."""
+        return self.state in (self.State.QUEUED, self.State.CLAIMED)
+
+    @property
     def duration_seconds(self) -> float | None:
         """Return how long the last attempt ran, or None while it is open or never started."""
         if self.started_at is None or self.finished_at is None:
             return None
+        if self.state == self.State.CANCELLED and self.started_at < self.due_at:
+            return None  # The run was cancelled while it waited for a retry.
         return float((self.finished_at - self.started_at).total_seconds())
 
     @property
     def lag_seconds(self) -> float | None:
-        """Return the start delay after ``due_at``, or None if the run has not started.
+        """Return the start delay after ``due_at``, or None if no attempt has started since then.
 
-        The first start after ``due_at`` counts, so a crash recovery does not add to the delay.
+        The first start after ``due_at`` counts, so a crash recovery does not add to the delay. A
+        waiting run has no delay yet.
         """
-        if self.started_at is None:
+        if self.is_waiting or self.started_at is None or self.started_at < self.due_at:
             return None
         first = self.first_started_at
         start = first if first is not None and first >= self.due_at else self.started_at

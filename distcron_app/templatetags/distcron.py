@@ -28,6 +28,7 @@ from distcron_app.formatting import (
     LATENESS_LABELS,
     STATE_ICONS,
     format_approximate,
+    format_attempt,
     format_duration,
     format_logged_errors,
     format_relative,
@@ -71,6 +72,8 @@ _STEP_SECONDS = 10
 # A time less than this far ahead is shown as "now". A page reads its rows after it reads ``now``,
 # so such a time may belong to an event that has already happened.
 _READ_SECONDS = 3
+# Within this distance, a weekday identifies the date in every time zone.
+_NEAR = timedelta(days=5)
 _LINE_LENGTH = 88
 _PART_ENDS = re.compile(r"(?<=[._/])(?=\w)")
 
@@ -99,13 +102,14 @@ def instant(
     full: bool = False,
     brief: bool = False,
     age: bool = True,
+    day: str = "",
 ) -> str:
     """Render a time in ``zone`` (default: the project's), or a dash for None.
 
     If the user has selected a display zone, the time is shown in that zone, and the tooltip has the
     time in ``zone`` as well as UTC. With ``full``, the text also shows a second time: that in
     ``zone`` if the zones differ, otherwise UTC. ``age`` adds the relative time, and ``brief``
-    renders only that.
+    renders only that. A list passes a date format as ``day``, so that all its times look alike.
     """
     if at is None:
         return format_html('<span class="dc-none">{}</span>', "–")
@@ -114,7 +118,7 @@ def instant(
         zone_or_default(_display_zone(context) or zone),
         context["now"],
     )
-    local, utc, distance = _format_local(at, tz, now), _format_utc(at), relative(at, now)
+    local, utc, distance = _format_local(at, tz, now, day=day), _format_utc(at), relative(at, now)
     secondary = ""
     if full or (zone and tz != schedule_tz):
         second = UTC if tz == schedule_tz else schedule_tz
@@ -130,6 +134,12 @@ def instant(
     if age:
         parts.append(format_html('<span class="dc-relative">{}</span>', distance))
     return SafeString(" ".join(parts))
+
+
+@register.filter
+def day_format(rows: Iterable[Any], now: datetime) -> str:
+    """Return the date format for upcoming times: only the weekday, if every ``row.at`` is near."""
+    return "D" if all(abs(row.at - now) < _NEAR for row in rows) else "D j M"
 
 
 @register.simple_tag(takes_context=True)
@@ -251,11 +261,10 @@ def percent(share: float) -> str:
 
 @register.simple_tag
 def offset(at: datetime | None, start: datetime | None) -> str:
-    """Return the signed duration from ``start`` to ``at``, or "" if either is None."""
-    if at is None or start is None:
+    """Return how long after ``start`` the time ``at`` is, or "" if it is earlier or unknown."""
+    if at is None or start is None or at < start:
         return ""
-    seconds = (at - start).total_seconds()
-    return duration(seconds) if seconds < 0 else f"+{duration(seconds)}"
+    return f"+{duration((at - start).total_seconds())}"
 
 
 @register.simple_tag
@@ -466,6 +475,7 @@ register.filter("node_among", lambda row, rows: run_explanations.node_name_among
 register.filter("redrawn", apply_redraws)
 register.filter("reworded", translate_reason)
 register.filter("error_text", translate_error)
+register.filter("attempt", format_attempt)
 register.filter("logged_errors", format_logged_errors)
 register.filter("grouped", group_digits)
 register.filter("data_size", data_size)
@@ -499,17 +509,19 @@ def _format_utc(at: datetime) -> str:
     return f"{at.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
-def _format_local(at: datetime, tz: tzinfo, now: datetime, *, has_day: bool = True) -> str:
+def _format_local(
+    at: datetime, tz: tzinfo, now: datetime, *, has_day: bool = True, day: str = ""
+) -> str:
     local = at.astimezone(tz)
     of_day = f"{local:%H:%M:%S}".removesuffix(":00")
     time = f"{of_day} {_abbreviation(local, tz)}"
     if not has_day:
         return time
-    # Show the weekday only for future times. Allow a margin, because the page reads ``now`` before
-    # its rows, so a past event can be slightly later than ``now``.
-    weekday = "D " if (at - now).total_seconds() > _STEP_SECONDS else ""
-    year = "" if now.astimezone(tz).year == local.year else " Y"
-    return f"{format_day(local.date(), f'{weekday}j M{year}')} {time}"
+    # By default, show the weekday only for future times. Allow a margin, because the page reads
+    # ``now`` before its rows, so a past event can be slightly later than ``now``.
+    day = day or ("D j M" if (at - now).total_seconds() > _STEP_SECONDS else "j M")
+    year = " Y" if "M" in day and now.astimezone(tz).year != local.year else ""
+    return f"{format_day(local.date(), day + year)} {time}"
 
 
 def _abbreviation(local: datetime, tz: tzinfo) -> str:

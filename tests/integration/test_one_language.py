@@ -136,6 +136,18 @@ def test_admin_translates_only_the_text_of_django(
     assert {path: found for path, found in mixed.items() if found} == {}
 
 
+@pytest.mark.tier("ci")
+@pytest.mark.parametrize("model", ["schedule", "run", "node"])
+def test_a_word_in_the_projects_catalogue_does_not_translate_an_admin_list(
+    model: str, reader: Client, rows: dict[str, Any], settings: Any, tmp_path: Path
+) -> None:
+    ordinary = ("Cart", "state", "Overdue", "duration", "reason", "failed", "version")
+    settings.LOCALE_PATHS = [write_catalogue(tmp_path, dict.fromkeys(ordinary, "Fremdwort"))]
+    page = reader.get(f"/admin/distcron/{model}/", headers={"Accept-Language": "de"}).text
+    assert "Abmelden" in page
+    assert "Fremdwort" not in page
+
+
 def test_post_renders_english_errors_and_writes_in_the_sites_language(reader: Client) -> None:
     pk = make_schedule().pk
     path, heard = reverse("distcron:pause", args=[pk]), set()

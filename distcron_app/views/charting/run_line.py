@@ -83,7 +83,7 @@ def _spans(run: Run, attempts: Sequence[Attempt], now: datetime) -> Iterator[_Sp
             label = _label(attempt.number, str(attempt.get_reason_display()))
             yield _Span(attempt.started_at, attempt.ended_at, "bad", label)
     # Draw no bar for a requeued run: its start time is still that of its previous attempt.
-    if run.started_at is None or run.state in (Run.State.QUEUED, Run.State.CLAIMED):
+    if run.started_at is None or run.is_waiting:
         return
     end = run.finished_at or max(run.started_at, now - (now - run.started_at) % _STEP)
     style = _STYLES.get(Run.State(run.state), "idle")

@@ -63,9 +63,9 @@ def test_duration_has_the_unit_that_fits(seconds: float | None, text: str) -> No
     assert duration(seconds) == text
 
 
-def test_offset_has_a_sign() -> None:
+def test_offset_is_never_negative() -> None:
     assert offset(NOW + timedelta(milliseconds=61), NOW) == "+61 ms"
-    assert offset(NOW - timedelta(seconds=2), NOW) == "−2.0 s"
+    assert offset(NOW - timedelta(seconds=2), NOW) == ""
     assert offset(None, NOW) == ""
 
 

@@ -8,7 +8,7 @@ from typing import Any
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.formatting import format_duration, format_logged_errors
+from distcron_app.formatting import format_attempt, format_duration, format_logged_errors
 from distcron_app.management.cli.output import states, times
 from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.models import Run
@@ -35,12 +35,17 @@ def run_row(run: Run, zone_name: str, now: datetime) -> list[Cell | str]:
     duration = run.duration_seconds
     return [
         str(run.pk),
-        states.cell(run.state, states.run_label(run.state)),
+        _state_with_attempt(run),
         times.format_short_datetime(run.scheduled_time, zone_name, now),
         "-" if duration is None else format_duration(duration),
         run_explanations.node_label(run) or "-",
         error_summary(run),
     ]
+
+
+def _state_with_attempt(run: Run) -> Cell:
+    parts = (states.run_label(run.state), format_attempt(run))
+    return states.cell(run.state, " · ".join(filter(None, parts)))
 
 
 def error_summary(run: Run) -> str:
@@ -58,7 +63,7 @@ def show_run(console: Console, verb: str, run: Run, **data: Any) -> None:
     if console.options.as_json:
         console.json(verb, run=RUN.serialize(run), **data)
         return
-    state_cell = states.cell(run.state, states.run_label(run.state))
+    state_cell = _state_with_attempt(run)
     parts = [_("run %d") % run.pk, state_cell.text]
     if run.duration_seconds is not None:
         parts.append(format_duration(run.duration_seconds))

@@ -233,7 +233,7 @@ def _run_details(details: RunDetails, zone_name: str) -> Iterator[tuple[str, str
     if run.duration_seconds is not None:
         yield _("duration"), format_duration(run.duration_seconds)
     if run.lag_seconds is not None:
-        yield _("start delay"), format_duration(max(0.0, run.lag_seconds))
+        yield _("start delay"), format_duration(run.lag_seconds)
     yield _("node"), run_explanations.node_label(run)
     yield _("job"), _format_call(run.job, run.arguments)
     if run.progress_percent is not None and not run.is_final:

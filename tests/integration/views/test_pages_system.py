@@ -15,7 +15,7 @@ from distcron_app import __version__, operations
 from distcron_app.checks.doctor import diagnose
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import audit
-from distcron_app.models import AuditEntry, Maintenance, Node
+from distcron_app.models import AuditEntry, Maintenance, Node, Schedule
 from distcron_app.templatetags.distcron import unbroken
 from distcron_app.views.cache import QueryCache
 from tests.factories import VIEWS, make_node, make_past_run, make_schedule, make_user
@@ -59,8 +59,10 @@ def test_maintenance_is_started_and_ended_once_and_requires_permission(client: C
     begin, end = reverse("distcron:begin_maintenance"), reverse("distcron:end_maintenance")
     client.force_login(make_user(*VIEWS, username="siti", is_staff=False))
     assert "Start maintenance…" not in words(client, "/cron/nodes/")
+    assert "Start maintenance…" not in words(client, "/cron/schedules/")
     client.force_login(make_user(*VIEWS, "change_maintenance", username="ratna", is_staff=False))
     assert "Start maintenance…" in words(client, "/cron/nodes/")
+    assert "Start maintenance…" in words(client, "/cron/schedules/")
     sent = {"reason": "database move", "until": "2090-01-01T09:00", "idempotency_key": KEY}
     assert client.post(begin, sent | {"reason": ""}).status_code == 400
     for _click in range(2):
@@ -68,6 +70,7 @@ def test_maintenance_is_started_and_ended_once_and_requires_permission(client: C
     shown = words(client, "/cron/schedules/")
     assert "“ database move ” · ratna" in shown
     assert "End now…" in shown
+    assert "Start maintenance…" not in shown
     for _click in range(2):
         client.post(end, {"idempotency_key": KEY})
     client.post(begin, sent)  # resubmitted with the Back button
@@ -258,3 +261,25 @@ def test_the_audit_links_to_the_object_and_shows_the_changes(admin_client: Clien
     assert "At 02:00 every day</bdi></del> → <ins><bdi>At 03:00 every day" in html
     assert "&lt;b&gt;bank&lt;/b&gt;" in html
     assert "secret" not in html
+
+
+def test_health_links_to_what_it_found_if_the_user_may_view_it(client: Client) -> None:
+    make_past_run(make_schedule("close"), "failed")
+    make_past_run(make_schedule("gone"), "lost", delivery="at_most_once")
+    for key in ("a&b", "other"):
+        Schedule.objects.filter(pk=make_schedule(key).pk).mark_invalid(f"Broken {key[0]}.")
+
+    def links(*perms: str) -> dict[str, str]:
+        client.force_login(make_user(*perms))
+        found = re.findall(r'<strong><a href="(.*?)">(.*?)</a>', client.get("/cron/health/").text)
+        return {text: url.replace("&amp;", "&") for url, text in found}
+
+    def listed(text: str) -> set[str]:
+        return {row.schedule.key for row in client.get(found[text]).context["rows"]}
+
+    assert links("view_dashboard") == {}
+    found = links(*VIEWS)
+    assert listed("failing schedules: 2") == {"close", "gone"}
+    assert listed("Broken a.") == {"a&b"}
+    assert {"/cron/nodes/", "/cron/runs/?state=lost"} < set(found.values())
+    assert {client.get(url).status_code for url in found.values()} == {200}

@@ -7,13 +7,16 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
+from django import forms
 from django.utils.safestring import SafeString
+from django.utils.translation import gettext_lazy as _
 
 from distcron_app import operations
 from distcron_app.conf import get_config
 from distcron_app.conf.recipients import resolve_events, resolve_recipients
 from distcron_app.conf.routes import admin_url, daily_runs_urls, page_url
 from distcron_app.errors import ConfigurationError, TimetableError
+from distcron_app.forms.fields import choice_errors
 from distcron_app.forms.filters import ScheduleListFilters
 from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.lifecycle import audit
@@ -30,7 +33,12 @@ from distcron_app.queries import locks, run_explanations
 from distcron_app.queries.chains.dropped_children import find_dropped
 from distcron_app.queries.chains.parents import as_parents, load_parents
 from distcron_app.queries.cluster.nodes import deployments_since
-from distcron_app.queries.history.durations import RECENT_RUNS, period_medians, timed_runs
+from distcron_app.queries.history.durations import (
+    RECENT_RUNS,
+    period_medians,
+    timed_runs,
+    with_longest_recent,
+)
 from distcron_app.queries.history.last_outcomes import LastOutcomes, read_last_outcomes
 from distcron_app.queries.history.run_search import PAGE_SIZE, RunListPage, run_page
 from distcron_app.queries.history.runs import (
@@ -140,6 +148,26 @@ class Change:
     may_revert: bool = False
 
 
+class _SortedFilters(ScheduleListFilters):
+    """The list's filters, with the order as a visible field, because a phone shows no headers."""
+
+    ORDERS = {**ScheduleListFilters.ORDERS, "duration": ("-longest", "name", "pk")}
+
+    sort = forms.ChoiceField(
+        label=_("Sort by"),
+        choices=[("", _("Name")), ("next", _("Next run")), ("duration", _("Duration"))],
+        required=False,
+        error_messages=choice_errors(["next", "duration"]),
+    )
+
+    def folded_fields(self) -> list[forms.BoundField]:
+        return [*super().folded_fields(), self["sort"]]
+
+    def _matching(self, text: str = "") -> Any:
+        matches = super()._matching(text)
+        return with_longest_recent(matches) if self.cleaned_data["sort"] == "duration" else matches
+
+
 class SchedulesPage(Page):
     permission = "view_schedule"
     section = "schedules"
@@ -148,7 +176,7 @@ class SchedulesPage(Page):
     poll_seconds = SLOW_POLL_SECONDS
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:
-        form = ScheduleListFilters(self.request.GET)
+        form = _SortedFilters(self.request.GET)
         if not form.is_valid():
             return {"form": form, "rows": None, "status": 400}
         number = form.cleaned_data["page"] or 1
@@ -158,7 +186,10 @@ class SchedulesPage(Page):
         # Separate queries would repeat the sorting, which is the expensive part.
         matches = form.schedules().values_list("pk", flat=True)
         ids = list(matches[: max(_MAX_COUNT, last) + 1])
-        rows = Schedule.objects.with_failing().select_related("calendar").in_bulk(ids[first:last])
+        listed: Any = Schedule.objects.with_failing().select_related("calendar")
+        if form.cleaned_data["sort"] == "duration":
+            listed = with_longest_recent(listed)
+        rows = listed.in_bulk(ids[first:last])
         in_admin = bool(
             admin_url("distcron_schedule_export", sites=usable_admin_sites(self.request))
         )
@@ -181,6 +212,7 @@ class SchedulesPage(Page):
             "searched_tag": None if self.is_poll else form.searched_tag(),
             "by_name": form.query(sort=""),
             "by_next": form.query(sort="next"),
+            "by_duration": form.query(sort="duration"),
         }
 
     def _rows(self, schedules: Sequence[Schedule], verdicts: Verdicts) -> list[ScheduleRow]:

@@ -43,6 +43,7 @@ _FILTERS = (
     "/cron/runs/?since=<recently>&until=<now>",
     "/cron/runs/?since=<recently>&schedule=<key>",
     "/cron/schedules/?node=web-1",
+    "/cron/schedules/?sort=duration",
     "/cron/schedules/<schedule_id>/?show=ran",
     "/cron/schedules/<schedule_id>/?show=skipped",
     "/cron/explain/?schedule=<key>&at=<recently>",

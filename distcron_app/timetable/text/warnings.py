@@ -183,7 +183,11 @@ def _check_timetable(
 
 def _check_cron(expression: str) -> Iterator[TimetableWarning]:
     if outline(expression).dates == "either":
-        text = _("Runs on dates that match either the day or the weekday.")
+        text = _(
+            "Runs on dates that match either the day or the weekday. To require both, put & "
+            "before the weekday, as in &sat. For the first Saturday of a month, use sat#1 with "
+            "* as the day."
+        )
         yield TimetableWarning(code="either", text=text)
     columns = cron_grammar.terms(timetables.canonical(expression))
     if outline(expression).dates == "both" and cron_grammar.AND not in expression:

@@ -322,6 +322,7 @@ def assert_warning(found: list[tuple[str, str]], code: str = "", *terms: str) ->
         ("*/15 */6 * */3 *", []),
         ("0 0 1-31 * 1", []),
         ("0 0 13 * 5", ["either", "day", "weekday"]),
+        ("0 22 1-7 * sat", ["either", "&sat", "sat#1"]),
         ("*/7 * * * *", ["uneven", "Minute */7", "4", "7"]),
         ("0 */5 * * *", ["uneven", "Hour */5", "4", "5"]),
         ("0 0 * * */3", ["uneven", "Weekday */3", "1", "3"]),

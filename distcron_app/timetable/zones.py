@@ -10,6 +10,7 @@ import difflib
 import functools
 import importlib
 import re
+import unicodedata
 import zoneinfo
 from dataclasses import dataclass
 from datetime import timedelta
@@ -105,6 +106,8 @@ def parse_zone(value: object) -> str:
 
     >>> parse_zone("asia/jakarta"), parse_zone("WITA"), parse_zone("UTC+7")
     ('Asia/Jakarta', 'Asia/Makassar', 'Etc/GMT-7')
+    >>> parse_zone("New York")
+    'America/New_York'
     """
     text = "" if value is None else str(value).strip()
     if text in zone_names():
@@ -282,7 +285,9 @@ def _resolve(text: str) -> str:
     if name := _ABBREVIATIONS.get(key) or _by_lowercase_name().get(key):
         return name
     offset = parse_offset(text)
-    if offset is None or offset % timedelta(minutes=1):
+    if offset is None:
+        return _by_city().get(_city_key(text), "")
+    if offset % timedelta(minutes=1):
         return ""
     minutes = offset // timedelta(minutes=1)
     if minutes % 60:
@@ -295,3 +300,28 @@ def _resolve(text: str) -> str:
 @functools.lru_cache(maxsize=1)
 def _by_lowercase_name() -> dict[str, str]:
     return {name.lower(): name for name in sorted(zone_names())}
+
+
+@functools.lru_cache(maxsize=1)
+def _by_city() -> dict[str, str]:
+    """Return the zone of each city that has exactly one.
+
+    ``zone.tab`` has only current names, and no aliases such as Australia/South or US/Eastern.
+    """
+    try:
+        table = resources.files("tzdata.zoneinfo").joinpath("zone.tab").read_text("utf-8")
+    except (ModuleNotFoundError, OSError):
+        return {}
+    found: dict[str, list[str]] = {}
+    for name in zone_names().intersection(re.findall(r"\t(\w+/\S+)", table)):
+        area, *provinces, city = name.split("/")
+        # Skip a town that is named only with its province, because "San Juan" or "Petersburg"
+        # usually means a place elsewhere.
+        if not provinces or f"{area}/{city}" in zone_names():
+            found.setdefault(_city_key(city), []).append(name)
+    return {city: names[0] for city, names in found.items() if len(names) == 1}
+
+
+def _city_key(text: str) -> str:
+    """Return a city's name without case, accents, blanks and punctuation."""
+    return re.sub(r"[ _.'\u0300-\u036f-]", "", unicodedata.normalize("NFKD", text.lower()))

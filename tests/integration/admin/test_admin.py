@@ -31,7 +31,7 @@ HOSTILE = "<script>alert('x')</script>"
     [
         ({"cron": "0 25 * * *"}, "cron", "25"),
         ({"cron": ""}, "cron", ""),
-        ({"timezone": "Jakarta"}, "timezone", "Did you mean Asia/Jakarta?"),
+        ({"timezone": "Jakrta"}, "timezone", "Did you mean Asia/Jakarta?"),
         ({"kind": "interval", "cron": ""}, "interval_seconds", ""),
         ({"kind": "once", "cron": ""}, "run_at", ""),
         ({"job": "project.demo.gret"}, "job", "Did you mean 'project.demo.greet'"),

@@ -152,7 +152,7 @@ def test_a_move_shows_the_next_run_in_both_zones_before_it_changes_any(admin: Cl
 
 
 def test_a_zone_that_is_not_known_is_refused_with_a_similar_one(admin: Client) -> None:
-    page = admin.post(act("zone"), sent(make_schedule(), timezone="Jakarta"))
+    page = admin.post(act("zone"), sent(make_schedule(), timezone="Jakrta"))
     assert "Did you mean Asia/Jakarta?" in page.text
 
 

@@ -102,7 +102,7 @@ def test_a_calendar_is_added_with_its_days_and_audited_once(admin: Client) -> No
 @pytest.mark.parametrize(
     ("values", "field", "text"),
     [
-        ({"timezone": "Jakarta"}, "timezone", "Did you mean Asia/Jakarta?"),
+        ({"timezone": "Jakrta"}, "timezone", "Did you mean Asia/Jakarta?"),
         ({"weekdays": "sat"}, "weekdays", "numbers from 1 to 7"),
         ({"weekdays": "8"}, "weekdays", "numbers from 1 to 7"),
         ({"name": ""}, "name", "required"),

@@ -240,7 +240,7 @@ def test_the_preview_shows_the_scheduled_times_that_are_planned() -> None:
     ("values", "label", "text"),
     [
         ({"cron": "0 25 * * *"}, "Cron expression", "25"),
-        ({"timezone": "Jakarta"}, "Time zone", "Did you mean Asia/Jakarta?"),
+        ({"timezone": "Jakrta"}, "Time zone", "Did you mean Asia/Jakarta?"),
         ({"kind": "interval", "interval_seconds": "0"}, "Every", ""),
         ({"kind": "calendar", "calendar_every": "0"}, "Every", ""),
         ({"kind": "calendar", "calendar_every": "1"}, "Starting on", ""),

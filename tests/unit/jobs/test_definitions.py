@@ -188,7 +188,7 @@ def test_arguments_may_be_python_values(code: Code) -> None:
         (cron("0 25 * * *"), ["cron", "Hour '25'", "0 to 23"]),
         (cron(), ["cron"]),
         (cron("0 2 30 2 *"), ["cron", "'0 2 30 2 *'", "never runs"]),
-        (cron("0 2 * * *", timezone="Jakarta"), ["timezone", "Unknown", "'Jakarta'"]),
+        (cron("0 2 * * *", timezone="Jakrta"), ["timezone", "Unknown", "'Jakrta'"]),
         (cron("0 2 * * *", timezone=7), ["timezone", "got 7"]),  # type: ignore[arg-type]
         (every(0), ["interval_seconds", "'0'"]),
         (every(timedelta(seconds=1.5)), ["interval_seconds", "got 1.5"]),

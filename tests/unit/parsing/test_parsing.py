@@ -122,6 +122,30 @@ def test_basic_iso_times_with_an_offset(text):
     assert match_time(text) == time.fromisoformat(text)
 
 
+@pytest.mark.parametrize(
+    ("city", "name"),
+    [
+        ("New York", "America/New_York"),
+        ("new_york", "America/New_York"),
+        ("JAKARTA", "Asia/Jakarta"),
+        ("Amsterdam", "Europe/Amsterdam"),
+        ("São Paulo", "America/Sao_Paulo"),
+        ("St. John's", "America/St_Johns"),
+        ("Port au Prince", "America/Port-au-Prince"),
+        ("Buenos Aires", "America/Argentina/Buenos_Aires"),
+        ("Istanbul", "Europe/Istanbul"),
+    ],
+)
+def test_a_city_with_one_zone_is_accepted(city, name):
+    assert parse_zone(city) == name
+
+
+@pytest.mark.parametrize("text", ["Eastern", "South", "San Juan", "York", "Europe/Jakarta", "-"])
+def test_an_ambiguous_place_is_refused(text):
+    with pytest.raises(ValueError, match="Unknown time zone"):
+        parse_zone(text)
+
+
 def test_hr_is_ambiguous_in_indonesian():
     assert parse_seconds("2 hr") == 7200
     with translation.override("id"), pytest.raises(ValueError, match=r"2 hari .* 2 jam"):

@@ -75,6 +75,29 @@ reminder("alone")
 past = datetime(2020, 1, 1, tzinfo=UTC)
 Schedule.objects.update(state="exhausted", next_run_at=None, run_at=past, updated_at=past)
 """
+ADMIN = """
+from django.contrib import admin
+from shop.models import Customer
+
+admin.site.register(Customer)
+"""
+IN_THE_ADMIN = """
+from django.contrib.auth.models import User
+from django.test import Client
+
+client = Client()
+client.force_login(User.objects.create_superuser("admin"))
+for cron, zone in [("0 25 * * *", "UTC"), ("@daily", "Asia/Jakrta"), ("@daily", "New York")]:
+    data = {"name": "Shop", "digest_cron": cron, "timezone": zone}
+    print(client.post("/admin/shop/customer/add/", data).status_code)
+print(*Schedule.objects.values_list("key", "timezone").get())
+"""
+
+
+def test_a_plain_model_admin_refuses_a_mistyped_schedule(make_host):
+    host = make_host(files=FILES | {"shop/admin.py": ADMIN})
+    output = host.shell(IMPORTS + IN_THE_ADMIN)
+    assert output.splitlines() == ["200", "200", "302", "digest-1 America/New_York"]
 
 
 def test_schedule_follows_its_customer_from_creation_to_deletion(make_host):

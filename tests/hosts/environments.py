@@ -21,6 +21,7 @@ class Environment:
     ``lowest`` installs the lowest allowed version of distcron's dependencies and of
     ``requirements``. ``newest_python`` uses Python 3.13 or 3.12, and so Django 6, if available.
     ``pinned`` installs the versions in constraints/, which every test in the CI tier needs.
+    ``django`` chooses their series. Django 6 gets Python 3.13, which is installed if necessary.
     """
 
     name: str
@@ -29,6 +30,7 @@ class Environment:
     lowest: bool = False
     newest_python: bool = False
     pinned: bool = False
+    django: str = "5.2"
 
 
 # A library has no effect until a project's settings enable it, so most tests share this one.
@@ -64,12 +66,11 @@ class Installer:
 
     def _install(self, environment, path):
         uv = find_uv_bin()
-        base = _newest_python() if environment.newest_python else sys.executable
-        _run(uv, "venv", "--clear", "--no-project", "--python", base, path)
+        _run(uv, "venv", "--clear", "--no-project", "--python", _base_python(environment), path)
         extras = f"[{','.join(environment.extras)}]" if environment.extras else ""
         arguments = [f"distcron{extras} @ {self.wheel().as_uri()}", *environment.requirements]
         if environment.pinned:
-            arguments += ["-c", ROOT / "constraints/django5.2.txt"]
+            arguments += ["-c", ROOT / f"constraints/django{environment.django}.txt"]
         if environment.lowest:
             # Naming pyproject.toml makes the wheel's dependencies direct ones.
             arguments += ["--resolution=lowest-direct", "-r", ROOT / "pyproject.toml"]
@@ -86,6 +87,12 @@ class Installer:
         return path
 
 
+def _base_python(environment):
+    if environment.django != "5.2":
+        return _run("sh", ROOT / ".ci" / "install-python", "3.13")
+    return _newest_python() if environment.newest_python else sys.executable
+
+
 def _newest_python():
     for minor in ("13", "12"):
         command = ["sh", ROOT / ".ci" / "find-python", "--minor", minor]
@@ -98,3 +105,4 @@ def _run(*command):
     env = {"UV_HTTP_TIMEOUT": "180", **os.environ}
     result = subprocess.run(command, capture_output=True, text=True, env=env)
     assert result.returncode == 0, f"{command} failed:\n{result.stdout}{result.stderr}"
+    return result.stdout.strip()

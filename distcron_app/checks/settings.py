@@ -120,7 +120,11 @@ def check_time_zone(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> l
         messages.append(
             Warning(
                 _("USE_TZ is False, so other apps in this project use naive local datetimes."),
-                hint=_("distcron still stores and computes times in UTC. Set USE_TZ = True."),
+                hint=_(
+                    "distcron works with this setting, but gives jobs aware datetimes. Convert "
+                    "them with timezone.make_naive() for your own models, and add "
+                    "'distcron.W003' to SILENCED_SYSTEM_CHECKS."
+                ),
                 id=W003,
             )
         )

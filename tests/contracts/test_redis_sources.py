@@ -191,3 +191,11 @@ def test_empty_url_means_not_set(settings, value):
 def test_misspelled_alias_is_reported(settings):
     settings.DISTCRON = {"REDIS_ALIAS": "defualt"}
     assert [message.id for message in check_lock_settings(None)] == ["distcron.W015"]
+
+
+def test_doctor_names_the_alias_that_shares_a_database(settings, url):
+    cache = {"BACKEND": BUILTIN, "LOCATION": url}
+    settings.CACHES = {"default": cache, "locks": cache}
+    settings.DISTCRON = {"REDIS_ALIAS": "locks"}
+    (shared,) = (each for each in check_redis(get_config()) if each.code == "redis.shared")
+    assert "CACHES['locks']" in shared.fix

@@ -13,6 +13,7 @@ from django.http import HttpResponse
 from django.urls import re_path, resolve
 
 from tests.docs import ROOT, code_blocks, example, schedulerctl_calls
+from tests.services import HOST, free_port
 
 QUICKSTART = "docs/quickstart.md"
 
@@ -84,6 +85,17 @@ def test_deployment_guide_names_both_ways_to_configure_redis() -> None:
 def test_readme_and_deployment_guide_have_the_same_redis_settings() -> None:
     name = "settings.py, with django-redis"
     assert example("README.md", name) == example("docs/how-to/deployment.md", name)
+
+
+@pytest.mark.tier("ci")
+def test_readme_settings_raise_no_warning(project: Path) -> None:
+    settings = project / "shop/settings.py"
+    append(settings, "README.md", "settings.py")
+    append(settings, "README.md", "settings.py, with django-redis")
+    settings.write_text(
+        settings.read_text().replace("redis.internal:6379", f"{HOST}:{free_port()}")
+    )
+    assert "no issues" in python(project, "manage.py", "check", "--fail-level=WARNING")
 
 
 def test_catch_all_route_does_not_hide_the_dashboard() -> None:

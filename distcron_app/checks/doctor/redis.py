@@ -315,8 +315,15 @@ def _shared_database(source: str) -> Iterator[Finding]:
                 "cache.clear() releases all locks. No scheduled run executes twice, but "
                 "holders of lock() and runs at a strict lock level lose their lease."
             ),
-            fix=_("If you clear the cache, set REDIS_URL to a separate database number."),
+            fix=_shared_database_fix(source, aliases),
         )
+
+
+def _shared_database_fix(source: str, aliases: list[str]) -> str:
+    if source in aliases:
+        # Another database number would not help, because the cache would move with the locks.
+        return _("If you clear the cache, set REDIS_URL to a separate database number.")
+    return _("If you clear the cache, use an unused database number in %s.") % setting_name(source)
 
 
 def _subject(source: str) -> str:

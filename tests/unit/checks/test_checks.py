@@ -1,4 +1,4 @@
-"""System checks for the Content Security Policy, job permissions and SQLite."""
+"""System checks for the Content Security Policy, job permissions, SQLite and time zones."""
 
 from __future__ import annotations
 
@@ -71,3 +71,10 @@ def test_sqlite_options_are_a_deployment_check(
 
     exec(example("docs/reference/databases.md", "settings.py, for SQLite"), vars(checks.settings))
     assert checks.W004 not in ids(deploy=True)
+
+
+def test_a_project_with_naive_times_is_not_told_to_change_them(settings: Any) -> None:
+    settings.USE_TZ = False
+    (warning,) = checks.check_time_zone(None)
+    assert "USE_TZ" not in warning.hint
+    assert f"'{warning.id}' to SILENCED_SYSTEM_CHECKS" in warning.hint

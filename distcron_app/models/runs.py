@@ -826,7 +826,7 @@ class Run(PrimaryModel):
         """Return whether the job is still running after its timeout."""
         return self.state == self.State.RUNNING and self.over_limit_at is not None
 
-    @property
+    @annotatable
     def is_waiting(self) -> bool:
         """Return whether an attempt is yet to start. Any ``started_at`` is an earlier attempt's."""
         return self.state in (self.State.QUEUED, self.State.CLAIMED)

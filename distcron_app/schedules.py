@@ -326,7 +326,9 @@ def resume(
         message = _("%(value).60r is not a valid choice. Choose one of %(allowed)s.")
         raise _error("missed", message % {"value": missed, "allowed": ", ".join(get_args(Missed))})
     with _operation():
-        actions.RESUME.perform([get(key)], missed=missed or "", **_author(reason, actor, user))
+        author = _author(reason, actor, user)
+        result = actions.RESUME.perform([get(key)], missed=missed or "", **author)
+        upserts.log_duplicates(result.changed)
         return get(key)
 
 

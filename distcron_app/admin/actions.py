@@ -211,7 +211,11 @@ class _ConfirmationPage:
         later = [pk for pk in batch.ids if pk not in checked]
         batch.ids = [pk for pk in batch.ids if pk in checked and pk not in self.refusals]
         submission = Submission(
-            batch=batch, options=options, site=self.site, preview_token=batch.notes["agreed"]
+            batch=batch,
+            options=options,
+            site=self.site,
+            preview_token=batch.notes["agreed"],
+            visible=self.model_admin.get_queryset(self.request),
         )
         try:
             self.admin_action.perform(submission)

@@ -65,6 +65,8 @@ class Submission:
     options: Mapping[str, Any]
     site: str
     preview_token: str = ""
+    # The schedules that the user may see, or None for all.
+    visible: QuerySet[Schedule] | None = None
     # perform() appends the runs, backfills or schedules that it creates.
     created: list[Any] = dataclasses.field(default_factory=list)
 
@@ -146,7 +148,7 @@ class AdminAction:
 
     def perform(self, submission: Submission) -> None:
         """Perform the action on as many of the batch's schedules as fit in this request."""
-        change_schedules(self.action, submission.batch, submission.options)
+        change_schedules(self.action, submission.batch, submission.options, submission.visible)
 
 
 class RunNow(AdminAction):

@@ -55,6 +55,7 @@ if TYPE_CHECKING:
     from distcron_app.queries.chains import lost_parents, parents
     from distcron_app.queries.cluster import versions
     from distcron_app.queries.history import runs as run_queries
+    from distcron_app.queries.scheduling import duplicates
     from distcron_app.queries.scheduling import schedules as schedule_queries
     from distcron_app.timetable.text import warnings as timetable_warnings
     from distcron_app.transfer.from_code import deploy_problems
@@ -79,6 +80,7 @@ else:
     versions = deferred("distcron_app.queries.cluster.versions")
     run_queries = deferred("distcron_app.queries.history.runs")
     schedule_queries = deferred("distcron_app.queries.scheduling.schedules")
+    duplicates = deferred("distcron_app.queries.scheduling.duplicates")
     picker = deferred("distcron_app.forms.chains")
     lost_parents = deferred("distcron_app.queries.chains.lost_parents")
     deploy_problems = deferred("distcron_app.transfer.from_code.deploy_problems")
@@ -433,6 +435,8 @@ class ScheduleAdmin(ScheduleListAdmin):
         saving.save_with_audit([write])
         if warning := schedule_queries.no_run_warning(obj, is_new=not change):
             self.message_user(request, warning, messages.WARNING)
+        for each in duplicates.find_duplicates([obj], self._visible_parents(request)):
+            self.message_user(request, str(each), messages.WARNING)
 
     def _warn_about_cron(self, request: HttpRequest, obj: Schedule, form: Any) -> None:
         is_retimed = not {"kind", "interval_seconds", "timezone"}.isdisjoint(form.changed_data)

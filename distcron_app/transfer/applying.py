@@ -31,12 +31,13 @@ if TYPE_CHECKING:
     from distcron_app.models.schedule_batches import in_transaction
     from distcron_app.operations import actions, links
     from distcron_app.operations.actor import Actor
-    from distcron_app.queries.scheduling import related_rows
+    from distcron_app.queries.scheduling import duplicates, related_rows
     from distcron_app.transfer import importer, upserts, values
     from distcron_app.transfer.importer import ImportEntry, ImportResult, Outcome
 else:
     actions = deferred("distcron_app.operations.actions")
     related_rows = deferred("distcron_app.queries.scheduling.related_rows")
+    duplicates = deferred("distcron_app.queries.scheduling.duplicates")
     links = deferred("distcron_app.operations.links")
     importer = deferred("distcron_app.transfer.importer")
     in_transaction = deferred("distcron_app.models.schedule_batches:in_transaction")
@@ -111,7 +112,8 @@ def apply_entries(
     plan = call.plan(entries, errors)
     outcomes, others = plan.outcomes, [row for row in earlier.values() if row.key not in entries]
     if not dry_run and (plan.pending or others):
-        outcomes, (removed, protected) = in_transaction(lambda: call.write(plan))
+        outcomes, (removed, protected), saved = in_transaction(lambda: call.write(plan))
+        upserts.log_duplicates(saved)
     else:
         removed, protected = call.preview_removal(others)
     for key, message in protected.items():
@@ -166,18 +168,21 @@ class _Call:
         protected = {row.key: refusals[row.pk] for row in others if row.pk in refusals}
         return [row.key for row in others if row.pk not in refusals], protected
 
-    def write(self, plan: _Plan) -> tuple[dict[str, Outcome], _Removal]:
-        """Carry out the plan in a transaction."""
+    def write(self, plan: _Plan) -> tuple[dict[str, Outcome], _Removal, list[duplicates.Outline]]:
+        """Carry out the plan in a transaction. The last result is for ``log_duplicates()``."""
         if self.prefix or plan.unchanged:
             _take_turn([*self.entries, self.prefix or ""])
         outcomes, unchanged = dict(plan.outcomes), dict(plan.unchanged)
         others = [row.pk for row in self._others()]
+        saved = []
         while plan.pending or others:
             # Lock all rows at once and in id order. The batches below would lock them in key order
             # instead.
             lock_rows(Schedule, ["id"], [*plan.ids, *others])
             for result in self._results(plan.pending, {}, dry_run=False):
                 upserts.log_job_warning(result)
+                if row := result.possible_duplicate:
+                    saved.append(duplicates.outline(row))
                 outcomes[result.wanted.key] = result.outcome
                 unchanged.pop(result.wanted.key, None)
             # Another writer may have edited a schedule that was planned as unchanged, because those
@@ -187,7 +192,8 @@ class _Call:
             unchanged |= plan.unchanged
         created = {key for key, outcome in outcomes.items() if outcome == "created"}
         links.link_new_parents(created, self.author)
-        return outcomes, self._remove(has_written=bool({*outcomes.values()} - {"unchanged"}))
+        has_written = bool({*outcomes.values()} - {"unchanged"})
+        return outcomes, self._remove(has_written=has_written), saved
 
     def _results(
         self, entries: Iterable[ImportEntry], errors: dict[str, ValidationError], *, dry_run: bool

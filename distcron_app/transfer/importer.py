@@ -47,6 +47,7 @@ from distcron_app.operations.saving import (
     prepare_write,
     save_with_audit,
 )
+from distcron_app.queries.scheduling.duplicates import COMPARED_FIELDS
 from distcron_app.timetable import MAX_TEXT, zone
 from distcron_app.transfer.by_key import read_by_key, write_in_parts
 from distcron_app.transfer.link_updates import update_links
@@ -154,6 +155,13 @@ class ImportResult:
         name = self.wanted.columns.get("job")
         is_new = self.outcome == "created" or "arguments" in self.changed
         return shell_warning(str(name)) if is_new and is_command(name) else ""
+
+    @property
+    def possible_duplicate(self) -> Schedule | None:
+        """Return the schedule if this change could have made it repeat another one."""
+        # The instance of a dry run is active even if the schedule will be created paused.
+        is_new = self.outcome == "created" and not self.wanted.paused
+        return self.after if is_new or {*self.changed} & {*COMPARED_FIELDS} else None
 
     @property
     def checked(self) -> Checked | None:

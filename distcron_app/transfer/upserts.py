@@ -21,6 +21,7 @@ from distcron_app.operations import permissions
 from distcron_app.operations.actor import Actor, InvalidInput
 from distcron_app.operations.links import LinkChange
 from distcron_app.operations.saving import save_permissions
+from distcron_app.queries.scheduling.duplicates import Duplicate, Outline, find_duplicates
 from distcron_app.transfer.documents import KIND_BY_FIELD, pause_reason, read_links
 from distcron_app.transfer.importer import (
     COLUMNS,
@@ -39,6 +40,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("distcron.operations")
 
+_MAX_LOGGED = 20  # Further duplicates in one call are only counted.
+
 Mode = Literal["create", "update", "upsert"]
 
 
@@ -51,6 +54,7 @@ class SaveResult:
     changed: tuple[str, ...]
     warning: str = ""
     links: tuple[LinkChange, ...] = ()
+    duplicates: tuple[Duplicate, ...] = ()
 
 
 def upsert_schedule(
@@ -137,7 +141,10 @@ def _save(entry: ImportEntry, author: Actor, admit: Admit) -> SaveResult:
         schedule.save(update_fields=["version"])
     log_job_warning(result)
     is_new = result.before is None
-    return SaveResult(schedule, is_new, result.changed, result.job_warning, result.links)
+    duplicates = log_duplicates([schedule] if result.possible_duplicate else [])
+    return SaveResult(
+        schedule, is_new, result.changed, result.job_warning, result.links, duplicates
+    )
 
 
 def log_job_warning(result: ImportResult) -> None:
@@ -148,6 +155,18 @@ def log_job_warning(result: ImportResult) -> None:
     """
     if warning := result.job_warning:
         logger.warning("shell_syntax key=%s warning=%s", result.wanted.key, warning)
+
+
+def log_duplicates(saved: Iterable[Schedule | Outline]) -> tuple[Duplicate, ...]:
+    """Log and return the saved schedules that repeat another one. A loop may call this."""
+    duplicates = find_duplicates(saved, is_quick=True)
+    for each in duplicates[:_MAX_LOGGED]:
+        logger.warning(
+            "schedule_duplicate key=%s same_as=%s fix=%s", each.key, each.original, each.remedy
+        )
+    if more := len(duplicates[_MAX_LOGGED:]):
+        logger.warning("schedule_duplicate more=%d", more)
+    return tuple(duplicates)
 
 
 def _refuse(entry: ImportEntry, error: DatabaseError | ValidationError) -> ImportResult:

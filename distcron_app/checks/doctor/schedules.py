@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 
@@ -27,6 +28,7 @@ from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
 from distcron_app.queries.monitoring.health import failing_runs
 from distcron_app.queries.monitoring.stalls import Verdicts, classify_schedules
+from distcron_app.queries.scheduling.duplicates import all_duplicates
 from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.transfer.from_code.deploy_problems import sync_advice
 
@@ -74,7 +76,7 @@ def check_schedules(config: Config) -> list[Finding]:
     # Avoid duplicates: schedules that are blocked because they are not synced were reported above.
     reported = {("schedules.sync", key) for key in verdicts.unsynced_keys}
     others = [each for each in check_deployed_code() if (each.code, each.subject) not in reported]
-    others += check_environment()
+    others += [*check_environment(), *_duplicates()]
     if findings or any(finding.level == PROBLEM for finding in others):
         return findings + others
     return [_all_passed(sum(map(len, by_level.values()))), *others]
@@ -147,6 +149,27 @@ def _transactional(live: QuerySet[Schedule]) -> list[Finding]:
         for key in keys[:_MAX_LISTED]
     ]
     return findings + _overflow("schedules.delivery", PROBLEM, len(keys))
+
+
+def _duplicates() -> list[Finding]:
+    duplicates = all_duplicates()
+    findings = [
+        Finding(
+            code="schedules.duplicate",
+            level=WARNING,
+            subject=each.key,
+            text=_("same job, arguments and timing as %s") % each.original,
+            consequence=_("The job runs twice."),
+            fix=each.remedy,
+            is_advice=True,
+        )
+        for each in duplicates[:_MAX_LISTED]
+    ]
+    if rest := duplicates[_MAX_LISTED:]:
+        text = _("%d more") % len(rest)
+        fix = _("Fix those above, then run this check again.")
+        findings.append(dataclasses.replace(findings[0], subject="", text=text, fix=fix))
+    return findings
 
 
 def _failing() -> list[Finding]:

@@ -6,7 +6,7 @@ import contextlib
 import copy
 import json
 import shutil
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 from typing import Any
 
@@ -27,6 +27,7 @@ from distcron_app.models import Schedule, default_timezone
 from distcron_app.operations.actor import Actor
 from distcron_app.parsing.datetimes import parse_datetime, to_utc
 from distcron_app.queries.cluster.versions import old_node_warning
+from distcron_app.queries.scheduling.duplicates import Outline, find_duplicates
 from distcron_app.queries.scheduling.schedules import (
     interval_warning,
     next_effective_run,
@@ -39,6 +40,7 @@ from distcron_app.transfer import COLUMNS, ImportEntry, ImportResult
 
 # Setting one of these fields implies the schedule's kind.
 _KINDS = {"cron": "cron", "interval_seconds": "interval", "run_at": "once"}
+_MAX_DUPLICATES = 20
 
 
 def add_set_flag(parser: CommandParser) -> None:
@@ -87,6 +89,15 @@ def warn_about_job(console: Console, result: ImportResult) -> None:
     """Print a warning if a newly typed job name has shell syntax."""
     if warning := result.job_warning:
         console.info(f"⚠ {warning}", "yellow")
+
+
+def warn_about_duplicates(console: Console, schedules: Iterable[Schedule | Outline | None]) -> None:
+    """Print a warning for each of the schedules that repeats another one."""
+    duplicates = find_duplicates(filter(None, schedules))
+    for each in duplicates[:_MAX_DUPLICATES]:
+        console.info(f"⚠ {each}", "yellow")
+    if more := len(duplicates[_MAX_DUPLICATES:]):
+        console.info(f"⚠ {_('%d more') % more}", "yellow")
 
 
 def warn_about_old_nodes(console: Console, result: ImportResult) -> None:

@@ -22,11 +22,13 @@ from distcron_app.management.cli.lookup import (
 from distcron_app.management.cli.output import states, times
 from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.management.cli.output.progress import current_command_line, work_through
+from distcron_app.management.cli.schedule_fields import warn_about_duplicates
 from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions, selections
 from distcron_app.operations.batches import Batch, with_count
 from distcron_app.queries.documents.schedules import CHANGED_STATE, serialize_state
 from distcron_app.queries.json_schema import BOOLEAN, array, record
+from distcron_app.queries.scheduling.duplicates import stored_outlines
 from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.queries.selections import count_jobs
 from distcron_app.timetable.text.phrases import group_digits
@@ -102,6 +104,10 @@ def change_state(
     else:
         _show(console, after, changed, _("changed"))
         console.info(ngettext("%d schedule changed.", "%d schedules changed.", count) % count)
+    if action is actions.RESUME:
+        planned = {"state": Schedule.State.ACTIVE} if dry_run else {}
+        resumed = (row._replace(**planned) for row in stored_outlines(changed))
+        warn_about_duplicates(console, resumed)
     if is_interrupted:
         raise Exit(INTERRUPTED, _("interrupted. To continue: %s") % current_command_line())
     if refused.skipped and not dry_run:

@@ -122,7 +122,6 @@ class _ScheduleBuilder:
         identity = self._source if source or name != PIPE else None
         self.matches = Matches(entries, source=identity, file_name=name)
         self._keys = KeyAllocator()
-        self._first_lines: dict[str, int] = {}
         self._variants: dict[str, set[str]] = defaultdict(set)
         for entry in entries:
             for step in entry.translations[0].steps if entry.translations else ():
@@ -181,11 +180,7 @@ class _ScheduleBuilder:
                 notes = [_("Chained after %s.") % keys[index - 1]]
             else:
                 record = source_record(entry, self._source)
-                notes = [
-                    *entry.notes,
-                    *_variable_notes(entry),
-                    *self._duplicate_notes(entry, record),
-                ]
+                notes = [*entry.notes, *_variable_notes(entry), *self._similar_notes(entry)]
             schedules.append(
                 ImportEntry(
                     key=key,
@@ -227,12 +222,8 @@ class _ScheduleBuilder:
             name = f"{name} {args[0]}"
         return self._keys.allocate(name)
 
-    def _duplicate_notes(self, entry: Entry, record: dict[str, Any]) -> Iterator[str]:
-        number = entry.line.number
-        first = self._first_lines.setdefault(f"{record['command']} {record['timing']}", number)
-        if first != number:
-            yield _("Line %d has the same command and timing.") % first
-        if row := self.matches.similar.get(number):
+    def _similar_notes(self, entry: Entry) -> Iterator[str]:
+        if row := self.matches.similar.get(entry.line.number):
             yield _("Schedule %s also runs this command, and is left unchanged.") % row.key
 
 

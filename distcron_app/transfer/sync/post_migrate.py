@@ -73,7 +73,7 @@ def sync_after_migrate(
                 # Replace the arrow with ASCII, because ``migrate`` must not fail on a stream that
                 # cannot encode it.
                 (stdout or sys.stdout).write(f"  {line.replace('→', '->')}\n")
-        warnings += report.problems
+        warnings += report.problems + report.warnings
     if is_migrate:
         # If sync is off, warn where the stored schedules differ from their definitions in code.
         # Skip that at verbosity 0, which the test runner uses to migrate its empty database.

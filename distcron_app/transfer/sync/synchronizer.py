@@ -25,6 +25,7 @@ from distcron_app.operations.links import LinkChange, change_links, describe_cha
 from distcron_app.operations.pauses import prepare_pause, prepare_resume
 from distcron_app.operations.saving import Write, prepare_write, save_with_audit
 from distcron_app.queries.chains.lost_parents import followers_warning
+from distcron_app.queries.scheduling.duplicates import find_duplicates
 from distcron_app.transfer.by_key import read_by_key, write_in_parts
 from distcron_app.transfer.from_code.code_comparison import (
     SyncOutcome,
@@ -59,7 +60,8 @@ class SyncResult:
     """The outcome for one definition, or for one schedule that was removed from code.
 
     ``changed`` lists the fields that changed in code, and ``overridden`` those that keep a user's
-    value. ``links`` has the changes to the link of its ``after()``.
+    value. ``links`` has the changes to the link of its ``after()``. ``warnings`` are kept apart
+    from ``problems``, on which a deploy script may fail.
     """
 
     key: str
@@ -70,6 +72,7 @@ class SyncResult:
     overridden: tuple[str, ...] = ()
     problems: tuple[str, ...] = ()
     links: tuple[LinkChange, ...] = ()
+    warnings: tuple[str, ...] = ()
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,12 +84,12 @@ class SyncReport:
     @property
     def problems(self) -> list[str]:
         """Return the errors and warnings, each with the location of its definition."""
-        message = _("Schedule %(key)r (%(place)s): %(problem)s")
-        return [
-            message % {"key": entry.key, "place": entry.defined_in, "problem": problem}
-            for entry in self.entries
-            for problem in entry.problems
-        ]
+        return [_located(entry, text) for entry in self.entries for text in entry.problems]
+
+    @property
+    def warnings(self) -> list[str]:
+        """Return the warnings about duplicate schedules, in the same form as ``problems``."""
+        return [_located(entry, text) for entry in self.entries for text in entry.warnings]
 
     @property
     def links(self) -> list[LinkChange]:
@@ -156,7 +159,30 @@ def sync(author: SyncActor, *, adopt: Collection[str] = (), dry_run: bool = Fals
         for rows in batches(dropped):
             synchronizer.drop(rows)
         _update_locations(entries, stored)
+    written = [each for each in pending if decisions[each.key][0] not in _UNWRITTEN]
+    rows = [_as_synced(each, stored.get(each.key)) for each in written]
+    duplicates = {
+        each.key: (f"{each.problem} {each.remedy}",)
+        for each in find_duplicates(rows, without=[row.key for row in dropped])
+    }
+    entries = [dataclasses.replace(each, warnings=duplicates.get(each.key, ())) for each in entries]
     return SyncReport(entries=tuple(_with_links([*entries, *left], links)))
+
+
+def _located(entry: SyncResult, problem: str) -> str:
+    message = _("Schedule %(key)r (%(place)s): %(problem)s")
+    return message % {"key": entry.key, "place": entry.defined_in, "problem": problem}
+
+
+def _as_synced(definition: CodeSchedule, stored: Schedule | None) -> Schedule:
+    """Return the definition's schedule, with the pause and the overrides that a sync keeps."""
+    assert definition.row is not None  # noqa: S101 - invalid definitions are not written
+    row = copy.copy(definition.row)
+    if stored is not None:
+        vars(row).update({name: getattr(stored, name) for name in stored.overridden or {}})
+        if stored.state == Schedule.State.PAUSED and not stored.is_paused_by_code:
+            row.state = stored.state
+    return row
 
 
 def _with_links(entries: Sequence[SyncResult], plan: LinkPlan) -> Iterator[SyncResult]:

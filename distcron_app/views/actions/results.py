@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from django.contrib import messages
+from django.db.models import QuerySet
 from django.http import HttpRequest
 from django.utils.html import format_html
 from django.utils.safestring import SafeData, SafeString
@@ -17,6 +18,7 @@ from distcron_app.models import Run, Schedule
 from distcron_app.operations import BackfillPlan, BackfillRequest, actions, selections
 from distcron_app.operations.batches import Batch
 from distcron_app.queries import run_explanations
+from distcron_app.queries.scheduling.duplicates import find_duplicates
 from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.views.page import add_message
 
@@ -38,12 +40,15 @@ def warn_about_options(request: HttpRequest) -> None:
 
 
 def change_schedules(
-    action: actions.Action[..., Any], batch: Batch, options: Mapping[str, Any]
+    action: actions.Action[..., Any],
+    batch: Batch,
+    options: Mapping[str, Any],
+    visible: QuerySet[Schedule] | None = None,
 ) -> None:
     """Perform a bulk action on as many of the batch's schedules as fit in this request.
 
     If the action is refused for a schedule, that schedule is skipped, unless it is the only one
-    selected. In that case, the error is raised.
+    selected. In that case, the error is raised. Messages name only ``visible`` schedules.
     """
     assert isinstance(action, actions.BulkAction)  # noqa: S101 - the others have their own function
     changed = selections.change(action, batch, options, skips_refused=batch.total > 1)
@@ -53,6 +58,8 @@ def change_schedules(
         for schedule in changed
         if schedule.pk and schedule.state in stopped
     ]
+    if action in (actions.RESUME, actions.MOVE_TO_ZONE):
+        warnings += [(messages.WARNING, str(each)) for each in find_duplicates(changed, visible)]
     _keep_results(batch, warnings)
 
 

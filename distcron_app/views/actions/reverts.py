@@ -19,6 +19,7 @@ from distcron_app.models import AuditEntry
 from distcron_app.models.zones import zone_or_default
 from distcron_app.operations import actions
 from distcron_app.queries.scheduling.changes import describe_changes
+from distcron_app.queries.scheduling.duplicates import find_duplicates
 from distcron_app.queries.scheduling.schedules import no_run_warning
 from distcron_app.views.actions.base import SingleScheduleActionView
 from distcron_app.views.page import add_message
@@ -64,4 +65,7 @@ class RevertChange(SingleScheduleActionView):
             return redirect(self.request.path)
         if warning := no_run_warning(saved):
             add_message(self.request, warning, level=messages.WARNING)
+        if self.request.user.has_perm("distcron.view_schedule"):
+            for each in find_duplicates([saved]):
+                add_message(self.request, str(each), level=messages.WARNING)
         return self.finish(_("The change was reverted."))

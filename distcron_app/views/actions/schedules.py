@@ -138,7 +138,9 @@ class BatchActionView(BatchView):
         return form.cleaned_data | {"list": self._list_query()}
 
     def perform_batch(self, options: dict[str, Any]) -> None:
-        change_schedules(self.action, self.target, options)
+        may_view = self.request.user.has_perm("distcron.view_schedule")
+        visible = None if may_view else Schedule.objects.none()
+        change_schedules(self.action, self.target, options, visible)
 
     def _list_query(self) -> str:
         """Return the schedule list's filters as a query string, for the link back to the list.

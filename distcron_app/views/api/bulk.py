@@ -27,8 +27,10 @@ from distcron_app.queries.selections import (
     count_jobs,
     count_pause_reasons,
 )
+from distcron_app.transfer.upserts import log_duplicates
 from distcron_app.views.api.endpoint import ActionEndpoint
 from distcron_app.views.api.responses import Problem, invalid_input, json_response
+from distcron_app.views.api.schedules import duplicate_warnings
 from distcron_app.views.api.schemas import MISSED, REASON_EXAMPLE, Operation, form_schema, optional
 
 
@@ -40,6 +42,7 @@ class _BulkEndpoint(ActionEndpoint):
     response_schema = optional(
         record(BATCH["properties"], cursor=nullable(STRING)),
         pause_reasons=REASON_COUNTS,
+        warnings=array(STRING),
         jobs=array(record(job=STRING, count=COUNT)),
         period=record(since=nullable(DATETIME), until=nullable(DATETIME)),
     )
@@ -63,7 +66,11 @@ class _BulkEndpoint(ActionEndpoint):
             batch.notes |= {"filter": given, "key": uuid.uuid4().hex}
         else:
             batch = self._read_cursor(cursor, given)
-            selections.change(self.action, batch, options | {"idempotency_key": batch.notes["key"]})
+            options |= {"idempotency_key": batch.notes["key"]}
+            changed = selections.change(self.action, batch, options)
+            resumed = changed if self.action is actions.RESUME else ()
+            if warnings := duplicate_warnings(self, log_duplicates(resumed)):
+                extra["warnings"] = warnings
         rest = signing.dumps(batch.form_fields(), salt=self._salt(), compress=True)
         return json_response(
             f"bulk_{self.verb}", **batch.as_json(), **extra, cursor=rest if batch.ids else None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from django.core.exceptions import ValidationError
@@ -26,6 +26,7 @@ from distcron_app.queries.documents.schedules import (
 )
 from distcron_app.queries.history.run_search import run_page, runs_matching
 from distcron_app.queries.json_schema import STRING, array, nullable, record
+from distcron_app.queries.scheduling.duplicates import Duplicate
 from distcron_app.queries.scheduling.schedules import recent_changes
 from distcron_app.transfer import COLUMNS
 from distcron_app.transfer.from_code.deploy_problems import problems_of
@@ -46,6 +47,7 @@ from distcron_app.views.api.validation import field_problems
 _UPCOMING = 10
 _RUNS = 5
 _CHANGES = 5
+_DUPLICATES = 20
 _EXAMPLE = {"job": "billing.close_invoices", "cron": "0 2 * * *"}
 
 
@@ -87,7 +89,7 @@ class ScheduleList(Endpoint):
         if not key or not isinstance(key, str):
             code = "invalid" if key else "required"
             raise invalid_input([Problem("key", code, _("A key is required."), key)])
-        notes = {} if self.is_replay else _warnings(_save(self, key, fields, mode="create"))
+        notes = {} if self.is_replay else _warnings(self, _save(self, key, fields, mode="create"))
         response = _schedule_response(self, "add", find_schedule(key), status=201, **notes)
         response["Location"] = request.build_absolute_uri(f"{request.path}/{key}")
         return response
@@ -154,7 +156,7 @@ class ScheduleDetail(Endpoint):
             kept = {name: getattr(schedule, name) for name in KEPT_IF_OMITTED} if replace else {}
             fields = _writable_fields({**kept, **self.body}, schedule)
             saved = _save(self, key, fields, mode="update", replace=replace)
-            payload = {"changed": saved.changed, **_warnings(saved)}
+            payload = {"changed": saved.changed, **_warnings(self, saved)}
         return _schedule_response(self, "edit", find_schedule(key), **payload)
 
     def _lock(self, key: str) -> Schedule:
@@ -242,8 +244,15 @@ def _save(view: Endpoint, key: str, fields: dict[str, Any], **options: Any) -> S
         raise invalid_input(problems, conflicts.get(problems[0].code, "invalid_input")) from None
 
 
-def _warnings(saved: SaveResult) -> dict[str, Any]:
+def duplicate_warnings(view: Endpoint, duplicates: Sequence[Duplicate]) -> list[str]:
+    """Return a warning for the first few duplicates, if the user may view other schedules."""
+    may_view = view.has_perm("distcron.view_schedule")
+    return [str(each) for each in duplicates[:_DUPLICATES]] if may_view else []
+
+
+def _warnings(view: Endpoint, saved: SaveResult) -> dict[str, Any]:
     warnings = [saved.warning] if saved.warning else []
+    warnings += duplicate_warnings(view, saved.duplicates)
     own = [each for each in saved.links if each.link.parent == saved.schedule.key]
     warnings += [str(each) for each in own if each.is_last or each.outcome == "kept"]
     return {"warnings": warnings} if warnings else {}

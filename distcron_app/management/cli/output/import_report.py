@@ -15,6 +15,7 @@ from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.models import Schedule
 from distcron_app.queries.documents.schedules import LINK_CHANGE
 from distcron_app.queries.json_schema import BOOLEAN, OBJECT, STRING, array, enum, nullable, record
+from distcron_app.queries.scheduling.duplicates import find_duplicates
 from distcron_app.transfer import ImportEntry, ImportResult
 from distcron_app.transfer.allowlists import required_settings, unsafe_entries
 from distcron_app.transfer.calendars import CalendarPlan
@@ -80,7 +81,7 @@ def show_report(
     console: Console, source: ImportSource, results: Sequence[ImportResult], *, dry_run: bool
 ) -> None:
     """Show each entry's outcome, the warnings and the settings that are still needed."""
-    required = required_settings(source.wanted)
+    required, results = required_settings(source.wanted), _with_duplicates(results, source)
     warnings = [*source.warnings, *_warnings(source), *_removals(source)]
     new_calendars = [plan.calendar.name for plan in source.calendars if plan.is_new]
     if console.options.as_json:
@@ -115,6 +116,22 @@ def show_report(
         console.info(f'DISTCRON["{name}"] = {entries!r}')
     for warning in warnings:
         console.info(warning, "yellow")
+
+
+def _with_duplicates(results: Sequence[ImportResult], source: ImportSource) -> list[ImportResult]:
+    """Return the results, with a note on each schedule that repeats another one."""
+    rows = filter(None, (each.possible_duplicate for each in results))
+    found = find_duplicates(rows, without=[row.key for row in source.pauses])
+    notes = {each.key: f"{each.problem} {each.remedy}" for each in found}
+
+    def with_note(result: ImportResult) -> ImportResult:
+        entry = result.wanted
+        if entry.key not in notes or not result.possible_duplicate:
+            return result
+        entry = dataclasses.replace(entry, notes=(*entry.notes, notes[entry.key]))
+        return dataclasses.replace(result, wanted=entry)
+
+    return list(map(with_note, results))
 
 
 def _warnings(source: ImportSource) -> Iterator[str]:

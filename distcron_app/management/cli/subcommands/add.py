@@ -38,6 +38,7 @@ from distcron_app.management.cli.schedule_fields import (
     permitted_actor,
     validate_cron_lines,
     warn_about_cron,
+    warn_about_duplicates,
     warn_about_job,
     warn_about_zones,
     warn_without_runs,
@@ -127,6 +128,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         warn_about_cron(console, result)
         warn_about_zones(console, result)
         warn_without_runs(console, result, dry_run=dry_run)
+        warn_about_duplicates(console, [result.possible_duplicate])
         warn_of_standstill(console)
     schedule = result.after
     load_parents([schedule])

@@ -33,6 +33,7 @@ from distcron_app.management.cli.schedule_fields import (
     parse_assignments,
     permitted_actor,
     warn_about_cron,
+    warn_about_duplicates,
     warn_about_job,
     warn_about_zones,
     warn_without_runs,
@@ -117,6 +118,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     warn_about_cron(console, result)
     warn_about_zones(console, result)
     warn_without_runs(console, result, dry_run=options["dry_run"])
+    warn_about_duplicates(console, [result.possible_duplicate])
     warn_of_standstill(console)
     if result.after and options["tz"] and options["tz"] != result.after.timezone:
         message = _("--tz only affects the display. The schedule runs in %s; see --timezone.")

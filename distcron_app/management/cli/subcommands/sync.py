@@ -37,6 +37,7 @@ SCHEMAS: Schemas = {
                     changed=array(STRING),
                     overridden=array(STRING),
                     problems=array(STRING),
+                    warnings=array(STRING),
                     links=array(LINK_CHANGE),
                 )
             ),
@@ -95,6 +96,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
                 console.error(problem)
             else:
                 console.info(f"⚠ {problem}", "yellow")
+    for warning in report.warnings:
+        console.info(f"⚠ {warning}", "yellow")
     if report.has("unusable"):
         raise Exit(FAILED, _skipped_message(report))
     if report.has("refused"):
@@ -157,6 +160,7 @@ def _serialize(entry: SyncResult) -> dict[str, Any]:
         "changed": list(entry.changed),
         "overridden": list(entry.overridden),
         "problems": list(entry.problems),
+        "warnings": list(entry.warnings),
         "links": [change.as_json() for change in entry.links],
     }
 

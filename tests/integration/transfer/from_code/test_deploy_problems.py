@@ -131,7 +131,7 @@ def test_missing_calendar_is_reported(code, migrate):
 
 @pytest.mark.tier("ci")
 def test_code_that_differs_is_a_warning_until_it_is_synced(code, migrate, settings):
-    code.define(cron("0 2 * * *", key="changed"), cron("0 2 * * *", key="removed"))
+    code.define(cron("0 2 * * *", key="changed"), cron("0 4 * * *", key="removed"))
     migrate()
     code.define(cron("0 3 * * *", key="changed"), cron("0 2 * * *", key="added"))
     settings.DISTCRON = {**settings.DISTCRON, "SYNC_ON_MIGRATE": False}

@@ -48,6 +48,7 @@ from distcron_app.operations.actor import InvalidInput
 from distcron_app.operations.batches import Batch, parse_ids
 from distcron_app.operations.selections import select_schedules
 from distcron_app.views.actions.results import (
+    pause_end_response,
     show_results,
     summarize,
     warn_about_options,
@@ -145,6 +146,8 @@ def confirm(
     if batch.total == 1 and (refusal := admin_action.action.refusal(request.user, schedules)):
         messages.error(request, refusal)
         return HttpResponseRedirect(_list_url(site))
+    if admin_action.action is actions.PAUSE and "pause_end" in request.GET:
+        return pause_end_response(request, schedules)
     page = _ConfirmationPage(model_admin, request, admin_action, batch, schedules, forbidden)
     return page.submit() if ids is None and "confirm" in request.POST else page.show()
 
@@ -276,6 +279,9 @@ class _ConfirmationPage:
             "description": description,
             "is_refused": is_all_in_code or (bool(self.refusals) and not accepted),
         }
+        if self.admin_action.action is actions.PAUSE and len(self.batch.ids) == 1:
+            url = _url(self.admin_action, self.site)
+            context["pause_end_url"] = f"{url}?ids={self.batch.ids[0]}&pause_end"
         visible = self.model_admin.get_queryset(self.request)
         return self._render(context | self.admin_action.context(accepted, visible))
 

@@ -41,6 +41,7 @@ from distcron_app.forms import (
 from distcron_app.forms.commands import job_name
 from distcron_app.forms.repeat.controls import CONTROLS
 from distcron_app.forms.repeat.layout import Layout
+from distcron_app.forms.schedule import alert_notes
 from distcron_app.jobs import registry
 from distcron_app.jobs.arguments import json_problem, parse_json
 from distcron_app.jobs.concurrency_keys import MAX_KEY_LENGTH, key_problem, masked_key, render_key
@@ -251,6 +252,9 @@ def render_fragments(
         "preview": content,
         "panel": build_panel(data),
         "retries": retry_preview.sentence(data, instance, layout),
+        "alerts": alert_notes(
+            {"notify": data.get("notify"), "notify_on": data.getlist("notify_on")}
+        ),
         "clock": zone_clock_text(data.get("timezone")),
         "values": json.dumps(
             {name: data[name] for name in derived if data.get(name) != posted.get(name)}

@@ -28,6 +28,7 @@ from distcron_app.operations import actions
 from distcron_app.operations.batches import Batch
 from distcron_app.queries.chains.lost_parents import follower_keys, followers_warning
 from distcron_app.queries.monitoring.backlog import count_held, describe_held
+from distcron_app.queries.run_explanations import describe_pause_policy
 from distcron_app.queries.scheduling.dropped_work import (
     describe_dropped_one_offs,
     describe_skipping_followers,
@@ -172,6 +173,9 @@ class Pause(AdminAction):
     action = actions.PAUSE
     name = verb = "pause"
     icon = "M5.5 3.5v9M10.5 3.5v9"
+
+    def note(self, schedule: Schedule, now: datetime) -> str:
+        return describe_pause_policy(schedule) if schedule.has_timetable else ""
 
 
 class Resume(AdminAction):

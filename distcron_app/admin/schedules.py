@@ -299,7 +299,8 @@ class ScheduleAdmin(ScheduleListAdmin):
             "To change the time, edit the code and deploy it. "
             "Or duplicate the schedule, edit and resume the copy, and pause the original."
         )
-        return format_html("{}<br>{}", format_html(text, location), advice)
+        kept = _("A changed value overrides the code, even after a deploy, until you reset it.")
+        return format_html("{} {}<br>{}", format_html(text, location), kept, advice)
 
     @admin.display(description=gettext_lazy("next runs"))
     def upcoming_shown(self, schedule: Schedule) -> str:

@@ -26,9 +26,8 @@ from distcron_app.operations.actor import REASON_LENGTH, InvalidInput
 from distcron_app.parsing import fields as parsed
 from distcron_app.parsing.instants import end_before_day
 from distcron_app.queries.run_explanations import escape_control_characters
+from distcron_app.queries.scheduling.consequences import describe_pause_end
 from distcron_app.timetable.spread import MAX_OFFSET_SECONDS
-
-_PAUSE_HELP = _("Enter a time in {zone}, or leave blank to resume manually.")
 
 
 class ActionForm(forms.Form):
@@ -203,7 +202,15 @@ class PauseForm(ActionForm):
     until = UntilField()
 
     def prepare_fields(self, fields: dict[str, Any]) -> None:
-        fields["until"].set_zone(self.zone, _PAUSE_HELP)
+        note = _("A time in {zone} (a run due then is paused too), or blank to resume manually.")
+        fields["until"].set_zone(self.zone, note)
+
+    def describe_end(self) -> str:
+        """Name a single schedule's first run after the entered end, or return ""."""
+        if "until" in self.errors or len(self.schedules) != 1:
+            return ""
+        until = self.cleaned_data["until"]
+        return describe_pause_end(self.schedules[0], until) if until else ""
 
     def clean_until(self) -> datetime | None:
         until: datetime | None = self.cleaned_data["until"]
@@ -350,7 +357,8 @@ class PauseNodeForm(ActionForm):
     until = UntilField()
 
     def prepare_fields(self, fields: dict[str, Any]) -> None:
-        fields["until"].set_zone(self.zone, _PAUSE_HELP)
+        note = _("Enter a time in {zone}, or leave blank to resume manually.")
+        fields["until"].set_zone(self.zone, note)
 
 
 class SilenceForm(ActionForm):

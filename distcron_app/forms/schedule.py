@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partialmethod
 from typing import TYPE_CHECKING, Any, cast
 
@@ -41,6 +41,10 @@ from distcron_app.models import DEFINED_FIELDS, POLICY_FIELDS, Notification, Sch
 from distcron_app.models.policies import ALERT_AFTER_ERRORS
 from distcron_app.models.schedule_fields import KEPT_IF_OMITTED
 from distcron_app.operations.permissions import key_permissions
+from distcron_app.queries.scheduling.consequences import (
+    describe_replaced_events,
+    describe_replaced_recipients,
+)
 
 if TYPE_CHECKING:
     from django.db import models
@@ -338,21 +342,34 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         return self.cleaned_data["lock_level"] or self.instance.lock_level
 
     def _set_alert_help(self) -> None:
-        """List the configured channels and the project's defaults in the help texts."""
+        """List the configured channels, and the project's defaults that an entry replaces."""
         config = get_config()
-        text = _("Email addresses, or {nobody} for no alerts (default: {default}).")
+        text = _("Email addresses or {nobody}, instead of the default ({default}).")
         if config.channels:
-            text = _("Email addresses, channels ({channels}) or {nobody} (default: {default}).")
-        if "notify" in self.fields:
-            self.fields["notify"].help_text = format_html(
-                text,
-                channels=", ".join(config.channels),
-                nobody=format_html("<code>{}</code>", NOBODY),
-                default=", ".join(config.notify) or _("no recipients"),
+            text = _(
+                "Email addresses, channels ({channels}) or {nobody}, instead of the default "
+                "({default})."
             )
+        recipients = format_html(
+            text,
+            channels=", ".join(config.channels),
+            nobody=format_html("<code>{}</code>", NOBODY),
+            default=", ".join(config.notify) or _("no recipients"),
+        )
         labels = [str(Notification.Event(event).label) for event in config.notify_on]
-        text = _("Select none to use the project setting (%s).")
-        self.fields["notify_on"].help_text = text % (", ".join(labels) or _("no events"))
+        events = _("A selection replaces the default (%s).") % (", ".join(labels) or _("no events"))
+        helps = {"notify": recipients, "notify_on": events}
+        # The preview's script replaces the notes while the user types.
+        markup = '{} <span class="dc-retries" data-part="{}" aria-live="polite">{}</span>'
+        names = helps.keys() & self.fields.keys()
+        # Do not use self[name] here, because a bound field copies the help text when it is created.
+        values = {
+            name: self.fields[name].widget.value_from_datadict(self.data, {}, self.add_prefix(name))
+            for name in names
+        }
+        notes = alert_notes(values if self.is_bound else self.initial)
+        for name in names:
+            self.fields[name].help_text = format_html(markup, helps[name], name, notes[name])
 
     def _may_use(self, job: registry.Job) -> bool:
         return not job.permission or self.user is None or self.user.has_perm(job.permission)
@@ -366,6 +383,17 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
 
 for _name in KEPT_IF_OMITTED:
     setattr(ScheduleForm, f"clean_{_name}", partialmethod(ScheduleForm._keep_if_omitted, _name))
+
+
+def alert_notes(values: Mapping[str, Any]) -> dict[str, str]:
+    """Say, by field, which default recipients and events these form values leave out."""
+    events = values.get("notify_on") or ""
+    return {
+        "notify": describe_replaced_recipients(str(values.get("notify") or "")),
+        "notify_on": describe_replaced_events(
+            events if isinstance(events, str) else " ".join(events)
+        ),
+    }
 
 
 def _app_of(job: registry.Job) -> str:

@@ -240,7 +240,10 @@ RUN_NOW = Action(
 )
 PAUSE = BulkAction(
     label=_("Pause"),
-    description=_("No scheduled runs start, but active runs and their retries continue."),
+    description=_(
+        "No scheduled runs start and chained runs are skipped, but active runs and their retries "
+        "continue."
+    ),
     operation=pauses.pause,
     permission=permissions.PAUSE_SCHEDULE,
     requires_reason=True,

@@ -47,6 +47,10 @@ from distcron_app.operations.saving import (
     prepare_write,
     save_with_audit,
 )
+from distcron_app.queries.scheduling.consequences import (
+    describe_replaced_events,
+    describe_replaced_recipients,
+)
 from distcron_app.queries.scheduling.duplicates import COMPARED_FIELDS
 from distcron_app.timetable import MAX_TEXT, zone
 from distcron_app.transfer.by_key import read_by_key, write_in_parts
@@ -155,6 +159,18 @@ class ImportResult:
         name = self.wanted.columns.get("job")
         is_new = self.outcome == "created" or "arguments" in self.changed
         return shell_warning(str(name)) if is_new and is_command(name) else ""
+
+    @property
+    def alert_notes(self) -> list[str]:
+        """Say which default recipients and events the newly given alert options leave out."""
+        describers = {"notify": describe_replaced_recipients, "notify_on": describe_replaced_events}
+        notes = (
+            describe(value)
+            for name, describe in describers.items()
+            if (self.outcome == "created" or name in self.changed)
+            and (value := getattr(self.after, name, ""))
+        )
+        return list(filter(None, notes))
 
     @property
     def possible_duplicate(self) -> Schedule | None:

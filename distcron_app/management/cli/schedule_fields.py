@@ -91,6 +91,12 @@ def warn_about_job(console: Console, result: ImportResult) -> None:
         console.info(f"⚠ {warning}", "yellow")
 
 
+def warn_about_alerts(console: Console, result: ImportResult) -> None:
+    """Print a warning if new alert options leave out default recipients or events."""
+    for note in result.alert_notes:
+        console.info(f"⚠ {note}", "yellow")
+
+
 def warn_about_duplicates(console: Console, schedules: Iterable[Schedule | Outline | None]) -> None:
     """Print a warning for each of the schedules that repeats another one."""
     duplicates = find_duplicates(filter(None, schedules))

@@ -28,6 +28,7 @@ from distcron_app.operations import actions, selections
 from distcron_app.operations.batches import Batch, with_count
 from distcron_app.queries.documents.schedules import CHANGED_STATE, serialize_state
 from distcron_app.queries.json_schema import BOOLEAN, array, record
+from distcron_app.queries.scheduling.consequences import describe_pause_end
 from distcron_app.queries.scheduling.duplicates import stored_outlines
 from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.queries.selections import count_jobs
@@ -104,6 +105,8 @@ def change_state(
     else:
         _show(console, after, changed, _("changed"))
         console.info(ngettext("%d schedule changed.", "%d schedules changed.", count) % count)
+    if action is actions.PAUSE:
+        _explain_pause(console, selected, changed, action_options["until"])
     if action is actions.RESUME:
         planned = {"state": Schedule.State.ACTIVE} if dry_run else {}
         resumed = (row._replace(**planned) for row in stored_outlines(changed))
@@ -169,6 +172,22 @@ def _change_all(
 
     work_through(console, batch, step)
     return changed, bool(batch.ids)
+
+
+def _explain_pause(
+    console: Console, selected: Sequence[Schedule], changed: set[int], until: datetime | None
+) -> None:
+    """Name the first run after a timed pause, and say if an existing pause was kept."""
+    if until and len(changed) > _MAX_COUNTS:
+        console.info(_("The pause includes a run that is due at exactly its end time."))
+    elif until:
+        for row in Schedule.objects.filter(pk__in=changed).order_by("key"):
+            if text := describe_pause_end(row, until, console.options.zone or ""):
+                console.info(f"{row.key}: {text}")
+    kept = (row for row in selected if row.state == Schedule.State.PAUSED and row.pk not in changed)
+    if any(row.paused_until != until for row in kept):
+        message = _("An existing pause keeps its end time. To change that, resume and pause again.")
+        console.info(message, "yellow")
 
 
 def _show_reasons(console: Console, reasons: Sequence[tuple[str, int]]) -> None:

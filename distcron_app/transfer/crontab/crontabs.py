@@ -13,7 +13,7 @@ from typing import Any
 
 from django.utils.translation import gettext as _
 
-from distcron_app.conf import is_email_address
+from distcron_app.conf import get_config, is_email_address
 from distcron_app.jobs.definitions import default_name
 from distcron_app.models import Schedule
 from distcron_app.timetable.crontab import read_lines
@@ -262,6 +262,10 @@ def _variable_notes(entry: Entry) -> Iterator[str]:
     variables = entry.line.variables
     if invalid := [each for each in _recipients(entry) if not is_email_address(each)]:
         yield _("MAILTO: %s is not an email address.") % ", ".join(invalid)
+    is_muted = "MAILTO" in variables and not _recipients(entry)
+    if is_muted and (default := get_config().notify):
+        message = _("MAILTO is empty, but alerts go to %s unless you set notify=nobody.")
+        yield message % ", ".join(default)
     for name, value in variables.items():
         is_zone = name.upper() in ("TZ", "CRON_TZ") and "CRON_TZ" not in variables
         if is_zone and value != entry.timezone:

@@ -3,21 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import datetime
 from typing import Any
 
 from django.contrib import messages
 from django.db.models import QuerySet
-from django.http import HttpRequest
+from django.http import HttpRequest, HttpResponse
 from django.utils.html import format_html
 from django.utils.safestring import SafeData, SafeString
 from django.utils.translation import gettext as _
 
 from distcron_app.errors import BackfillMovedOn, InvalidBackfill, JobError, ScheduleBusy
+from distcron_app.forms.actions import PauseForm
 from distcron_app.forms.arguments import options_warning
+from distcron_app.language import in_own_language
 from distcron_app.models import Run, Schedule
 from distcron_app.operations import BackfillPlan, BackfillRequest, actions, selections
 from distcron_app.operations.batches import Batch
 from distcron_app.queries import run_explanations
+from distcron_app.queries.scheduling.consequences import describe_pause_end
 from distcron_app.queries.scheduling.duplicates import find_duplicates
 from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.views.page import add_message
@@ -58,9 +62,27 @@ def change_schedules(
         for schedule in changed
         if schedule.pk and schedule.state in stopped
     ]
-    if action in (actions.RESUME, actions.MOVE_TO_ZONE):
-        warnings += [(messages.WARNING, str(each)) for each in find_duplicates(changed, visible)]
+    duplicates = find_duplicates((schedule for schedule in changed if schedule.pk), visible)
+    warnings += [(messages.WARNING, str(each)) for each in duplicates]
+    if action is actions.PAUSE and options.get("until") and batch.total <= _MAX_MESSAGES:
+        warnings += _pause_ends(changed, options["until"], visible)
     _keep_results(batch, warnings)
+
+
+def _pause_ends(
+    paused: Sequence[Schedule], until: datetime, visible: QuerySet[Schedule] | None
+) -> list[Message]:
+    ids = [schedule.pk for schedule in paused]
+    shown = ids if visible is None else visible.filter(pk__in=ids).values_list("pk", flat=True)
+    ends = ((each, describe_pause_end(each, until)) for each in paused if each.pk in shown)
+    return [(messages.INFO, f"{schedule}: {text}") for schedule, text in ends if text]
+
+
+@in_own_language()
+def pause_end_response(request: HttpRequest, schedules: Sequence[Schedule]) -> HttpResponse:
+    """Answer the pause page's script, which sends the entered end with ``?pause_end``."""
+    text = PauseForm(request.GET, schedules=schedules).describe_end()
+    return HttpResponse(text, content_type="text/plain; charset=utf-8")
 
 
 def run_schedules(

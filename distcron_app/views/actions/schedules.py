@@ -37,6 +37,7 @@ from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.actions.batches import BatchView
 from distcron_app.views.actions.results import (
     change_schedules,
+    pause_end_response,
     run_schedules,
     warn_about_options,
     why_unchanged,
@@ -239,6 +240,20 @@ def _time_of(run: Run) -> datetime:
 class PauseSchedules(BatchActionView):
     action = actions.PAUSE
     template = "distcron_app/actions/pause.html"
+
+    def get(self, request: HttpRequest, **kwargs: Any) -> HttpResponse:
+        if "pause_end" in request.GET and self.shows_end and not self.missing_permission():
+            return pause_end_response(request, self.listed)
+        return super().get(request, **kwargs)
+
+    @property
+    def shows_end(self) -> bool:
+        """Return whether the page names the first run after the pause."""
+        return len(self.target.ids) == 1 and self.request.user.has_perm("distcron.view_schedule")
+
+    def confirmation_context(self) -> dict[str, Any]:
+        url = self.shows_end and f"{page_url('pause', self.target.ids[0])}?pause_end"
+        return super().confirmation_context() | {"pause_end_url": url}
 
 
 class ResumeSchedules(BatchActionView):

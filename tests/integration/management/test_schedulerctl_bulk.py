@@ -98,6 +98,7 @@ def test_an_earlier_pause_outlasts_an_outage() -> None:
     assert ctl("pause", *MAIL, "--reason", "outage", "--yes").code == 0
     lines = [line.split() for line in ctl("resume", *MAIL, "--dry-run").error.splitlines()]
     assert ["2", "outage"] in lines and ["1", "on", "holiday"] in lines
-    assert lines[0][0] == lines[-2][0] == "3"  # the last line says that no node is running
+    assert lines[0][0] == "3"
+    assert ["3", "schedules", "would", "change."] in lines
     assert ctl("resume", "--all", "--pause-reason", "outage", "--yes").code == 0
     assert Schedule.objects.get(state="paused").key == "digest-0"

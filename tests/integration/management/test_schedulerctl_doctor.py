@@ -496,8 +496,8 @@ def test_response_time_is_compared_with_the_limit(healthy, monkeypatch, limit_ms
 
 def test_each_fix_is_listed_once(healthy: None) -> None:
     Schedule.objects.all().delete()
-    for key in ("first", "second"):
-        schedule = make_invoice_schedule(key)
+    for batch, key in enumerate(("first", "second")):
+        schedule = make_invoice_schedule(key, arguments={"batch": batch})
         long_ago = database_now() - timedelta(hours=1)
         Schedule.objects.filter(pk=schedule.pk).update(next_run_at=long_ago)
     answer = ctl("doctor", "--fix-hints")

@@ -65,6 +65,7 @@ def test_sync_says_it_all_as_json(code: Code) -> None:
         "changed": [],
         "overridden": [],
         "problems": [],
+        "warnings": [],
     }
     assert found["bad"]["problems"][0].startswith("cron: ")
 

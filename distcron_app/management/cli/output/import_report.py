@@ -207,7 +207,8 @@ def _serialize(result: ImportResult) -> dict[str, Any]:
 
 
 def _remarks(result: ImportResult) -> list[str]:
-    return [*result.wanted.notes, *filter(None, [result.job_warning]), *_pause_notes(result)]
+    warnings = [*filter(None, [result.job_warning]), *result.alert_notes]
+    return [*result.wanted.notes, *warnings, *_pause_notes(result)]
 
 
 def _pause_notes(result: ImportResult) -> list[str]:

@@ -37,6 +37,7 @@ from distcron_app.management.cli.schedule_fields import (
     parse_assignments,
     permitted_actor,
     validate_cron_lines,
+    warn_about_alerts,
     warn_about_cron,
     warn_about_duplicates,
     warn_about_job,
@@ -128,6 +129,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         warn_about_cron(console, result)
         warn_about_zones(console, result)
         warn_without_runs(console, result, dry_run=dry_run)
+        warn_about_alerts(console, result)
         warn_about_duplicates(console, [result.possible_duplicate])
         warn_of_standstill(console)
     schedule = result.after

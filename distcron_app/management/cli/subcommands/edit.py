@@ -32,6 +32,7 @@ from distcron_app.management.cli.schedule_fields import (
     next_run_time,
     parse_assignments,
     permitted_actor,
+    warn_about_alerts,
     warn_about_cron,
     warn_about_duplicates,
     warn_about_job,
@@ -118,7 +119,11 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     warn_about_cron(console, result)
     warn_about_zones(console, result)
     warn_without_runs(console, result, dry_run=options["dry_run"])
+    warn_about_alerts(console, result)
     warn_about_duplicates(console, [result.possible_duplicate])
+    if result.after and {*result.changed} & {*(result.after.overridden or ())}:
+        message = _("A changed value overrides the code, even after a deploy, until you reset it.")
+        console.info(message, "yellow")
     warn_of_standstill(console)
     if result.after and options["tz"] and options["tz"] != result.after.timezone:
         message = _("--tz only affects the display. The schedule runs in %s; see --timezone.")

@@ -119,6 +119,12 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         switch_off=switch_off,
         removed=parsed.removed,
     )
+    if any("job" in each.columns and "overlap" not in each.columns for each in parsed.wanted):
+        message = _(
+            "Unlike cron, a schedule skips a run while its previous run is still active, unless "
+            "you set overlap=allow."
+        )
+        console.info(message)
     import_valid_entries(console, options, source)
 
 

@@ -33,6 +33,7 @@ def test_the_end_of_a_pause_names_the_next_run(sign_in: SignIn, is_admin: bool) 
     page = sign_in().new_page()
     page.goto(admin_url if is_admin else reverse("distcron:pause", args=[pk]))
     note = page.locator("[data-pause-end]")
+    expect(note).to_be_hidden()
 
     page.fill("[name=until_date]", "2090-01-04")
     expect(note).to_have_text("The first run after the pause is on Wed 4 Jan 2090 07:00 WIB.")

@@ -249,3 +249,14 @@ def test_the_admin_names_a_schedule_that_it_shows(first, admin_client, monkeypat
     data = {"ids": second.pk, "confirm": "yes", "idempotency_key": "12345678"}
     resumed = admin_client.post(act("resume"), data)
     assert (schedules.get("second").state, NAMED in shown(resumed)) == ("active", is_visible)
+
+
+def test_a_resume_in_the_dashboard_or_in_bulk_warns(first, admin_client, admin_user):
+    second = make_invoice_schedule("second", state="paused")
+    page = reverse("distcron:resume", args=[second.pk])
+    assert NAMED in shown(admin_client.post(page, {"idempotency_key": "12345678"}))
+
+    schedules.pause("second", reason="twice")
+    send = client_for(admin_user)
+    cursor = send("POST bulk/resume", {"filter": {"key_prefix": "second"}})["cursor"]
+    assert NAMED in send("POST bulk/resume", {"cursor": cursor})["warnings"][0]

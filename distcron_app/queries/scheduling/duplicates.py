@@ -16,7 +16,7 @@ import re
 from collections import Counter, defaultdict, namedtuple
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from django.db.models import Q, QuerySet
 from django.utils.translation import gettext as _
@@ -53,7 +53,10 @@ _MAX_COMPARED = 50
 _PLAIN_NAME = re.compile(r"[a-zA-Z](?:_?[a-zA-Z0-9])*+")
 
 # The values of a schedule that the search needs, which take far less memory than the instance.
-Outline: Any = namedtuple("Outline", _COLUMNS)  # type: ignore[misc]
+if TYPE_CHECKING:
+    Outline = Any
+else:
+    Outline = namedtuple("Outline", _COLUMNS)
 _values = operator.attrgetter(*_COLUMNS)
 _timing = operator.attrgetter(*TIMETABLE_FIELDS)
 _encode = json.JSONEncoder(sort_keys=True, default=str).encode
@@ -237,7 +240,7 @@ def _pair(
     others: Iterable[Outline], rows: Iterable[Outline], call: Callable[..., Hashable]
 ) -> Iterator[Duplicate]:
     """Yield each of ``rows`` that repeats one of ``others``, or an earlier row."""
-    now, seen = utc_now(), defaultdict(list)
+    now, seen = utc_now(), defaultdict[Hashable, list[Outline]](list)
 
     def groups(row: Outline) -> list[list[Outline]]:
         """Return the earlier schedules that do this work at its next time, or at its interval."""

@@ -444,7 +444,7 @@ class TestShown:
     def test_the_page_asks_and_shows_the_end(self, admin_client: Client) -> None:
         schedule = make_schedule()
         url = f"{schedule.get_absolute_url()}pause/"
-        assert "Enter a time in Asia/Jakarta," in admin_client.get(url).text
+        assert "A time in Asia/Jakarta (a run due then" in admin_client.get(url).text
         form = {"reason": "move", "idempotency_key": "12345678", "until": "2090-01-01T07:00"}
         assert admin_client.post(url, form).status_code == 302
         stored = Schedule.objects.get()

@@ -27,8 +27,6 @@ run_finished = Signal()
 run_lost = Signal()
 node_dead = Signal()
 schedule_paused = Signal()
-# Internal: sent in the thread that leaves a ``lock()`` block whose lock was lost.
-lock_lost = Signal()
 
 
 def emit(signal: Signal, **kwargs: Any) -> None:

@@ -33,7 +33,6 @@ from typing import Literal, ParamSpec, TypeVar
 
 from django.utils.translation import gettext as _
 
-from distcron_app import signals
 from distcron_app.clock import Clock
 from distcron_app.conf import STANDARD, get_config
 from distcron_app.errors import (
@@ -42,6 +41,7 @@ from distcron_app.errors import (
     LockNotAcquired,
     LockUnavailable,
 )
+from distcron_app.lock_signals import lock_lost
 from distcron_app.locks import orphans
 from distcron_app.locks.base import Lease, LockBackend, named_lock_name, new_owner_token
 from distcron_app.locks.levels import get_level
@@ -369,7 +369,7 @@ class NamedLock:
         held._backend.disconnect_if_idle()
         if held.lost:
             logger.warning("lock_left_after_loss name=%r cause=%r", held.name, held.cause)
-            signals.emit(signals.lock_lost)
+            lock_lost.send(sender=None)
 
 
 class _Renewer:

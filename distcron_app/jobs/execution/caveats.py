@@ -10,7 +10,7 @@ from typing import Any
 from distcron_app.database.sqlite_turns import WriteLockUse
 from distcron_app.jobs.execution.inheritance import AttemptVar
 from distcron_app.jobs.output.capture import write
-from distcron_app.signals import lock_lost
+from distcron_app.lock_signals import lock_lost
 
 LOCK_LOST = "lock_lost"
 RESULT_CUT = "result_cut"

@@ -28,7 +28,6 @@ from distcron_app.jobs.execution.environment import save_startup_context
 from distcron_app.jobs.execution.error_text import with_hint
 from distcron_app.jobs.execution.runner import Assignment, Outcome, execute
 from distcron_app.jobs.output import capture
-from distcron_app.locks import orphans
 from distcron_app.scheduler.logging.log_files import follow_rotations
 from distcron_app.scheduler.logging.log_records import RecordHandler
 from distcron_app.scheduler.workers import worker_signals
@@ -67,7 +66,7 @@ class Worker(abc.ABC):
         self._leaks = LeakDetector(link, self._clock)
         # The schedules that may have used up the file descriptors.
         self._leaking: list[str] = []
-        self._statements = StatementCanceller(orphans.report_statements)
+        self._statements = StatementCanceller(_report_statements)
         worker_signals.ignore_stop_signals()
         stop_signal.listen()
 
@@ -259,6 +258,12 @@ def _size_connection_pools(threads: int) -> None:
             if options.get("max_size") is None:
                 size = threads + options.get("min_size", _DEFAULT_POOL_SIZE)
                 database["OPTIONS"]["pool"] = {"min_size": 1, **options, "max_size": size}
+
+
+def _report_statements(event: str) -> None:
+    # A process that has not imported the locks holds none, and a fresh worker need not load them.
+    if report := getattr(sys.modules.get("distcron_app.locks.orphans"), "report_statements", None):
+        report(event)
 
 
 def _current_run_id() -> int | None:

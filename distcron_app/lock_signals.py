@@ -1,0 +1,6 @@
+"""Internal signals from ``locks`` to ``jobs``, which do not import each other."""
+
+from django.dispatch import Signal
+
+# Sent in the thread that leaves a ``lock()`` block whose lock was lost.
+lock_lost = Signal()

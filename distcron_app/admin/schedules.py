@@ -17,7 +17,6 @@ from django.urls import URLPattern, path
 from django.utils.html import format_html, format_html_join
 from django.utils.http import urlencode
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_GET, require_POST
 
 from distcron_app.admin import display
@@ -36,6 +35,7 @@ from distcron_app.admin.schedule_list import ScheduleListAdmin
 from distcron_app.database.instants import database_now
 from distcron_app.errors import TimetableError
 from distcron_app.jobs.commands.command_names import shown_name
+from distcron_app.language import gettext_lazy
 from distcron_app.lazy import deferred
 from distcron_app.models import DEFINED_FIELDS, Run, Schedule
 from distcron_app.queries.scheduling.reasons import translate_reason

@@ -36,18 +36,19 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
 from distcron_app.jobs.commands.command_names import allowed_commands
 from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
+from distcron_app.lazy import deferred
 from distcron_app.locks import level_names
 from distcron_app.models import DEFINED_FIELDS, POLICY_FIELDS, Notification, Schedule, one_off_skips
 from distcron_app.models.policies import ALERT_AFTER_ERRORS
 from distcron_app.models.schedule_fields import KEPT_IF_OMITTED
 from distcron_app.operations.permissions import key_permissions
-from distcron_app.queries.scheduling.consequences import (
-    describe_replaced_events,
-    describe_replaced_recipients,
-)
 
 if TYPE_CHECKING:
     from django.db import models
+
+    from distcron_app.queries.scheduling import consequences
+else:
+    consequences = deferred("distcron_app.queries.scheduling.consequences")
 
 
 _KEY_LENGTH = 90  # The length of a generated key, which leaves room for a numeric suffix.
@@ -389,8 +390,8 @@ def alert_notes(values: Mapping[str, Any]) -> dict[str, str]:
     """Say, by field, which default recipients and events these form values leave out."""
     events = values.get("notify_on") or ""
     return {
-        "notify": describe_replaced_recipients(str(values.get("notify") or "")),
-        "notify_on": describe_replaced_events(
+        "notify": consequences.describe_replaced_recipients(str(values.get("notify") or "")),
+        "notify_on": consequences.describe_replaced_events(
             events if isinstance(events, str) else " ".join(events)
         ),
     }

@@ -29,7 +29,7 @@ import sys
 import threading
 from collections.abc import Callable, Collection
 from types import TracebackType
-from typing import Literal, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Literal, ParamSpec, TypeVar
 
 from django.utils.translation import gettext as _
 
@@ -41,11 +41,16 @@ from distcron_app.errors import (
     LockNotAcquired,
     LockUnavailable,
 )
-from distcron_app.lock_signals import lock_lost
+from distcron_app.lazy import deferred
 from distcron_app.locks import orphans
 from distcron_app.locks.base import Lease, LockBackend, named_lock_name, new_owner_token
 from distcron_app.locks.levels import get_level
 from distcron_app.platforms import after_fork
+
+if TYPE_CHECKING:
+    from distcron_app import lock_signals
+else:
+    lock_signals = deferred("distcron_app.lock_signals")
 
 logger = logging.getLogger("distcron.locks")
 
@@ -369,7 +374,7 @@ class NamedLock:
         held._backend.disconnect_if_idle()
         if held.lost:
             logger.warning("lock_left_after_loss name=%r cause=%r", held.name, held.cause)
-            lock_lost.send(sender=None)
+            lock_signals.lock_lost.send(sender=None)
 
 
 class _Renewer:

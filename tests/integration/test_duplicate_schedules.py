@@ -56,6 +56,7 @@ SAME = {
     "options": (command(args=["a", "1"]), command(args=["a", "1"])),
     **{f"text {text}": (echo(text), echo(text)) for text in ("null", "12", 'a"\\', "é")},
     "environments": ({"environments": "a b"}, {"environments": "b c"}),
+    "timed pause": ({"state": "paused", "paused_until": FAR}, {}),
     "everywhere": ({}, {"environments": "a"}),
     "policies": ({}, {"max_attempts": 3, "spread_seconds": 60, "ends_at": FAR}),
 }
@@ -220,7 +221,7 @@ def test_a_quick_search_leaves_a_crowd_to_the_doctor(first, monkeypatch, django_
     monkeypatch.setattr(duplicates, "_MAX_SEARCHED", 0)
     make_schedule(cron="0 2 * * *")
     second = make_invoice_schedule("second")
-    with django_assert_num_queries(2):
+    with django_assert_num_queries(3):
         assert duplicates.find_duplicates([second], is_quick=True) == []
     assert len(duplicates.all_duplicates()) == 1
 

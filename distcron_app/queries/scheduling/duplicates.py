@@ -2,7 +2,7 @@
 
 Two active schedules are duplicates if they have the same job, arguments, queue and timing, and if
 their environments and their start and end dates overlap. Other options are ignored, because the job
-runs twice whatever they are.
+runs twice whatever they are. A schedule whose pause will end by itself counts as active.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _CALL_FIELDS = ("job", "queue", "arguments")
 # Only an edit of one of these fields can turn a schedule into a duplicate.
 COMPARED_FIELDS = (*_CALL_FIELDS, *TIMETABLE_FIELDS, "starts_at", "ends_at", "environments")
 _FIELDS = ("pk", "key", "state", "next_run_at", "created_at", "defined_in", "left_code_at")
-_COLUMNS = (*_FIELDS, *COMPARED_FIELDS)
+_COLUMNS = (*_FIELDS, "paused_until", *COMPARED_FIELDS)
 # A quick search gives up if more other schedules than this are due at the same time. No index has
 # the arguments, so a loop that creates a schedule per customer would otherwise take quadratic time.
 _MAX_SEARCHED = 1000
@@ -115,7 +115,7 @@ def find_duplicates(
     be called in a loop passes saved schedules and ``is_quick``, which uses an index instead.
     """
     given = list(schedules)
-    rows = [row for row in given if row.state == Schedule.State.ACTIVE and row.kind != "manual"]
+    rows = [row for row in given if _will_run(row) and row.kind != "manual"]
     if not rows:
         return []
     call = _call_reader()
@@ -139,13 +139,18 @@ def all_duplicates() -> list[Duplicate]:
     return list(_pair((), stored_outlines(repeated), call))
 
 
+def _will_run(row: Outline) -> bool:
+    will_resume = row.state == Schedule.State.PAUSED and row.paused_until is not None
+    return will_resume or row.state == Schedule.State.ACTIVE
+
+
 def _active() -> QuerySet[Schedule]:
     timed = Schedule.objects.exclude(kind=Schedule.Kind.MANUAL)
-    return timed.filter(state=Schedule.State.ACTIVE).order_by()
+    return (timed.filter(state=Schedule.State.ACTIVE) | timed.timed_pauses()).order_by()
 
 
 def _due_with(rows: Collection[Outline]) -> set[int]:
-    """Return the ids of the schedules that are due with ``rows``, or none if they are too many."""
+    """Return the ids of the schedules that may be due with ``rows``, unless they are too many."""
     times = [row.next_run_at for row in rows if row.next_run_at]
     periods = [(min(times), max(times))] if times else []
     if any(row.kind != Schedule.Kind.ONCE for row in rows):
@@ -154,10 +159,15 @@ def _due_with(rows: Collection[Outline]) -> set[int]:
         seconds = max(row.interval_seconds or 0 for row in rows)
         periods.append((EPOCH, utc_now() + timedelta(seconds=seconds)))
     limit, ids = _MAX_SEARCHED + 2 * len(rows), set[int]()
-    for first, last in periods:
-        due = _due_between().rows(limit + 1, first=first, last=last)
-        ids.update(pk for (pk,) in (due if len(due) <= limit else ()))
+    groups = [_due_between().rows(limit + 1, first=first, last=last) for first, last in periods]
+    for group in (*groups, _timed_pauses().rows(limit + 1)):
+        ids.update(pk for (pk,) in (group if len(group) <= limit else ()))
     return ids
+
+
+@compiled
+def _timed_pauses() -> QuerySet[Any]:
+    return Schedule.objects.timed_pauses().order_by().values_list("pk")
 
 
 @compiled

@@ -15,6 +15,7 @@ import inspect
 import os
 import subprocess
 import threading
+import weakref
 from collections.abc import Callable, Coroutine, Sequence
 from datetime import datetime, timedelta
 from typing import Any, Literal, NamedTuple
@@ -62,7 +63,7 @@ from distcron_app.jobs.execution.error_text import (
 from distcron_app.jobs.execution.failure_log import FailureRecord
 from distcron_app.jobs.execution.logged_errors import LoggedErrors
 from distcron_app.jobs.execution.results import cleaned, storable_result
-from distcron_app.jobs.execution.tracebacks import drop_tracebacks
+from distcron_app.jobs.execution.tracebacks import clear_frames, collect_caught_exceptions
 from distcron_app.jobs.history import find_last_success
 from distcron_app.jobs.middleware import AttemptResult, JobAttempt, run_middleware
 from distcron_app.jobs.output.capture import OutputBuffer, captured, write
@@ -290,7 +291,7 @@ def release_exception(fields: OutcomeFields) -> None:
     if exc_info is not None:
         exc_info.release()
     elif exception is not None:
-        drop_tracebacks(exception)
+        clear_frames(exception)
 
 
 def attempt_with_middleware(
@@ -369,7 +370,13 @@ def _attempt(assignment: Assignment, context: JobContext, logged: LoggedErrors) 
     started, pid = context.clock.monotonic(), os.getpid()
     with Caveats(assignment.run_id) as caveats:
         fields = final_fields(_call(call, assignment, context), context, started=started, pid=pid)
-    return caveats.added_to(with_logged_errors(fields, logged, assignment, context))
+    fields = with_logged_errors(fields, logged, assignment, context)
+    # Only the frame of _call() still refers to the call, and a frame of the job keeps that one.
+    kept_call = weakref.ref(call)
+    del call
+    if kept_call() is not None and "exception" not in fields:
+        collect_caught_exceptions()
+    return caveats.added_to(fields)
 
 
 def with_logged_errors(
@@ -444,8 +451,11 @@ def _call(call: Callable[[], Any], assignment: Assignment, context: JobContext) 
                 # Unlike asyncio.run(), async_to_sync() runs the ORM's calls in this thread, on its
                 # connections.
                 result, raised = async_to_sync(_await_job)(result, context)
-                if raised is not None:
-                    raise raised
+                try:
+                    if raised is not None:
+                        raise raised
+                finally:
+                    del raised  # Its traceback keeps this frame.
     except MemoryError as error:
         fields = _failure("error", error, assignment, with_traceback=True)
         if limit_mb is None:
@@ -491,7 +501,7 @@ def error_fields(
 ) -> OutcomeFields:
     """Return the outcome of a job that raised ``error``."""
     if isinstance(error, SystemExit) and not error.code:
-        drop_tracebacks(error)
+        clear_frames(error)
         return {"state": "succeeded"}
     if isinstance(error, RunStopped):
         return _stopped(error, assignment, context)

@@ -1,14 +1,30 @@
-"""Free a job's local variables when its attempt has ended with an exception.
+"""Free a job's local variables when an exception keeps them beyond its attempt.
 
-A traceback keeps the job's frames and all of their callers. If any of these frames refers to the
-exception, as those of the runner and of many libraries do, they form a reference cycle. The job's
-open files and its memory would then be kept until the garbage collector finds that cycle.
+A traceback keeps the job's frames and all of their callers. If any of these frames refers to an
+exception of the attempt, as those of the runner and of many libraries do, they form a reference
+cycle. The job's open files and its memory would then be kept until the garbage collector finds that
+cycle. Clearing the frames breaks it, and leaves the traceback's lines for whoever has kept it.
 """
 
 from __future__ import annotations
 
-from types import TracebackType
+import gc
+import inspect
+import sys
+import traceback
+from collections.abc import Iterator
+from types import FrameType, TracebackType
 from typing import Self
+
+from django.db import connections
+
+from distcron_app.clock import Clock
+
+# The largest share of a worker's time that ``collect_caught_exceptions()`` may take.
+_COLLECTING_SHARE = 0.02
+
+_clock = Clock()
+_collect_at = 0.0
 
 
 class ExceptionInfo(tuple[type[BaseException], BaseException, TracebackType | None]):
@@ -24,25 +40,59 @@ class ExceptionInfo(tuple[type[BaseException], BaseException, TracebackType | No
         return cls((type(exception), exception, exception.__traceback__))
 
     def release(self) -> None:
-        """Drop the exception's tracebacks as soon as nothing refers to this object."""
+        """Clear the exception's frames as soon as nothing refers to this object."""
         self._is_released = True
 
     def __del__(self) -> None:
         if self._is_released:
-            drop_tracebacks(self[1])
+            clear_frames(self[1])
 
 
-def drop_tracebacks(exception: BaseException) -> None:
-    """Remove the traceback of ``exception``, and of every exception that it wraps or groups."""
-    pending: list[object] = [exception]
+def clear_frames(exception: BaseException) -> None:
+    """Free the variables of the ended frames that an exception, its causes and its groups keep.
+
+    ``traceback.clear_frames()`` would miss their callers, and close a suspended generator.
+    """
+    cleared: set[FrameType] = set()
+    for each in _linked_exceptions(exception):
+        for frame, _line in traceback.walk_tb(each.__traceback__):
+            caller: FrameType | None = frame
+            # The collector tracks a frame only once it has ended.
+            while caller is not None and caller not in cleared and gc.is_tracked(caller):
+                cleared.add(caller)
+                _clear(caller)
+                caller = caller.f_back
+
+
+def collect_caught_exceptions() -> None:
+    """Free the frames of a job that has returned, but whose caught exceptions still keep them.
+
+    A database error does that, for example. Only the garbage collector can find those exceptions.
+    """
+    global _collect_at
+    for connection in connections.all(initialized_only=True):
+        connection.rollback_exc = None  # Django keeps the error of a failed save here.
+    if (started_at := _clock.monotonic()) >= _collect_at:
+        gc.collect()
+        _collect_at = started_at + (_clock.monotonic() - started_at) / _COLLECTING_SHARE
+
+
+def _linked_exceptions(exception: BaseException) -> Iterator[BaseException]:
+    pending: list[BaseException | None] = [exception]
     seen: set[int] = set()
     while pending:
         each = pending.pop()
-        if not isinstance(each, BaseException) or id(each) in seen:
+        if each is None or id(each) in seen:
             continue
         seen.add(id(each))
-        # Assigning the attribute would fail for an exception that is a frozen dataclass.
-        BaseException.with_traceback(each, None)
+        yield each
         pending += (each.__cause__, each.__context__)
         if isinstance(each, BaseExceptionGroup):
             pending += each.exceptions
+
+
+def _clear(frame: FrameType) -> None:
+    frame.clear()
+    if sys.version_info < (3, 13) and frame.f_code.co_flags & inspect.CO_OPTIMIZED:
+        # A log handler that has read the variables has left a copy of them in the frame.
+        frame.f_locals.clear()

@@ -15,7 +15,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import requests
 from asgiref.sync import sync_to_async
-from django.db import transaction
+from django.contrib.auth.models import Group
+from django.db import IntegrityError, transaction
 
 from distcron_app import JobContext, job
 from distcron_app.errors import RetryLater
@@ -69,6 +70,10 @@ async def survivors():
     return sorted(each.ending for each in _alive)
 
 
+def success(context, local):
+    pass
+
+
 def error(context, local):
     raise ValueError("bad row")
 
@@ -100,6 +105,29 @@ def hidden_context(context, local):
 
 def group(context, local):
     raise ExceptionGroup("rows", [ExceptionGroup("nested", [_caught(local)])])
+
+
+def payload(context, local):
+    raise ValueError(local)
+
+
+def invalid_model(context, local):
+    Group(name="x" * 200).full_clean()
+
+
+def unrelated_error(context, local):
+    errors = []
+    try:
+        error(context, local)
+    except ValueError as caught:
+        errors.append(caught)
+    raise ValueError(f"{len(errors)} rows failed")
+
+
+def caught_integrity_error(context, local):
+    with contextlib.suppress(IntegrityError), transaction.atomic():
+        for _ in range(2):
+            Group.objects.create(name="twice")
 
 
 def frozen(context, local):
@@ -207,13 +235,17 @@ SYNC_ENDINGS = {
     for each in (
         *(error, saved_error, cause, hidden_context, group, frozen, future, refused_request),
         *(retry, exit_code, exit_zero, logged_error, on_commit),
+        *(success, payload, invalid_model, unrelated_error, caught_integrity_error),
         *(timeout, cancelled, error_after_timeout),
     )
 }
 ASYNC_ENDINGS = {
     **{
         each.__name__: _directly(each)
-        for each in (error, saved_error, cause, group, retry, exit_code, exit_zero, logged_error)
+        for each in (
+            *(error, saved_error, cause, group, payload, unrelated_error),
+            *(success, retry, exit_code, exit_zero, logged_error),
+        )
     },
     **{f"sync_{each.__name__}": sync_to_async(each) for each in (error, timeout, cancelled)},
     **{

@@ -14,6 +14,7 @@ from django.utils.log import AdminEmailHandler
 
 from distcron_app.clock import Clock
 from distcron_app.jobs import registry
+from distcron_app.jobs.execution import tracebacks
 from distcron_app.jobs.output import capture
 from distcron_app.scheduler.celery.jobs import CeleryJobs
 from tests.integration.scheduler.pools import limited, outcome_of
@@ -22,12 +23,13 @@ from tests.system.app.ending_jobs import ASYNC_ENDINGS, PREFIX, SYNC_ENDINGS
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
-SUCCEEDING = {"exit_zero", "ignored_cancellation"}
+SUCCEEDING = {"success", "exit_zero", "ignored_cancellation", "caught_integrity_error"}
 
 
 @pytest.fixture(autouse=True)
 def _jobs(monkeypatch):
     monkeypatch.setattr(registry, "_jobs", dict(registry._jobs))
+    monkeypatch.setattr(tracebacks, "_collect_at", 0.0)
     ending_jobs.register()
     yield
     gc.enable()
@@ -106,11 +108,14 @@ def test_a_worker_keeps_nothing_for_the_next_run(make_pool, use_handler, middlew
 
 @pytest.mark.parametrize("delivery", ["", "transactional"])
 @pytest.mark.parametrize("job", ["sync", "async"])
-def test_a_celery_process_keeps_nothing(use_handler, middleware, job, delivery):
+def test_a_celery_process_keeps_nothing(use_handler, monkeypatch, middleware, job, delivery):
     use_handler(reader := VariableReader())
     for assignment in attempts(job, delivery=delivery):
+        ending = assignment.arguments["ending"]
+        monkeypatch.setattr(tracebacks, "_collect_at", 0.0)
         on_celery(assignment)
-    assert survivors() == []
+        has_collected = tracebacks._collect_at > 0
+        assert (survivors(), has_collected) == ([], ending == "caught_integrity_error"), ending
     assert "local" in reader.names
 
 
@@ -128,6 +133,32 @@ def test_a_handler_that_formats_later_gets_the_causes_and_their_variables(use_ha
     assert "Local object" in report.__cause__.stack[-1].locals["local"]
     records.clear()
     assert survivors() == []
+
+
+def test_an_exception_that_is_kept_has_its_lines_but_no_variables(use_handler):
+    class KeepingHandler(logging.Handler):
+        def emit(self, record):
+            kept.append(record.exc_info[1])
+
+    kept = []
+    use_handler(KeepingHandler())
+    on_celery(limited(1, PREFIX + "sync", ending="cause"))
+
+    assert 'raise ValueError("bad row")' in "".join(traceback.format_exception(kept[0]))
+    assert survivors() == []
+
+
+def test_a_generator_that_has_passed_on_an_error_is_not_closed():
+    def reader():
+        for _ in range(2):
+            try:
+                raise OSError
+            except OSError as error:
+                yield error
+
+    errors = reader()
+    tracebacks.clear_frames(next(errors))
+    assert isinstance(next(errors), OSError)
 
 
 def test_an_email_to_the_admins_has_the_variables_and_keeps_none(use_handler, settings):

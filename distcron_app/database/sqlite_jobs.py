@@ -129,6 +129,7 @@ class _JobReserver(WriteReserver):
                 if self._is_unchanged():
                     connection.connection.rollback()
         type(connection).commit(connection)
+        # End the measurement before the job's on_commit() callbacks, which hold no lock.
         if use := lock_use(self._current_run()):
             use.end(connection)
 

@@ -38,9 +38,24 @@ class _Transaction:
     """A transaction, or a single statement that writes. The times are monotonic."""
 
     began_at: float
-    # The last time at which it was known to be open. Django has no hook for a rollback.
-    seen_at: float
     locked_at: float | None = None
+    has_rollback_watch: bool = False
+
+
+class _RollbackWatch:
+    """An ``on_commit()`` callback that calls ``on_dropped`` when Django discards it.
+
+    Django has no hook for a rollback, but drops these callbacks right after one.
+    """
+
+    def __init__(self, on_dropped: Callable[[], None]) -> None:
+        self._on_dropped = on_dropped
+
+    def __call__(self) -> None:
+        pass
+
+    def __del__(self) -> None:
+        self._on_dropped()
 
 
 class WriteLockUse:
@@ -69,13 +84,12 @@ class WriteLockUse:
         if not _is_in_transaction(connection):
             if not (takes_lock or sql.startswith("BEGIN")):
                 return execute()
-            self._end_rolled_back()
+            self._open.pop(connection, None)
             self._pause_if_busy()
         began_at, cpu_seconds = _clock.monotonic(), time.thread_time()
         result = execute()
         now = _clock.monotonic()
-        transaction = self._open.setdefault(connection, _Transaction(began_at, now))
-        transaction.seen_at = now
+        transaction = self._open.setdefault(connection, _Transaction(began_at))
         if transaction.locked_at is None and has_lock:
             transaction.locked_at = began_at
         elif transaction.locked_at is None and takes_lock:
@@ -83,10 +97,13 @@ class WriteLockUse:
             transaction.locked_at = now - (time.thread_time() - cpu_seconds)
         if not _is_in_transaction(connection):
             self.end(connection)
+        elif connection.in_atomic_block and not transaction.has_rollback_watch:
+            transaction.has_rollback_watch = True
+            connection.on_commit(_RollbackWatch(lambda: self._on_dropped(connection, transaction)))
         return result
 
-    def end(self, connection: Any, *, is_seen: bool = True) -> None:
-        """Count a transaction that ends now, or at an unknown earlier time unless ``is_seen``."""
+    def end(self, connection: Any) -> None:
+        """Count the connection's transaction, which ends now."""
         transaction, now = self._open.pop(connection, None), _clock.monotonic()
         if transaction is None or transaction.locked_at is None:
             return
@@ -96,13 +113,13 @@ class WriteLockUse:
         self._released_at = now
         has_mode = connection.settings_dict["OPTIONS"].get("transaction_mode")
         if connection.alias == DEFAULT_DB_ALIAS and not has_mode:
-            self._held_seconds += (now if is_seen else transaction.seen_at) - transaction.locked_at
+            self._held_seconds += now - transaction.locked_at
 
-    def note(self, *, has_failed: bool) -> str:
+    def note(self) -> str:
         """Return a line for the output of a job that has ended, if it held the lock for long."""
         for connection in list(self._open):
-            # The last transaction of a failed job was most likely ended by its exception.
-            self.end(connection, is_seen=has_failed or _is_in_transaction(connection))
+            if connection.in_atomic_block:
+                self.end(connection)
         if self._held_seconds < NOTE_SECONDS:
             return ""
         text = _(
@@ -111,10 +128,11 @@ class WriteLockUse:
         )
         return f"[{text % {'seconds': self._held_seconds}} {options_advice()}]\n"
 
-    def _end_rolled_back(self) -> None:
-        for connection in list(self._open):
-            if not _is_in_transaction(connection):
-                self.end(connection, is_seen=False)
+    def _on_dropped(self, connection: Any, transaction: _Transaction) -> None:
+        # After the rollback of a savepoint, the next statement sets another watch.
+        transaction.has_rollback_watch = False
+        if self._open.get(connection) is transaction and not _is_in_transaction(connection):
+            self.end(connection)
 
     def _pause_if_busy(self) -> None:
         now = _clock.monotonic()

@@ -36,7 +36,7 @@ class Caveats:
 
     def added_to(self, fields: dict[str, Any]) -> dict[str, Any]:
         """Return the outcome fields of the ended job with its caveats, and write its last notes."""
-        if note := self._write_lock.note(has_failed=fields["state"] != "succeeded"):
+        if note := self._write_lock.note():
             write(note)
         return fields | {"caveats": tuple(sorted(self._codes))} if self._codes else fields
 

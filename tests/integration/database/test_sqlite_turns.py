@@ -145,5 +145,19 @@ def test_the_time_before_a_query_and_after_a_rollback_does_not_count(run_job, fr
                 write()
                 transaction.set_rollback(True)
             frozen_clock.advance(60)
+        raise ValueError
 
     assert run_job(work).output == ""
+
+
+def test_a_transaction_counts_until_its_rollback_also_after_a_savepoints(run_job, frozen_clock):
+    def work():
+        with transaction.atomic():
+            with contextlib.suppress(ValueError), transaction.atomic():
+                write()
+                raise ValueError
+            frozen_clock.advance(7.5)
+            transaction.set_rollback(True)
+        frozen_clock.advance(60)
+
+    assert "for 7 seconds" in run_job(work).output

@@ -46,12 +46,8 @@ def own_language(language: str = "") -> str:
     That is ``language`` or the active one if distcron is translated into it. Otherwise it is
     LANGUAGE_CODE if that is translated, or else English.
     """
-    # Alerts and badges name their language. They use no template that a project could override.
-    may_use_templates = not language
     language = language or translation.get_language() or ""
     if not language or language.startswith("en"):
-        return language
-    if may_use_templates and _overrides_need_site_language():
         return language
     candidates = (language, settings.LANGUAGE_CODE) if settings.USE_I18N else ()
     return next((each for each in candidates if _has_catalogue(each, *settings.LOCALE_PATHS)), "en")
@@ -61,7 +57,7 @@ def own_language(language: str = "") -> str:
 def in_own_language(language: str = "") -> Iterator[None]:
     """Activate ``own_language()`` for a block or, as a decorator, for a function."""
     active = translation.get_language() or ""
-    own = own_language(language)
+    own = own_language(language or active)
     if not language and own == active:
         yield
         return
@@ -71,6 +67,18 @@ def in_own_language(language: str = "") -> Iterator[None]:
             yield
     finally:
         _site.reset(token)
+
+
+@contextlib.contextmanager
+def in_page_language() -> Iterator[None]:
+    """Like ``in_own_language()``, but for rendering a page of the dashboard."""
+    with contextlib.nullcontext() if _overrides_need_site_language() else in_own_language():
+        yield
+
+
+def page_language() -> str:
+    with in_page_language():
+        return translation.get_language() or ""
 
 
 def in_site_language() -> contextlib.AbstractContextManager[None]:

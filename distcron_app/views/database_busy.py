@@ -12,12 +12,12 @@ from django.template.loader import render_to_string
 
 from distcron_app.database.error_kinds import is_sqlite_locked, lock_advice
 from distcron_app.database.sqlite import reserving_writes
-from distcron_app.language import in_own_language
+from distcron_app.language import in_page_language
 
 logger = logging.getLogger("distcron.views")
 
 
-@in_own_language()
+@in_page_language()
 def busy_page(request: HttpRequest, error: BaseException) -> HttpResponse:
     """Return the 503 page without querying the database."""
     logger.warning("database_busy path=%s", request.path, exc_info=error)

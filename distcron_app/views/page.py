@@ -35,7 +35,7 @@ from distcron_app.database.error_kinds import (
     is_outage,
 )
 from distcron_app.errors import ConfigurationError
-from distcron_app.language import in_own_language, in_site_language, own_language
+from distcron_app.language import in_page_language, in_site_language, page_language
 from distcron_app.models.zones import zone_or_default
 from distcron_app.queries.cluster.nodes import Membership, read_membership
 from distcron_app.views import access, outage_cache
@@ -93,7 +93,7 @@ def strict_headers(view: _ViewFunction) -> _ViewFunction:
     return wrapped
 
 
-@in_own_language()
+@in_page_language()
 def unavailable() -> HttpResponse:
     """Return the "Database unavailable" page without querying the database."""
     return HttpResponse(render_to_string("distcron_app/unavailable.html"), status=503)
@@ -168,7 +168,7 @@ class Page(View):
                 raise
         if request.method == "POST":
             clear_caches()
-        response["Content-Language"] = own_language()
+        response["Content-Language"] = page_language()
         patch_cache_control(response, private=True, no_cache=True)
         return response
 
@@ -233,7 +233,7 @@ class Page(View):
         is_stale = seconds > STALE_SECONDS
         return self.membership.now - timedelta(seconds=seconds) if is_stale else None
 
-    @in_own_language()
+    @in_page_language()
     def render_page(
         self, template: str, context: dict[str, Any], status: int = 200
     ) -> HttpResponse:
@@ -263,14 +263,14 @@ class Page(View):
             # distcron shows its pages in a fallback language if it has no translation for the
             # site's active one. Use that fallback for a GET, but handle a POST in the site's
             # language. If the POST renders a page, render_page() switches to the fallback itself.
-            with in_site_language() if request.method == "POST" else in_own_language():
+            with in_site_language() if request.method == "POST" else in_page_language():
                 return super().dispatch(request, *args, **kwargs)
         except Http404 as error:
             return self.render_page(
                 "distcron_app/not_found.html", {"problem": str(error)}, status=404
             )
 
-    @in_own_language()
+    @in_page_language()
     def _outage_response(self) -> HttpResponse:
         """Return a 503 with the session's last copy of this page and its age, or the outage page.
 

@@ -11,12 +11,12 @@ from django.template.response import SimpleTemplateResponse
 from django.utils.cache import add_never_cache_headers
 
 from distcron_app.database.pending_migration import attempt, is_pending, migrate_command
-from distcron_app.language import in_own_language
+from distcron_app.language import in_page_language
 
 logger = logging.getLogger("distcron.views")
 
 
-@in_own_language()
+@in_page_language()
 def migration_page() -> HttpResponse:
     """Return the 503 page without querying the database."""
     logger.warning("migration_pending command=%r", migrate_command())

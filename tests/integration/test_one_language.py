@@ -276,7 +276,7 @@ def test_a_link_in_an_overridden_template_keeps_its_prefix(
     assert login.startswith("/de/")
 
 
-def test_an_overridden_template_keeps_the_sites_language_but_alerts_do_not(
+def test_an_overridden_template_keeps_the_sites_language_only_for_its_page(
     reader: Client, settings: Any, tmp_path: Path
 ) -> None:
     (tmp_path / "distcron_app").mkdir()
@@ -286,7 +286,9 @@ def test_an_overridden_template_keeps_the_sites_language_but_alerts_do_not(
     settings.LANGUAGE_CODE = "de"
     page = reader.get("/cron/", headers={"Accept-Language": "de"})
     assert '<a id="own">Abmelden</a>' in page.text
-    assert language.own_language(settings.LANGUAGE_CODE) == "en"
+    assert page["Content-Language"] == "de"
+    with translation.override("de"):
+        assert "Monday" in make_schedule(cron="0 9 * * mon").in_words()
 
 
 @pytest.mark.parametrize(("code", "expected"), [("de", "Monday"), ("id", "Senin")])

@@ -12,7 +12,7 @@ from django.shortcuts import redirect
 from distcron_app.conf.routes import page_url
 from distcron_app.errors import DistcronError, InvalidBackfill, ScheduleBusy
 from distcron_app.forms.actions import ActionForm, action_form
-from distcron_app.language import in_own_language
+from distcron_app.language import in_page_language
 from distcron_app.models import Schedule
 from distcron_app.operations import actions
 from distcron_app.operations.actor import InvalidInput
@@ -89,7 +89,7 @@ class ActionView(Page, Generic[Target]):
         """Return the URL to go to after the action, or if the user cancels it."""
         return page_url(self.section)
 
-    @in_own_language()
+    @in_page_language()
     def render_form(self, form: ActionForm, *, status: int = 200, **extra: Any) -> HttpResponse:
         context = {
             "form": form,

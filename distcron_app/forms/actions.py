@@ -26,7 +26,7 @@ from distcron_app.operations.actor import REASON_LENGTH, InvalidInput
 from distcron_app.parsing import fields as parsed
 from distcron_app.parsing.instants import end_before_day
 from distcron_app.queries.run_explanations import escape_control_characters
-from distcron_app.queries.scheduling.consequences import describe_pause_end
+from distcron_app.queries.scheduling.consequences import describe_new_pause
 from distcron_app.timetable.spread import MAX_OFFSET_SECONDS
 
 
@@ -210,7 +210,7 @@ class PauseForm(ActionForm):
         if "until" in self.errors or len(self.schedules) != 1:
             return ""
         until = self.cleaned_data["until"]
-        return describe_pause_end(self.schedules[0], until) if until else ""
+        return describe_new_pause(self.schedules[0], until) if until else ""
 
     def clean_until(self) -> datetime | None:
         until: datetime | None = self.cleaned_data["until"]

@@ -22,6 +22,7 @@ _PAGES: dict[str, tuple[str, dict[str, str], str]] = {
     "schedules.invalid": ("schedules", {"state": "invalid"}, "schedule_key"),
     "schedules.overdue": ("schedules", {"state": "overdue"}, "schedule_key"),
     "schedules.delivery": ("schedules", {}, "schedule_key"),
+    "schedules.duplicate": ("schedules", {}, "schedule_key"),
     "schedules.one_offs": ("schedules", {"state": "exhausted"}, ""),
     "schedules.queue": ("schedules", {}, "queue"),
     "schedules.celery": ("runs", {"state": "claimed"}, "queue"),

@@ -132,6 +132,8 @@ def test_the_pause_page_names_the_run_before_and_after(daily, admin_client, is_a
     response = admin_client.post(page, data | UNTIL)
 
     assert SKIPPED in " ".join(map(str, get_messages(response.wsgi_request)))
+    later = query | UNTIL | {"until_date": "2090-02-01"}
+    assert "keeps its end time" in admin_client.get(page, later).text
 
 
 def test_a_user_who_may_not_view_schedules_is_told_no_times(daily, client):

@@ -11,7 +11,7 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 
-from distcron_app import cron, every, schedules
+from distcron_app import cron, job, every, schedules
 from distcron_app.checks.doctor.schedules import check_schedules
 from distcron_app.clock import EPOCH
 from distcron_app.conf import get_config
@@ -37,6 +37,15 @@ def command(**arguments):
     return {"job": "distcron.management_command", "arguments": {"command": "check", **arguments}}
 
 
+@job(name="tests.filtered")
+def filtered_job(filters: dict):
+    pass
+
+
+def filtered(key):
+    return {"job": "tests.filtered", "arguments": {"filters": {key: 30}}}
+
+
 def echo(text):
     return {"job": "tests.echo", "arguments": {"text": text}}
 
@@ -49,7 +58,8 @@ SAME = {
     "zone": ({}, {"cron": "0 19 * * *", "timezone": "UTC"}),
     "calendar": ({}, CALENDAR | {"calendar_every": 1}),
     "interval and cron": ({"cron": "0 * * * *"}, HOURLY | {"interval_anchor": EPOCH}),
-    "intervals": (HOURLY | {"interval_anchor": PAST + timedelta(minutes=7)}, HOURLY),
+    "intervals": (HOURLY | {"interval_anchor": EPOCH}, HOURLY),
+    **{f"key {key}": (filtered(key), filtered(key)) for key in ("gte", "in", "has_key")},
     "one-offs": (ONCE, ONCE),
     "default": ({"arguments": {}}, {"arguments": {"batch": 100}}),
     "no options": (command(), command(args=[])),
@@ -72,6 +82,7 @@ INTENDED = {
     "DST": ({"timezone": "UTC"}, {"timezone": "Europe/London"}),
     "handover": ({"ends_at": FAR}, {"starts_at": FAR}),
     "one-offs": (ONCE, ONCE | {"run_at": FAR + timedelta(seconds=1)}),
+    "one start": (HOURLY, HOURLY | {"interval_anchor": PAST + timedelta(minutes=7)}),
     "staggered": (
         HOURLY | {"interval_anchor": PAST},
         HOURLY | {"interval_anchor": PAST + timedelta(minutes=30)},
@@ -161,8 +172,9 @@ def test_a_crontab_import_uses_the_same_comparison_of_times(tmp_path):
     rules = ("0 2 * * 1-5", "0 3 * * sun", "0 3 * * 7")
     file.write_text("".join(f"{rule} python manage.py check\n" for rule in rules))
     answer = ctl("import-crontab", str(file), "--timezone", "Asia/Jakarta", "--yes", "--json")
-    kept, second, third = answer.data["schedules"]
-    assert (kept["key"], kept["outcome"]) == ("first", "unchanged")
+    spelled, second, third = answer.data["schedules"]
+    assert spelled["outcome"] == "created"
+    assert NAMED in " ".join(spelled["notes"])
     assert f"Schedule {second['key']} has the same job" in " ".join(third["notes"])
 
 

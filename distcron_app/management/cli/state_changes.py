@@ -28,7 +28,7 @@ from distcron_app.operations import actions, selections
 from distcron_app.operations.batches import Batch, with_count
 from distcron_app.queries.documents.schedules import CHANGED_STATE, serialize_state
 from distcron_app.queries.json_schema import BOOLEAN, array, record
-from distcron_app.queries.scheduling.consequences import describe_pause_end
+from distcron_app.queries.scheduling.consequences import describe_kept_pause, describe_pause_end
 from distcron_app.queries.scheduling.duplicates import stored_outlines
 from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.queries.selections import count_jobs
@@ -186,8 +186,7 @@ def _explain_pause(
                 console.info(f"{row.key}: {text}")
     kept = (row for row in selected if row.state == Schedule.State.PAUSED and row.pk not in changed)
     if any(row.paused_until != until for row in kept):
-        message = _("An existing pause keeps its end time. To change that, resume and pause again.")
-        console.info(message, "yellow")
+        console.info(describe_kept_pause(), "yellow")
 
 
 def _show_reasons(console: Console, reasons: Sequence[tuple[str, int]]) -> None:

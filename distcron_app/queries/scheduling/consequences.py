@@ -59,6 +59,17 @@ def describe_replaced_events(notify_on: str) -> str:
     return _("This replaces the default events, so no alert is sent for: %s.") % ", ".join(left_out)
 
 
+def describe_kept_pause() -> str:
+    return _("An existing pause keeps its end time. To change that, resume and pause again.")
+
+
+def describe_new_pause(schedule: Schedule, until: datetime) -> str:
+    """Say what pausing the schedule until ``until`` would do."""
+    if schedule.state == Schedule.State.PAUSED:
+        return describe_kept_pause()
+    return describe_pause_end(schedule, until)
+
+
 def describe_pause_end(schedule: Schedule, until: datetime, zone_name: str = "") -> str:
     """Name the first run after a pause until ``until``, or return "" if times do not apply.
 

@@ -18,7 +18,8 @@ from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, 
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
-from django.db.models import Q, QuerySet
+from django.db.models import JSONField, Q, QuerySet
+from django.db.models.fields.json import KeyTransform
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import EPOCH, utc_now
@@ -49,7 +50,6 @@ _MAX_SEARCHED = 1000
 _MAX_FILTERED = 10
 # A schedule is compared with at most this many others that have its arguments and its next run.
 _MAX_COMPARED = 50
-# The JSON keys that can be part of a lookup.
 _PLAIN_NAME = re.compile(r"[a-zA-Z](?:_?[a-zA-Z0-9])*+")
 
 # The values of a schedule that the search needs, which take far less memory than the instance.
@@ -208,12 +208,18 @@ def _plain_values(path: str, value: Any) -> Iterator[tuple[str, Any]]:
     """Yield a lookup for each integer and text in JSON data that all databases compare alike."""
     if isinstance(value, dict | list):
         for name, item in value.items() if isinstance(value, dict) else enumerate(value):
-            if isinstance(name, int) or _PLAIN_NAME.fullmatch(name):
+            if isinstance(name, int) or _is_plain_name(name):
                 yield from _plain_values(f"{path}__{name}", item)
     else:
         is_text = isinstance(value, str) and value.isascii() and value.isprintable()
         if is_text or (type(value) is int and abs(value) < 2**53):
             yield f"{path}__exact", value
+
+
+def _is_plain_name(name: str) -> bool:
+    """Return whether a filter can name this JSON key, and would not take it for a lookup."""
+    is_lookup = name in KeyTransform.get_class_lookups() or name in JSONField.get_class_lookups()
+    return not is_lookup and _PLAIN_NAME.fullmatch(name) is not None
 
 
 def _call_reader() -> Callable[..., Hashable]:
@@ -284,10 +290,10 @@ def _coincide(one: Outline, other: Outline, now: datetime) -> bool:
     start = max(now, *(row.starts_at or now for row in both))
     if any(row.ends_at and row.ends_at <= start for row in both):
         return False
-    # Equal intervals count unless both were given a start, which staggers them on purpose.
+    # Equal intervals count unless one was given a start, which may stagger them on purpose.
     is_interval = one.kind == other.kind == Schedule.Kind.INTERVAL
     is_same_period = is_interval and one.interval_seconds == other.interval_seconds
-    if is_same_period and not all(map(_has_chosen_start, both)):
+    if is_same_period and not any(map(_has_chosen_start, both)):
         return True
     return have_same_times(_timetable(one), _timetable(other), now)
 

@@ -14,13 +14,11 @@ from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from typing import Any
 
-from distcron_app.clock import utc_now
 from distcron_app.errors import TimetableError
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
 from distcron_app.jobs.commands.shell_environment import HOME
 from distcron_app.models import AuditEntry, Schedule
-from distcron_app.timetable import Timetable, build, canonical
-from distcron_app.timetable.comparison import have_same_times
+from distcron_app.timetable import canonical
 from distcron_app.transfer.crontab.commands import CRON_PATH, Step
 from distcron_app.transfer.crontab.crontab_entries import Entry
 from distcron_app.transfer.keys import command_name
@@ -80,12 +78,10 @@ class Matches:
         self._free = dict.fromkeys(self._load(source, file_name))
         self._open = {entry.line.number: entry for entry in entries if entry.translations}
         self._commands = {number: _commands(entry) for number, entry in self._open.items()}
-        self._now = utc_now()
-        self._timetables: dict[Hashable, list[Timetable]] = defaultdict(list)
         self.own = self._match_own("command", "timing")
         self.own |= self._match_own("command")
         self.own |= self._match_own("name", "timing")
-        self.equivalent = self._match(self._behaviours_of_row, self._behaviours_of_entry)
+        self.equivalent = self._match(_behaviours_of_row, self._behaviours_of_entry)
         self.similar = self._match(
             lambda stored: [stored.record["command"]],
             lambda entry: self._commands[entry.line.number],
@@ -125,34 +121,11 @@ class Matches:
 
         return self._match(of_row, of_entry)
 
-    def _behaviours_of_row(self, stored: _Stored) -> list[Hashable]:
-        row, command = stored.row, stored.record["command"]
-        if row.kind != Schedule.Kind.CRON or row.state == Schedule.State.EXHAUSTED:
-            return []
-        context = _context(row.arguments) if row.arguments.get("env") else None
-        rules = row.cron.splitlines()
-        return [(command, self._times(command, rule, row.timezone), context) for rule in rules]
-
     def _behaviours_of_entry(self, entry: Entry) -> list[Hashable]:
+        timing = _timing(entry.line.rule, entry.timezone)
         contexts = [*(_context(each.steps[0].arguments) for each in entry.translations), None]
-        return [
-            (command, self._times(command, entry.line.rule, entry.timezone), context)
-            for command in self._commands[entry.line.number]
-            for context in contexts
-        ]
-
-    def _times(self, command: str, expression: str, timezone: str) -> Hashable:
-        """Return a value that is equal for all of a command's expressions with the same times."""
-        try:
-            timetable = build(kind="cron", cron=expression, timezone=timezone)
-        except TimetableError:
-            return expression, timezone
-        known = self._timetables[command, timetable.next_after(self._now)]
-        for each in known:
-            if have_same_times(each, timetable, self._now):
-                return each
-        known.append(timetable)
-        return timetable
+        commands = self._commands[entry.line.number]
+        return [(command, timing, context) for command in commands for context in contexts]
 
     def _match(
         self,
@@ -178,6 +151,15 @@ class Matches:
                 self._free.pop(stored, None)
                 del self._open[number]
         return matched
+
+
+def _behaviours_of_row(stored: _Stored) -> list[Hashable]:
+    row = stored.row
+    if row.kind != Schedule.Kind.CRON or row.state == Schedule.State.EXHAUSTED:
+        return []
+    context = _context(row.arguments) if row.arguments.get("env") else None
+    timings = (_timing(rule, row.timezone) for rule in row.cron.splitlines())
+    return [(stored.record["command"], timing, context) for timing in timings]
 
 
 def _commands(entry: Entry) -> list[str]:

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
+import threading
 import time
+import weakref
 
 from asgiref.sync import sync_to_async
 
@@ -13,6 +16,8 @@ from benchmarks.query import run_counted_query, run_query
 from distcron_app import JobContext, job
 
 HELD_BYTES = 2_000_000
+# The time that a node may take to log a job's failure, after which its objects must be freed.
+FREED_SECONDS = 2.0
 
 
 @job
@@ -104,19 +109,42 @@ def report_progress(context: JobContext) -> None:
     count_schedule(context.schedule_id)
 
 
+class _Download:
+    """Memory and an open file. It counts the downloads of ended runs that were not freed."""
+
+    def __init__(self) -> None:
+        self.content, self.file = os.urandom(HELD_BYTES), open(os.devnull)  # noqa: SIM115
+        self.left_at = math.inf
+        with _downloads_lock:
+            for other in list(_downloads):
+                if time.monotonic() - other.left_at > FREED_SECONDS:
+                    _downloads.remove(other)
+                    count_one(os.environ["DISTCRON_BENCH_TRACE"])
+            _downloads.add(self)
+
+    def __enter__(self) -> _Download:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.left_at = time.monotonic()
+
+
+_downloads, _downloads_lock = weakref.WeakSet[_Download](), threading.Lock()
+
+
 @job
 def hold_and_fail(context: JobContext, seconds: float) -> None:
     """Hold memory, a file and a connection for ``seconds``, and then raise."""
-    download, file = os.urandom(HELD_BYTES), open(os.devnull)  # noqa: SIM115 - left to be freed
-    run_query()
-    context.wait(seconds)
-    raise ValueError(len(download), file.name)
+    with _Download() as download:
+        run_query()
+        context.wait(seconds)
+        raise ValueError(len(download.content))
 
 
 @job(shared_loop=True)
 async def hold_and_fail_on_loop(seconds: float) -> None:
     """Like ``hold_and_fail``, but on the shared event loop."""
-    download, file = os.urandom(HELD_BYTES), await asyncio.to_thread(open, os.devnull)
-    await sync_to_async(run_query)()
-    await asyncio.sleep(seconds)
-    raise ValueError(len(download), file.name)
+    with _Download() as download:
+        await sync_to_async(run_query)()
+        await asyncio.sleep(seconds)
+        raise ValueError(len(download.content))

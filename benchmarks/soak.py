@@ -84,7 +84,7 @@ def main() -> None:
         means = soak_failures.thirds(samples)
         show("third", means)
         results["failures"] = {**means, "samples": samples}
-        found += soak_failures.targets(means)
+        found += soak_failures.targets(means, samples[-1])
     report("soak", options, environment, results, found)
 
 

@@ -14,7 +14,8 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from benchmarks.figures import Target, target
+from benchmarks.counting import executions
+from benchmarks.figures import Target, target, zero_targets
 from benchmarks.nodes import Nodes, memory_mb, process_tree
 
 SAMPLE_SECONDS = 2
@@ -75,12 +76,14 @@ def thirds(samples: Sequence[Sample]) -> dict[str, Sample]:
     }
 
 
-def targets(means: Mapping[str, Sample]) -> list[Target]:
+def targets(means: Mapping[str, Sample], last: Sample) -> list[Target]:
     growth = {name: means["last"][key] / means["middle"][key] for key, name in LEVELS.items()}
-    return [
+    found = [
         target(f"with failures, final {name} relative to the middle", [ratio], MAX_GROWTH)
         for name, ratio in growth.items()
     ]
+    # The garbage collector bounds the growth, so level figures do not show that objects are freed.
+    return [*found, *zero_targets(**{"not freed": int(last["not_freed"])})]
 
 
 def _take_sample(nodes: Nodes) -> Sample:
@@ -93,6 +96,7 @@ def _take_sample(nodes: Nodes) -> Sample:
         "nodes_mb": round(sum(memory_mb(pid)["pss_mb"] for pid in pids), 1),
         "descriptors": sum(map(_count_descriptors, pids)),
         "connections": connections,
+        "not_freed": executions(nodes.trace),
     }
     print(*(f"{name}={value}" for name, value in sample.items()), file=sys.stderr)
     return sample

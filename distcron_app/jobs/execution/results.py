@@ -16,6 +16,8 @@ RESULT_LIMIT_BYTES = 65_536
 RESULT_REPR_LENGTH = 500
 _SHORT = reprlib.Repr()
 _SHORT.maxstring = _SHORT.maxother = RESULT_REPR_LENGTH
+# A noncharacter marks what is left out, because "..." could be a part of the result.
+_SHORT.fillvalue = "\uffff" * 3
 
 
 def storable_result(
@@ -34,9 +36,9 @@ def storable_result(
     if text:
         note = _("The result was cut: it has %(size)d bytes of JSON, and the limit is %(limit)d.")
         on_cut(note % {"size": len(text), "limit": RESULT_LIMIT_BYTES})
-    elif _SHORT.fillvalue in short or len(short) == RESULT_REPR_LENGTH:
+    elif "\uffff" in short or len(short) == RESULT_REPR_LENGTH:
         on_cut(_("The result was cut, because it is not JSON serializable."))
-    return {"repr": cleaned(short, mask)}
+    return {"repr": cleaned(short.replace("\uffff", "."), mask)}
 
 
 def cleaned(value: Any, mask: Callable[[str], str]) -> Any:

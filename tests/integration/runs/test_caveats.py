@@ -56,7 +56,7 @@ def test_a_cut_result_is_noted(result, note, delivery):
     assert run.text.output.count(note) == 1
 
 
-@pytest.mark.parametrize("result", ["x" * 20_000, NINE], ids=["large", "not JSON"])
+@pytest.mark.parametrize("result", ["x" * 20_000, {"Done...": NINE}], ids=["large", "not JSON"])
 def test_a_whole_result_and_a_kept_lock_need_no_note(result):
     run = run_once(lock("books")(lambda: result))
     explanation = explain_run(run, database_now())

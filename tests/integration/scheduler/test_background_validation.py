@@ -3,12 +3,14 @@
 import threading
 
 import pytest
+from django.db import connections
 
 from distcron_app import job
 from distcron_app.errors import InvalidArguments
 from distcron_app.jobs import background_validation, registry
 from distcron_app.jobs.background_validation import check_arguments, validating_in_background
 from tests.cost import hang_guard
+from tests.services import wait_for
 
 
 def validated_by(validator, monkeypatch, *, wait_seconds):
@@ -47,3 +49,16 @@ def test_a_validator_that_hangs_blocks_nothing_and_is_not_started_again(monkeypa
     ends.set()
     background_validation._checks["test.job"].result(30)
     assert calls == [1]
+
+
+@pytest.mark.django_db
+def test_a_validators_connection_is_closed(monkeypatch):
+    used = []
+
+    def query(limit):
+        used.append(connections["default"])
+        used[0].ensure_connection()
+
+    with validating_in_background():
+        check_arguments(validated_by(query, monkeypatch, wait_seconds=60), {"limit": 1})
+    wait_for(lambda: used[0].connection is None)

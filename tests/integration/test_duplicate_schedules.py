@@ -11,7 +11,7 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 
-from distcron_app import cron, job, every, schedules
+from distcron_app import cron, every, job, schedules
 from distcron_app.checks.doctor.schedules import check_schedules
 from distcron_app.clock import EPOCH
 from distcron_app.conf import get_config

@@ -42,7 +42,7 @@ from distcron_app.jobs.context import (
     ParentRun,
     use_context,
 )
-from distcron_app.jobs.execution import memory, stop_signal
+from distcron_app.jobs.execution import kept_frames, memory, stop_signal
 from distcron_app.jobs.execution.caveats import Caveats, note_cut_result
 from distcron_app.jobs.execution.connections import (
     clean_up_connections,
@@ -63,7 +63,7 @@ from distcron_app.jobs.execution.error_text import (
 from distcron_app.jobs.execution.failure_log import FailureRecord
 from distcron_app.jobs.execution.logged_errors import LoggedErrors
 from distcron_app.jobs.execution.results import cleaned, storable_result
-from distcron_app.jobs.execution.tracebacks import clear_frames, collect_caught_exceptions
+from distcron_app.jobs.execution.tracebacks import clear_frames
 from distcron_app.jobs.history import find_last_success
 from distcron_app.jobs.middleware import AttemptResult, JobAttempt, run_middleware
 from distcron_app.jobs.output.capture import OutputBuffer, captured, write
@@ -218,9 +218,27 @@ def execute(
     Afterwards, broken and expired ones are closed and transactions left open by the job are rolled
     back. The caller's own transaction is not affected.
     """
-    return new_context().run(
-        _execute, assignment, context, output_limit_bytes, transact, observe, prepare
-    )
+
+    def attempt() -> Outcome:
+        return _execute(assignment, context, output_limit_bytes, transact, observe, prepare)
+
+    # A collection that was put off comes first, because this attempt may need the same files.
+    _collect_if_due(assignment.job, prepare)
+    outcome = new_context().run(attempt)
+    # Each frame of the job keeps its callers, so this function exists for as long as any of them.
+    kept = weakref.ref(attempt)
+    del attempt
+    if kept() is not None and observe is None and not assignment.own_process:
+        kept_frames.note(assignment.job)
+        _collect_if_due(assignment.job, prepare)
+    return outcome
+
+
+def _collect_if_due(job: str, prepare: Callable[[], set[str]]) -> None:
+    if kept_frames.is_collection_due(job):
+        outer_transactions = prepare()
+        kept_frames.collect(job)
+        clean_up_connections(outer_transactions)  # A finalizer may have used the database.
 
 
 def _execute(
@@ -370,13 +388,7 @@ def _attempt(assignment: Assignment, context: JobContext, logged: LoggedErrors) 
     started, pid = context.clock.monotonic(), os.getpid()
     with Caveats(assignment.run_id) as caveats:
         fields = final_fields(_call(call, assignment, context), context, started=started, pid=pid)
-    fields = with_logged_errors(fields, logged, assignment, context)
-    # Only the frame of _call() still refers to the call, and a frame of the job keeps that one.
-    kept_call = weakref.ref(call)
-    del call
-    if kept_call() is not None and "exception" not in fields:
-        collect_caught_exceptions()
-    return caveats.added_to(fields)
+    return caveats.added_to(with_logged_errors(fields, logged, assignment, context))
 
 
 def with_logged_errors(

@@ -1,4 +1,4 @@
-"""Free a job's local variables when an exception keeps them beyond its attempt.
+"""Free a job's local variables when its attempt has ended with an exception.
 
 A traceback keeps the job's frames and all of their callers. If any of these frames refers to an
 exception of the attempt, as those of the runner and of many libraries do, they form a reference
@@ -15,16 +15,6 @@ import traceback
 from collections.abc import Iterator
 from types import FrameType, TracebackType
 from typing import Self
-
-from django.db import connections
-
-from distcron_app.clock import Clock
-
-# The largest share of a worker's time that ``collect_caught_exceptions()`` may take.
-_COLLECTING_SHARE = 0.02
-
-_clock = Clock()
-_collect_at = 0.0
 
 
 class ExceptionInfo(tuple[type[BaseException], BaseException, TracebackType | None]):
@@ -62,19 +52,6 @@ def clear_frames(exception: BaseException) -> None:
                 cleared.add(caller)
                 _clear(caller)
                 caller = caller.f_back
-
-
-def collect_caught_exceptions() -> None:
-    """Free the frames of a job that has returned, but whose caught exceptions still keep them.
-
-    A database error does that, for example. Only the garbage collector can find those exceptions.
-    """
-    global _collect_at
-    for connection in connections.all(initialized_only=True):
-        connection.rollback_exc = None  # Django keeps the error of a failed save here.
-    if (started_at := _clock.monotonic()) >= _collect_at:
-        gc.collect()
-        _collect_at = started_at + (_clock.monotonic() - started_at) / _COLLECTING_SHARE
 
 
 def _linked_exceptions(exception: BaseException) -> Iterator[BaseException]:

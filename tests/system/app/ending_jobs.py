@@ -130,6 +130,11 @@ def caught_integrity_error(context, local):
             Group.objects.create(name="twice")
 
 
+def error_after_caught_one(context, local):
+    caught_integrity_error(context, local)
+    raise ValueError("1 row failed")
+
+
 def frozen(context, local):
     raise FrozenError(1)
 
@@ -236,7 +241,7 @@ SYNC_ENDINGS = {
         *(error, saved_error, cause, hidden_context, group, frozen, future, refused_request),
         *(retry, exit_code, exit_zero, logged_error, on_commit),
         *(success, payload, invalid_model, unrelated_error, caught_integrity_error),
-        *(timeout, cancelled, error_after_timeout),
+        *(error_after_caught_one, timeout, cancelled, error_after_timeout),
     )
 }
 ASYNC_ENDINGS = {

@@ -14,7 +14,7 @@ from django.utils.log import AdminEmailHandler
 
 from distcron_app.clock import Clock
 from distcron_app.jobs import registry
-from distcron_app.jobs.execution import tracebacks
+from distcron_app.jobs.execution import kept_frames, tracebacks
 from distcron_app.jobs.output import capture
 from distcron_app.scheduler.celery.jobs import CeleryJobs
 from tests.integration.scheduler.pools import limited, outcome_of
@@ -24,12 +24,16 @@ from tests.system.app.ending_jobs import ASYNC_ENDINGS, PREFIX, SYNC_ENDINGS
 pytestmark = pytest.mark.django_db(transaction=True)
 
 SUCCEEDING = {"success", "exit_zero", "ignored_cancellation", "caught_integrity_error"}
+# These leave a caught exception in a reference cycle. No other ending needs the collector.
+COLLECTED = {"invalid_model", "caught_integrity_error", "error_after_caught_one"}
 
 
 @pytest.fixture(autouse=True)
 def _jobs(monkeypatch):
     monkeypatch.setattr(registry, "_jobs", dict(registry._jobs))
-    monkeypatch.setattr(tracebacks, "_collect_at", 0.0)
+    monkeypatch.setattr(kept_frames, "_pending", set())
+    monkeypatch.setattr(kept_frames, "_allowed_at", {})
+    monkeypatch.setattr(kept_frames, "_COLLECTING_SHARE", 1)
     ending_jobs.register()
     yield
     gc.enable()
@@ -108,15 +112,25 @@ def test_a_worker_keeps_nothing_for_the_next_run(make_pool, use_handler, middlew
 
 @pytest.mark.parametrize("delivery", ["", "transactional"])
 @pytest.mark.parametrize("job", ["sync", "async"])
-def test_a_celery_process_keeps_nothing(use_handler, monkeypatch, middleware, job, delivery):
+def test_a_celery_process_keeps_nothing(use_handler, middleware, job, delivery):
     use_handler(reader := VariableReader())
     for assignment in attempts(job, delivery=delivery):
         ending = assignment.arguments["ending"]
-        monkeypatch.setattr(tracebacks, "_collect_at", 0.0)
+        kept_frames._allowed_at.clear()
         on_celery(assignment)
-        has_collected = tracebacks._collect_at > 0
-        assert (survivors(), has_collected) == ([], ending == "caught_integrity_error"), ending
+        has_collected = bool(kept_frames._allowed_at)
+        assert (survivors(), has_collected) == ([], ending in COLLECTED), ending
     assert "local" in reader.names
+
+
+def test_a_collection_that_was_put_off_precedes_a_later_run(use_handler, frozen_clock):
+    use_handler(logging.NullHandler())
+    kept_frames._allowed_at[PREFIX + "sync"] = frozen_clock.monotonic() + 10
+    on_celery(limited(1, PREFIX + "sync", ending="caught_integrity_error"))
+    assert survivors() == ["caught_integrity_error"]
+    frozen_clock.advance(10)
+    on_celery(limited(2, PREFIX + "sync", ending="success"))
+    assert survivors() == []
 
 
 def test_a_handler_that_formats_later_gets_the_causes_and_their_variables(use_handler):

@@ -87,20 +87,22 @@ class WriteLockUse:
             self._open.pop(connection, None)
             self._pause_if_busy()
         began_at, cpu_seconds = _clock.monotonic(), time.thread_time()
-        result = execute()
-        now = _clock.monotonic()
-        transaction = self._open.setdefault(connection, _Transaction(began_at))
-        if transaction.locked_at is None and has_lock:
-            transaction.locked_at = began_at
-        elif transaction.locked_at is None and takes_lock:
-            # The statement may have waited for another writer, so count only its own work.
-            transaction.locked_at = now - (time.thread_time() - cpu_seconds)
+        try:
+            return execute()
+        finally:
+            # Count only the statement's own work, because it may have waited for another writer.
+            locked_at = _clock.monotonic() - (time.thread_time() - cpu_seconds)
+            transaction = self._open.setdefault(connection, _Transaction(began_at))
+            if transaction.locked_at is None and (has_lock or takes_lock):
+                transaction.locked_at = began_at if has_lock else locked_at
+            self._watch(connection, transaction)
+
+    def _watch(self, connection: Any, transaction: _Transaction) -> None:
         if not _is_in_transaction(connection):
             self.end(connection)
         elif connection.in_atomic_block and not transaction.has_rollback_watch:
             transaction.has_rollback_watch = True
             connection.on_commit(_RollbackWatch(lambda: self._on_dropped(connection, transaction)))
-        return result
 
     def end(self, connection: Any) -> None:
         """Count the connection's transaction, which ends now."""
@@ -152,4 +154,7 @@ def lock_use(run_id: int | None) -> WriteLockUse | None:
 
 def _is_in_transaction(connection: Any) -> bool:
     driver = connection.connection
-    return driver is not None and not connection.closed_in_transaction and driver.in_transaction
+    try:
+        return driver is not None and driver.in_transaction
+    except connection.Database.ProgrammingError:  # the connection is closed
+        return False

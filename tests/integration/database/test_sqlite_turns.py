@@ -6,7 +6,7 @@ import sqlite3
 
 import pytest
 from django.contrib.auth.models import Group
-from django.db import connection, transaction
+from django.db import OperationalError, connection, transaction
 
 from distcron_app import job
 from distcron_app.clock import Clock
@@ -85,6 +85,15 @@ def test_a_loop_of_transactions_pauses_each_second(
 ):
     outcome = run_job(looping(frozen_clock, query, inside=0.21, rolls_back=rolls_back), options)
     assert (outcome.state, pauses) == ("succeeded", [0.12] * 3)
+
+
+def test_a_loop_whose_first_statements_fail_pauses_too(run_job, frozen_clock, pauses):
+    def fail():
+        with contextlib.suppress(OperationalError):
+            connection.cursor().execute("SELECT * FROM missing")
+
+    run_job(looping(frozen_clock, fail, inside=0.21, rolls_back=True))
+    assert pauses == [0.12] * 3
 
 
 def test_a_loop_of_single_statements_pauses_too(run_job, frozen_clock, pauses):

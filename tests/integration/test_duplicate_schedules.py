@@ -80,6 +80,7 @@ INTENDED = {
     "time": ({}, {"cron": "1 2 * * *"}),
     "one day less": ({}, {"cron": "0 2 1-30 * *"}),
     "DST": ({"timezone": "UTC"}, {"timezone": "Europe/London"}),
+    "stand-in": ({"state": "paused", "paused_until": FAR}, {"ends_at": FAR - timedelta(days=1)}),
     "handover": ({"ends_at": FAR}, {"starts_at": FAR}),
     "one-offs": (ONCE, ONCE | {"run_at": FAR + timedelta(seconds=1)}),
     "one start": (HOURLY, HOURLY | {"interval_anchor": PAST + timedelta(minutes=7)}),

@@ -287,6 +287,7 @@ def _coincide(one: Outline, other: Outline, now: datetime) -> bool:
     names, other_names = (current_environment().limit(row.environments) for row in both)
     if names and other_names and set(names).isdisjoint(other_names):
         return False
+    now = max(now, *(row.paused_until or now for row in both))
     start = max(now, *(row.starts_at or now for row in both))
     if any(row.ends_at and row.ends_at <= start for row in both):
         return False

@@ -117,8 +117,7 @@ def management_command(command: str, args: list[str] | None = None) -> None:
     _check_management_command(command)
     # Secrets are masked in sys.argv, because Sentry and other libraries send it with their events.
     given = {"command": command, "args": [str(arg) for arg in args or ()]}
-    with own_argv(command, []):  # Finding the secrets imports the command, which may read it.
-        masked = masked_arguments(given, declared_secrets(MANAGEMENT_COMMAND, given))
+    masked = masked_arguments(given, declared_secrets(MANAGEMENT_COMMAND, given))
     with own_argv(command, masked["args"]):
         # reads_command_line() imports the command. It must come before watch_new_imports(), which
         # hooks into the logging libraries that the command has imported.

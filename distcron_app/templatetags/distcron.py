@@ -39,7 +39,7 @@ from distcron_app.formatting import (
 from distcron_app.jobs import registry
 from distcron_app.jobs.commands import command_names
 from distcron_app.jobs.output.redraws import apply_redraws
-from distcron_app.language import own_language, site_language
+from distcron_app.language import page_language, site_language
 from distcron_app.lazy import deferred
 from distcron_app.models import Run
 from distcron_app.models.zones import zone_or_default
@@ -60,7 +60,7 @@ else:
     run_explanations = deferred("distcron_app.queries.run_explanations")
 
 register = template.Library()
-register.simple_tag(own_language)
+register.simple_tag(page_language, name="own_language")
 register.simple_tag(site_language)
 # Django's own tags, for project templates that rely on {% load distcron %} to provide them.
 register.tag("translate", i18n.do_translate)

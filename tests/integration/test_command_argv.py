@@ -87,15 +87,3 @@ def test_a_shared_loop_leaves_the_command_line_alone(command):
 
     asyncio.run(job())
     assert command.argv == NODE
-
-
-def test_a_command_sees_its_name_while_its_secrets_are_looked_up(command, monkeypatch):
-    seen, add_arguments = [], command.add_arguments
-
-    def recording(parser):
-        seen.append(sys.argv[1])
-        add_arguments(parser)
-
-    monkeypatch.setattr(command, "add_arguments", recording)
-    management_command("report", ["-t", "hunter22"])
-    assert set(seen) == {"report"}

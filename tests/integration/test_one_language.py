@@ -287,6 +287,7 @@ def test_an_overridden_template_keeps_the_sites_language_only_for_its_page(
     page = reader.get("/cron/", headers={"Accept-Language": "de"})
     assert '<a id="own">Abmelden</a>' in page.text
     assert page["Content-Language"] == "de"
+    assert '<html lang="de"' in page.text
     with translation.override("de"):
         assert "Monday" in make_schedule(cron="0 9 * * mon").in_words()
 

@@ -54,6 +54,7 @@ def test_a_cut_result_is_noted(result, note, delivery):
     assert SUCCESS not in explanation.why
     assert "only a part" in explanation.warning
     assert run.text.output.count(note) == 1
+    assert "..." in run.result["repr"]
 
 
 @pytest.mark.parametrize("result", ["x" * 20_000, {"Done...": NINE}], ids=["large", "not JSON"])

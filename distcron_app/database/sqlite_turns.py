@@ -13,10 +13,11 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from django.db import DEFAULT_DB_ALIAS  # noqa: TID251
+from django.db import DEFAULT_DB_ALIAS, OperationalError  # noqa: TID251
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
+from distcron_app.database.error_kinds import is_sqlite_locked
 from distcron_app.database.sqlite import options_advice
 
 # A waiting writer polls at least every 100 ms, so it finds the lock free in a pause of this length.
@@ -89,6 +90,9 @@ class WriteLockUse:
         began_at, cpu_seconds = _clock.monotonic(), time.thread_time()
         try:
             return execute()
+        except OperationalError as error:
+            takes_lock = takes_lock and not is_sqlite_locked(error)
+            raise
         finally:
             # Count only the statement's own work, because it may have waited for another writer.
             locked_at = _clock.monotonic() - (time.thread_time() - cpu_seconds)

@@ -156,6 +156,7 @@ def _discard(connection: BaseDatabaseWrapper) -> None:
     connection.in_atomic_block = False
     connection.savepoint_ids = []
     connection.run_on_commit = []
+    connection.rollback_exc = None  # It keeps the job's frames, and with them any open cursor.
     connection.close()
     del connections[connection.alias]
 

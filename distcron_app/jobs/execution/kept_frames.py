@@ -7,6 +7,7 @@ and with them the job's open files. Only the collector can find such an exceptio
 from __future__ import annotations
 
 import gc
+from collections.abc import Callable
 
 from django.db import connections
 
@@ -21,11 +22,12 @@ _pending: set[str] = set()
 _allowed_at: dict[str, float] = {}
 
 
-def note(job: str) -> None:
-    """Record that an attempt of the job, which ran in this thread, has left frames."""
+def note(job: str, is_kept: Callable[[], bool]) -> None:
+    """Record if an attempt of the job, which ran in this thread, has left frames."""
     for connection in connections.all(initialized_only=True):
         connection.rollback_exc = None  # Django keeps the error of a failed save here.
-    _pending.add(job)
+    if is_kept():
+        _pending.add(job)
 
 
 def is_collection_due(job: str) -> bool:

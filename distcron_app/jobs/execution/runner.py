@@ -229,7 +229,7 @@ def execute(
     kept = weakref.ref(attempt)
     del attempt
     if kept() is not None and observe is None and not assignment.own_process:
-        kept_frames.note(assignment.job)
+        kept_frames.note(assignment.job, lambda: kept() is not None)
         _collect_if_due(assignment.job, prepare)
     return outcome
 

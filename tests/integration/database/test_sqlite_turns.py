@@ -159,6 +159,19 @@ def test_the_time_before_a_query_and_after_a_rollback_does_not_count(run_job, fr
     assert run_job(work).output == ""
 
 
+def test_a_write_that_did_not_get_the_lock_does_not_count(run_job, frozen_clock):
+    @transaction.atomic
+    def work():
+        with contextlib.closing(sqlite3.connect(connection.settings_dict["NAME"])) as other:
+            other.execute("BEGIN IMMEDIATE")
+            with pytest.raises(OperationalError, match="locked"):
+                write()
+        frozen_clock.advance(60)
+
+    outcome = run_job(work, {"timeout": 0, "init_command": "PRAGMA journal_mode=WAL"})
+    assert (outcome.state, outcome.output) == ("succeeded", "")
+
+
 def test_a_transaction_counts_until_its_rollback_also_after_a_savepoints(run_job, frozen_clock):
     def work():
         with transaction.atomic():

@@ -124,10 +124,20 @@ def unrelated_error(context, local):
     raise ValueError(f"{len(errors)} rows failed")
 
 
-def caught_integrity_error(context, local):
-    with contextlib.suppress(IntegrityError), transaction.atomic():
+def integrity_error(context, local):
+    with transaction.atomic():
         for _ in range(2):
             Group.objects.create(name="twice")
+
+
+def caught_integrity_error(context, local):
+    with contextlib.suppress(IntegrityError):
+        integrity_error(context, local)
+
+
+def open_transaction(context, local):
+    transaction.atomic().__enter__()
+    error_after_caught_one(context, local)
 
 
 def error_after_caught_one(context, local):
@@ -241,6 +251,7 @@ SYNC_ENDINGS = {
         *(error, saved_error, cause, hidden_context, group, frozen, future, refused_request),
         *(retry, exit_code, exit_zero, logged_error, on_commit),
         *(success, payload, invalid_model, unrelated_error, caught_integrity_error),
+        *(integrity_error, open_transaction),
         *(error_after_caught_one, timeout, cancelled, error_after_timeout),
     )
 }

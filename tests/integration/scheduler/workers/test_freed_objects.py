@@ -25,7 +25,12 @@ pytestmark = pytest.mark.django_db(transaction=True)
 
 SUCCEEDING = {"success", "exit_zero", "ignored_cancellation", "caught_integrity_error"}
 # These leave a caught exception in a reference cycle. No other ending needs the collector.
-COLLECTED = {"invalid_model", "caught_integrity_error", "error_after_caught_one"}
+COLLECTED = {
+    "open_transaction",
+    "invalid_model",
+    "caught_integrity_error",
+    "error_after_caught_one",
+}
 
 
 @pytest.fixture(autouse=True)

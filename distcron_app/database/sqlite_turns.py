@@ -31,7 +31,8 @@ WRITES = re.compile(r"\s*(INSERT|UPDATE|DELETE|REPLACE)\b", re.IGNORECASE)
 _LOCKING_BEGINS = ("BEGIN IMMEDIATE", "BEGIN EXCLUSIVE")
 
 _clock = Clock()
-_by_run: dict[int | None, WriteLockUse] = {}
+# The runs whose jobs are executing. Most never use SQLite, so a record is created on first use.
+measured_runs: dict[int | None, WriteLockUse | None] = {}
 
 
 @dataclasses.dataclass(slots=True)
@@ -60,22 +61,15 @@ class _RollbackWatch:
 
 
 class WriteLockUse:
-    """Follows the transactions of one run, in all of its threads, from ``start`` to ``stop``."""
+    """Follows the transactions of one run, in all of its threads."""
 
     # The time in which the run has kept the site's transactions from writing.
     _held_seconds = 0.0
     # The start of the current period, and how much of it the run has held or awaited the lock.
     _period_start = _busy_seconds = _released_at = 0.0
 
-    def __init__(self, run_id: int) -> None:
-        self._run_id = run_id
+    def __init__(self) -> None:
         self._open: dict[Any, _Transaction] = {}
-
-    def start(self) -> None:
-        _by_run[self._run_id] = self
-
-    def stop(self) -> None:
-        _by_run.pop(self._run_id, None)
 
     def execute(
         self, execute: Callable[[], Any], sql: str, connection: Any, *, has_lock: bool
@@ -153,7 +147,9 @@ class WriteLockUse:
 
 def lock_use(run_id: int | None) -> WriteLockUse | None:
     """Return the record of a run whose job is executing."""
-    return _by_run.get(run_id)
+    if run_id in measured_runs and measured_runs.get(run_id) is None:
+        measured_runs[run_id] = WriteLockUse()
+    return measured_runs.get(run_id)
 
 
 def _is_in_transaction(connection: Any) -> bool:

@@ -7,38 +7,41 @@ from __future__ import annotations
 
 from typing import Any
 
-from distcron_app.database.sqlite_turns import WriteLockUse
-from distcron_app.jobs.execution.inheritance import AttemptVar
+from distcron_app.database.sqlite_turns import measured_runs
+from distcron_app.jobs.context import current_context
 from distcron_app.jobs.output.capture import write
 from distcron_app.lock_signals import lock_lost
 
 LOCK_LOST = "lock_lost"
 RESULT_CUT = "result_cut"
 
-_codes: AttemptVar[set[str]] = AttemptVar("distcron_caveats")
+_by_run: dict[int, Caveats] = {}
 
 
 class Caveats:
-    """A context manager that collects the caveats of the job that runs in its block."""
+    """A context manager that collects the caveats of the job that runs in its block.
+
+    Defaults are class attributes because most runs never change them.
+    """
+
+    codes: frozenset[str] = frozenset()
 
     def __init__(self, run_id: int) -> None:
-        self._codes: set[str] = set()
-        self._write_lock = WriteLockUse(run_id)
+        self._run_id = run_id
 
     def __enter__(self) -> Caveats:
-        self._token = _codes.set(self._codes)
-        self._write_lock.start()
+        _by_run[self._run_id], measured_runs[self._run_id] = self, None
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._write_lock.stop()
-        _codes.reset(self._token)
+        _by_run.pop(self._run_id, None)
+        write_lock = measured_runs.pop(self._run_id, None)
+        if write_lock is not None and (note := write_lock.note()):
+            write(note)
 
     def added_to(self, fields: dict[str, Any]) -> dict[str, Any]:
-        """Return the outcome fields of the ended job with its caveats, and write its last notes."""
-        if note := self._write_lock.note():
-            write(note)
-        return fields | {"caveats": tuple(sorted(self._codes))} if self._codes else fields
+        """Return the outcome fields of the ended job with its caveats."""
+        return fields | {"caveats": tuple(sorted(self.codes))} if self.codes else fields
 
 
 def note_cut_result(note: str) -> None:
@@ -51,8 +54,8 @@ def _note_lost_lock(**_kwargs: object) -> None:
 
 
 def _add(code: str) -> None:
-    if (codes := _codes.get()) is not None:
-        codes.add(code)
+    if (context := current_context()) and (caveats := _by_run.get(context.run_id)):
+        caveats.codes |= {code}
 
 
 lock_lost.connect(_note_lost_lock)

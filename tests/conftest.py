@@ -92,6 +92,19 @@ def code(monkeypatch: pytest.MonkeyPatch) -> Code:
 
 
 @pytest.fixture
+def use_tasks(settings):
+    """Make distcron the backend for ``tests.sample_tasks``; return a function to set policies."""
+
+    def configure(policies=None, **entry):
+        options = {"MODULES": ["tests.sample_tasks"], "POLICIES": policies or {}}
+        backend = {"BACKEND": "distcron_app.task_backend.Backend", "QUEUES": [], "OPTIONS": options}
+        settings.TASKS = {"default": backend | entry}
+
+    configure()
+    return configure
+
+
+@pytest.fixture
 def own_registry(monkeypatch):
     """Forget the jobs that the test registers."""
     monkeypatch.setattr(registry, "_jobs", dict(registry._jobs))

@@ -177,8 +177,10 @@ class JobContext:
     def idempotency_key(self) -> str:
         """A key for the scheduled run that stays the same across retries and recoveries.
 
-        For a chained run, it identifies the parent's attempt.
+        For a chained run, it identifies the parent's attempt, and for a task, its run.
         """
+        if self.job.startswith("task:"):
+            return f"{self.schedule_id}:task:{self.run_id}"
         if self.parent is not None:
             return f"{self.schedule_id}:after:{self.parent.run_id}:{self.parent.attempt}"
         return f"{self.schedule_id}:{self.scheduled_at.astimezone(UTC).isoformat()}"

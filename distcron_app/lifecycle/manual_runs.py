@@ -216,8 +216,12 @@ def _keep_attempts(runs: Collection[Run], now: datetime) -> None:
 
 
 def _reset(run: Run, requested_in: str | None, due_at: datetime) -> None:
-    run.state, run.reason, run.error = Run.State.QUEUED, Run.Reason.AGAIN, ""
-    run.postpone(due_at)
+    if run.is_task and run.attempt == 0 and run.due_at > due_at:
+        run.reason = Run.Reason.DEFERRED  # The task was cancelled before its ``run_after``.
+    else:
+        run.reason = Run.Reason.AGAIN
+        run.postpone(due_at)
+    run.state, run.error = Run.State.QUEUED, ""
     run.owner_token, run.node_id, run.finished_at = "", None, None
     run.first_started_at, run.requested_in = None, requested_in
     run.cancel_requested_at, run.cancel_cause, run.late = None, "", False

@@ -260,13 +260,16 @@ class Finished(NamedTuple):
     fingerprint: str = ""
     output: str = ""
     traceback: str = ""
-    # ``finish_in_transaction`` has stored the outcome; only the output remains to be written.
+    # The worker has stored the outcome; only the output remains to be written.
     committed: bool = False
     # Set if the attempt may be retried, which the schedule's retry policy decides.
     failure: Failure | None = None
     logged_error_count: int = 0
     first_logged_error: str = ""
     caveats: Sequence[str] = ()
+    # The columns of RunOutput with these names, which only a task has.
+    exact_result: str = ""
+    exception_class: str = ""
 
     @property
     def stored_fingerprint(self) -> str | None:

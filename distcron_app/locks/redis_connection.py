@@ -58,19 +58,19 @@ def failover_count() -> int:
     return _ServerRoute.failovers
 
 
-def publish(source: str, channel: str) -> None:
+def publish(source: str, channel: str, message: bytes = b"1") -> None:
     """Publish a wake-up message on ``channel``, through the primary server.
 
     Raise redis-py's errors. A timeout is not retried.
     """
     client = get_client(source)
     if not hasattr(client, "connection_pool"):  # a Cluster, or a stub in the project's tests
-        client.publish(channel, b"1")
+        client.publish(channel, message)
         return
     with contextlib.closing(_ServerRoute(client.connection_pool)) as route:
         # Send a harmless DEL first, in order to detect a replica, which rejects it. A replica
         # accepts PUBLISH, but does not pass the message to the primary's subscribers.
-        _, reply = route.execute([("DEL", channel), ("PUBLISH", channel, 1)], now=0.0)
+        _, reply = route.execute([("DEL", channel), ("PUBLISH", channel, message)], now=0.0)
     if isinstance(reply, redis.ResponseError):
         raise reply
 

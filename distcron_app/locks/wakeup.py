@@ -8,15 +8,17 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import math
 import threading
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
+from distcron_app.clock import Clock
 from distcron_app.conf import Config, get_config
 from distcron_app.lazy import deferred
 from distcron_app.locks.redis_clients import get_client
-from distcron_app.locks.wakeup_pipes import wake_host
+from distcron_app.locks.wakeup_pipes import ANY_CHANGE, NEW_TASK, wake_host
 
 if TYPE_CHECKING:
     import redis
@@ -35,6 +37,10 @@ logger = logging.getLogger("distcron.wakeup")
 _WAIT_SECONDS = 3.0
 _FIRST_BACKOFF_SECONDS = 0.1
 _MAX_BACKOFF_SECONDS = 5.0
+# After a Redis error, new tasks are not announced there for this long. Otherwise, each request that
+# enqueues one would wait for a hung Redis.
+_TASK_BACKOFF_SECONDS = 10.0
+_failed_at = -math.inf
 
 _is_muted = ContextVar("distcron_wakeups_muted", default=False)
 
@@ -52,31 +58,38 @@ def muted() -> Iterator[None]:
         _is_muted.reset(token)
 
 
-def wake_nodes() -> None:
+def wake_nodes(message: bytes = ANY_CHANGE) -> None:
     """Ask all nodes to poll now. Redis errors are logged, not raised.
 
     Blocks for at most one socket timeout.
     """
-    wake_host()
+    global _failed_at
+    wake_host(message)
     config = get_config()
     if config.effective_lock_backend != "redis" or _is_muted.get():
         return
+    if message == NEW_TASK and Clock().monotonic() < _failed_at + _TASK_BACKOFF_SECONDS:
+        return
     try:
-        redis_connection.publish(config.redis_source, _channel(config))
+        redis_connection.publish(config.redis_source, _channel(config), message)
     except _errors() as error:
+        _failed_at = Clock().monotonic()
         logger.info("wakeup_not_sent cause=%r", str(error))
 
 
 class WakeupListener:
     """Calls ``on_wakeup`` in a background thread for each wake-up message.
 
-    It also does so after a reconnect, since messages may have been missed. ``ready`` is set while
-    it is subscribed.
+    It also does so after a reconnect, since messages may have been missed. For a new task, it calls
+    ``on_task`` instead. ``ready`` is set while it is subscribed.
     """
 
-    def __init__(self, on_wakeup: Callable[[], None]) -> None:
+    def __init__(
+        self, on_wakeup: Callable[[], None], on_task: Callable[[], None] | None = None
+    ) -> None:
         self.ready = threading.Event()
         self._on_wakeup = on_wakeup
+        self._on_task = on_task or on_wakeup
         self._stopping = threading.Event()
         self._calling = threading.Lock()
         self._thread: threading.Thread | None = None
@@ -137,10 +150,12 @@ class WakeupListener:
                 return
         elif message["type"] != "message":
             return
+        # The data is text if the project's client decodes responses.
+        is_task = message.get("data") in (NEW_TASK, NEW_TASK.decode())
         try:
             with self._calling:
                 if not self._stopping.is_set():
-                    self._on_wakeup()
+                    (self._on_task if is_task else self._on_wakeup)()
         except Exception:
             # A failing callback must not prevent later wake-ups.
             logger.exception("wakeup_failed")

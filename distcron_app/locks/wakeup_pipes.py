@@ -32,7 +32,11 @@ _NODE_ID = re.compile(r"([0-9a-f]{32})-")
 # The minimum time between wake-ups. A burst of changes wakes the node only once in this time,
 # because each wake-up makes it query the database.
 _PAUSE_SECONDS = 0.1
+_TASK_PAUSE_SECONDS = 0.02
 _CAPACITY = 65_536
+# The wake-up messages. After ANY_CHANGE, a node also sweeps, which is too much for each new task.
+ANY_CHANGE = b"1"
+NEW_TASK = b"t"
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,10 +54,10 @@ class Pipes:
     has_unnamed: bool
 
 
-def wake_host() -> None:
+def wake_host(message: bytes = ANY_CHANGE) -> None:
     """Wake this database's nodes on this host, asleep or not. Never blocks or raises."""
     for path in _list_pipes():
-        _reach(path, b"1")
+        _reach(path, message)
 
 
 def can_wake_host() -> bool:
@@ -98,15 +102,19 @@ def remove_abandoned(node_ids: Collection[uuid.UUID | None]) -> None:
 class PipeListener:
     """Calls ``on_wakeup`` in a background thread after ``wake_host()``.
 
-    After ``start()``, either ``descriptor`` is the open pipe, or ``error`` says why there is none.
+    If only tasks were enqueued, it calls ``on_task`` instead. After ``start()``, either
+    ``descriptor`` is the open pipe, or ``error`` says why there is none.
     """
 
-    def __init__(self, on_wakeup: Callable[[], None]) -> None:
+    def __init__(
+        self, on_wakeup: Callable[[], None], on_task: Callable[[], None] | None = None
+    ) -> None:
         self.descriptor: int | None = None
         self.error = ""
         self.path = ""
         self.node_id: uuid.UUID | None = None
         self._on_wakeup = on_wakeup
+        self._on_task = on_task or on_wakeup
         self._stopping = threading.Event()
         self._thread: threading.Thread | None = None
 
@@ -154,9 +162,12 @@ class PipeListener:
             while not self._stopping.is_set():
                 selector.select()
                 with contextlib.suppress(BlockingIOError):
-                    os.read(descriptor, _CAPACITY)
-                    self._on_wakeup()
-                    self._stopping.wait(_PAUSE_SECONDS)
+                    if os.read(descriptor, _CAPACITY).strip(NEW_TASK):
+                        self._on_wakeup()
+                        self._stopping.wait(_PAUSE_SECONDS)
+                    else:
+                        self._on_task()
+                        self._stopping.wait(_TASK_PAUSE_SECONDS)
 
 
 def _directory() -> str:

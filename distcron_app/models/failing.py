@@ -19,8 +19,8 @@ from django.db.models import Exists, F, OuterRef, Q, Subquery
 from distcron_app.database.instants import DatabaseNow, UtcDay
 from distcron_app.database.plans import IndexCondition
 
-# How long the failure or missed run of a finished schedule needs attention. Such a schedule has no
-# next run that could clear the problem.
+# How long the failure or missed run of a finished schedule, or the failure of a task, needs
+# attention. Neither has a next run that is certain to clear the problem.
 _FINISHED_PERIOD = timedelta(hours=24)
 
 
@@ -115,4 +115,5 @@ def unacknowledged_failures(latest: Any) -> Any:
         )
         | Q(schedule__state="exhausted", finished_at__gte=DatabaseNow(-_FINISHED_PERIOD))
     )
-    return open_failures(latest).filter(counts).not_silenced()
+    is_old_task = Q(trigger="task", finished_at__lt=DatabaseNow(-_FINISHED_PERIOD))
+    return open_failures(latest).filter(counts).exclude(is_old_task).not_silenced()

@@ -16,6 +16,7 @@ from distcron_app import compat
 from distcron_app.conf import Environment, current_environment
 from distcron_app.database.bulk import update_rows
 from distcron_app.database.instants import DatabaseNow, InstantField
+from distcron_app.jobs.tasks.django_tasks import JOB_PREFIX
 from distcron_app.models.base import PrimaryQuerySet
 from distcron_app.models.environments import HAS_OWN_ENVIRONMENTS, runs_elsewhere, runs_here
 from distcron_app.models.failing import is_failing
@@ -29,6 +30,8 @@ if TYPE_CHECKING:
 # A dump's runs may refer to a deleted schedule whose id belongs to another schedule in this
 # database. This offset is added to the id, so that the other schedule does not inherit the runs.
 FOREIGN_IDS = 2**52
+# ``Schedule.is_task`` as a filter.
+IS_OF_TASK = Q(job__startswith=JOB_PREFIX)
 _PLAN_RESULT = ("next_run_at", "planned_zones", "cron_canonical", "state", "state_reason")
 
 
@@ -53,6 +56,13 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
     def here(self, environment: Environment | None = None) -> ScheduleQuerySet:
         """Return the schedules that start automatically and alert in this environment."""
         return self.filter(runs_here(environment))
+
+    def tasks(self) -> ScheduleQuerySet:
+        """Return the rows that hold the options and pauses of tasks."""
+        return self.filter(IS_OF_TASK)
+
+    def without_tasks(self) -> ScheduleQuerySet:
+        return self.exclude(IS_OF_TASK)
 
     def are_restricted(self) -> bool:
         """Return whether the project or any schedule names environments. At most one query."""
@@ -115,11 +125,13 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
     def unserved(self, served: Collection[str] | None) -> ScheduleQuerySet:
         """Return this environment's active schedules whose queue is not in ``served``.
 
-        If ``served`` is None, every queue is served, so the result is empty.
+        If ``served`` is None, every queue is served, so the result is empty. Tasks are left out,
+        because each call chooses its own queue.
         """
         if served is None:
             return self.none()
-        return self.here().filter(state=self.model.State.ACTIVE).exclude(queue__in=served)
+        active = self.here().without_tasks().filter(state=self.model.State.ACTIVE)
+        return active.exclude(queue__in=served)
 
     def with_last_run(self) -> ScheduleQuerySet:
         """Annotate ``last_run_id``, the newest run of each schedule."""

@@ -25,6 +25,7 @@ from distcron_app.database.instants import InstantField, database_now
 from distcron_app.db import atomic
 from distcron_app.errors import StaleVersion, TimetableError
 from distcron_app.jobs.concurrency_keys import render_key
+from distcron_app.jobs.tasks.django_tasks import is_task_job
 from distcron_app.language import gettext_lazy as _
 from distcron_app.lazy import deferred
 from distcron_app.models import one_off_skips, replanning, schedule_validation
@@ -505,6 +506,11 @@ class Schedule(Policies):
         """
         waits = self.kind == self.Kind.ONCE and self.overlap == self.Overlap.SKIP
         return self.Overlap.QUEUE_ALL if waits and self.max_queued else self.overlap
+
+    @annotatable
+    def is_task(self) -> bool:
+        """Return whether this row holds a task's options and pause, and is no user's schedule."""
+        return is_task_job(str(self.job))
 
     @property
     def is_in_code(self) -> bool:

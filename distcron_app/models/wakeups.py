@@ -6,7 +6,8 @@ import contextlib
 import dataclasses
 import logging
 import math
-from collections.abc import Iterator, Sequence
+import threading
+from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
 from datetime import datetime
 from typing import TYPE_CHECKING
@@ -66,6 +67,7 @@ class _DelayLog:
 
 
 _delay_log = _DelayLog()
+_tasks = threading.local()
 _changes: ContextVar[Changes | None] = ContextVar("distcron_changes", default=None)
 
 
@@ -76,13 +78,23 @@ def wake_nodes_on_commit(using: str | None = None) -> None:
 
 def wake_host_on_commit(using: str | None = None) -> None:
     """Wake this host's sleeping nodes after the commit. Awake nodes find changes by polling."""
+    _after_commit(_wake_host, using)
+
+
+def announce_task_on_commit() -> None:
+    """Tell the nodes about a new task after the commit, once for all tasks of a transaction."""
+    _tasks.is_announced = False
+    _after_commit(_announce_tasks, None)
+
+
+def _after_commit(callback: Callable[[], None], using: str | None) -> None:
     if connections[using or db_alias()].get_autocommit():
-        _wake_host()
+        callback()
         return
     # Autocommit is off, so wait for the commit. Under manual transaction management, Django accepts
     # on_commit() only inside an atomic block.
     with atomic(using=using, savepoint=False, writes=False):
-        on_commit(_wake_host, using)
+        on_commit(callback, using)
 
 
 @contextlib.contextmanager
@@ -123,6 +135,13 @@ def delayed_until(nodes: Sequence[Node]) -> datetime | None:
 def _wake_nodes() -> None:
     wakeup.wake_nodes()
     _report()
+
+
+def _announce_tasks() -> None:
+    if not getattr(_tasks, "is_announced", False):
+        _tasks.is_announced = True
+        wakeup.wake_nodes(wakeup_pipes.NEW_TASK)
+        _report()
 
 
 def _wake_host() -> None:

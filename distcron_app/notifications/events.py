@@ -26,7 +26,7 @@ from distcron_app.jobs.defined import all_definitions
 from distcron_app.models import DeletedSchedule, Notification, Run, RunQuerySet, Schedule
 from distcron_app.models.environments import is_own_run
 from distcron_app.models.failing import latest_outcome
-from distcron_app.models.runs import unindexed
+from distcron_app.models.runs import IS_AWAITED_TASK, unindexed
 from distcron_app.notifications.dropped_times import among_catch_ups, span_of
 from distcron_app.notifications.streaks import reportable_failures
 from distcron_app.queries.chains.dropped_children import IS_OVERLAPPED_CHILD, WANTS_EVERY_CHILD
@@ -320,7 +320,7 @@ class _Search:
 
     def _failed_run_ids(self) -> list[int]:
         """Return the failed and lost runs, and the skipped runs that count as failures."""
-        failed = self._ended_runs().filter(state__in=Run.BROKEN_STATES)
+        failed = self._ended_runs().filter(state__in=Run.BROKEN_STATES).exclude(IS_AWAITED_TASK)
         # A one-off with overlap="skip" and max_queued above 0 is meant to wait for other runs, so
         # count an overlap skip as a failure. It was skipped only because its queue was full, or
         # because the node ran an old release in which one-offs do not wait.
@@ -422,9 +422,10 @@ class _Search:
             .filter(success_at__isnull=False)
             .annotate(
                 fails=Exists(latest.filter(state__in=Run.BROKEN_STATES)),
+                trigger=succeeded.last_finished("trigger"),
                 failed_recently=Exists(failed.filter(finished_at__gt=DatabaseNow(-STABLE_AFTER))),
             )
-            .values_list("pk", "success", "success_at", "failed_recently")
+            .values_list("pk", "success", "success_at", "failed_recently", "trigger")
             .filter(fails=False)
         )
         recovered = [each for each in schedules if each[2] > spans[each[0]][1]]
@@ -432,8 +433,9 @@ class _Search:
         recovered = [each for each in recovered if each[1] not in catching_up]
         ids = {pk for pk, *_rest in recovered}
         audience, history = self._audience(ids), self._history(ids)
-        for pk, run_id, at, failed_recently in recovered:
-            if failed_recently and self._is_flapping(history[pk]):
+        for pk, run_id, at, failed_recently, trigger in recovered:
+            # The calls of a task are independent, so one success among failures is no recovery.
+            if failed_recently and (trigger == Run.Trigger.TASK or self._is_flapping(history[pk])):
                 continue
             # Always resolve an open PagerDuty alert, even if the schedule does not notify on
             # recovery.

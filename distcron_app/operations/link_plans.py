@@ -139,7 +139,9 @@ def plan_links(request: LinkRequest, user: Any = None) -> LinkPlan:
         return LinkPlan()
     plan = _apply(request, in_code)
     keys = {key for link in (*plan.changed, *plan.from_code) for key in link.ends}
-    plan.schedules = Schedule.objects.in_bulk(keys.union(request.settled), field_name="key")
+    # A task cannot be part of a chain, so its row counts as missing.
+    schedules = Schedule.objects.without_tasks()
+    plan.schedules = schedules.in_bulk(keys.union(request.settled), field_name="key")
     if user is not None:
         plan.refused = dict(_forbidden(plan, user))
     # _cyclic() is a generator, so its search starts only after this loop has removed the invalid

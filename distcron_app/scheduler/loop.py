@@ -33,7 +33,7 @@ from distcron_app.scheduler.claiming.claimer import Claimer
 from distcron_app.scheduler.claiming.dispatch import Dispatcher, Tick
 from distcron_app.scheduler.claiming.lock_gate import LockGate
 from distcron_app.scheduler.contention import BlockedRows
-from distcron_app.scheduler.due.lanes import Lane, loop_job_names
+from distcron_app.scheduler.due.lanes import TASKS, Lane, loop_job_names
 from distcron_app.scheduler.hot_restart import ParentLink, RestartRelay
 from distcron_app.scheduler.housekeeping.pruner import Pruner
 from distcron_app.scheduler.housekeeping.sweeper import SWEEP_SECONDS, Sweeper, SweepResult
@@ -89,9 +89,14 @@ class Scheduler:
             session, pool, health=self._health, on_crash=self._sweeper.request_sweep
         )
         loop_jobs = () if self._supervisor.is_fresh else loop_job_names()
-        self._claimers = [self._create_claimer(Lane(loop_jobs), find_level)]
+        threads = Lane(loop_jobs, tasks=False if self._supervisor.has_tasks else None)
+        self._claimers = [self._create_claimer(threads, find_level)]
         if loop_jobs:
-            self._claimers.append(self._create_claimer(Lane(loop_jobs, is_loop=True), find_level))
+            self._claimers.append(self._create_claimer(threads._replace(is_loop=True), find_level))
+        self._task_claimer: Claimer | None = None
+        if self._supervisor.has_tasks:
+            self._task_claimer = self._create_claimer(TASKS, find_level)
+            self._claimers.append(self._task_claimer)
         self._shutdown = Shutdown(
             session, pool, supervisor=self._supervisor, health=self._health, on_drain=self._on_drain
         )
@@ -107,7 +112,8 @@ class Scheduler:
         self._blocked_steps = BlockedRows(clock)
         self._sweep_queries = ExistsBatch()
         self._woken = threading.Event()
-        self._pipe = PipeListener(self._on_wakeup)
+        self._has_new_task = threading.Event()
+        self._pipe = PipeListener(self._on_wakeup, self._on_new_task)
         self._has_left = False
         self._primary = current_primary()
         self._status_requested = False
@@ -131,7 +137,7 @@ class Scheduler:
             signal.signal(signum, self._on_status_signal)
         self._sweeper.notifier.start()
         self._register()
-        listener = WakeupListener(self._on_wakeup)
+        listener = WakeupListener(self._on_wakeup, self._on_new_task)
         listener.start()
         self._open_pipe()
         try:
@@ -184,7 +190,8 @@ class Scheduler:
             gate=self._gate,
             ended_runs=supervisor.ended_runs,
         )
-        slots = supervisor.loop_slots if lane.is_loop else supervisor.slots
+        threads = supervisor.task_slots if lane.tasks else supervisor.slots
+        slots = supervisor.loop_slots if lane.is_loop else threads
         return Claimer(session, supervisor, slots=slots, dispatcher=dispatcher)
 
     def _loop(self, watchdog: Watchdog) -> int:
@@ -232,6 +239,9 @@ class Scheduler:
             for claimer in self._claimers:
                 claimer.wake()
             self._sweeper.request_sweep()
+        if self._task_claimer and self._has_new_task.is_set():
+            self._has_new_task.clear()
+            self._task_claimer.wake()
         if self._shutdown.is_retired:
             return self._finish_jobs()
         if not self._is_claim_near():
@@ -449,7 +459,8 @@ class Scheduler:
             # queue_overflow() may have read a worker's "ready" message, so start that worker's run.
             self._supervisor.start_ready()
             timeout = min(timeout, overflow.wait_seconds)
-        return 0.0 if self._woken.is_set() else timeout
+        has_new_task = claimer is self._task_claimer and self._has_new_task.is_set()
+        return 0.0 if self._woken.is_set() or has_new_task else timeout
 
     def _record_tick(self, queued: Claimed, tick: Tick) -> None:
         skipped = queued.skipped + tick.claimed.skipped
@@ -471,6 +482,11 @@ class Scheduler:
 
     def _on_wakeup(self) -> None:
         self._woken.set()
+        self._pool.wake()
+        self._publisher.wake()
+
+    def _on_new_task(self) -> None:
+        self._has_new_task.set()
         self._pool.wake()
         self._publisher.wake()
 

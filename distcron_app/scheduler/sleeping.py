@@ -108,6 +108,10 @@ class SleepingScheduler(Scheduler):
         self._wakeups += 1
         super()._on_wakeup()
 
+    def _on_new_task(self) -> None:
+        self._wakeups += 1
+        super()._on_new_task()
+
     def _run_once(self) -> float:
         try:
             timeout = super()._run_once()

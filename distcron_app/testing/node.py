@@ -32,6 +32,7 @@ from distcron_app.scheduler.tasks import task_outcomes
 from distcron_app.scheduler.workers.events import Checkpointed, Progressed
 from distcron_app.testing.clock import clock_at, resolve_time
 from distcron_app.testing.execution import commit_callbacks, execute, without_redis
+from distcron_app.transfer.task_schedules import store_task_schedules
 
 # The maximum number of attempts per call. It ends a test whose job keeps queuing itself, or whose
 # period is far too long.
@@ -84,6 +85,7 @@ def _node(only: str | Collection[str] | None, *, raise_errors: bool) -> Iterator
         keys = [only] if isinstance(only, str) else only
         selected = selected.filter(pk__in=[schedules.get(key).pk for key in keys])
     with without_redis():
+        store_task_schedules("test")
         node = _InlineNode(selected, raise_errors=raise_errors)
         try:
             yield node

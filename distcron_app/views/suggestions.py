@@ -49,7 +49,7 @@ def suggestions(page: Page) -> dict[str, Any]:
     return {
         "suggested": {
             "schedules": _schedules.get(changed=members.changed).value if can_view else "",
-            "jobs": _options([*registry.names(), *allowed_commands()]),
+            "jobs": _options([*(job.name for job in registry.all_jobs()), *allowed_commands()]),
             "nodes": _options(sorted({node.name for node in (*members.alive, *members.sleeping)})),
         }
     }

@@ -31,6 +31,8 @@ from distcron_app.clock import Clock
 from distcron_app.conf import Config, get_config
 from distcron_app.conf import setting_errors as setting_problems
 from distcron_app.database.instants import database_now
+from distcron_app.jobs.tasks.django_tasks import is_task_job
+from distcron_app.models import Node
 from distcron_app.notifications.events import has_recipients
 from distcron_app.queries.cluster import node_warnings
 from distcron_app.queries.cluster.nodes import read_membership
@@ -113,6 +115,12 @@ def _check_schedules_and_alerts(config: Config) -> list[Finding]:
     return [finding for check in checks for finding in check(config)]
 
 
+def _all_slots(node: Node) -> int:
+    """Return a node's slots, with those that it has in addition if its code has tasks."""
+    has_tasks = not node.is_celery and any(map(is_task_job, node.jobs or ()))
+    return node.slots * 2 if has_tasks else node.slots
+
+
 def _check_live_nodes(config: Config, info: DatabaseInfo, offset_ms: int) -> list[Finding]:
     members = read_membership()
     alive = members.live
@@ -121,7 +129,7 @@ def _check_live_nodes(config: Config, info: DatabaseInfo, offset_ms: int) -> lis
     # shared worker may still hold the idle connection that it opened for that slot. Count one extra
     # for each such schedule.
     idle_count = count_in_separate_processes() if alive and config.connection_idle_seconds else 0
-    slots = [node.busy_slots if node.retired_at else node.slots for node in alive]
+    slots = [node.busy_slots if node.retired_at else _all_slots(node) for node in alive]
     offsets = [(node.name, node.clock_offset_ms) for node in alive if not node.retired_at]
     has_alerts = config.ping_url or has_recipients(config)
     return [

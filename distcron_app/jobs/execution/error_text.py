@@ -24,6 +24,7 @@ FRAME_LIMIT = 100
 # Frames from these modules are stripped from the top of a traceback.
 _RUNNER_MODULES = re.compile(
     r"(distcron_app\.jobs\.(execution\.runner|middleware|shared_loop)"
+    r"|distcron_app\.task_backend\.(execution|registration)"
     r"|asgiref|asyncio|concurrent\.futures)"
     r"(\.|$)"
 )

@@ -41,6 +41,16 @@ def storable_result(
     return {"repr": cleaned(short.replace("\uffff", "."), mask)}
 
 
+def is_kept_exactly(value: Any, stored: Any) -> bool:
+    """Return whether every database returns ``value`` if its ``storable_result()`` is stored.
+
+    Databases round numbers, reorder keys and refuse some characters, so only simple values count.
+    """
+    if isinstance(value, str):
+        return value.isascii() and value == stored
+    return value is None or (isinstance(value, int) and abs(value) < 2**53)
+
+
 def cleaned(value: Any, mask: Callable[[str], str]) -> Any:
     if isinstance(value, str):
         return clean_text(mask(value))

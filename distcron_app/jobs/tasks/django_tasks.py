@@ -1,4 +1,9 @@
-"""Adapt a task of Django's tasks framework, or of its backport django-tasks, to a job."""
+"""Adapt a task of Django's tasks framework, or of its backport django-tasks, to a job.
+
+A job that ``@job`` makes from a task enqueues it on any backend. With distcron as the backend, each
+task also has a job that executes it. ``task_backend`` registers those, and this module has the few
+names by which the rest of the app knows them.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +12,8 @@ import inspect
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from importlib import import_module
-from typing import Any
+from types import ModuleType
+from typing import Any, NamedTuple
 
 from django.apps import apps
 from django.utils.module_loading import module_has_submodule
@@ -17,7 +23,24 @@ from distcron_app.jobs.conversion import to_json
 from distcron_app.jobs.signature import call_signature
 from distcron_app.jobs.tasks.sent_tasks import SentTask, TaskOutcome, is_allowed
 
+# Begins the name of a job that executes a task. No other job can have a colon in its name.
+JOB_PREFIX = "task:"
+# The key in the arguments of a task's run that holds the exact call. The other keys are a copy of
+# the task's arguments by name, for display, masking and concurrency keys.
+CALL = "distcron:call"
 _FRAMEWORKS = ("django.tasks.base", "django_tasks.base")
+
+
+class TaskReturn(NamedTuple):
+    """What a task's job returns: the task's return value, and the same as JSON text."""
+
+    value: Any
+    text: str
+
+
+def is_task_job(name: str) -> bool:
+    """Return whether the job of this name executes a task, so that only enqueue() may start it."""
+    return name.startswith(JOB_PREFIX)
 
 
 def is_task(value: object) -> bool:
@@ -39,25 +62,35 @@ def find_tasks(patterns: Sequence[str]) -> Iterator[Any]:
         if app.name != "distcron_app" and app.module and module_has_submodule(app.module, "tasks"):
             import_module(f"{app.name}.tasks")
     for pattern in patterns:
-        _import_if_present(pattern.rpartition(".")[0])
+        import_if_present(pattern.rpartition(".")[0])
+    for path, task in imported_tasks():
+        if task.module_path == path and is_allowed(path, patterns):
+            yield task
+
+
+def imported_tasks() -> Iterator[tuple[str, Any]]:
+    """Yield each task that is a global of an imported module, with that global's dotted path."""
+    is_task_class: dict[int, bool] = {}
     for name, module in list(sys.modules.items()):
         if type(module) is type(sys):
             for attribute, value in list(vars(module).items()):
-                path = f"{name}.{attribute}"
-                if is_task(value) and value.module_path == path and is_allowed(path, patterns):
-                    yield value
+                if (kind := id(type(value))) not in is_task_class:
+                    is_task_class[kind] = is_task(value)
+                if is_task_class[kind]:
+                    yield f"{name}.{attribute}", value
 
 
-def _import_if_present(name: str) -> None:
+def import_if_present(name: str) -> ModuleType | None:
+    """Import a module. Return None if it does not exist, which a system check should report."""
     if not all(part.isidentifier() for part in name.split(".")):
-        return
+        return None
     try:
-        import_module(name)
+        return import_module(name)
     except ModuleNotFoundError as error:
-        # Ignore only the absence of this module itself. A system check reports patterns that match
-        # nothing.
+        # Ignore only the absence of this module itself, not that of one which it imports.
         if not f"{name}.".startswith(f"{error.name}."):
             raise
+        return None
 
 
 def enqueuing_function(task: Any) -> Callable[..., Any]:

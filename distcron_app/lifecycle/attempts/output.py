@@ -32,6 +32,22 @@ def store_output(
         )
 
 
+def store_reported_output(reports: Iterable[Finished]) -> None:
+    """Store the texts of ended attempts. There is no query if none of them has any."""
+    rows = (
+        RunOutput(
+            run_id=report.run_id,
+            output=report.output,
+            traceback=report.traceback,
+            exact_result=report.exact_result or None,
+            exception_class=report.exception_class or None,
+        )
+        for report in reports
+        if report.output or report.traceback or report.exact_result or report.exception_class
+    )
+    store_output(rows, ("output", "traceback", "exact_result", "exception_class"))
+
+
 def store_problems(reports: Iterable[Finished]) -> None:
     """Store the logged errors and the caveats of runs that the caller has locked.
 
@@ -65,10 +81,14 @@ def store_attempts(attempts: Sequence[Attempt]) -> None:
             attempt.output = attempt.output or text.output
             attempt.traceback = attempt.traceback or text.traceback
             attempt.first_logged_error = attempt.first_logged_error or text.first_logged_error
+            attempt.exception_class = attempt.exception_class or text.exception_class
     # Avoid bulk_create(), which needs a statement for every 80 rows on SQLite.
     for batch in batches(attempts, _text_length):
         insert_instances(batch)
 
 
 def _text_length(row: Attempt | RunOutput) -> int:
-    return len(row.output or "") + len(row.traceback or "") + len(row.first_logged_error or "")
+    exact = row.exact_result if isinstance(row, RunOutput) else None
+    return sum(
+        len(text or "") for text in (row.output, row.traceback, row.first_logged_error, exact)
+    )

@@ -42,6 +42,7 @@ def queue_retries(reports: Sequence[Finished]) -> dict[int, datetime]:
         report = by_id[run.pk]
         attempt = ended_attempt(run, report.reason, now, report.error)
         attempt.output, attempt.traceback = report.output, report.traceback
+        attempt.exception_class = report.exception_class or None
         if report.logged_error_count:
             attempt.logged_error_count = report.logged_error_count
             attempt.first_logged_error = report.first_logged_error
@@ -54,6 +55,12 @@ def queue_retries(reports: Sequence[Finished]) -> dict[int, datetime]:
     store_attempts(attempts)
     update_instances(rows, _RETRY_FIELDS)
     return retried
+
+
+def would_retry(run_id: int, failure: Failure) -> bool:
+    """Return whether the retry policy gives a running run another attempt after this failure."""
+    run = Run.objects.filter(pk=run_id).select_related("schedule").only(*_RETRY_INPUTS).first()
+    return run is not None and _next_attempt_at(run, failure, database_now()) is not None
 
 
 def _superseded(runs: Iterable[Run]) -> set[int]:

@@ -18,7 +18,7 @@ from distcron_app.database.exact_text import ExactText
 from distcron_app.database.plans import Unindexed
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.models import Run, RunQuerySet, Schedule
-from distcron_app.models.runs import unindexed
+from distcron_app.models.runs import IS_TASK, unindexed
 
 # A key in the details of a skipped chained run, with the overlap policy that caused the skip. The
 # policy is stored because the schedule's may change later.
@@ -32,12 +32,10 @@ _Group = Literal["claimed", "running", "retrying", "waiting"]
 OVERLAP_FIELDS = ("kind", "overlap", "max_active", "max_queued")
 
 
-# Manual and backfill runs do not count towards the queue limit.
+# Manual, backfill and task runs do not count towards the queue limit.
+_QUEUED_BY_POLICY = (Run.Trigger.TIMETABLE, Run.Trigger.CHAIN)
 _IN_QUEUE = models.Q(
-    state=Run.State.QUEUED,
-    attempt=0,
-    reason=Run.Reason.OVERLAP,
-    trigger__in=[Run.Trigger.TIMETABLE, Run.Trigger.CHAIN],
+    state=Run.State.QUEUED, attempt=0, reason=Run.Reason.OVERLAP, trigger__in=_QUEUED_BY_POLICY
 )
 
 
@@ -239,7 +237,7 @@ def _runs_of(group: _Group, column: str, values: frozenset[Any]) -> RunQuerySet:
     if group == "retrying":
         return runs.in_lines().filter(attempt__gt=0)
     if group == "waiting":
-        automatic = runs.in_lines().filter(attempt=0, trigger__in=Run.AUTOMATIC_TRIGGERS)
+        automatic = runs.in_lines().filter(attempt=0, trigger__in=_QUEUED_BY_POLICY)
         return automatic.filter(unindexed(_IN_QUEUE)).not_held()
     # Filter by a single state, because PostgreSQL may not search the index by a list of states.
     return runs.filter(state=group)
@@ -250,7 +248,9 @@ def _runs_of(group: _Group, column: str, values: frozenset[Any]) -> RunQuerySet:
 _IS_REPLACEABLE = _IN_QUEUE | models.Q(
     state=Run.State.QUEUED, attempt=0, reason=Run.Reason.NONE, trigger=Run.Trigger.CHAIN
 )
-_IS_STOPPABLE = models.Q(state__in=Run.ACTIVE_STATES, cancel_requested_at=None, backfill=None)
+_IS_STOPPABLE = ~IS_TASK & models.Q(
+    state__in=Run.ACTIVE_STATES, cancel_requested_at=None, backfill=None
+)
 
 
 def replace_runs(
@@ -258,8 +258,8 @@ def replace_runs(
 ) -> list[Run]:
     """Apply the "replace" policy: ask blocking runs to stop, and skip and return waiting ones.
 
-    Queued manual runs and backfill runs are kept, since a newer occurrence is no substitute for
-    them. The number of statements does not depend on the number of scopes.
+    Queued manual runs, backfill runs and tasks are kept, since a newer occurrence is no substitute
+    for them. The number of statements does not depend on the number of scopes.
     """
     if not overlapped:
         return []

@@ -17,7 +17,7 @@ from uuid import UUID
 import django
 from django.conf import settings
 from django.core.management.base import CommandError, OutputWrapper
-from django.db import DatabaseError, InterfaceError
+from django.db import DatabaseError, InterfaceError, OperationalError
 from django.utils.translation import gettext as _
 
 import distcron_app
@@ -63,6 +63,7 @@ from distcron_app.scheduler.workers.node_side.fresh_pool import FreshPool
 from distcron_app.scheduler.workers.node_side.startup import start_workers
 from distcron_app.scheduler.workers.spawning import worker_command
 from distcron_app.transfer.sync import sync_after_migrate
+from distcron_app.transfer.task_schedules import store_task_schedules
 
 logger = logging.getLogger("distcron.scheduler")
 
@@ -185,6 +186,7 @@ def _run_loop(
             require_migrations()
         else:
             _introduce(config, console, options)
+        _store_task_options()
         _check_lock_database(console, config)
         _tune_gc()
         _use_persistent_connections()
@@ -243,6 +245,15 @@ def _introduce(config: Config, console: TextConsole | JsonConsole, options: Node
         console("no_trigger_interval")
     if options.why_awake:
         console("stays_awake", reason=options.why_awake)
+
+
+def _store_task_options() -> None:
+    """Apply the options in TASKS, so that a restart is enough to change them."""
+    try:
+        store_task_schedules("runscheduler")
+    except OperationalError as error:
+        # A row is locked, or the database is down. The node can still run the schedules.
+        logger.warning("task_options_not_stored error=%s", error)
 
 
 def _scheduler_class(config: Config, options: NodeOptions) -> Callable[..., Scheduler]:

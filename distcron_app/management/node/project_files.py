@@ -33,7 +33,7 @@ _ABSENT = (FileNotFoundError, NotADirectoryError, PermissionError)
 def code_directories() -> set[str]:
     """Return the real directories of the project and its apps, also inside site-packages."""
     paths = [app.path for app in apps.get_app_configs() if not app.name.startswith("django.")]
-    modules = [job.source.partition(":")[0] for job in registry.all_jobs()]
+    modules = [registry.get(name).source.partition(":")[0] for name in registry.names()]
     for package in {name.partition(".")[0] for name in (*modules, settings.SETTINGS_MODULE or "")}:
         paths += getattr(sys.modules.get(package), "__path__", ())
     return {*map(os.path.realpath, paths), *map(str, source_roots())}

@@ -14,6 +14,7 @@ from django.utils.translation import gettext as _
 from distcron_app.conf import current_environment
 from distcron_app.conf.config import get_valid_config
 from distcron_app.conf.digests import settings_digests
+from distcron_app.jobs import registry
 from distcron_app.locks.wakeup_pipes import can_wake_host
 from distcron_app.queries.cluster.node_pauses import describe_older
 from distcron_app.queries.cluster.nodes import Membership, unserved_queues
@@ -22,12 +23,14 @@ from distcron_app.queries.cluster.versions import (
     VersionGroup,
     group_by_version,
     shorten_names,
+    version_numbers,
     version_warning,
 )
 from distcron_app.queries.findings import OK, WARNING, Finding
 from distcron_app.queries.run_explanations import describe_unserved_queue
 
 VERSIONS = "nodes.versions"
+NO_TASKS = "nodes.tasks"
 ZONE_DATA = "nodes.zone_data"
 OLD_CODE = "nodes.old_code"
 OTHER_SETTINGS = "nodes.settings"
@@ -35,6 +38,7 @@ WAKEUP = "nodes.wakeup"
 PAUSED = "nodes.paused"
 IGNORED_PAUSE = "nodes.ignored_pause"
 UNSERVED_QUEUE = "schedules.queue"
+_RUNS_TASKS = [0, 9]
 
 
 def node_findings(members: Membership, *codes: str) -> list[Finding]:
@@ -65,6 +69,24 @@ def _mixed_versions(members: Membership) -> Iterator[Finding]:
             level=WARNING,
             text=text,
             consequence=_("Jobs that older nodes do not have must wait for an upgraded node."),
+            fix=_("Upgrade the remaining nodes."),
+        )
+
+
+def _without_task_support(members: Membership) -> Iterator[Finding]:
+    """Warn about nodes whose release predates the task backend, if this project uses it."""
+    nodes = [node for node in (*members.alive, *members.waiting) if node.takes_runs]
+    older = {node.name for node in nodes if version_numbers(node.version) < _RUNS_TASKS}
+    if older and registry.task_jobs():
+        yield Finding(
+            code=NO_TASKS,
+            level=WARNING,
+            subject=shorten_names(sorted(older)),
+            text=_("the node's release of distcron cannot run tasks"),
+            consequence=_(
+                "Tasks wait for an upgraded node. While this one runs, a failed task may send no "
+                "alert, and a waiting retry fails if no upgraded node is alive."
+            ),
             fix=_("Upgrade the remaining nodes."),
         )
 
@@ -189,6 +211,7 @@ def _unserved_queues(members: Membership) -> Iterator[Finding]:
 
 _CHECKS: dict[str, Callable[[Membership], Iterator[Finding]]] = {
     VERSIONS: _mixed_versions,
+    NO_TASKS: _without_task_support,
     ZONE_DATA: _mixed_zone_data,
     OLD_CODE: _old_code,
     OTHER_SETTINGS: _other_settings,

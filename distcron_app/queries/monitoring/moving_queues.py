@@ -20,7 +20,8 @@ from distcron_app import timetable
 from distcron_app.conf import Config
 from distcron_app.database.bulk import inline_ids
 from distcron_app.errors import TimetableError
-from distcron_app.models import Incident, Node, ParallelIncident, Run, Schedule
+from distcron_app.jobs.tasks.django_tasks import is_task_job
+from distcron_app.models import Incident, Node, ParallelIncident, Run, RunQuerySet, Schedule
 from distcron_app.models.environments import is_own_alert
 from distcron_app.queries.cluster.nodes import Membership
 
@@ -60,7 +61,6 @@ def awaiting_turn(
     if members.maintenance or not (nodes and (schedule_ids or run_ids)):
         return set()
     now, grace = members.now, timedelta(seconds=config.allowed_delay_seconds())
-    oldest = now - _LONGEST_WAIT_PERIODS * grace
     # Leave out Celery queues. A node needs no free slot to send a run to the broker, so those runs
     # never wait for a turn.
     waiting = [
@@ -68,10 +68,26 @@ def awaiting_turn(
         for each in _read_waiting(schedule_ids, run_ids, now, config)
         if each.queue not in config.celery_queues
     ]
+    # Tasks have their own slots, so their progress says nothing about the other runs.
+    tasks = [each for each in waiting if is_task_job(each.job)]
+    others = [each for each in waiting if not is_task_job(each.job)]
+    in_turn = _in_turn(others, Run.objects.without_tasks(), nodes, now, grace)
+    return in_turn | _in_turn(tasks, Run.objects.tasks(), nodes, now, grace)
+
+
+def _in_turn(
+    waiting: Sequence[_Waiting],
+    runs: RunQuerySet,
+    nodes: Sequence[Node],
+    now: datetime,
+    grace: timedelta,
+) -> set[tuple[int, int]]:
+    """Apply ``awaiting_turn()`` to work that shares its slots with ``runs``."""
+    oldest = now - _LONGEST_WAIT_PERIODS * grace
     hopeful = [each for each in waiting if each.due_at >= oldest and not each.is_lost]
     if not hopeful:
         return set()
-    reached = _reached(nodes, oldest, max(each.due_at for each in hopeful), now - grace)
+    reached = _reached(runs, nodes, oldest, max(each.due_at for each in hopeful), now - grace)
     moving = [
         each
         for each in hopeful
@@ -84,7 +100,7 @@ def awaiting_turn(
     ]
     if not moving:
         return set()
-    behind, alerted = _falling_behind(waiting, oldest, now, grace), _alerted()
+    behind, alerted = _falling_behind(runs, waiting, oldest, now, grace), _alerted()
     return {
         (each.schedule_id, each.run_id)
         for each in moving
@@ -146,14 +162,14 @@ def _count_times(
 
 
 def _reached(
-    nodes: Sequence[Node], oldest: datetime, newest: datetime, since: datetime
+    runs: RunQuerySet, nodes: Sequence[Node], oldest: datetime, newest: datetime, since: datetime
 ) -> dict[UUID, datetime]:
     """Return how far back in the queue each node has recently taken work, by node id.
 
     That is the earliest due time, from ``oldest`` to ``newest``, among the runs that the node has
     started or finished after ``since``.
     """
-    runs = Run.objects.filter(
+    runs = runs.filter(
         Q(started_at__gte=since) | Q(finished_at__gte=since, started_at__isnull=False),
         due_at__gte=oldest,
         due_at__lte=newest,
@@ -164,7 +180,11 @@ def _reached(
 
 
 def _falling_behind(
-    waiting: Sequence[_Waiting], oldest: datetime, now: datetime, grace: timedelta
+    runs: RunQuerySet,
+    waiting: Sequence[_Waiting],
+    oldest: datetime,
+    now: datetime,
+    grace: timedelta,
 ) -> set[str]:
     """Return the queues that had overdue work throughout the trend period, and keep getting more.
 
@@ -183,7 +203,7 @@ def _falling_behind(
         )
         for at in moments
     )
-    runs = Run.objects.filter(due_at__gte=oldest, due_at__lt=now - grace, backfill=None).order_by()
+    runs = runs.filter(due_at__gte=oldest, due_at__lt=now - grace, backfill=None).order_by()
     # Reconstruct each queue's backlog at each of ``moments``: count the schedules that had an
     # overdue run then, which has since started or been skipped as missed. Work that is still
     # waiting is taken from ``waiting`` below.

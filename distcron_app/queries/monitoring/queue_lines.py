@@ -53,6 +53,7 @@ class Entry(NamedTuple):
     pk: int
     line: Line
     is_near: bool
+    priority: int = 0
 
 
 class Sample(NamedTuple):
@@ -76,9 +77,9 @@ def read_sample(head_sizes: Mapping[Line, int], within_seconds: float) -> Sample
     for gap in _gaps(Line._fields, list(head_sizes)):
         slices.append((_entries(gap, within_seconds), SAMPLE_SIZE))
     sample = Sample({line: [] for line in head_sizes}, [])
-    for pk, attempt, trigger, schedule_id, is_near in first_rows(slices, QUEUE_INDEX):
+    for pk, attempt, trigger, schedule_id, is_near, priority in first_rows(slices, QUEUE_INDEX):
         line = Line(attempt, trigger, schedule_id)
-        sample.heads.get(line, sample.others).append(Entry(pk, line, bool(is_near)))
+        sample.heads.get(line, sample.others).append(Entry(pk, line, bool(is_near), priority))
     return sample
 
 
@@ -118,7 +119,7 @@ def _entries(part: Q, within_seconds: float) -> QuerySet[Any, Any]:
     # scan any number of runs to find a match.
     is_near = unindexed(Q(due_at__lte=DatabaseNow(timedelta(seconds=within_seconds))))
     runs = Run.objects.in_lines().filter(part, schedule__isnull=False)
-    return runs.values_list("pk", *Line._fields, is_near)
+    return runs.values_list("pk", *Line._fields, is_near, "priority")
 
 
 def _gaps(fields: Sequence[str], lines: Collection[tuple[Any, ...]]) -> Iterator[Q]:

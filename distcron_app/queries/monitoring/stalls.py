@@ -21,11 +21,13 @@ from distcron_app.database.compiled import Compiled, Placeholder, compiled
 from distcron_app.database.instants import InstantField
 from distcron_app.database.jit import without_jit
 from distcron_app.errors import TimetableError
+from distcron_app.jobs.tasks.django_tasks import is_task_job
 from distcron_app.lazy import deferred
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.attempts.execution import timeout_at
 from distcron_app.models import ChainLink, Incident, Node, Run, RunQuerySet, Schedule
 from distcron_app.models.nodes import merge_queues
+from distcron_app.models.schedule_queryset import IS_OF_TASK
 from distcron_app.queries.chains.lost_parents import LostParent, lost_parents, without_parent
 from distcron_app.queries.cluster.nodes import Membership
 from distcron_app.queries.monitoring.moving_queues import awaiting_turn
@@ -106,6 +108,12 @@ _DESCRIPTIONS = {
 }
 
 
+_UNKNOWN_TASK = gettext_lazy(
+    "No node has this task, so run %(run)s and any later ones keep waiting. Restart the nodes with "
+    "code that has the task, or cancel its waiting runs."
+)
+
+
 class Stall(NamedTuple):
     """One stalled schedule. ``run_id`` is the run that shows the problem, if there is one."""
 
@@ -123,6 +131,10 @@ class Stall(NamedTuple):
     lost_parent: LostParent | None = None
     # The job of the run that has not started. The schedule's job may have changed since.
     job: str = ""
+    # That run's queue, which for a task is chosen by each call.
+    queue: str = ""
+    # Whether that run is a task that none of the nodes has in its code.
+    is_unknown_task: bool = False
     paused_nodes: tuple[Node, ...] = ()
     # The schedule, if it is not synced. This is an unsaved instance if the database does not have
     # it.
@@ -139,9 +151,11 @@ class Stall(NamedTuple):
             return translate_reason(schedule.state_reason) or _("invalid")
         if self.cause == Cause.LOST_PARENT:
             return str(self.lost_parent)
-        values = {"queue": schedule.queue, "job": self.job or schedule.job, "run": self.run_id}
-        text = str(_DESCRIPTIONS[self.cause]) % (values | {"key": schedule.key})
-        paused = {node.name for node in self.paused_nodes if node.serves(schedule.queue)}
+        queue = self.queue if self.queue and schedule.is_task else schedule.queue
+        values = {"queue": queue, "job": self.job or schedule.job, "run": self.run_id}
+        description = _UNKNOWN_TASK if self.is_unknown_task else _DESCRIPTIONS[self.cause]
+        text = str(description) % (values | {"key": schedule.key})
+        paused = {node.name for node in self.paused_nodes if node.serves(queue)}
         for name in sorted(paused):
             text += " " + _("Node %(name)s is paused.") % {"name": name}
         if self.waiting_run_id is not None:
@@ -230,7 +244,7 @@ def _excuse_deploys(
 ) -> None:
     """Remove from ``candidates`` the work that may only be late because a deploy is under way.
 
-    That applies to schedules whose definition in code was updated within the deploy allowance,
+    That applies to schedules and tasks whose definition was stored within the deploy allowance,
     because old nodes may be leaving their runs to the new code.
     """
     # With Celery, also excuse skipped runs. While a run waits for a Celery worker with the new
@@ -239,8 +253,10 @@ def _excuse_deploys(
     ids = {pk for cause in causes for pk, _run in candidates[cause]}
     if not (ids and members.claiming):
         return
-    recent = Schedule.objects.from_code().filter(
-        pk_in(ids), updated_at__gt=members.now - timedelta(seconds=config.deploy_allowance_seconds)
+    recent = Schedule.objects.filter(
+        pk_in(ids),
+        ~Q(defined_in="") | IS_OF_TASK,
+        updated_at__gt=members.now - timedelta(seconds=config.deploy_allowance_seconds),
     )
     grace = timedelta(seconds=config.allowed_delay_seconds())
     excused: set[tuple[Cause, int]] = set()
@@ -293,7 +309,7 @@ def _confirm(
             stalls.setdefault(pk, Stall(pk, cause, run_id or None, lost_parent=lost.get(pk)))
     _add_node_alerts(stalls, members)
     _add_running_runs(stalls)
-    _add_unstarted_runs(stalls)
+    _add_unstarted_runs(stalls, members)
     _add_paused_nodes(stalls, members)
     return stalls
 
@@ -350,15 +366,19 @@ def _add_paused_nodes(stalls: dict[int, Stall], members: Membership) -> None:
                 stalls[pk] = stall._replace(paused_nodes=paused)
 
 
-def _add_unstarted_runs(stalls: dict[int, Stall]) -> None:
-    causes = (Cause.NOT_STARTED, Cause.SKIPPED)
-    if held := {pk for pk, stall in stalls.items() if stall.cause in causes}:
+def _add_unstarted_runs(stalls: dict[int, Stall], members: Membership) -> None:
+    causes = (Cause.UNSERVED_QUEUE, Cause.NOT_STARTED, Cause.SKIPPED)
+    if held := {pk for pk, stall in stalls.items() if stall.cause in causes and stall.run_id}:
         shown = {stalls[pk].run_id or 0 for pk in held}
         runs = Run.objects.order_by().values_list("schedule", "pk", "job", "queue", "state", "node")
         rows = runs.filter(state=Run.State.CLAIMED, node=None).union(runs.filter(pk_in(shown)))
         for pk, run_id, job, queue, state, node_id in rows.order_by():
             if pk in held and run_id in shown:
-                stalls[pk] = stalls[pk]._replace(job=job)
+                serving = [node for node in members.claiming if node.serves(queue)]
+                is_unknown = bool(serving) and not any(node.may_run(job, queue) for node in serving)
+                stalls[pk] = stalls[pk]._replace(
+                    job=job, queue=queue, is_unknown_task=is_unknown and is_task_job(job)
+                )
             if pk in held and state == Run.State.CLAIMED and node_id is None:
                 stalls[pk] = stalls[pk]._replace(celery_queue=queue)
 
@@ -448,6 +468,7 @@ def _candidates(
         _rows(Cause.FOREIGN_LOCK, strict),
         _rows(Cause.FOREIGN_LOCK, strict_runs, run="pk"),
         _rows(Cause.UNSERVED_QUEUE, Schedule.objects.unserved(served)),
+        _rows(Cause.UNSERVED_QUEUE, _unserved_tasks(runs, served, late), run="pk"),
         _rows(Cause.UNCLAIMED, active.filter(next_run_at__lt=late)),
         _rows(Cause.TIMEOUT, runs.over_limit(), run="pk"),
         _rows(Cause.NOT_STARTED, _unclaimed(runs, late), run="pk"),
@@ -468,6 +489,14 @@ def _rows(cause: Cause, queryset: Any, run: str = "") -> Any:
         "stall_run": F(run) if run else Value(0, BigIntegerField()),
     }
     return queryset.order_by().annotate(**columns).values_list(*columns)
+
+
+def _unserved_tasks(runs: Any, served: frozenset[str] | None, late: Placeholder) -> Any:
+    """Return the overdue tasks whose queue has no node, even if other calls of theirs do run."""
+    if served is None:
+        return runs.none()
+    overdue = runs.tasks().filter(state=Run.State.QUEUED, due_at__lt=late)
+    return overdue.exclude(queue__in=served)
 
 
 def _unclaimed(runs: Any, late: Placeholder) -> Any:

@@ -1,6 +1,6 @@
 """Decide when one lane of a node polls for work, and claim as much as its slots allow.
 
-A node has a lane for its event loops and a lane for all other work; see ``due.lanes``.
+A node has a lane for its event loops, one for tasks, and one for all other work; see ``due.lanes``.
 """
 
 from __future__ import annotations

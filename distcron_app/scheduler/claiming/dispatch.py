@@ -35,6 +35,7 @@ from distcron_app.scheduler.due import (
     QueuedRun,
 )
 from distcron_app.scheduler.due.lanes import ALL_WORK, Lane
+from distcron_app.scheduler.due.reader import TaskReader
 from distcron_app.scheduler.housekeeping.replanning import REJECTED, mark_invalid
 from distcron_app.scheduler.liveness.leases import FindLevel, Grant, LeaseRegistry
 
@@ -91,7 +92,7 @@ class Dispatcher:
         self._leases = leases
         self._may_start = may_start
         self.gate = gate or LockGate(config, clock, find_level)
-        self._reader = DueReader(config, clock, lane=lane)
+        self._reader = (TaskReader if lane.tasks else DueReader)(config, clock, lane=lane)
         self._planner = Planner(config, self.gate.level)
         self.turns = Turns()
         self._locked_schedules = self._reader.locked_schedules

@@ -32,10 +32,19 @@ INITIAL_CLAIM_SECONDS = 0.001
 class Slots:
     """The local queue of claimed runs that wait for a worker. Not thread-safe.
 
-    Reserved slots are available only to runs with at least ``RESERVED_PRIORITY``.
+    Reserved slots are available only to runs with at least ``RESERVED_PRIORITY``. Tasks have their
+    own slots and workers (``for_tasks``), so that no number of them can delay a schedule.
     """
 
-    def __init__(self, config: Config, pool: ProcessPool, prefetch: PrefetchEstimator) -> None:
+    def __init__(
+        self,
+        config: Config,
+        pool: ProcessPool,
+        prefetch: PrefetchEstimator,
+        *,
+        for_tasks: bool = False,
+    ) -> None:
+        self._for_tasks = for_tasks
         self._config = config
         self._pool = pool
         self.prefetch = prefetch
@@ -47,7 +56,7 @@ class Slots:
 
     @property
     def in_flight(self) -> int:
-        return self._pool.taken_slots
+        return self._pool.taken_task_slots if self._for_tasks else self._pool.taken_slots
 
     @property
     def waiting(self) -> Sequence[ClaimedRun]:
@@ -146,7 +155,7 @@ class Slots:
     @property
     def _room(self) -> int:
         """Return how many runs may be submitted to the workers now."""
-        return self._pool.room(self._ahead(SUBMIT_AHEAD_SECONDS))
+        return self._pool.room(self._ahead(SUBMIT_AHEAD_SECONDS), for_tasks=self._for_tasks)
 
     def _ahead(self, seconds: float) -> int:
         """Return how many extra runs the workers can execute in ``seconds``, to prefetch them.
@@ -193,7 +202,7 @@ class FreshSlots(Slots):
 
     @property
     def is_loading(self) -> bool:
-        return self._pool.is_loading
+        return self._pool.is_loading and not self._for_tasks
 
     def capacity(self) -> tuple[int, int]:
         free, reserved = super().capacity()

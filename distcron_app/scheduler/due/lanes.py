@@ -1,6 +1,6 @@
-"""Split due work between a node's threads and its event loops.
+"""Split due work between a node's threads, its event loops and its workers for tasks.
 
-Each lane has its own queries, so that a backlog in one cannot fill the batches of the other.
+Each lane has its own queries, so that a backlog in one cannot fill the batches of another.
 """
 
 from __future__ import annotations
@@ -11,17 +11,30 @@ from django.db.models import Q
 
 from distcron_app.jobs import registry
 from distcron_app.jobs.inspection import needs_process
-from distcron_app.models import IsolatedSchedule, Schedule
+from distcron_app.models import IsolatedSchedule, Run, Schedule
+from distcron_app.models.runs import IS_TASK
 
 
 class Lane(NamedTuple):
-    """Selects one of a node's two kinds of work: that for its event loops, or all the rest.
+    """Selects one of a node's kinds of work: that for its event loops, tasks, or all the rest.
 
-    ``is_loop`` chooses the first kind. ``loop_jobs`` names the jobs that may run on a loop.
+    ``is_loop`` chooses the first kind, and ``loop_jobs`` names the jobs that may run on a loop.
+    ``tasks`` chooses only tasks or no tasks. It is None if tasks have no lane of their own.
     """
 
     loop_jobs: tuple[str, ...] = ()
     is_loop: bool = False
+    tasks: bool | None = None
+
+    def includes(self, trigger: str) -> bool:
+        """Return False if the runs with this trigger belong to another lane."""
+        return self.tasks is None or self.tasks == (trigger == Run.Trigger.TASK)
+
+    def trigger_condition(self) -> Q:
+        """Return ``includes()`` as a filter for runs."""
+        if self.tasks is None:
+            return Q()
+        return IS_TASK if self.tasks else ~IS_TASK
 
     def condition(self, schedule_prefix: str = "") -> Q:
         """Return a filter for schedules or, with the prefix ``schedule__``, for runs."""
@@ -37,6 +50,7 @@ class Lane(NamedTuple):
 
 
 ALL_WORK = Lane()
+TASKS = Lane(tasks=True)
 
 
 def loop_job_names() -> tuple[str, ...]:

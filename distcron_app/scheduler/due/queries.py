@@ -170,11 +170,12 @@ class RunFilter(NamedTuple):
         return annotated.values_list(*_QUEUED_COLUMNS)
 
     def candidates(self, queued: RunQuerySet) -> RunQuerySet:
-        """Filter the runs by environment, queue, job, priority and ``without_lines``.
+        """Filter the runs by environment, queue, lane, job, priority and ``without_lines``.
 
         These conditions are cheap, because they need no lookup for each run.
         """
         queued = queued.here(self.environment).exclude(queue__in=self.celery_queues)
+        queued = queued.filter(self.lane.trigger_condition())
         if self.queues:
             queued = queued.filter(queue__in=self.queues)
         if self.jobs is not None:
@@ -271,6 +272,14 @@ def behind_head(wanted: RunFilter, line: Line, keys: tuple[str, ...]) -> QuerySe
     has_key = Q(exact_key__in=[ExactText(Value(key)) for key in keys])
     runs = runs.alias(exact_key=ExactText("concurrency_key"))
     return wanted.runs(runs.filter(IS_JITTER_PENDING | ~has_key))
+
+
+@compiled
+def below_priority(line: Line, priority: int, within_seconds: float) -> QuerySet[Any, Any]:
+    """Select the ids of the runs of ``line`` below a priority that are due soon, in index order."""
+    horizon = DatabaseNow(timedelta(seconds=within_seconds))
+    runs = Run.objects.in_lines().filter(line.condition, priority__lt=priority)
+    return runs.filter(unindexed(Q(due_at__lte=horizon))).values_list("pk")
 
 
 def read_registered(

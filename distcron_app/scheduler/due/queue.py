@@ -26,10 +26,12 @@ from distcron_app.queries.monitoring.queue_lines import (
     long_lines,
     read_sample,
 )
+from distcron_app.scheduler.due.lanes import Lane
 from distcron_app.scheduler.due.locked import LockedWork
 from distcron_app.scheduler.due.queries import (
     RunFilter,
     behind_head,
+    below_priority,
     candidates_among,
     head_of_queue,
     queued_among,
@@ -72,21 +74,24 @@ class QueueReader:
         sample = self._sample(wanted, limit)
         wanted_others = wanted._replace(without_lines=tuple(sorted(sample.heads)))
         self.has_backlog = self.is_at_limit = False
+        own = _in_lane(sample, wanted.lane)
         if len(sample.others) >= SAMPLE_SIZE:
             others = self._read_others(wanted_others, limit)
             # The sample was full, so it may have missed some long lines. Check whether these runs
             # belong to one.
             self._add_long_lines((row.line for row in others), limit)
-            rows = self._read_heads(wanted, Sample(sample.heads, []), limit) + others
+            rows = self._read_heads(wanted, Sample(own.heads, []), limit) + others
         elif sample.heads:
-            rows = self._read_heads(wanted, sample, limit)
-        elif any(entry.is_near for entry in sample.others):
+            rows = self._read_heads(wanted, own, limit)
+        elif any(entry.is_near for entry in own.others):
             rows = self.fetch(queued_runs(wanted).rows, SAMPLE_SIZE)
         else:
             rows = []
         for line, head in sample.heads.items():
             if len(head) < LONG_LINE:
                 del self._lines[line]
+            elif line not in own.heads:
+                self._lines[line].head_size = LONG_LINE
         return sorted(rows, key=_place_in_queue)
 
     def fetch(self, read: Callable[..., list[tuple[Any, ...]]], limit: int) -> list[QueuedRun]:
@@ -132,21 +137,41 @@ class QueueReader:
 
         If runs in the head of a long line are blocked, also search the rest of that line.
         """
+        near = {
+            line: self._near_ids(line, head, wanted, limit) for line, head in sample.heads.items()
+        }
         ids = [entry.pk for entry in sample.others if entry.is_near]
-        for head in sample.heads.values():
-            ids += [entry.pk for entry in head if entry.is_near]
+        for line_ids in near.values():
+            ids += line_ids
         candidates = self.fetch(candidates_among(wanted, ids), len(ids)) if ids else []
         rows = _within_limits(candidates)
-        for line, head in sample.heads.items():
+        for line, head in near.items():
             known = self._lines[line]
             own = [row for row in candidates if row.line == line]
             count = sum(row.line == line for row in rows)
             self.has_backlog |= bool(own)
             self.is_at_limit |= count < len(own)
-            if len(head) >= min(known.head_size, limit) and _may_hide_runs(head, own, count):
+            if len(head) >= min(known.head_size, limit) and _may_hide_runs(
+                line, len(head), own, count
+            ):
                 rows += self._search(wanted, line, own, limit)
             known.head_size = max(LONG_LINE, _HEAD_GROWTH * count)
         return list({row.pk: row for row in rows}.values())
+
+    def _near_ids(
+        self, line: Line, head: Sequence[Entry], wanted: RunFilter, limit: int
+    ) -> list[int]:
+        """Return the ids of a long line's first runs that are due, or will be before the next poll.
+
+        If the head ends with a later run, such as a deferred task, the rest of its priority is
+        later too. Only runs of a lower priority can then be due behind it.
+        """
+        ids = [entry.pk for entry in head if entry.is_near]
+        size = min(self._lines[line].head_size, limit)
+        if len(head) >= size and not head[-1].is_near:
+            lower = below_priority(line, head[-1].priority, wanted.within_seconds)
+            ids += [pk for (pk,) in lower.rows(size)]
+        return ids
 
     def _search(
         self, wanted: RunFilter, line: Line, head: Sequence[QueuedRun], limit: int
@@ -163,15 +188,22 @@ class QueueReader:
         return rows
 
 
-def _may_hide_runs(head: Sequence[Entry], candidates: Sequence[QueuedRun], startable: int) -> bool:
+def _in_lane(sample: Sample, lane: Lane) -> Sample:
+    if lane.tasks is None:
+        return sample
+    heads = {line: head for line, head in sample.heads.items() if lane.includes(line.trigger)}
+    return Sample(heads, [entry for entry in sample.others if lane.includes(entry.line.trigger)])
+
+
+def _may_hide_runs(line: Line, size: int, candidates: Sequence[QueuedRun], startable: int) -> bool:
     """Return whether runs behind a line's head could start, although some in the head cannot.
 
-    The later runs may have another queue, job, priority or concurrency key, or await an overlap
-    decision.
+    The head has ``size`` due runs. The later ones may have another queue, job, priority or
+    concurrency key, or await an overlap decision.
     """
-    if startable == len(head):
+    if startable == size:
         return False
-    if len(candidates) < len(head) or head[0].line.trigger == Run.Trigger.TIMETABLE:
+    if len(candidates) < size or line.trigger == Run.Trigger.TIMETABLE:
         return True
     return any(row.concurrency_key for row in candidates)
 

@@ -354,6 +354,22 @@ class DueReader:
         return found
 
 
+class TaskReader(DueReader):
+    """Reads the work of the lane for tasks, which consists only of queued runs."""
+
+    def schedules(self, *args: Any, **options: Any) -> list[DueSchedule]:
+        return []
+
+    def schedules_when_full(self, *args: Any, **options: Any) -> list[DueSchedule]:
+        return []
+
+    def queued_when_full(self, *args: Any, **options: Any) -> list[QueuedRun]:
+        return []
+
+    def backfill_runs(self, *args: Any, **options: Any) -> list[QueuedRun]:
+        return []
+
+
 def _is_upcoming(rows: Sequence[DueSchedule]) -> bool:
     """Return True if there are rows and none of them is due yet."""
     return bool(rows) and rows[0].next_run_at > rows[0].now

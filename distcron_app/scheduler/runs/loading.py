@@ -28,9 +28,10 @@ class SpawningSupervisor(RunSupervisor):
                 self._reserve(taken, slots)
         self.requeue([run for run in self.loading if self._has_lost_lock(run)])
         ready = self._runs.claims(self._pool.ready_runs)
-        on_loop = [run for run in ready if self.loop_slots.holds(run.run_id)]
-        others = [run for run in ready if not self.loop_slots.holds(run.run_id)]
-        for runs, slots in ((others, self.slots), (on_loop, self.loop_slots)):
+        lanes: dict[Slots, list[ClaimedRun]] = {slots: [] for slots in self.all_slots}
+        for run in ready:
+            lanes[self._slots_of(run.run_id)].append(run)
+        for slots, runs in lanes.items():
             try:
                 self._start(runs, slots)
             finally:

@@ -14,6 +14,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.rejections import write_apart
 from distcron_app.jobs.execution.runner import Outcome
+from distcron_app.jobs.tasks.django_tasks import is_task_job
 from distcron_app.lifecycle import ClaimedRun, Failure, Finished, FinishResult, Recovered
 from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.lifecycle.repairs.recovery import requeue_disconnected
@@ -265,6 +266,7 @@ class OutcomeWriter:
 
 
 def _build_report(run: ClaimedRun, outcome: Outcome, finished_at: datetime) -> Finished:
+    has_task_error = outcome.exceptions and is_task_job(run.schedule.job)
     return Finished(
         run_id=run.run_id,
         fencing_token=run.fencing_token,
@@ -281,6 +283,8 @@ def _build_report(run: ClaimedRun, outcome: Outcome, finished_at: datetime) -> F
         logged_error_count=outcome.logged_error_count,
         first_logged_error=outcome.first_logged_error,
         caveats=outcome.caveats,
+        exact_result=outcome.exact_result,
+        exception_class=outcome.exceptions[0] if has_task_error else "",
         failure=_retryable_failure(run, outcome) if outcome.state == "failed" else None,
     )
 

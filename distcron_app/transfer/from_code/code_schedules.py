@@ -67,7 +67,9 @@ def code_schedules(
     found = [each for each in all_definitions() if only in (None, each[0])]
     uses = Counter(key for key, _job, _definition in found)
     schedules = [
-        _build(key, job, definition, calendars) for key, job, definition in found if uses[key] == 1
+        build_schedule(key, job, definition, calendars)
+        for key, job, definition in found
+        if uses[key] == 1
     ]
     for key in sorted(key for key, count in uses.items() if count > 1):
         jobs = [job for other, job, _definition in found if other == key]
@@ -99,12 +101,13 @@ def _duplicate_key_message(key: str, places: Sequence[str]) -> str:
     return message % {"key": key, "count": len(places), "places": ", ".join(places)}
 
 
-def _build(
+def build_schedule(
     key: str,
     job: registry.Job,
     definition: Definition,
     calendars: Mapping[str, Calendar] | None,
 ) -> CodeSchedule:
+    """Validate one definition. ``calendars`` is as for ``code_schedules()``."""
     columns = {"name": default_name(key), **definition.columns, "key": key, "job": job.name}
     row = None
     problems = dict(_value_problems(columns))

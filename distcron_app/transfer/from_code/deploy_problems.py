@@ -179,7 +179,8 @@ def _unknown_jobs(schedules: ScheduleQuerySet, nodes: Sequence[Node]) -> Iterato
 
     A job counts as registered if this process has it, or one of ``nodes`` that serves its queue.
     """
-    unknown = schedules.exclude(job__in=registry.names()).order_by("job", "queue")
+    # A task that has left the code matters only while runs wait for it, which is a stall.
+    unknown = schedules.without_tasks().exclude(job__in=registry.names()).order_by("job", "queue")
     for job, queue, count in unknown.values_list("job", "queue").annotate(Count("pk")):
         if any(node.may_run(job, queue) for node in nodes):
             continue

@@ -18,6 +18,7 @@ from distcron_app.locks import wakeup, wakeup_pipes
 from distcron_app.models import Node, Schedule, wakeups
 from distcron_app.transfer.from_code.deploy_problems import code_problems, jobs_missing_after_deploy
 from distcron_app.transfer.sync.synchronizer import SyncActor, sync
+from distcron_app.transfer.task_schedules import store_task_schedules
 
 if TYPE_CHECKING:
     from typing import TextIO
@@ -65,6 +66,7 @@ def sync_after_migrate(
         muted = contextlib.nullcontext() if Node.objects.exists() else wakeup.muted()
         with muted, wakeups.reported_by_caller() as changes:
             report = sync(SyncActor(actor=actor))
+            store_task_schedules(actor)
         has_changes |= changes.has_committed
         if verbosity >= 1 and report.has("created", "changed", "returned", "left"):
             message = _("Schedules in code: %s.") % report.in_words()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from django.utils.translation import gettext as _
@@ -37,10 +37,10 @@ class FreshPool(ProcessPool):
     def is_loading(self) -> bool:
         return self._workers.starting_count() > 0
 
-    def room(self, ahead: int) -> int:
+    def room(self, ahead: int, *, for_tasks: bool = False) -> int:
         """Return how many runs have a slot, and can begin to load the project now."""
-        loading = self._workers.starting_count() + len(self._waiting)
-        return min(super().room(0), max(0, self._max_starting - loading))
+        loading = self._workers.starting_count(for_tasks) + self._waiting.count(for_tasks)
+        return min(super().room(0, for_tasks=for_tasks), max(0, self._max_starting - loading))
 
     def submit(self, assignments: Iterable[Assignment]) -> None:
         super().submit(each._replace(own_process=True) for each in assignments)
@@ -48,10 +48,10 @@ class FreshPool(ProcessPool):
     def _ensure_shared_workers(self) -> list[WorkerHandle]:
         return []
 
-    def _start_waiting(self) -> None:
-        for assignment in self._waiting.first(self._workers.idle_slots()):
-            if self._may_start():
-                worker = self._spawn("own")
+    def _find_processes(self, assignments: Sequence[Assignment], for_tasks: bool) -> None:
+        for assignment in assignments:
+            if self._may_start(for_tasks):
+                worker = self._spawn("own", for_tasks)
                 self._assign(worker, self._waiting.pop(assignment.run_id))
                 self._send(worker, [assignment])
 

@@ -65,8 +65,11 @@ class WorkerHandle:
         selector: selectors.BaseSelector,
         clock: Clock,
         ready_by: float,
+        for_tasks: bool = False,
     ) -> None:
         self.kind = kind
+        # Whether the worker executes only tasks. Otherwise, it executes none.
+        self.for_tasks = for_tasks
         self.connection = WorkerConnection(sock, selector, self)
         self._clock = clock
         self._ready_by = ready_by

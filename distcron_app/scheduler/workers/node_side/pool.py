@@ -24,6 +24,7 @@ from distcron_app.jobs.execution import stop_signal
 from distcron_app.jobs.execution.memory import resident_mb
 from distcron_app.jobs.execution.placement import Placement
 from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment, Outcome, Transact
+from distcron_app.jobs.tasks.django_tasks import is_task_job
 from distcron_app.platforms import SIGKILL, native
 from distcron_app.platforms.origin import Invocation
 from distcron_app.scheduler.workers.events import (
@@ -104,8 +105,9 @@ class _Reservation:
 class ProcessPool:
     """``processes`` shared workers with ``threads`` threads each, plus separate processes.
 
-    ``transact`` executes the attempts of transactional runs. A worker is replaced after
-    ``max_runs`` runs or above ``max_memory_mb``; 0 means never.
+    Tasks get as many slots again, in workers of their own that start on demand. ``transact``
+    executes the attempts of transactional runs. A worker is replaced after ``max_runs`` runs or
+    above ``max_memory_mb``; 0 means never.
     """
 
     def __init__(
@@ -212,9 +214,20 @@ class ProcessPool:
 
     @property
     def taken_slots(self) -> int:
-        """Return how many of the runs in flight are not on an event loop."""
+        """Return how many of the runs in flight are neither tasks nor on an event loop."""
         loops = [worker for worker in self._workers if worker.kind == "loop"]
-        return self.in_flight - sum(len(worker.running) for worker in loops)
+        return self.in_flight - sum(len(worker.running) for worker in loops) - self.taken_task_slots
+
+    @property
+    def taken_task_slots(self) -> int:
+        """Return how many of the runs in flight are tasks."""
+        count = self._waiting.count(for_tasks=True)
+        for worker in self._workers:
+            if worker.for_tasks:
+                count += len(worker.running)
+        for run_id in self._early_ends:
+            count += is_task_job(self._reserved[run_id].assignment.job)
+        return count
 
     @property
     def faults(self) -> list[Broken]:
@@ -230,12 +243,13 @@ class ProcessPool:
         found = [each.growth.event() for each in self._workers if each.growth]
         return max(filter(None, found), key=lambda event: event.grown_mb, default=None)
 
-    def room(self, ahead: int) -> int:
+    def room(self, ahead: int, *, for_tasks: bool = False) -> int:
         """Return how many runs may be submitted if ``ahead`` of them may wait for a thread.
 
         Runs that end up waiting behind slow jobs come back as ``Returned``.
         """
-        return max(0, self._slots + ahead - self.taken_slots)
+        taken = self.taken_task_slots if for_tasks else self.taken_slots
+        return max(0, self._slots + ahead - taken)
 
     def wake(self) -> None:
         """Interrupt a waiting ``poll``. Safe from any thread and from signal handlers."""
@@ -253,7 +267,8 @@ class ProcessPool:
             if self._needs_process(assignment):
                 self._waiting.add(assignment)
                 continue
-            worker = self._workers.least_busy(shared)
+            is_task = is_task_job(assignment.job)
+            worker = self._task_worker() if is_task else self._workers.least_busy(shared)
             self._assign(worker, assignment)
             batches.setdefault(worker, []).append(assignment)
             if self._max_runs and worker.run_count >= self._max_runs:
@@ -505,11 +520,16 @@ class ProcessPool:
                 events += self._poll_once(remaining)[0]
         return events + [Ended(worker.outcome) for worker in self._workers if worker.outcome]
 
-    def _spawn(self, kind: WorkerKind) -> WorkerHandle:
+    def _spawn(self, kind: WorkerKind, for_tasks: bool = False) -> WorkerHandle:
         sock, ready_by = self._server.spawn(kind), self._clock.monotonic() + START_SECONDS
         handle_class = LoopHandle if kind == "loop" else WorkerHandle
         worker = handle_class(
-            kind, sock, selector=self._selector, clock=self._clock, ready_by=ready_by
+            kind,
+            sock,
+            selector=self._selector,
+            clock=self._clock,
+            ready_by=ready_by,
+            for_tasks=for_tasks,
         )
         self._workers.append(worker)
         if self._has_stop_signal:
@@ -518,8 +538,15 @@ class ProcessPool:
 
     def _ensure_shared_workers(self) -> list[WorkerHandle]:
         """Return the shared workers that accept runs, starting any that are missing."""
-        workers = self._workers.accepting("shared")
+        workers = self._workers.serving("shared", for_tasks=False)
         return workers + [self._spawn("shared") for _ in range(self._processes - len(workers))]
+
+    def _task_worker(self) -> WorkerHandle:
+        """Return the shared worker for a task, starting one if none of those for tasks is idle."""
+        workers = self._workers.serving("shared", for_tasks=True)
+        if len(workers) < self._processes and all(worker.running for worker in workers):
+            return self._spawn("shared", for_tasks=True)
+        return self._workers.least_busy(workers)
 
     def _check_workers(self) -> None:
         """Stop workers that are idle, use too much memory or hang on start or exit."""
@@ -577,27 +604,36 @@ class ProcessPool:
         )
 
     def _start_waiting(self) -> None:
-        """Give waiting runs a separate process, in order, while slots are free.
+        """Give waiting runs a separate process, in order, while slots are free."""
+        if self._waiting:
+            for for_tasks in (False, True):
+                first = self._waiting.first(self._workers.idle_slots(for_tasks), for_tasks)
+                self._find_processes(first, for_tasks)
+
+    def _find_processes(self, assignments: Sequence[Assignment], for_tasks: bool) -> None:
+        """Start these waiting runs in separate processes, as far as those can be had.
 
         A run is not assigned to a worker that is still loading the project, because another worker
         may become free sooner.
         """
-        if not self._waiting:
-            return
         awaited: list[WorkerHandle] = []
-        for assignment in self._waiting.first(self._workers.idle_slots()):
+        for assignment in assignments:
             kind = _process_kind(assignment)
-            idle = [worker for worker in self._workers.idle(kind) if worker not in awaited]
-            if not idle and not self._may_start():
+            idle = [
+                each for each in self._workers.available(kind, for_tasks) if each not in awaited
+            ]
+            if not idle and not self._may_start(for_tasks):
                 return
-            worker = max(idle, key=lambda each: each.is_ready) if idle else self._spawn(kind)
+            worker = (
+                max(idle, key=lambda each: each.is_ready) if idle else self._spawn(kind, for_tasks)
+            )
             if self._is_spawning and not worker.is_ready:
                 awaited.append(worker)
             else:
                 self._start_in_process(worker, assignment)
 
-    def _may_start(self) -> bool:
-        return self._workers.starting_count() < self._max_starting
+    def _may_start(self, for_tasks: bool) -> bool:
+        return self._workers.starting_count(for_tasks) < self._max_starting
 
     def _start_in_process(self, worker: WorkerHandle, assignment: Assignment) -> None:
         self._assign(worker, self._waiting.pop(assignment.run_id))
@@ -605,15 +641,18 @@ class ProcessPool:
         if self._max_runs and worker.run_count >= self._max_runs:
             worker.retire()
         if worker.kind == "own":
-            while len(self._workers.idle("own")) < SPARE_PROCESSES and self._may_start():
-                self._spawn("own")
+            for_tasks = worker.for_tasks
+            missing = SPARE_PROCESSES - len(self._workers.available("own", for_tasks))
+            for _spare in range(missing):
+                if self._may_start(for_tasks):
+                    self._spawn("own", for_tasks)
 
     def _assign_to_failed(self, worker: WorkerHandle) -> None:
         """Give one waiting run to a worker that failed to load the project, so that it fails too.
 
         If no worker can load the project, the run would otherwise wait forever.
         """
-        for assignment in self._waiting.first(len(self._waiting)):
+        for assignment in self._waiting.first(len(self._waiting), worker.for_tasks):
             if _process_kind(assignment) == worker.kind:
                 self._assign(worker, self._waiting.pop(assignment.run_id))
                 return
@@ -625,10 +664,16 @@ class ProcessPool:
             is_stalled = self._workers.has_backlog(worker) and self._workers.is_stalled(worker, now)
             if is_stalled and self._reserved.keys().isdisjoint(worker.running):
                 worker.begin_recall()
-        late = self._waiting.recall(keep=self._workers.idle_slots(), after_seconds=RECALL_SECONDS)
-        for each in late:
-            self._reserved.pop(each.run_id, None)
-        return [Returned(late)] if late else []
+        events: list[WorkerEvent] = []
+        for for_tasks in (False, True) if self._waiting else ():
+            keep = self._workers.idle_slots(for_tasks)
+            late = self._waiting.recall(
+                keep=keep, after_seconds=RECALL_SECONDS, for_tasks=for_tasks
+            )
+            for each in late:
+                self._reserved.pop(each.run_id, None)
+            events += [Returned(late)] if late else []
+        return events
 
     def _assign(self, worker: WorkerHandle, assignment: Assignment) -> None:
         worker.assign(assignment)

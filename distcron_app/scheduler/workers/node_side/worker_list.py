@@ -19,7 +19,10 @@ _MAX_BLOCKED_LOOPS = 2
 
 
 class WorkerList(list[WorkerHandle]):
-    """Workers in the order in which they were requested."""
+    """Workers in the order in which they were requested.
+
+    Tasks have their own workers and slots. ``for_tasks`` selects those instead of the others.
+    """
 
     def __init__(self, clock: Clock, *, threads: int, slots: int) -> None:
         super().__init__()
@@ -30,11 +33,17 @@ class WorkerList(list[WorkerHandle]):
     def accepting(self, kind: WorkerKind) -> list[WorkerHandle]:
         return [worker for worker in self if worker.kind == kind and not worker.is_retired]
 
+    def serving(self, kind: WorkerKind, for_tasks: bool) -> list[WorkerHandle]:
+        return [worker for worker in self.accepting(kind) if worker.for_tasks == for_tasks]
+
     def idle(self, kind: WorkerKind) -> list[WorkerHandle]:
         return [worker for worker in self.accepting(kind) if not worker.running]
 
-    def starting_count(self) -> int:
-        return sum(not worker.is_ready for worker in self)
+    def available(self, kind: WorkerKind, for_tasks: bool) -> list[WorkerHandle]:
+        return [worker for worker in self.idle(kind) if worker.for_tasks == for_tasks]
+
+    def starting_count(self, for_tasks: bool = False) -> int:
+        return sum(not worker.is_ready and worker.for_tasks == for_tasks for worker in self)
 
     def loops(self) -> list[LoopHandle]:
         return [worker for worker in self if isinstance(worker, LoopHandle)]
@@ -52,8 +61,8 @@ class WorkerList(list[WorkerHandle]):
             return set()
         return {job for worker in blocked for job in worker.suspect_jobs}
 
-    def idle_slots(self) -> int:
-        threaded = [worker for worker in self if worker.kind != "loop"]
+    def idle_slots(self, for_tasks: bool = False) -> int:
+        threaded = [each for each in self if each.kind != "loop" and each.for_tasks == for_tasks]
         executing = sum(min(len(worker.running), self._threads) for worker in threaded)
         return max(0, self._slots - executing)
 
@@ -75,6 +84,12 @@ class WorkerList(list[WorkerHandle]):
         return is_over and worker.kind != "loop" and not worker.is_recalling
 
     def shortest_backlog(self) -> int:
-        """Return the fewest runs that wait for a thread in any shared worker."""
-        fewest = min((len(worker.running) for worker in self.accepting("shared")), default=0)
-        return max(0, fewest - self._threads)
+        """Return the fewest runs that wait for a thread in any shared worker.
+
+        The workers for tasks and the others are counted apart, and the busier group decides.
+        """
+        fewest: dict[bool, int] = {}
+        for worker in self.accepting("shared"):
+            count = len(worker.running)
+            fewest[worker.for_tasks] = min(count, fewest.get(worker.for_tasks, count))
+        return max(0, max(fewest.values(), default=0) - self._threads)

@@ -1,0 +1,145 @@
+"""Turn a call of ``enqueue()`` into a queued run, which commits or rolls back with the caller."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Mapping, Sequence
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Any
+
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
+from django.utils import timezone
+from django.utils.translation import gettext as _
+
+from distcron_app.clock import utc_now
+from distcron_app.conf import clean_queues
+from distcron_app.db import db_alias, on_commit
+from distcron_app.errors import ConfigurationError
+from distcron_app.jobs import registry
+from distcron_app.jobs.concurrency_keys import render_key
+from distcron_app.jobs.context import current_context
+from distcron_app.lazy import deferred
+from distcron_app.lifecycle import task_runs
+from distcron_app.models import Schedule
+from distcron_app.models.wakeups import announce_task_on_commit
+from distcron_app.task_backend import calls, registration
+from distcron_app.task_backend.framework import InvalidTask, signals_named
+from distcron_app.task_backend.registration import TaskJob
+
+if TYPE_CHECKING:
+    from distcron_app.task_backend import checks
+    from distcron_app.transfer import task_schedules
+else:
+    checks = deferred("distcron_app.task_backend.checks")
+    task_schedules = deferred("distcron_app.transfer.task_schedules")
+
+# Later times would overflow when they are shown in another time zone.
+_LATEST = datetime(9999, 1, 1, tzinfo=UTC)
+
+
+def enqueue(backend: Any, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+    """Queue a validated task, and return its result. Bad input raises before any write."""
+    job = registration.jobs.get(task.module_path)
+    if job is None or task.func.__name__ == "<lambda>":
+        raise InvalidTask(registration.late_problem(task.module_path))
+    if problem := queue_problem(task.queue_name):
+        raise InvalidTask(problem)
+    now = utc_now()
+    run_after = _run_after(task, now)
+    arguments = calls.dump(task, task_runs.new_result_id(now), job.positional, args, kwargs)
+    template, sender = job.options.get("concurrency_key", ""), _awaiting_schedule(task)
+    priority = int(task.priority) + task_runs.PRIORITY_OFFSET
+    new = task_runs.NewTask(
+        arguments=arguments,
+        queue=task.queue_name,
+        priority=task_runs.AWAITED_PRIORITY if sender else priority,
+        delivery=job.options.get("delivery", Schedule.Delivery.AT_MOST_ONCE.value),
+        concurrency_key=template and render_key(template, job.name, arguments),
+        effective_at=now,
+        triggered_by=sender,
+    )
+    result = calls.load(task, arguments, enqueued_at=calls.in_project_time(now))
+
+    def insert() -> None:
+        _insert(job, new, run_after)
+        announce_task_on_commit()
+        for signal in signals_named("task_enqueued"):
+            signal.send(type(backend), task_result=result)
+
+    _with_caller(insert)
+    return result
+
+
+@functools.lru_cache(maxsize=256)
+def queue_problem(name: str) -> str:
+    """Return why no node could serve a queue of this name, or ""."""
+    try:
+        clean_queues([str(name)])
+    except ConfigurationError as error:
+        return f"{error.problem} {error.fix}"
+    return ""
+
+
+def _run_after(task: Any, now: datetime) -> datetime | None:
+    """Return the task's earliest start as an aware time, or None if it may start at once."""
+    at: datetime | None = task.run_after
+    if at is None:
+        return None
+    if timezone.is_naive(at):
+        at = timezone.make_aware(at, timezone.get_default_timezone())
+    if at > _LATEST:
+        raise InvalidTask(_("run_after must be before the year 9999, got %s.") % at)
+    return at if at > now else None
+
+
+def _awaiting_schedule(task: Any) -> str:
+    """Return the key of the schedule whose run is enqueuing this task to wait for it, or ""."""
+    context = current_context()
+    # A transactional run ends with its commit, and does not wait for the task.
+    if context is None or context.is_transactional or context.job not in registry.names():
+        return ""
+    sent = registry.get(context.job).django_task
+    return context.schedule_key if sent is not None and sent.func is task.func else ""
+
+
+def _insert(job: TaskJob, new: task_runs.NewTask, run_after: datetime | None) -> None:
+    queue = functools.partial(task_runs.queue_task, job.options["key"], job.name, new, run_after)
+    if queue():
+        return
+    # Neither ``migrate`` nor a node has stored this task's schedule yet, or a user has deleted it.
+    if problems := checks.policy_problems(job):
+        raise ImproperlyConfigured(" ".join(problems))
+    task_schedules.store_task_schedules("enqueue", [job])
+    if not queue():
+        message = _("Task %(task)s needs the key %(key)r. Rename the schedule that has it.")
+        raise ImproperlyConfigured(
+            message % {"task": job.options["name"], "key": job.options["key"]}
+        )
+
+
+def _with_caller(insert: Callable[[], None]) -> None:
+    """Call ``insert`` now, unless the caller is in a transaction on another database.
+
+    In that case, call it once all of the caller's transactions have committed.
+    """
+    waiting = {each.alias for each in connections.all(initialized_only=True) if _is_atomic(each)}
+    if waiting <= {db_alias()}:
+        insert()
+        return
+
+    def committed(alias: str) -> None:
+        waiting.discard(alias)
+        if not waiting:
+            insert()
+
+    for alias in list(waiting):
+        on_commit(functools.partial(committed, alias), using=alias)
+
+
+def _is_atomic(connection: Any) -> bool:
+    """Return whether the connection is in an atomic block, apart from those of ``TestCase``."""
+    if not connection.in_atomic_block:
+        return False
+    blocks = getattr(connection, "atomic_blocks", None)
+    return not (blocks and getattr(blocks[-1], "_from_testcase", False))

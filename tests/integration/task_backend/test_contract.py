@@ -1,0 +1,316 @@
+"""The backend keeps the contract of Django's tasks framework."""
+
+import json
+import math
+import sys
+import uuid
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from asgiref.sync import async_to_sync
+from django.db import connection
+from django.test.utils import CaptureQueriesContext
+from django.utils import timezone
+
+from distcron_app import lifecycle
+from distcron_app.errors import RunStopped
+from distcron_app.jobs import registry
+from distcron_app.models import Run, RunOutput
+from distcron_app.task_backend import Backend, calls
+from distcron_app.task_backend.framework import InvalidTask
+from distcron_app.testing import frozen_clock, run_due, run_until
+from tests import sample_tasks as tasks
+
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("use_tasks")]
+RETRIES = {
+    "*": {"max_attempts": 3, "backoff": "fixed", "backoff_delays": [10], "backoff_jitter": "none"}
+}
+
+
+def finished(result):
+    run_due()
+    result.refresh()
+    return result
+
+
+@pytest.fixture
+def heard():
+    """Record each signal with its result's status, the stored status and the handled error."""
+    events, receivers = [], {}
+    for name in ("task_enqueued", "task_started", "task_finished"):
+
+        def receive(sender, task_result, name=name, **kwargs):
+            stored = task_result.task.get_result(task_result.id)
+            events.append((name, sender, task_result.status, stored.status, sys.exc_info()[0]))
+
+        receivers[name] = receive
+        getattr(tasks.signals, name).connect(receive)
+    yield events
+    for name, receiver in receivers.items():
+        getattr(tasks.signals, name).disconnect(receiver)
+
+
+@pytest.mark.every_database
+def test_result_follows_its_run():
+    result = tasks.add.enqueue(2, b=3)
+    assert (result.status, result.args, result.kwargs) == ("READY", [2], {"b": 3})
+    assert tasks.add.get_result(result.id) == result
+
+    finished(result)
+
+    assert (result.status, result.return_value, result.errors) == ("SUCCESSFUL", 5, [])
+    assert result.worker_ids == ["test"]
+    assert result.enqueued_at <= result.finished_at
+    assert result.started_at == result.last_attempted_at <= result.finished_at
+    assert not RunOutput.objects.exists()
+
+
+@pytest.mark.every_database
+def test_enqueue_is_one_statement(settings):
+    settings.DISTCRON = {**settings.DISTCRON, "ENVIRONMENT": "production"}
+    tasks.add.enqueue(1)
+    with CaptureQueriesContext(connection) as queries:
+        tasks.add.enqueue(1)
+    assert [each["sql"].split()[0] for each in queries] == ["INSERT"]
+
+
+def nested(depth):
+    return [nested(depth - 1)] if depth else 1
+
+
+@pytest.mark.every_database
+@pytest.mark.parametrize(
+    "value",
+    [
+        {"zebra": 1, "a": {"longer": 2, "b": 3}},
+        ["nul \x00", "lone \ud800", "é 🎉", "%s {due_at}"],
+        [1.0, -0.0, 0.1 + 0.2, 1e300, math.inf, 10**30, True],
+        {"distcron:json": "1", "distcron:call": {}},
+        nested(120),
+        "x" * 100_000,
+    ],
+    ids=["order", "text", "numbers", "own keys", "deep", "long"],
+)
+def test_arguments_and_return_values_are_exact(value):
+    result = finished(tasks.echo.enqueue(value, z=value, a=None))
+    stored = tasks.echo.get_result(result.id)
+
+    expected = json.dumps([[value], {"z": value, "a": None}])
+    assert json.dumps([stored.args, stored.kwargs]) == expected
+    assert json.dumps(stored.return_value) == expected
+
+
+def test_values_are_normalized_as_django_does():
+    result = finished(tasks.echo.enqueue((1, 2), b"text", **{"distcron:call": 1}))
+    assert result.return_value == [[[1, 2], "text"], {"distcron:call": 1}]
+
+
+def test_secrets_are_masked_in_the_run_but_not_in_the_result():
+    result = finished(tasks.log_in.enqueue("siti", "hunter22"))
+    run = Run.objects.get()
+
+    assert result.return_value == "siti:hunter22"
+    assert (run.result, run.text.output) == ("siti:••••", "siti uses ••••\n")
+    assert registry.masked_arguments(run.arguments, run.job) == {"user": "siti", "password": "••••"}
+
+
+def circular():
+    value = []
+    value.append(value)
+    return value
+
+
+@pytest.mark.parametrize(
+    ("value", "error", "cause"),
+    [
+        (datetime(2030, 1, 1, tzinfo=UTC), TypeError, "'a' must be JSON"),
+        (b"\xff", ValueError, "'a' must be JSON"),
+        (circular(), ValueError, "'a' contains itself"),
+        ("x" * calls.ARGUMENTS_LIMIT_BYTES, ValueError, "exceed the limit"),
+    ],
+    ids=["datetime", "bytes", "circular", "large"],
+)
+def test_input_that_cannot_be_stored_raises_with_the_cause(value, error, cause):
+    with pytest.raises(error, match=cause):
+        tasks.add.enqueue(value)
+    assert not Run.objects.exists()
+
+
+@pytest.mark.parametrize(
+    ("options", "cause"),
+    [
+        ({"queue_name": "two words"}, "not a valid queue name"),
+        ({"queue_name": "q" * 51}, "not a valid queue name"),
+        ({"run_after": datetime.max.replace(tzinfo=UTC)}, "before the year 9999"),
+    ],
+)
+def test_options_that_cannot_be_stored_raise(options, cause):
+    with pytest.raises(InvalidTask, match=cause):
+        tasks.add.using(**options).enqueue(1)
+
+
+@pytest.mark.parametrize(
+    ("task", "args", "exception_class", "text"),
+    [
+        (tasks.fail, ["two\nValueError: lines"], tasks.Declined, "Declined: two"),
+        (tasks.exit_with, [0], SystemExit, "SystemExit: 0"),
+        (tasks.return_object, [], TypeError, "'return' must be JSON"),
+        (tasks.add, [], TypeError, "missing 1 required"),
+    ],
+)
+def test_failure_has_its_class_and_traceback(task, args, exception_class, text):
+    result = finished(task.enqueue(*args))
+
+    (error,) = result.errors
+    assert (result.status, error.exception_class) == ("FAILED", exception_class)
+    assert text in error.traceback
+
+
+def test_traceback_begins_in_the_task():
+    (error,) = finished(tasks.fail.enqueue()).errors
+    assert "distcron_app" not in error.traceback
+
+
+def test_async_task_and_async_methods():
+    result = async_to_sync(tasks.add_later.aenqueue)(1, 2)
+    run_due()
+    assert async_to_sync(tasks.add_later.aget_result)(result.id).return_value == 3
+
+
+def test_higher_priorities_start_first():
+    results = [tasks.add.using(priority=each).enqueue(each, 0) for each in (0, -100, 100)]
+
+    assert [run.result for run in run_due()] == [100, 0, -100]
+    assert [tasks.add.get_result(each.id).task.priority for each in results] == [0, -100, 100]
+
+
+@pytest.mark.every_database
+@pytest.mark.parametrize("use_tz", [True, False])
+def test_deferred_task_waits_for_its_time(settings, use_tz):
+    settings.USE_TZ = use_tz
+    at = timezone.now() + timedelta(days=40)
+    result = tasks.add.using(run_after=at, queue_name="mail").enqueue(1)
+
+    assert run_due(timedelta(days=39, hours=22)) == []
+    assert len(run_due(timedelta(days=40, hours=2))) == 1
+    stored = tasks.add.get_result(result.id)
+    assert (stored.task.run_after, stored.task.queue_name) == (at, "mail")
+    assert (stored.enqueued_at, timezone.is_aware(stored.finished_at)) == (
+        result.enqueued_at,
+        use_tz,
+    )
+
+
+def test_waiting_task_runs_after_its_queue_has_left_the_settings(use_tasks):
+    result = tasks.add.using(queue_name="old").enqueue(1)
+    use_tasks(QUEUES=["default"])
+    assert finished(result).return_value == 2
+
+
+@pytest.mark.every_database
+def test_ids_are_uuids_that_cannot_be_derived():
+    with frozen_clock(timedelta()):
+        first, second = tasks.add.enqueue(1), tasks.add.enqueue(2)
+
+    assert uuid.UUID(first.id).version == 7
+    assert (uuid.UUID(first.id).int ^ uuid.UUID(second.id).int).bit_count() > 10
+    assert tasks.add.get_result(uuid.UUID(second.id)).args == [2]
+    guess = first.id[:-1] + ("0" if first.id[-1] != "0" else "1")
+    for unknown in (guess, "", "1", "\x00", None, str(uuid.UUID(int=2**128 - 1)), uuid.uuid4()):
+        with pytest.raises(tasks.exceptions.TaskResultDoesNotExist):
+            tasks.add.get_result(unknown)
+    with pytest.raises(tasks.exceptions.TaskResultMismatch):
+        tasks.echo.get_result(first.id)
+
+
+@pytest.mark.every_database
+def test_retries_show_in_the_result_and_the_context(use_tasks):
+    use_tasks(RETRIES)
+    result = finished(tasks.succeed_in_attempt.enqueue(3))
+    assert (result.status, result.attempts, result.finished_at) == ("READY", 1, None)
+
+    run_until(timedelta(minutes=1))
+    result.refresh()
+
+    assert result.return_value == [result.id, 3, 2]
+    assert [error.exception_class for error in result.errors] == [tasks.Declined] * 2
+    assert result.attempts == 3
+    assert result.started_at < result.last_attempted_at
+
+
+def test_manual_retry_keeps_the_earlier_error():
+    result = finished(tasks.succeed_in_attempt.enqueue(2))
+    lifecycle.queue_retry(Run.objects.get().pk)
+    finished(result)
+
+    assert [error.exception_class for error in result.errors] == [tasks.Declined]
+    assert (result.status, result.attempts) == ("SUCCESSFUL", 2)
+
+
+@pytest.mark.parametrize("attempts", [0, 1])
+def test_cancelled_task_has_failed(use_tasks, attempts):
+    use_tasks(RETRIES)
+    result = tasks.fail.enqueue()
+    if attempts:
+        run_due()
+    lifecycle.request_cancel([Run.objects.get().pk], cause="by siti: not needed")
+    result.refresh()
+
+    assert (result.status, result.attempts) == ("FAILED", attempts)
+    assert [e.exception_class for e in result.errors] == [tasks.Declined] * attempts + [RunStopped]
+    assert "not needed" in result.errors[-1].traceback
+
+
+@pytest.mark.every_database
+def test_receivers_can_read_each_status_back(heard):
+    result = finished(tasks.echo.enqueue(1.5))
+
+    assert heard == [
+        ("task_enqueued", Backend, "READY", "READY", None),
+        ("task_started", Backend, "RUNNING", "RUNNING", None),
+        ("task_finished", Backend, "SUCCESSFUL", "SUCCESSFUL", None),
+    ]
+    assert result.return_value == [[1.5], {}]
+
+
+@pytest.mark.parametrize("task", [tasks.fail, tasks.retry_later])
+def test_only_the_last_failure_is_signalled(use_tasks, heard, task):
+    use_tasks(RETRIES)
+    result = task.enqueue()
+    (run,) = run_until(timedelta(minutes=5))
+    result.refresh()
+
+    assert [name for name, *_rest in heard].count("task_started") == 3
+    ends = [event[2:] for event in heard if event[0] == "task_finished"]
+    assert ends == [("FAILED", "FAILED", result.errors[-1].exception_class)]
+    assert (len(result.errors), run.state) == (3, "failed")
+
+
+def test_failure_that_the_policy_gives_up_on_is_signalled(use_tasks, heard):
+    use_tasks({"*": {"max_attempts": 3, "give_up_on": [tasks.Declined]}})
+    finished(tasks.fail.enqueue())
+    assert heard[-1] == ("task_finished", Backend, "FAILED", "FAILED", tasks.Declined)
+
+
+def test_outcome_that_the_worker_has_stored_still_sends_run_finished(heard):
+    from distcron_app.signals import run_finished
+
+    states = []
+
+    def receive(state, **kwargs):
+        states.append(state)
+
+    run_finished.connect(receive)
+    try:
+        tasks.fail.enqueue()
+        tasks.add.enqueue(1)
+        run_due()
+    finally:
+        run_finished.disconnect(receive)
+    assert states == ["failed", "succeeded"]
+
+
+def test_transactional_task_keeps_its_exact_result(use_tasks, heard):
+    use_tasks({"*": {"delivery": "transactional"}})
+    assert finished(tasks.echo.enqueue(b=1, a=2.0)).return_value == [[], {"b": 1, "a": 2.0}]
+    assert heard[-1][2:4] == ("SUCCESSFUL", "SUCCESSFUL")

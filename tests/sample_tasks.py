@@ -1,0 +1,75 @@
+"""Sample tasks, from Django's framework or its backport. The fixture ``use_tasks`` loads them."""
+
+import asyncio
+import sys
+from importlib import import_module
+
+import django
+
+from distcron_app import RetryLater
+
+PACKAGE = "django.tasks" if django.VERSION >= (6, 0) else "django_tasks"
+framework = import_module(PACKAGE)
+signals = import_module(f"{PACKAGE}.signals")
+exceptions = import_module(f"{PACKAGE}.exceptions")
+task = framework.task
+
+
+class Declined(Exception):
+    pass
+
+
+@task
+def add(a, b=1):
+    """Add two values."""
+    return a + b
+
+
+@task
+def echo(*args, **kwargs):
+    return [args, kwargs]
+
+
+@task
+def fail(message="declined"):
+    raise Declined(message)
+
+
+@task
+def maybe_fail(fails):
+    if fails:
+        raise Declined("declined")
+
+
+@task(takes_context=True)
+def succeed_in_attempt(context, number):
+    if context.attempt < number:
+        raise Declined(f"attempt {context.attempt}")
+    return [context.task_result.id, context.attempt, len(context.task_result.errors)]
+
+
+@task
+def retry_later():
+    raise RetryLater(60)
+
+
+@task
+def log_in(user, password):
+    print(f"{user} uses {password}")
+    return f"{user}:{password}"
+
+
+@task
+def exit_with(code):
+    sys.exit(code)
+
+
+@task
+def return_object():
+    return object()
+
+
+@task
+async def add_later(a, b):
+    await asyncio.sleep(0)
+    return a + b

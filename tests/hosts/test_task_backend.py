@@ -1,0 +1,282 @@
+"""distcron as the backend for Django's tasks, in a project with real nodes."""
+
+import json
+import os
+import signal
+import subprocess
+import tarfile
+from io import BytesIO
+
+import pytest
+
+from tests.hosts.environments import ROOT, Environment
+
+EXTRAS = ("postgres",)
+BACKPORT = Environment("tasks-5.2", ("django-tasks", "PyMySQL"), EXTRAS, pinned=True)
+DJANGO_60 = Environment("tasks-6.0", ("django-tasks", "PyMySQL"), EXTRAS, pinned=True, django="6.0")
+DJANGO_61 = Environment("tasks-6.1", ("PyMySQL",), EXTRAS, pinned=True, django="6.1")
+SETTINGS = """
+POLICIES = {
+    "shop.tasks.flaky": {"max_attempts": 2, "backoff_delays": [0]},
+    "shop.tasks.hang": {"run_timeout_seconds": 1, "kill_grace_seconds": 1},
+    "shop.tasks.hold_apart": {"isolation": "own"},
+}
+TASKS = {
+    "default": {
+        "BACKEND": "distcron_app.task_backend.Backend",
+        "OPTIONS": {"POLICIES": POLICIES},
+    }
+}
+DISTCRON |= {"PROCESSES": 1, "THREADS": 2}
+"""
+TASKS = """
+import pathlib, time
+import django
+
+if django.VERSION >= (6, 0):
+    from django.tasks import signals, task
+else:
+    from django_tasks import signals, task
+
+def record(name, value):
+    with open(f"{name}.txt", "a") as file:
+        file.write(f"{value}\\n")
+
+def finished(task_result, **kwargs):
+    stored = task_result.task.get_result(task_result.id)
+    record("finished", f"{stored.task.name} {stored.status}")
+
+signals.task_finished.connect(finished)
+
+@task
+def echo(*args, **kwargs):
+    record("echo", args)
+    return [args, kwargs]
+
+@task
+async def add(a, b):
+    return a + b
+
+@task(takes_context=True)
+def flaky(context):
+    return 1 / (context.attempt - 1)
+
+@task
+def hang():
+    time.sleep(600)
+
+@task
+def hold(number):
+    record("started", number)
+    while not pathlib.Path("finish").exists():
+        time.sleep(0.05)
+
+@task
+def hold_apart(number):
+    hold.call(number)
+"""
+JOBS = """
+from distcron_app import job
+
+@job
+def tick():
+    return "tick"
+"""
+
+
+@pytest.fixture
+def make_shop(make_host):
+    def make(environment=BACKPORT, settings="", **options):
+        files = {"shop/tasks.py": TASKS}
+        return make_host(
+            environment, settings=SETTINGS + settings, jobs=JOBS, files=files, **options
+        )
+
+    return make
+
+
+def enqueue(host, *calls):
+    """Evaluate calls such as ``echo.enqueue(1)``, and return the IDs of their results."""
+    code = "".join(f"print({call}.id)\n" for call in calls)
+    return host.shell(f"from shop.tasks import *\n{code}").split()
+
+
+def results(host, ids):
+    code = f"""
+        import json
+        from shop.tasks import echo
+
+        for each in map(echo.get_backend().get_result, {ids!r}):
+            value = each.return_value if each.status == "SUCCESSFUL" else None
+            errors = [error.exception_class.__name__ for error in each.errors]
+            print(json.dumps([each.status, value, errors]))
+    """
+    return [json.loads(line) for line in host.shell(code).splitlines()]
+
+
+def recorded(host, name):
+    file = host.path / f"{name}.txt"
+    return sorted(file.read_text().splitlines()) if file.exists() else []
+
+
+@pytest.mark.parametrize(
+    ("environment", "database", "flags", "settings"),
+    [
+        pytest.param(DJANGO_61, "postgresql", [], "", marks=pytest.mark.tier("ci"), id="default"),
+        pytest.param(DJANGO_60, "mariadb", ["--fresh"], "", id="fresh"),
+        pytest.param(DJANGO_60, "mysql", ["--hot-restart"], "", id="hot restart"),
+        pytest.param(BACKPORT, "sqlite", ["--once"], "", id="once"),
+        pytest.param(BACKPORT, "sqlite", ["--sleep"], "USE_TZ = False", id="sleep"),
+        pytest.param(
+            BACKPORT, "postgresql", [], 'DISTCRON["WORKER_START_METHOD"] = "spawn"', id="spawn"
+        ),
+    ],
+)
+def test_tasks_run_in_every_mode(make_shop, environment, database, flags, settings):
+    host = make_shop(environment, settings, database=database)
+    ids = enqueue(
+        host,
+        "echo.enqueue(1.0, z=1, a=2)",
+        "add.enqueue(1, 2)",
+        "flaky.enqueue()",
+        "hang.enqueue()",
+    )
+    host.spawn(host.python, "manage.py", "runscheduler", *flags)
+    host.wait_for_runs(count=4)
+
+    assert results(host, ids) == [
+        ["SUCCESSFUL", [[1.0], {"z": 1, "a": 2}], []],
+        ["SUCCESSFUL", 3, []],
+        ["SUCCESSFUL", 1.0, ["ZeroDivisionError"]],
+        ["FAILED", None, ["RunTimedOut"]],
+    ]
+    expected = ["add SUCCESSFUL", "echo SUCCESSFUL", "flaky SUCCESSFUL", "hang FAILED"]
+    host.wait_for(lambda: recorded(host, "finished") == expected, "the signals")
+
+
+def test_task_wakes_a_sleeping_node(make_shop):
+    host = make_shop()
+    node = host.spawn(host.python, "manage.py", "runscheduler", "--sleep", "--log=json")
+    host.wait_for(lambda: node.events("sleeping"), "the node to sleep")
+    enqueue(host, "echo.enqueue(1)")
+    assert host.wait_for_runs()[0]["state"] == "succeeded"
+
+
+@pytest.mark.parametrize(
+    ("task", "flags"),
+    [
+        pytest.param("hold", [], marks=pytest.mark.tier("ci")),
+        ("hold_apart", []),
+        ("hold", ["--fresh"]),
+    ],
+)
+def test_slow_tasks_leave_every_slot_to_schedules_and_survive_a_stop(make_shop, task, flags):
+    host = make_shop(DJANGO_61, database="postgresql")
+    enqueue(host, *(f"{task}.enqueue({number})" for number in range(6)))
+    node = host.start_node(*flags)
+    host.wait_for(lambda: len(recorded(host, "started")) == 2, "the tasks to fill their slots")
+
+    host.create_schedules(shared="shop.tick", apart={"job": "shop.tick", "isolation": "own"})
+    assert [host.wait_for_runs(key)[0]["result"] for key in ("shared", "apart")] == ["tick"] * 2
+    os.kill(node.pid, signal.SIGTERM)
+    host.wait_for(lambda: node.events("draining"), "the drain")
+    (host.path / "finish").touch()
+    host.wait_for(lambda: not node.is_running, "the node to exit")
+
+    states = [run["state"] for run in host.runs() if run["trigger"] == "task"]
+    assert states == ["succeeded"] * 2 + ["queued"] * 4
+    assert recorded(host, "started") == ["0", "1"]
+
+
+@pytest.mark.parametrize("separate", [None, "postgresql"])
+def test_task_commits_and_rolls_back_with_its_caller(make_shop, separate):
+    host = make_shop(database="postgresql", separate=separate)
+    host.shell("""
+        from contextlib import suppress
+        from django.db import transaction
+        from distcron_app.db import db_alias
+        from shop.tasks import echo
+
+        with suppress(ZeroDivisionError), transaction.atomic():
+            echo.enqueue("rolled back")
+            1 / 0
+        with transaction.atomic():
+            result = echo.enqueue("committed")
+            with suppress(ZeroDivisionError), transaction.atomic():
+                echo.enqueue("savepoint")
+                1 / 0
+            with suppress(ZeroDivisionError), transaction.atomic(db_alias()):
+                echo.enqueue("inner")
+                1 / 0
+        result.refresh()
+    """)
+    host.manage("runscheduler", "--once")
+    assert recorded(host, "echo") == ["('committed',)"]
+
+
+@pytest.mark.parametrize("database", ["postgresql", "mariadb", "mysql"])
+def test_open_transaction_delays_no_other_task(make_shop, database):
+    host = make_shop(database=database)
+    host.start_node()
+    code = (
+        "from django.db import transaction; from shop.tasks import echo, hold\n"
+        "with transaction.atomic(): echo.enqueue('open'); hold.call(0)"
+    )
+    host.spawn(host.python, "manage.py", "shell", "-c", code)
+    host.wait_for(lambda: recorded(host, "started"), "the transaction")
+    enqueue(host, "echo.enqueue('other')")
+
+    host.wait_for(lambda: recorded(host, "echo") == ["('other',)"], "the other task")
+    (host.path / "finish").touch()
+    host.wait_for(lambda: len(recorded(host, "echo")) == 2, "the committed task")
+
+
+def test_rollback_to_a_release_without_tasks_keeps_the_waiting_ones(make_shop, tmp_path):
+    host = make_shop(database="postgresql")
+    soon = "django.utils.timezone.now() + django.utils.timezone.timedelta(days=1)"
+    enqueue(host, "echo.enqueue(1)", f"echo.using(run_after={soon}).enqueue(2)")
+    archive = subprocess.run(
+        ["git", "archive", "f8fde8d0", "distcron_app"], cwd=ROOT, capture_output=True, check=True
+    )
+    with tarfile.open(fileobj=BytesIO(archive.stdout)) as files:
+        files.extraction_filter = getattr(tarfile, "data_filter", None)
+        files.extractall(tmp_path)
+    host.write("mysite/old.py", "from mysite.settings import *\ndel TASKS\n")
+    old = {"PYTHONPATH": str(tmp_path), "DJANGO_SETTINGS_MODULE": "mysite.old"}
+
+    host.manage("migrate", env=old)
+    host.create_schedules(tick="shop.tick")
+    node = host.start_node(env=old)
+    host.wait_for_runs("tick")
+    assert "cannot run tasks" in host.manage("schedulerctl", "doctor", check=False).stdout
+    assert node.stop() == 0
+
+    host.manage("runscheduler", "--once")
+    assert [run["state"] for run in host.runs()] == ["succeeded", "queued", "succeeded"]
+
+
+def test_library_on_the_backport_works_on_django_6(make_shop):
+    host = make_shop(DJANGO_60)
+    host.append(
+        "shop/tasks.py",
+        """
+        import django_tasks, django_tasks.signals
+
+        @django_tasks.task()
+        def index():
+            pass
+
+        django_tasks.signals.task_finished.connect(finished)
+        """,
+    )
+    enqueue(host, "index.enqueue()")
+    host.manage("runscheduler", "--once")
+
+    assert recorded(host, "finished") == ["index SUCCESSFUL"] * 2
+    host.shell("""
+        import contextlib, django_tasks.exceptions
+        from shop.tasks import index
+
+        with contextlib.suppress(django_tasks.exceptions.TaskResultDoesNotExist):
+            index.get_result("unknown")
+    """)

@@ -1,0 +1,264 @@
+"""A task's run under transactions, pauses, limits, repairs and alerts."""
+
+from datetime import timedelta
+
+import pytest
+from django.utils import timezone
+
+from distcron_app import job, lifecycle, schedules
+from distcron_app.conf import get_config
+from distcron_app.db import atomic
+from distcron_app.jobs import registry
+from distcron_app.lifecycle.repairs.clock_steps import rewind_open_runs
+from distcron_app.locks import new_owner_token, wakeup
+from distcron_app.models import Notification, Run, Schedule
+from distcron_app.notifications import scanner
+from distcron_app.queries.cluster import node_warnings
+from distcron_app.queries.cluster.nodes import read_membership
+from distcron_app.queries.monitoring.health import failing_runs
+from distcron_app.queries.monitoring.stalls import classify_schedules
+from distcron_app.testing import run_due
+from tests import sample_tasks as tasks
+from tests.factories import make_node, make_run, make_schedule
+from tests.integration.notifications.incidents import check
+
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("use_tasks")]
+ADD, FAIL = "task-tests-sample_tasks-add", "task-tests-sample_tasks-fail"
+DAY = timedelta(days=1)
+
+
+@pytest.fixture
+def scan(settings, frozen_clock):
+    """Return a function that scans for alerts, and returns each one's event and schedule."""
+    settings.DISTCRON = settings.DISTCRON | {"NOTIFY": ["ops@example.com"]}
+    scanner.open_cursor()
+
+    def scan():
+        frozen_clock.advance(5)
+        scanner.scan(get_config())
+        return list(Notification.objects.order_by("pk").values_list("event", "schedule__key"))
+
+    return scan
+
+
+def claim_all():
+    tokens = {
+        pk: new_owner_token() for pk in Run.objects.order_by("pk").values_list("pk", flat=True)
+    }
+    return lifecycle.claim_queued(tokens, make_node().pk).runs
+
+
+def stall_text(key):
+    schedule = Schedule.objects.get(key=key)
+    stall = classify_schedules(read_membership()).stalls.get(schedule.pk)
+    return stall and stall.describe(schedule)
+
+
+@pytest.mark.every_database
+def test_task_rolls_back_with_its_caller():
+    with pytest.raises(ZeroDivisionError), atomic():
+        tasks.add.enqueue(1)
+        1 / 0  # noqa: B018
+    assert not Schedule.objects.exists()
+
+    tasks.add.enqueue(2)
+    assert [run.result for run in run_due()] == [3]
+
+
+def test_transaction_wakes_the_nodes_once(monkeypatch, django_capture_on_commit_callbacks):
+    tasks.add.enqueue(0)
+    sent = []
+    monkeypatch.setattr(wakeup, "wake_host", sent.append)
+    with django_capture_on_commit_callbacks(using=Run.objects.db, execute=True):
+        for number in range(3):
+            tasks.add.enqueue(number)
+        assert sent == []
+    assert sent == [b"t"]
+
+
+def test_clock_repair_leaves_deferred_tasks_alone():
+    tasks.add.using(run_after=timezone.now() + DAY).enqueue(1)
+    rewind_open_runs()
+    assert run_due() == []
+
+
+def test_retry_of_a_cancelled_task_keeps_its_time():
+    tasks.add.using(run_after=timezone.now() + DAY).enqueue(1)
+    run = Run.objects.get()
+    lifecycle.request_cancel([run.pk], cause="by siti: a mistake")
+    lifecycle.queue_retry(run.pk)
+
+    assert run_due() == []
+    assert len(run_due(2 * DAY)) == 1
+
+
+@pytest.mark.every_database
+def test_pause_holds_new_tasks_and_retries(use_tasks):
+    use_tasks({"*": {"max_attempts": 2}})
+    tasks.fail.enqueue()
+    run_due()
+    schedules.pause(FAIL, reason="the mail server is down")
+    tasks.fail.enqueue()
+
+    assert Run.objects.held().count() == 2
+    assert run_due(DAY) == []
+    Run.objects.update(due_at=timezone.now() - DAY)
+    assert claim_all() == ()
+    schedules.resume(FAIL)
+    assert len(run_due()) == 2
+
+
+@pytest.mark.parametrize(
+    ("policy", "claimed"),
+    [({}, [1, 1, 2]), ({"max_active": 1}, [1]), ({"concurrency_key": "add-{a}"}, [1, 2])],
+)
+def test_limits_apply_and_drop_nothing(use_tasks, policy, claimed):
+    use_tasks({"*.add": policy})
+    for value in (1, 1, 2):
+        tasks.add.enqueue(value)
+
+    assert [run.schedule.arguments["a"] for run in claim_all()] == claimed
+    assert Run.objects.open().count() == 3
+
+
+def test_replacing_schedule_does_not_stop_a_task_with_its_key(use_tasks):
+    use_tasks({"*.add": {"concurrency_key": "shared"}})
+    tasks.add.enqueue(1)
+    claim_all()
+    make_schedule(
+        concurrency_key="shared", overlap="replace", kind="interval", interval_seconds=5, cron=""
+    )
+    run_due(timedelta(seconds=6))
+
+    assert Run.objects.tasks().get().cancel_requested_at is None
+
+
+@pytest.mark.parametrize(
+    ("delivery", "status"), [("at_most_once", "FAILED"), ("at_least_once", "READY")]
+)
+def test_interrupted_task_fails_unless_it_may_repeat(use_tasks, scan, delivery, status):
+    use_tasks({"*": {"delivery": delivery}})
+    result = tasks.add.enqueue(1)
+    (run,) = claim_all()
+    lifecycle.start([run], Run.objects.get().node_id)
+    lifecycle.recover_owned([run], reason="node_died", final_state="lost", detail="")
+    result.refresh()
+
+    assert (result.status, result.attempts) == (status, 1)
+    assert [error.exception_class.__name__ for error in result.errors] == ["RunStopped"]
+    assert scan() == ([("lost", ADD)] if status == "FAILED" else [])
+
+
+def test_failures_among_successes_are_one_alert(scan, frozen_clock):
+    key = "task-tests-sample_tasks-maybe_fail"
+    for fails in (True, False) * 3:
+        tasks.maybe_fail.enqueue(fails)
+        run_due()
+        assert scan() == [("failed", key)]
+
+    frozen_clock.advance(3600)
+    tasks.maybe_fail.enqueue(False)
+    run_due()
+    assert scan() == [("failed", key), ("recovered", key)]
+
+
+def test_failure_is_unhealthy_for_a_day(frozen_clock):
+    tasks.fail.enqueue()
+    run_due()
+    frozen_clock.advance(86_000)
+    assert len(failing_runs()) == 1
+    frozen_clock.advance(1000)
+    assert failing_runs() == {}
+
+
+@pytest.mark.parametrize(
+    ("delivery", "alerted"), [("at_most_once", "nightly"), ("transactional", FAIL)]
+)
+def test_scheduled_task_alerts_once(own_registry, scan, delivery, alerted):
+    job(name="tests.failing")(tasks.fail)
+    schedule = make_schedule("nightly", job="tests.failing", delivery=delivery)
+    make_run(schedule, "queued", delivery=delivery)
+    run_due()
+
+    assert Run.objects.tasks().get().state == "failed"
+    assert scan() == [("failed", alerted)]
+
+
+def test_scheduled_task_goes_before_other_tasks(own_registry):
+    job(name="tests.adding")(tasks.add)
+    tasks.add.using(priority=100).enqueue(1)
+    make_schedule("sum", job="tests.adding", arguments={"a": 2})
+    schedules.run_now("sum")
+    run_due()
+
+    assert Run.objects.tasks().order_by("-priority").first().arguments["a"] == 2
+
+
+def test_task_that_has_left_the_code_waits_and_alerts(use_tasks, scan, frozen_clock):
+    result = tasks.add.enqueue(1)
+    registry.remove_task_jobs()
+    frozen_clock.advance(3600)
+    make_node(jobs=registry.names())
+
+    assert run_due() == []
+    assert "No node has this task" in stall_text(ADD)
+    assert check() == ["blocked"]
+    use_tasks()
+    run_due()
+    assert tasks.add.get_result(result.id).return_value == 2
+
+
+def test_queue_without_a_node_alerts_although_other_calls_run(scan, frozen_clock):
+    tasks.add.using(queue_name="gpu").enqueue(1)
+    frozen_clock.advance(3600)
+    tasks.add.enqueue(1)
+    Run.objects.filter(queue="default").update(state="succeeded", finished_at=timezone.now())
+    make_node(queues=["default"])
+
+    assert stall_text(ADD) == "No node serves the queue gpu."
+    assert check() == ["blocked"]
+
+
+def test_task_without_runs_needs_no_node():
+    run_due()
+    make_node(queues=["reports"])
+    assert classify_schedules(read_membership()).stalls == {}
+
+
+def test_moving_tasks_do_not_excuse_an_overdue_schedule(frozen_clock):
+    tasks.add.enqueue(1)
+    schedule = make_schedule(kind="interval", interval_seconds=60, cron="")
+    frozen_clock.advance(300)
+    node, now = make_node(), timezone.now()
+    Run.objects.update(state="succeeded", node=node, started_at=now, finished_at=now)
+
+    assert schedule.pk in classify_schedules(read_membership()).stalls
+
+
+@pytest.mark.every_database
+@pytest.mark.parametrize(
+    ("config", "limited", "requested_in"),
+    [
+        ({}, False, None),
+        ({}, True, "staging"),
+        ({"DEFAULT_ENVIRONMENTS": ["live"]}, False, "staging"),
+    ],
+)
+def test_task_runs_and_alerts_where_it_was_enqueued(
+    settings, use_tasks, config, limited, requested_in
+):
+    settings.DISTCRON = settings.DISTCRON | {"ENVIRONMENT": "staging", **config}
+    use_tasks()
+    if limited:
+        make_schedule(environments="live")
+    tasks.fail.enqueue()
+
+    assert [run.requested_in for run in run_due()] == [requested_in]
+    assert len(failing_runs()) == 1
+
+
+def test_node_of_an_earlier_release_is_reported():
+    make_node("old", version="0.8.0")
+    make_node("new")
+    (finding,) = node_warnings.node_findings(read_membership(), node_warnings.NO_TASKS)
+    assert finding.subject == "old"

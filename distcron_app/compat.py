@@ -52,7 +52,7 @@ _NOT_ALIASED = {
         "settings_digests",
         "wakeup_pipes",
     },
-    "wakeup": {"redis_connection"},
+    "wakeup": {"ANY_CHANGE", "NEW_TASK", "Clock", "math", "redis_connection"},
 }
 
 # Maps each old module's old names to the new name, or to "module:name" if the name has also moved

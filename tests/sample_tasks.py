@@ -5,6 +5,7 @@ import sys
 from importlib import import_module
 
 import django
+from django.db import IntegrityError
 
 from distcron_app import RetryLater
 
@@ -33,6 +34,11 @@ def echo(*args, **kwargs):
 @task
 def fail(message="declined"):
     raise Declined(message)
+
+
+@task
+def collide():
+    raise IntegrityError("duplicate key")
 
 
 @task

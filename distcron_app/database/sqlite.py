@@ -37,6 +37,18 @@ def missing_options(database: Mapping[str, Any]) -> list[str]:
     return missing
 
 
+def default_to_immediate() -> None:
+    """Make the project's transactions wait for the write lock, unless it has chosen a mode.
+
+    This is for a project with tasks. A request then makes nodes write at once, which would fail
+    the next request's transaction if that has read before it writes.
+    """
+    for alias in written_aliases():
+        database = connections.settings[alias]
+        if _IMMEDIATE in missing_options(database):
+            database["OPTIONS"].setdefault("transaction_mode", "IMMEDIATE")
+
+
 def options_advice() -> str:
     """Return advice on the SQLite options that prevent "database is locked", or "" if set."""
     settings = [

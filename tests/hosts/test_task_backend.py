@@ -154,6 +154,20 @@ def test_tasks_run_in_every_mode(make_shop, environment, database, flags, settin
     host.wait_for(lambda: recorded(host, "finished") == expected, "the signals")
 
 
+@pytest.mark.parametrize(
+    ("settings", "mode"),
+    [
+        ("", "IMMEDIATE"),
+        ('DATABASES["default"]["OPTIONS"] = {"transaction_mode": "DEFERRED"}', "DEFERRED"),
+        ("del TASKS", "None"),
+    ],
+)
+def test_transactions_on_sqlite_wait_for_the_nodes(make_shop, settings, mode):
+    host = make_shop(settings=settings, migrate=False)
+    code = "from django.db import connection as c; c.ensure_connection(); print(c.transaction_mode)"
+    assert host.shell(code) == mode
+
+
 def test_task_wakes_a_sleeping_node(make_shop):
     host = make_shop()
     node = host.spawn(host.python, "manage.py", "runscheduler", "--sleep", "--log=json")

@@ -121,6 +121,14 @@ def test_limits_apply_and_drop_nothing(use_tasks, policy, claimed):
     assert Run.objects.open().count() == 3
 
 
+@pytest.mark.parametrize("policy", [{}, {"max_active": 1}])
+def test_collision_names_the_setting_that_limits_the_task(use_tasks, policy):
+    use_tasks({"*": policy})
+    tasks.collide.enqueue()
+    (run,) = run_due()
+    assert run.error.endswith('"tests.sample_tasks.collide": {"max_active": 1}') == (not policy)
+
+
 def test_replacing_schedule_does_not_stop_a_task_with_its_key(use_tasks):
     use_tasks({"*.add": {"concurrency_key": "shared"}})
     tasks.add.enqueue(1)

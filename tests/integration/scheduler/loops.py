@@ -47,7 +47,7 @@ class Pool:
     def free_slots(self) -> int:
         return self.slots - len(self.runs)
 
-    def room(self, ahead: int) -> int:
+    def room(self, ahead: int, *, for_tasks: bool = False) -> int:
         return self.free_slots + ahead
 
     def submit(self, assignments: Iterable[Assignment]) -> None:

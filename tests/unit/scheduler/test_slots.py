@@ -15,7 +15,7 @@ class Pool:
     def __init__(self, taken_slots):
         self.taken_slots = taken_slots
 
-    def room(self, ahead):
+    def room(self, ahead, *, for_tasks=False):
         return max(0, CONFIG.slots + ahead - self.taken_slots)
 
 

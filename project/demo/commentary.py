@@ -115,7 +115,8 @@ class Commentary:
         self._print(text, verdict.scheduled_at)
 
     def _report_outcomes(self) -> None:
-        fresh = Run.objects.filter(pk__gt=self._last_run_id).exclude(schedule=self._heartbeat.pk)
+        others = Run.objects.without_tasks().exclude(schedule=self._heartbeat.pk)
+        fresh = others.filter(pk__gt=self._last_run_id)
         self._unreported.update(fresh.values_list("pk", flat=True))
         self._last_run_id = max(self._unreported | {self._last_run_id})
         runs = Run.objects.filter(pk__in=self._unreported).select_related("node").order_by("pk")

@@ -29,6 +29,8 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 REQUIREMENTS = ROOT / "requirements.txt"
 CONSTRAINTS = ROOT / "constraints" / "django5.2.txt"
 PYPROJECT = ROOT / "pyproject.toml"
+# The demo runs on Django 5.2, which has no ``django.tasks``.
+TASKS_BACKPORT = "django-tasks"
 
 
 def main() -> None:
@@ -169,7 +171,7 @@ class Launch:
             installers.insert(0, lambda processes: uv_command)
         for installer in installers:
             install = [*installer(processes), "-c", str(CONSTRAINTS)]
-            if processes.finish("packages", [*install, "-r", str(REQUIREMENTS)]):
+            if processes.finish("packages", [*install, "-r", str(REQUIREMENTS), TASKS_BACKPORT]):
                 break
         else:
             lines = processes.log("packages").read_text(errors="replace").strip().splitlines()
@@ -198,7 +200,8 @@ def _wants_wheel(locks: str) -> bool:
 
 def _requirements_digest(wants_wheel: bool) -> str:
     files = [REQUIREMENTS, CONSTRAINTS, *([PYPROJECT] if wants_wheel else [])]
-    return hashlib.sha256(b"".join(file.read_bytes() for file in files)).hexdigest()
+    contents = [TASKS_BACKPORT.encode(), *(file.read_bytes() for file in files)]
+    return hashlib.sha256(b"".join(contents)).hexdigest()
 
 
 def _installed(python: Path) -> str:

@@ -116,7 +116,7 @@ def seed(lock_level: str) -> int:
     for source, event, target in _LINKS:
         if target not in known:
             _link(source, event, target)
-    return Schedule.objects.count()
+    return Schedule.objects.without_tasks().count()
 
 
 def _link(source: str, event: str, target: str) -> None:

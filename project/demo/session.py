@@ -146,6 +146,7 @@ class Session:
 
         from distcron_app.database.instants import database_now
         from project.demo.history import DAYS, create_sample_history
+        from project.demo.receipts import place_orders
         from project.demo.schedules import seed
 
         call_command("migrate", verbosity=0, interactive=False)
@@ -154,6 +155,8 @@ class Session:
         has_history = not (self._options.no_history or self._options.load)
         if has_history and create_sample_history(database_now()):
             _print(f", {DAYS} days of sample history (disable with --no-history)")
+        if not self._options.load:
+            place_orders()
         _print(f"\n[4/6] redis … {locks.description}\n")
 
     def _start_web(self) -> None:

@@ -43,6 +43,13 @@ DISTCRON: dict[str, Any] = {  # type: ignore[no-redef]
     "THREADS": 6,
 }
 
+TASKS = {
+    "default": {
+        "BACKEND": "distcron_app.task_backend.Backend",
+        "OPTIONS": {"MODULES": ["project.demo.receipts"]},
+    }
+}
+
 LOGGING = {
     "version": 1,
     "disable_existing_loggers": False,

@@ -39,8 +39,12 @@ def dummy():
     [(BUILT_IN, "django.tasks"), (BACKPORT, "django_tasks")],
 )
 def test_outcomes_arrive_after_a_restart(make_host, environment, package):
-    tasks = (example(PAGE, "shop/tasks.py") + UNCHANGED).replace("django.tasks", package)
-    settings = (SETTINGS + example(PAGE, "settings.py")).replace("django.tasks", package)
+    tasks = (example(PAGE, "shop/tasks.py, with a schedule") + UNCHANGED).replace(
+        "django.tasks", package
+    )
+    settings = (SETTINGS + example(PAGE, "settings.py, for scheduled tasks")).replace(
+        "django.tasks", package
+    )
     host = make_host(
         environment, database="postgresql", settings=settings, files={"shop/tasks.py": tasks}
     )

@@ -51,6 +51,7 @@ from distcron_app.scheduler.logging import log_files
 from distcron_app.scheduler.workers import pool_job
 from distcron_app.scheduler.workers.fork_safety import forking
 from distcron_app.scheduler.workers.worker_side import dedicated
+from distcron_app.task_backend import framework
 from distcron_app.testing import run_job
 from distcron_app.transfer.other_schedulers import calls, celery_beat_settings
 from distcron_app.transfer.other_schedulers.scheduler_tables import UnsupportedRow
@@ -336,6 +337,27 @@ def transaction_state(monkeypatch):
         assert wrapper.in_atomic_block
         assert len(wrapper.savepoint_ids) == depth + 1
         assert print in wrapper.run_on_commit[-1]
+
+
+@listed(CONTRACTS, "atomic_blocks")
+def blocks_of_test_cases(monkeypatch):
+    wrapper = connections["default"]
+    with transaction.atomic():
+        assert [block._from_testcase for block in wrapper.atomic_blocks] == [True, False]
+
+
+@listed(CONTRACTS, "Signal.receivers")
+def signal_receivers(monkeypatch):
+    assert [len(signal.receivers) for signal in framework.signals_named("task_finished")] == [1]
+
+
+@listed(CONTRACTS, "transaction_mode")
+def transaction_mode(monkeypatch):
+    database = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
+    handler = ConnectionHandler({"default": database})
+    handler.settings["default"]["OPTIONS"]["transaction_mode"] = "IMMEDIATE"
+    handler["default"].get_connection_params()
+    assert handler["default"].transaction_mode == "IMMEDIATE"
 
 
 @listed(CONTRACTS, "ProjectState.reload_models")

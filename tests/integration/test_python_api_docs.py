@@ -30,9 +30,6 @@ def test_schedule_is_created_changed_and_deleted(db, monkeypatch):
         (run,) = run_until(timedelta(days=3), only="welcome-43")
         assert run.result == "sent to customer 43"
 
-        exec(example(PAGE, "Work that a request starts"), {})
-        assert [run.result for run in run_due()] == ["sent to customer 42"]
-
 
 def test_tag_pauses_one_customer(db):
     for number in (42, 420):

@@ -16,6 +16,7 @@ from distcron_app.conf import Config
 from distcron_app.jobs.definitions import Options
 from distcron_app.lifecycle import TRANSITIONS
 from distcron_app.models import Schedule
+from distcron_app.task_backend.options import POLICY_OPTIONS
 from distcron_app.views.navigation import SECTIONS
 from tests.docs import INDONESIAN_PAGES, PAGES, ROOT
 
@@ -25,10 +26,16 @@ def find(pattern: str, page: str) -> list[Any]:
 
 
 def test_settings_and_defaults() -> None:
-    page = (ROOT / "docs/reference/settings.md").read_text().partition("## Environment")[0]
+    page = (ROOT / "docs/reference/settings.md").read_text().partition("## Tasks")[0]
     rows = re.findall(r"^\| `([A-Z_]+)` \| `(.*?)` \|", page, re.MULTILINE)
     documented = {key: ast.literal_eval(default) for key, default in rows}
     assert documented == {field.name.upper(): field.default for field in dataclasses.fields(Config)}
+
+
+def test_task_options() -> None:
+    page = (ROOT / "docs/reference/settings.md").read_text().partition("## Tasks")[2]
+    table = "".join(re.findall(r"^\|.*", page.partition("\n## ")[0], re.MULTILINE))
+    assert sorted(re.findall(r"`(\w+)`", table)) == sorted(POLICY_OPTIONS)
 
 
 def test_environment_variables() -> None:

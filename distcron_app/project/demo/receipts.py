@@ -1,0 +1,34 @@
+"""Background tasks to try distcron with. Only the demo's settings load them."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from importlib import import_module
+from typing import Any
+
+import django
+from django.utils import timezone
+
+task: Any = import_module("django.tasks" if django.VERSION >= (6, 0) else "django_tasks").task
+
+ORDERS = 30
+
+
+@task  # type: ignore[untyped-decorator]
+def send_receipt(order_id: int, *, language: str = "en") -> str:
+    """Pretend to email an order's receipt."""
+    return f"Sent the receipt for order {order_id} in {language}"
+
+
+@task  # type: ignore[untyped-decorator]
+def ask_for_review(order_id: int) -> str:
+    """Pretend to ask a customer for a review."""
+    return f"Asked for a review of order {order_id}"
+
+
+def place_orders() -> None:
+    """Enqueue what a checkout view would: a receipt now, and a request for a review later."""
+    for order_id in range(1, ORDERS + 1):
+        send_receipt.enqueue(order_id, language="id" if order_id % 3 else "en")
+        later = timezone.now() + timedelta(minutes=2 * order_id)
+        ask_for_review.using(run_after=later).enqueue(order_id)

@@ -44,6 +44,7 @@ from distcron_app.jobs.registry import NAME_LENGTH
 from distcron_app.lazy import deferred
 from distcron_app.models import Run, Schedule
 from distcron_app.models.relations import called_by_project
+from distcron_app.models.schedule_validation import TaskRefused
 from distcron_app.models.zones import zone_or_default
 from distcron_app.transfer.applying import Changes, InvalidEntries, apply_entries
 
@@ -382,6 +383,8 @@ def _errors_by_field() -> Iterator[None]:
             yield
     except actions.InvalidInput as error:
         raise _error(error.field, error.problem) from None
+    except TaskRefused as error:
+        raise _error("key", str(error)) from None
     except UnknownJob as error:
         raise _error("job", str(error)) from None
     except InvalidArguments as error:

@@ -44,7 +44,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} schedules are invalid and do not run."
+          summary: "{{ $value }} schedules or tasks are invalid and do not run."
           runbook: BASE/docs/how-to/runbooks.md#invalidschedules
 
       - alert: BlockedSchedules
@@ -52,7 +52,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} schedules are blocked and do not run."
+          summary: "{{ $value }} schedules or tasks are blocked and do not run."
           runbook: BASE/docs/how-to/runbooks.md#blockedschedules
 
       - alert: AlertsUndelivered
@@ -72,12 +72,14 @@ groups:
           runbook: BASE/docs/how-to/runbooks.md#nodecannotalert
 
       - alert: LostRuns
-        expr: max by (schedule) (increase(distcron_runs_total{outcome="lost"}[15m])) > 0
+        expr: >-
+          max by (schedule) (increase(distcron_runs_total{outcome="lost"}[15m])) > 0
+          or max by (task) (increase(distcron_task_runs_total{outcome="lost"}[15m])) > 0
         labels: {severity: warning}
         annotations:
           summary: >-
-            Runs of {{ $labels.schedule }} were lost. Their outcome is unknown, and they will
-            not be retried.
+            Runs of {{ or $labels.schedule $labels.task }} were lost. Their outcome is unknown, and
+            they will not be retried.
           runbook: BASE/docs/how-to/runbooks.md#lostruns
 
       - alert: LeasesLost
@@ -109,6 +111,14 @@ groups:
         annotations:
           summary: Schedule {{ $labels.schedule }} has failed {{ $value }} times in a row.
           runbook: BASE/docs/how-to/runbooks.md#failurestreak
+
+      - alert: TaskFailing
+        expr: distcron_task_failing > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Task {{ $labels.task }} has failed, and has not succeeded since.
+          runbook: BASE/docs/how-to/runbooks.md#taskfailing
 
       - alert: LagP99
         expr: histogram_quantile(0.99, sum by (job, le) (rate(distcron_start_lag_seconds_bucket[10m]))) > 5

@@ -17,6 +17,8 @@ tests:
       - {series: 'distcron_health_problems{check="cannot_alert"}', values: '0x60'}
       - {series: 'distcron_health_problems{check="overdue"}', values: '0x60'}
       - {series: 'distcron_runs_total{schedule="close", outcome="lost"}', values: '7x60'}
+      - {series: 'distcron_task_runs_total{task="shop.tasks.send", outcome="lost"}', values: '7x60'}
+      - {series: 'distcron_task_failing{task="shop.tasks.send"}', values: '0x50 1x9'}
       - {series: 'distcron_lease_lost_total{node="web-1"}', values: '2x60'}
       - {series: 'distcron_locks{verdict="stuck"}', values: '0x60'}
       - {series: 'distcron_lock_level_up{level="standard"}', values: '1x60'}
@@ -57,6 +59,8 @@ tests:
       - {series: 'distcron_health_problems{check="locks_unavailable"}', values: '1x60'}
       - {series: 'distcron_health_problems{check="locks_unavailable", instance="b"}', values: '1x60'}
       - {series: 'distcron_runs_total{schedule="close", outcome="lost"}', values: '7x50 8x9'}
+      - {series: 'distcron_task_runs_total{task="shop.tasks.send", outcome="lost"}', values: '7x50 8x9'}
+      - {series: 'distcron_task_failing{task="shop.tasks.send"}', values: '1x60'}
       - {series: 'distcron_lease_lost_total{node="web-1"}', values: '2x50 3x9'}
       - {series: 'distcron_locks{verdict="stuck"}', values: '1x60'}
       - {series: 'distcron_lock_level_up{level="standard"}', values: '0x60'}
@@ -78,11 +82,12 @@ tests:
           - {labels: '{alertname="BlockedSchedules"}', value: 1}
           - {labels: '{alertname="AlertsUndelivered"}', value: 1}
           - {labels: '{alertname="NodeCannotAlert"}', value: 1}
-          - {labels: '{alertname="LostRuns"}', value: 1}
+          - {labels: '{alertname="LostRuns"}', value: 2}
           - {labels: '{alertname="LeasesLost"}', value: 1}
           - {labels: '{alertname="StuckLock"}', value: 1}
           - {labels: '{alertname="LocksUnavailable"}', value: 2}
           - {labels: '{alertname="FailureStreak"}', value: 1}
+          - {labels: '{alertname="TaskFailing"}', value: 1}
           - {labels: '{alertname="LagP99"}', value: 1}
           - {labels: '{alertname="ScheduleSilent"}', value: 1}
           - {labels: '{alertname="RedisEvictionPolicy"}', value: 1}

@@ -34,10 +34,12 @@ from distcron_app.admin.permissions import permission_test
 from distcron_app.admin.schedule_list import ScheduleListAdmin
 from distcron_app.database.instants import database_now
 from distcron_app.errors import TimetableError
+from distcron_app.jobs import registry
 from distcron_app.jobs.commands.command_names import shown_name
 from distcron_app.language import gettext_lazy
 from distcron_app.lazy import deferred
 from distcron_app.models import DEFINED_FIELDS, Run, Schedule
+from distcron_app.models.schedule_validation import ONLY_ENQUEUED
 from distcron_app.queries.scheduling.reasons import translate_reason
 
 if TYPE_CHECKING:
@@ -130,7 +132,8 @@ class ScheduleAdmin(ScheduleListAdmin):
     def get_queryset(self, request: HttpRequest) -> models.QuerySet[Schedule]:
         # Annotate the permission for the display methods, which do not receive the request.
         may_view_runs = models.Value(request.user.has_perm("distcron.view_run"))
-        return Schedule.objects.with_last_run().annotate(may_view_runs=may_view_runs)
+        schedules = Schedule.objects.without_tasks().with_last_run()
+        return schedules.annotate(may_view_runs=may_view_runs)
 
     def get_fieldsets(self, request: HttpRequest, obj: Schedule | None = None) -> Any:
         if obj is None:
@@ -233,6 +236,11 @@ class ScheduleAdmin(ScheduleListAdmin):
         """
         schedules = self.get_queryset(request)
         return schedules if self.has_view_or_change_permission(request) else schedules.none()
+
+    def _is_task(self, object_id: str | None) -> bool:
+        if not (registry.task_jobs() and object_id and object_id.isdecimal()):
+            return False
+        return Schedule.objects.tasks().filter(pk=object_id[:18]).exists()
 
     def _copied(self, request: HttpRequest) -> Schedule | None:
         """Return the schedule that "Save as new" is copying, or None.
@@ -362,6 +370,11 @@ class ScheduleAdmin(ScheduleListAdmin):
         form_url: str = "",
         extra_context: dict[str, Any] | None = None,
     ) -> HttpResponse:
+        if self._is_task(object_id) and self.has_view_or_change_permission(request):
+            # The pages of runs and audit entries link here, and Django would report a deletion.
+            self.message_user(request, ONLY_ENQUEUED, messages.WARNING)
+            url = display.admin_url(Schedule, "changelist", site=self.admin_site.name)
+            return HttpResponseRedirect(url)
         # Reject a form that was opened before the schedule became defined in code, because saving
         # it would overwrite the definition. Such a form is recognized by its "job" input, which the
         # form of a schedule defined in code does not have.

@@ -22,6 +22,7 @@ from distcron_app.jobs.context import JobContext
 from distcron_app.jobs.execution.failure_log import name_event
 from distcron_app.jobs.middleware import AttemptResult, GetResult, JobAttempt, awaits_task
 from distcron_app.jobs.secrets.masking import MASK
+from distcron_app.jobs.tasks.django_tasks import is_task_job
 from distcron_app.lifecycle import Finished
 from distcron_app.models import Run, Schedule
 
@@ -85,7 +86,8 @@ def _prepare_scope(scope: sentry_sdk.Scope, attempt: JobAttempt) -> None:
         "distcron", {"scheduled_at": context.scheduled_at.isoformat(), "arguments": arguments}
     )
     secrets = {name: value for name, value in arguments.items() if value != attempt.arguments[name]}
-    if secrets:
+    # For a task, the variables of distcron's frames hold its exact call.
+    if secrets or is_task_job(context.job):
         scope.add_event_processor(lambda event, hint: _mask_event(event, attempt.mask, secrets))
 
 

@@ -18,7 +18,7 @@ from distcron_app.forms.pickers import DateTimePicker, PickedDateTimeField, requ
 from distcron_app.jobs import registry
 from distcron_app.language import gettext_lazy as _
 from distcron_app.models import Schedule
-from distcron_app.models.schedule_validation import check_run_arguments
+from distcron_app.models.schedule_validation import TaskRefused, check_run_arguments
 from distcron_app.parsing.instants import MAX_DATETIME_LENGTH, read_end, read_instant, read_relative
 from distcron_app.timetable.text.phrases import DAY_START
 
@@ -121,8 +121,8 @@ class ArgumentsField(forms.CharField):
         try:
             arguments = registry.get(self.schedule.job).parse(text, self.stored)
             check_run_arguments(self.schedule, arguments)
-        except UnknownJob:
-            return None  # The action will report the unknown job.
+        except (UnknownJob, TaskRefused):
+            return None  # The action will report this error.
         except InvalidArguments as error:
             raise ValidationError(
                 [

@@ -36,7 +36,11 @@ from distcron_app.queries.history.run_search import RunListPage, RunSearch
 from distcron_app.queries.monitoring.stalls import Verdicts, classify_schedules
 from distcron_app.queries.scheduling import schedule_search
 from distcron_app.queries.scheduling.schedule_names import id_of_key, name_in_history, with_id
-from distcron_app.queries.scheduling.schedules import SHARED_FILTERS, schedules_matching
+from distcron_app.queries.scheduling.schedules import (
+    SHARED_FILTERS,
+    owners_of_runs,
+    schedules_matching,
+)
 
 # Long enough for a management command with its options.
 _JOB_LENGTH = 500
@@ -324,7 +328,7 @@ class RunFilters(OneScheduleFilters, SharedFilters):
             failure=data["failure"],
             since=data["since"],
             until=data["until"],
-            of_schedules=schedules_matching(**shared) if any(shared.values()) else None,
+            of_schedules=owners_of_runs(**shared),
         )
 
     def runs(self) -> RunQuerySet:

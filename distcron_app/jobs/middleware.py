@@ -30,6 +30,7 @@ from distcron_app.conf import get_config
 from distcron_app.jobs import registry
 from distcron_app.jobs.context import JobContext
 from distcron_app.jobs.signature import call_signature
+from distcron_app.jobs.tasks.django_tasks import CALL
 from distcron_app.jobs.tasks.sent_tasks import SentTask
 
 logger = logging.getLogger("distcron.runner")
@@ -66,7 +67,9 @@ class JobAttempt:
         fail: Callable[[BaseException], AttemptResult],
     ) -> None:
         self.context = context
-        self.arguments: Mapping[str, Any] = MappingProxyType(copy.deepcopy(dict(arguments)))
+        # Leave out a task's exact call, because middleware cannot mask it by name.
+        named = {name: value for name, value in arguments.items() if name != CALL}
+        self.arguments: Mapping[str, Any] = MappingProxyType(copy.deepcopy(named))
         self.mask = mask
         self._run = run
         self._fail = fail

@@ -1,8 +1,8 @@
 """Merge the rows that ``loaddata`` saves with those already in the database.
 
-``migrate`` has already created the schedules that are defined in code, with other ids than in the
-dump. If no row refers to such a schedule yet, it is moved or deleted, so that the dump's rows keep
-their ids.
+``migrate`` has already created the schedules of tasks and those that are defined in code, with
+other ids than in the dump. If no row refers to such a schedule yet, it is moved or deleted, so that
+the dump's rows keep their ids.
 """
 
 from __future__ import annotations
@@ -115,7 +115,7 @@ class _Load:
         if Schedule in self.kinds and run.schedule_id not in self.settled:
             self.settled.add(run.schedule_id)
             other = self._rows(Schedule).filter(pk=run.schedule_id).exclude(job=run.job).first()
-            if other and other.is_in_code and not other.runs.exists():
+            if other and other.is_generated and not other.runs.exists():
                 self._move(other, self._highest_id(Schedule) + 1)
 
     def place_calendar(self, loaded: Calendar) -> None:
@@ -177,11 +177,11 @@ class _Load:
 
 
 def _is_unused(schedule: Schedule, counts_project: bool) -> bool:
-    """Return whether the schedule is defined in code and no row refers to it.
+    """Return whether ``migrate`` creates the schedule and no row refers to it.
 
     The project's own rows are considered only if ``counts_project`` is true.
     """
-    return schedule.is_in_code and not any(
+    return schedule.is_generated and not any(
         models.QuerySet(key.model, using=other_alias(key.model._meta.label) or schedule._state.db)
         .filter(**{key.name: schedule})
         .exists()

@@ -50,7 +50,7 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
         if deleted_id is None or key != DELETED:
             return self.get(key=key)
         holder = self.filter(pk=deleted_id).first()
-        is_taken = holder is not None and (not holder.is_in_code or holder.runs.exists())
+        is_taken = holder is not None and (not holder.is_generated or holder.runs.exists())
         return self.model(pk=int(deleted_id) % FOREIGN_IDS + (FOREIGN_IDS if is_taken else 0))
 
     def here(self, environment: Environment | None = None) -> ScheduleQuerySet:

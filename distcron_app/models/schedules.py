@@ -513,6 +513,11 @@ class Schedule(Policies):
         return is_task_job(str(self.job))
 
     @property
+    def is_generated(self) -> bool:
+        """Return whether ``migrate`` creates this row in a new database."""
+        return self.is_in_code or self.is_task
+
+    @property
     def is_in_code(self) -> bool:
         """Return whether the schedule is currently defined in code."""
         return bool(self.defined_in) and self.left_code_at is None
@@ -597,6 +602,8 @@ class Schedule(Policies):
         ``distcron_parents`` is loaded. If the timing is invalid, return the stored cron expression
         or the schedule type.
         """
+        if self.is_task:
+            return str(_("When enqueued"))
         if self.distcron_parents is None:
             return self._times_in_words()
         times = self._times_in_words() if self.has_timetable else ""

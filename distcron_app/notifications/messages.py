@@ -18,6 +18,7 @@ from django.utils.translation import gettext_lazy, ngettext, ngettext_lazy
 
 from distcron_app.conf import Config
 from distcron_app.conf.routes import page_url
+from distcron_app.jobs.tasks.django_tasks import is_task_job
 from distcron_app.language import in_own_language
 from distcron_app.models import Incident, Node, Notification, Run
 from distcron_app.models.zones import zone_or_default
@@ -66,6 +67,11 @@ _COUNTS: dict[str, Any] = {
     Event.LATE: ngettext_lazy("%d was skipped or late", "%d were skipped or late"),
     Event.PAUSED: ngettext_lazy("%d is paused", "%d are paused"),
     Event.RECOVERED: ngettext_lazy("%d recovered", "%d recovered"),
+}
+_TASK_COUNTS: dict[str, Any] = {
+    Event.FAILED: ngettext_lazy("%d task failed", "%d tasks failed"),
+    Problem.INVALID: ngettext_lazy("%d task is invalid", "%d tasks are invalid"),
+    Problem.BLOCKED: ngettext_lazy("%d task is blocked", "%d tasks are blocked"),
 }
 # The headline of an outage, by the ``topic`` of its events.
 _OUTAGE_COUNTS: dict[str, Any] = _COUNTS | {
@@ -187,6 +193,7 @@ class _EventFormatter:
         self.row = row
         self._data: dict[str, Any] = row.facts
         self._run: int | None = row.facts.get("run")
+        self.is_task = is_task_job(row.facts.get("job", ""))
         page = ("run", self._run) if self._run else ("schedule", row.schedule_id)
         # An unsynced schedule has a negative id and no page, so link to the overview.
         has_page = self._run or (row.schedule_id or 0) >= 0
@@ -245,7 +252,8 @@ class _EventFormatter:
 
     def _details(self) -> Iterator[tuple[str, str]]:
         data = self._data
-        yield _("Scheduled time"), self._local_time(data.get("scheduled_at"))
+        label = _("Enqueued") if self.is_task else _("Scheduled time")
+        yield label, self._local_time(data.get("scheduled_at"))
         # Say "First alert" and not "First failure". With ``alert_after``, several runs fail before
         # the first alert.
         since = _("Detected") if self.row.problem else _("First alert")
@@ -370,8 +378,10 @@ def _subject(entries: Sequence[_Entry], events: Sequence[_EventFormatter], confi
         len(entries) <= _MAX_SUBJECT_EVENTS and len(headlines) <= _MAX_NAME_LENGTH
     ):
         return _with_prefix(headlines, config)
-    counts = Counter(each.event for each in events)
-    parts = (str(_COUNTS[event] % counts[event]) for event in _COUNTS if counts[event])
+    tasks = Counter(each.event for each in events if each.is_task and each.event in _TASK_COUNTS)
+    counts = Counter(each.event for each in events) - tasks
+    parts = [str(_COUNTS[event] % counts[event]) for event in _COUNTS if counts[event]]
+    parts += [str(_TASK_COUNTS[event] % tasks[event]) for event in _TASK_COUNTS if tasks[event]]
     return _with_prefix(", ".join(parts), config)
 
 

@@ -17,7 +17,7 @@ from distcron_app.errors import BackfillMovedOn, InvalidBackfill
 from distcron_app.lifecycle import audit
 from distcron_app.models import Backfill, Run, Schedule
 from distcron_app.models.predictions import pending_after
-from distcron_app.models.schedule_validation import check_run_arguments
+from distcron_app.models.schedule_validation import check_run_arguments, refuse_tasks
 from distcron_app.operations.actor import Actor, audit_key, idempotent, require_reason
 from distcron_app.timetable import limits
 from distcron_app.timetable.text.phrases import group_digits
@@ -111,6 +111,7 @@ def plan_backfill(schedule: Schedule, request: BackfillRequest) -> BackfillPlan:
 
     Raise InvalidBackfill for an invalid request and TimetableError for an invalid schedule.
     """
+    refuse_tasks(schedule)
     now = database_now()
     _check(schedule, request, now)
     counts: Counter[str] = Counter()

@@ -18,6 +18,7 @@ from distcron_app.db import atomic, connection
 from distcron_app.lifecycle import audit
 from distcron_app.models import DEFINED_FIELDS, Schedule
 from distcron_app.models.relations import ignoring_receivers, protected_ids, related_rows
+from distcron_app.models.schedule_validation import refuse_tasks
 from distcron_app.operations.actor import Actor, audit_key, idempotent, require_reason
 from distcron_app.operations.links import outgoing_text
 from distcron_app.operations.pauses import Locked, StateChange, change_in_batches
@@ -58,6 +59,7 @@ def duplicate(
     Chain links are not copied. The same idempotency key returns the same copy.
     """
     author = Actor(actor, user, via, reason)
+    refuse_tasks(schedule)
     key = audit_key("duplicate", schedule.pk, idempotency_key)
 
     def make() -> Schedule:
@@ -120,6 +122,7 @@ def set_field(rows: Locked, name: str, value: Any, author: Actor) -> list[Schedu
 
     Schedules that are defined in code are left unchanged.
     """
+    refuse_tasks(*rows)
     writes = []
     for row, key in rows.items():
         if getattr(row, name) != value and not row.is_in_code:

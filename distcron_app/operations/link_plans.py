@@ -49,10 +49,10 @@ class Refusal(NamedTuple):
     """Why a link cannot be changed.
 
     Depending on ``reason``, ``names`` has the missing permissions, the unknown event, the missing
-    keys or the keys in the cycle.
+    keys, the keys of tasks or the keys in the cycle.
     """
 
-    reason: Literal["permission", "event", "missing", "cycle"]
+    reason: Literal["permission", "event", "missing", "task", "cycle"]
     names: Sequence[str]
 
     def __str__(self) -> str:
@@ -64,6 +64,8 @@ class Refusal(NamedTuple):
             return message % {"event": name, "allowed": ", ".join(_EVENTS)}
         if self.reason == "missing":
             return _("schedule %r does not exist.") % name
+        if self.reason == "task":
+            return _("%r is a task. A chain can only link schedules.") % name
         return str(ChainCycle(list(self.names[:_MAX_CYCLE_KEYS])))
 
 
@@ -139,9 +141,7 @@ def plan_links(request: LinkRequest, user: Any = None) -> LinkPlan:
         return LinkPlan()
     plan = _apply(request, in_code)
     keys = {key for link in (*plan.changed, *plan.from_code) for key in link.ends}
-    # A task cannot be part of a chain, so its row counts as missing.
-    schedules = Schedule.objects.without_tasks()
-    plan.schedules = schedules.in_bulk(keys.union(request.settled), field_name="key")
+    plan.schedules = Schedule.objects.in_bulk(keys.union(request.settled), field_name="key")
     if user is not None:
         plan.refused = dict(_forbidden(plan, user))
     # _cyclic() is a generator, so its search starts only after this loop has removed the invalid
@@ -216,11 +216,14 @@ def _forbidden(plan: LinkPlan, user: Any) -> Iterator[tuple[Link, Refusal]]:
 
 def _invalid(plan: LinkPlan, new_keys: Iterable[str]) -> Iterator[tuple[Link, Refusal]]:
     known = {*plan.schedules, *new_keys}
+    tasks = {key for key, row in plan.schedules.items() if row.is_task}
     for link in plan.added:
         if link.event not in _EVENTS:
             yield link, Refusal("event", [link.event])
         elif missing := [key for key in link.ends if key not in known]:
             yield link, Refusal("missing", missing)
+        elif linked := [key for key in link.ends if key in tasks]:
+            yield link, Refusal("task", linked)
 
 
 def _cyclic(plan: LinkPlan) -> Iterator[tuple[Link, Refusal]]:

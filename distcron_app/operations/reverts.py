@@ -15,6 +15,7 @@ from distcron_app.jobs.secrets.masking import MASK
 from distcron_app.jobs.secrets.restoring import ExposedSecret
 from distcron_app.lifecycle import audit
 from distcron_app.models import DEFINED_FIELDS, OVERRIDABLE_FIELDS, AuditEntry, Calendar, Schedule
+from distcron_app.models.schedule_validation import ONLY_ENQUEUED
 from distcron_app.operations.actor import Actor, audit_key, idempotent
 from distcron_app.operations.links import link_new_parents
 from distcron_app.operations.saving import keep_arguments, prepare_write, save_with_audit
@@ -39,6 +40,8 @@ def plan_revert(schedule: Schedule, entry: AuditEntry) -> tuple[dict[str, Any], 
     Return the differences as (current, reverted), with secrets masked. Raise CannotRevert if the
     result is invalid or a value can no longer be restored.
     """
+    if schedule.is_task:
+        raise CannotRevert(str(ONLY_ENQUEUED))
     if not can_revert(entry) or entry.object_id != str(schedule.pk):
         raise CannotRevert(_("Only changes to the schedule's own fields can be reverted."))
     replaced = {name: old for name, old in (entry.before or {}).items() if name != "overridden"}

@@ -281,7 +281,7 @@ def _duplicates(keys: Sequence[str]) -> dict[str, ValidationError]:
 def _with_prefix(prefix: str | None) -> list[Schedule]:
     if prefix is None:
         return []
-    rows = Schedule.objects.filter(key__startswith=prefix).order_by()
+    rows = Schedule.objects.without_tasks().filter(key__startswith=prefix).order_by()
     return [
         row
         for row in rows.only("key", "defined_in", "left_code_at", "imported_from")

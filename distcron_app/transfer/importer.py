@@ -39,6 +39,7 @@ from distcron_app.models import (
     one_off_skips,
 )
 from distcron_app.models.schedule_batches import ROWS_PER_TRANSACTION
+from distcron_app.models.schedule_validation import ONLY_ENQUEUED
 from distcron_app.operations.actor import Actor
 from distcron_app.operations.links import LinkChange
 from distcron_app.operations.saving import (
@@ -368,6 +369,8 @@ def _prepare(
     dry_run: bool,
 ) -> _Prepared:
     """Validate an entry; return its result and the write to save, or None if it is refused."""
+    if stored is not None and stored.is_task:
+        return _refused(entry, stored, (FieldError("key", "invalid", str(ONLY_ENQUEUED)),)), None
     if stored is not None and stored.is_in_code:
         if refused := _refuse_fields_in_code(entry, stored):
             return refused, None

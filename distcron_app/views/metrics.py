@@ -31,6 +31,7 @@ from distcron_app.queries.monitoring.metrics import (
     gauge_families,
     health_families,
     lock_families,
+    task_families,
 )
 from distcron_app.views.access import sessionless
 from distcron_app.views.cache import QueryCache
@@ -126,7 +127,9 @@ def _collect_gauges() -> list[Family]:
         elapsed = clock.monotonic() - started
         results = gauge_families(members, config.metrics_schedules)
         locks = held_locks(members.now)
-        results += lock_families(locks) + health_families(read_health(members, locks))
+        health = read_health(members, locks)
+        results += lock_families(locks) + health_families(health)
+        results += task_families(members.now, health)
     except Error as error:
         if not is_outage(error):
             raise

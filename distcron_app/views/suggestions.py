@@ -22,7 +22,8 @@ _CACHE_SECONDS = 60
 
 
 def _read_schedules() -> SafeString:
-    rows = Schedule.objects.order_by("name", "pk").values_list("pk", "key", "name")[:_MAX_SCHEDULES]
+    schedules = Schedule.objects.without_tasks().order_by("name", "pk")
+    rows = schedules.values_list("pk", "key", "name")[:_MAX_SCHEDULES]
     uses = Counter(text for _pk, key, name in rows for text in {key.lower(), name.lower()})
     # Repeat the name in the label, because Firefox shows and searches only the label.
     options = (

@@ -43,7 +43,9 @@ def _check_missing_recipients(config: Config) -> list[Finding]:
         return []
     silent = Schedule.objects.here().filter(state=Schedule.State.ACTIVE, notify="").order_by("key")
     silent = silent.exclude(key__in=[key for key, _url in config.ping_schedules])
-    keys = list(silent.values_list("key", flat=True)[: _MAX_LISTED + 1])
+    # Name tasks only if no schedule has the problem, because they would fill the short list.
+    listed = silent.without_tasks() if silent.without_tasks().exists() else silent
+    keys = list(listed.values_list("key", flat=True)[: _MAX_LISTED + 1])
     if not keys and Schedule.objects.exists():
         return []
     return [

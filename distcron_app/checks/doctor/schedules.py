@@ -22,11 +22,11 @@ from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.lifecycle import schedules_kept_forever
 from distcron_app.lifecycle.history.one_offs import finished_one_offs
 from distcron_app.locks import level_problem, pooling_problem
-from distcron_app.models import Incident, Maintenance, Run, Schedule
+from distcron_app.models import Incident, Maintenance, Run, RunQuerySet, Schedule
 from distcron_app.queries.cluster import node_warnings
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
-from distcron_app.queries.monitoring.health import failing_runs
+from distcron_app.queries.monitoring.health import failing_runs, task_ids
 from distcron_app.queries.monitoring.stalls import Verdicts, classify_schedules
 from distcron_app.queries.scheduling.duplicates import all_duplicates
 from distcron_app.queries.scheduling.reasons import translate_reason
@@ -51,6 +51,7 @@ def check_schedules(config: Config) -> list[Finding]:
         by_level.setdefault(level, []).append(key)
     invalid = live.filter(state=Schedule.State.INVALID)
     fixes = {row.key: _fix_in_code(row) for row in invalid[:_MAX_LISTED] if row.is_in_code}
+    fixes |= {row.key: _("Fix its options in the TASKS setting.") for row in invalid.tasks()}
     problems = {
         level: level_problem(level, config) or _session_problem(level, config) for level in by_level
     }
@@ -67,7 +68,8 @@ def check_schedules(config: Config) -> list[Finding]:
         *node_warnings.node_findings(members, node_warnings.UNSERVED_QUEUE),
         *evaluate_levels([(by_level[level], text) for level, text in problems.items() if text]),
         *_transactional(live),
-        *evaluate_lost(_lost_names()),
+        *evaluate_lost(_lost_names(Run.objects.without_tasks())),
+        *_lost_tasks(),
         *evaluate_celery(_waiting_in_celery()),
         *evaluate_retention(_growing_keys()),
         *_piled_up_one_offs(config),
@@ -79,7 +81,7 @@ def check_schedules(config: Config) -> list[Finding]:
     others += [*check_environment(), *_duplicates()]
     if findings or any(finding.level == PROBLEM for finding in others):
         return findings + others
-    return [_all_passed(sum(map(len, by_level.values()))), *others]
+    return [_all_passed(live.without_tasks().count()), *others]
 
 
 def count_in_separate_processes() -> int:
@@ -122,6 +124,8 @@ def _blocked(verdicts: Verdicts) -> list[Finding]:
             text=stalls[schedule.pk].describe(schedule),
             consequence=_("Nodes follow the database, not the code.")
             if stalls[schedule.pk].unsynced
+            else _("Its runs keep waiting.")
+            if schedule.is_task
             else _("The schedule is not running."),
             fix=sync_advice()
             if stalls[schedule.pk].unsynced
@@ -173,7 +177,9 @@ def _duplicates() -> list[Finding]:
 
 
 def _failing() -> list[Finding]:
-    count = len(failing_runs())
+    failing = failing_runs()
+    tasks = len(task_ids().intersection(failing))
+    count = len(failing) - tasks
     finding = Finding(
         code="schedules.failing",
         level=WARNING,
@@ -184,7 +190,20 @@ def _failing() -> list[Finding]:
         ),
         fix=_("For details run: python manage.py schedulerctl list --failing"),
     )
-    return [finding] if count else []
+    of_tasks = Finding(
+        code="schedules.failing",
+        level=WARNING,
+        text=_("failing tasks: %(count)d") % {"count": tasks},
+        consequence=_("Their latest run failed or was lost in the last 24 hours."),
+        fix=_("For details run: python manage.py schedulerctl list --tasks --failing"),
+    )
+    return [each for each, found in ((finding, count), (of_tasks, tasks)) if found]
+
+
+def _lost_tasks() -> list[Finding]:
+    fix = _("Check whether the work was done. If not, run: python manage.py schedulerctl retry RUN")
+    lost = evaluate_lost(_lost_names(Run.objects.tasks()))
+    return [dataclasses.replace(finding, fix=fix) for finding in lost]
 
 
 def _piled_up_one_offs(config: Config) -> list[Finding]:
@@ -209,9 +228,9 @@ def _session_problem(level: str, config: Config) -> str:
         return str(error)
 
 
-def _lost_names() -> list[str]:
+def _lost_names(runs: RunQuerySet) -> list[str]:
     newest = Run.objects.order_by("-pk").values_list("pk", flat=True).first() or 0
-    lost = Run.objects.monitored().filter(
+    lost = runs.monitored().filter(
         pk__gt=newest - _RECENT_RUNS,
         state=Run.State.LOST,
         delivery=Schedule.Delivery.AT_MOST_ONCE,

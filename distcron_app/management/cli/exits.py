@@ -33,6 +33,7 @@ from distcron_app.errors import (
     UnknownJob,
 )
 from distcron_app.jobs.registry import ALL_ARGUMENTS
+from distcron_app.models.schedule_validation import TaskRefused
 from distcron_app.operations.actor import InvalidInput
 from distcron_app.queries.scheduling.related_rows import Protected
 
@@ -104,6 +105,7 @@ _EXITS: dict[type[Exception], tuple[int, Callable[[Any], str]]] = {
     InvalidBackfill: (USAGE, str),
     InvalidInput: (USAGE, lambda error: f"--{error.field}: {error.problem}"),
     PermissionDenied: (REFUSED, str),
+    TaskRefused: (REFUSED, str),
     UnknownJob: (NOT_FOUND, str),
     ScheduleBusy: (REFUSED, busy_message),
     Protected: (REFUSED, lambda error: error.messages[0]),

@@ -38,15 +38,20 @@ def find_schedule(key: str) -> Schedule:
 
 
 def find_schedules(keys: Sequence[str]) -> list[Schedule]:
-    """Return schedules in the order of ``keys``. Raise Exit if any is missing."""
+    """Return schedules in the order of ``keys``. Raise Exit if any is missing.
+
+    A task is also found by its dotted path.
+    """
     by_key = {
         schedule.key: schedule
         for schedule in Schedule.objects.select_related("calendar").filter(key__in=keys)
     }
+    if paths := set(keys).difference(by_key):
+        by_key |= {task.name: task for task in Schedule.objects.tasks().filter(name__in=paths)}
     for key in keys:
         if key not in by_key:
             raise Exit(NOT_FOUND, _not_found_text(key))
-    return [by_key[key] for key in dict.fromkeys(keys)]
+    return list(dict.fromkeys(by_key[key] for key in keys))
 
 
 def run_argument(text: str) -> int:
@@ -58,7 +63,8 @@ def run_argument(text: str) -> int:
         # A failed lookup must not hide the usage error.
         with contextlib.suppress(DatabaseError, ValueError):
             newest = Run.objects.begun_or_due().of_schedule(OuterRef("pk")).newest()
-            latest = Schedule.objects.filter(key=text).values_list(newest, flat=True).first()
+            named = Schedule.objects.filter(key=text) | Schedule.objects.tasks().filter(name=text)
+            latest = named.values_list(newest, flat=True).first()
         if latest is None:
             raise
         hint = _("The latest run of that schedule is %d.") % latest
@@ -94,10 +100,12 @@ def since_option(text: str | None, zone_name: str, flag: str = "--since") -> dat
         raise Exit(USAGE, f"{flag}: {error}") from None
 
 
-def filter_schedules(options: dict[str, Any]) -> ScheduleQuerySet:
+def filter_schedules(
+    options: dict[str, Any], among: ScheduleQuerySet | None = None
+) -> ScheduleQuerySet:
     """Return the schedules that match the filter flags, ordered by key."""
     filters: dict[str, Any] = {name: options[name] or "" for name in SCHEDULE_FILTERS}
-    return schedules_matching(**filters).select_related("calendar").order_by("key")
+    return schedules_matching(among, **filters).select_related("calendar").order_by("key")
 
 
 def actor_kwargs(user: AbstractBaseUser | None) -> dict[str, Any]:
@@ -169,7 +177,9 @@ def until_option(text: str, zone_name: str) -> datetime:
 
 
 def _not_found_text(key: str) -> str:
-    keys = list(Schedule.objects.order_by("key").values_list("key", flat=True))
+    if ("." in key or key.startswith("task-")) and Schedule.objects.tasks().exists():
+        return _("task %r: not found. See: python manage.py schedulerctl list --tasks") % key
+    keys = list(Schedule.objects.without_tasks().order_by("key").values_list("key", flat=True))
     suggestions = difflib.get_close_matches(key, keys, n=_MAX_SUGGESTIONS, cutoff=0.5)
     suggestions = (
         suggestions or [known for known in keys if key and key in known][:_MAX_SUGGESTIONS]

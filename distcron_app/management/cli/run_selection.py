@@ -32,7 +32,7 @@ from distcron_app.operations import actions, selections
 from distcron_app.operations.batches import Batch, with_count
 from distcron_app.queries.history.run_search import RunSearch
 from distcron_app.queries.json_schema import BOOLEAN, record
-from distcron_app.queries.scheduling.schedules import SHARED_FILTERS, schedules_matching
+from distcron_app.queries.scheduling.schedules import SHARED_FILTERS, owners_of_runs
 from distcron_app.queries.selections import BATCH, count_runs
 from distcron_app.timetable.text.phrases import group_digits
 
@@ -129,7 +129,7 @@ def run_search(console: Console, options: dict[str, Any]) -> tuple[RunSearch, st
         queue=options["queue"] or "",
         failure=options["failure"] or "",
         since=since_option(options["since"], zone_name),
-        of_schedules=schedules_matching(**shared) if shared else None,
+        of_schedules=owners_of_runs(**shared),
     )
     return search, zone_name
 

@@ -104,7 +104,10 @@ def change_state(
         console.info(text % group_digits(count))
     else:
         _show(console, after, changed, _("changed"))
-        console.info(ngettext("%d schedule changed.", "%d schedules changed.", count) % count)
+        text = ngettext("%d schedule changed.", "%d schedules changed.", count)
+        if selected and all(each.is_task for each in selected):
+            text = ngettext("%d task changed.", "%d tasks changed.", count)
+        console.info(text % count)
     if action is actions.PAUSE:
         _explain_pause(console, selected, changed, action_options["until"])
     if action is actions.RESUME:

@@ -23,6 +23,7 @@ from distcron_app.database.sqlite import options_advice
 from distcron_app.db import connection, database_option
 from distcron_app.errors import LockUnavailable
 from distcron_app.formatting import format_relative
+from distcron_app.jobs import registry
 from distcron_app.locks import LockBackend
 from distcron_app.management.cli.exits import DEPENDENCY_DOWN, database_exit_code
 from distcron_app.management.cli.output import times
@@ -53,7 +54,8 @@ def print_banner(
         connection.ensure_connection()
         connect_ms = (clock.monotonic() - before) * 1000
         require_migrations()
-        counts = {state: Schedule.objects.filter(state=state).count() for state in Schedule.State}
+        schedules = Schedule.objects.without_tasks()
+        counts = {state: schedules.filter(state=state).count() for state in Schedule.State}
         advice = _find_advice(config)
     except (DatabaseError, InterfaceError) as error:
         raise CommandError(
@@ -96,6 +98,8 @@ def print_banner(
         + _describe_workers(config)
         + f" · {settings.TIME_ZONE}"
     )
+    if tasks := registry.task_jobs():
+        console.write_line("  " + _("tasks: %d") % len(tasks))
     if config.queues:
         console.write_line("  " + _("queues: %s") % ", ".join(config.queues))
     if celery:

@@ -8,6 +8,7 @@ from typing import Any
 
 from distcron_app.jobs.commands.command_names import command_line
 from distcron_app.jobs.registry import masked_arguments
+from distcron_app.jobs.tasks.django_tasks import CALL
 from distcron_app.models import Attempt, Node, Run, RunOutput
 from distcron_app.queries import run_explanations
 from distcron_app.queries.cluster.nodes import read_membership
@@ -48,6 +49,11 @@ class RunDetails:
         return self.text.first_logged_error or ""
 
 
+_TASK = Document[Run](
+    path=(STRING, lambda run: run.schedule_name),
+    result_id=(STRING, lambda run: run.arguments[CALL]["id"]),
+    priority=(INTEGER, lambda run: run.arguments[CALL]["priority"]),
+)
 RUN = Document[Run](
     id=(nullable(INTEGER), lambda run: run.pk),
     schedule=(nullable(STRING), lambda run: run.schedule and run.schedule.key),
@@ -73,6 +79,7 @@ RUN = Document[Run](
     finished_at=(nullable(DATETIME), lambda run: iso(run.finished_at)),
     duration_seconds=(nullable(NUMBER), lambda run: run.duration_seconds),
     result=(ANY, lambda run: run.result),
+    task=(nullable(_TASK), lambda run: _TASK.serialize(run) if _has_call(run) else None),
 )
 ATTEMPT = Document[Attempt](
     number=(COUNT, lambda attempt: attempt.number),
@@ -121,6 +128,10 @@ def serialize_run_details(details: RunDetails, *, with_traceback: bool = True) -
         for part in (data, *data["attempts"]):
             part.update(dict.fromkeys(OUTPUT_KEYS))
     return data
+
+
+def _has_call(run: Run) -> bool:
+    return run.is_task and CALL in run.arguments
 
 
 def _node_name(run: Run) -> str | None:

@@ -138,7 +138,9 @@ def node_timeline(time_range: TimeRange) -> Timeline:
 def schedule_timeline(time_range: TimeRange, page: int = 1) -> Timeline:
     """Return one page of the timeline by schedule, in three queries."""
     first = (page - 1) * SCHEDULES_PER_PAGE
-    listed = Schedule.objects.order_by("name", "id").values_list("pk", "key", "name")
+    listed = (
+        Schedule.objects.without_tasks().order_by("name", "id").values_list("pk", "key", "name")
+    )
     schedules = list(listed[first : first + SCHEDULES_PER_PAGE + 1])
     has_more, schedules = len(schedules) > SCHEDULES_PER_PAGE, schedules[:SCHEDULES_PER_PAGE]
     runs = Run.objects.filter(schedule_id__in=[pk for pk, _key, _name in schedules]).order_by()

@@ -38,6 +38,11 @@ _MESSAGES = {
     "undelivered": gettext_lazy("recipients with undelivered alerts: %(count)d"),
     "lost": gettext_lazy("runs lost in 24 h: %(count)d"),
 }
+_TASK_MESSAGES = {
+    "invalid": gettext_lazy("invalid tasks: %(count)d"),
+    "blocked": gettext_lazy("blocked tasks: %(count)d"),
+    "failing": gettext_lazy("failing tasks: %(count)d"),
+}
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,6 +54,9 @@ class Health:
     verdicts: Verdicts = dataclasses.field(default_factory=Verdicts)
     # The id of each failing schedule's latest run, by schedule id.
     failing: Mapping[int, int] = dataclasses.field(default_factory=dict)
+    # How many of each check's problems are those of tasks. ``checks`` includes them, so that a
+    # monitor which knows nothing of tasks still reports them.
+    of_tasks: Mapping[str, int] = dataclasses.field(default_factory=dict)
 
     @property
     def is_healthy(self) -> bool:
@@ -58,8 +66,14 @@ class Health:
     @property
     def problems(self) -> list[str]:
         """Return a message for each failed check, in the active language."""
-        failed = ((name, count) for name, count in self.checks.items() if count)
-        return [str(_MESSAGES[name]) % {"count": count} for name, count in failed]
+        problems = []
+        for name, total in self.checks.items():
+            tasks = self.of_tasks.get(name, 0)
+            if total > tasks:
+                problems.append(str(_MESSAGES[name]) % {"count": total - tasks})
+            if tasks:
+                problems.append(str(_TASK_MESSAGES[name]) % {"count": tasks})
+        return problems
 
 
 def read_health(
@@ -85,7 +99,15 @@ def read_health(
         "stuck_locks": sum(lock.verdict == STUCK for lock in locks.locks),
         "undelivered": len(_undelivered()),
     }
-    return Health(checks=checks, verdicts=verdicts, failing=failing)
+    ids = {name: failing if name == "failing" else verdicts.ids(name) for name in _TASK_MESSAGES}
+    tasks = task_ids() if any(ids.values()) else set()
+    of_tasks = {name: len(tasks.intersection(found)) for name, found in ids.items()}
+    return Health(checks=checks, verdicts=verdicts, failing=failing, of_tasks=of_tasks)
+
+
+def task_ids() -> set[int]:
+    """Return the ids of the tasks' schedules."""
+    return set(Schedule.objects.tasks().order_by().values_list("pk", flat=True))
 
 
 def read_scheduler_health(health: Health, *, locks_answer: bool, lost: int) -> Health:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import dataclasses
 import math
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from itertools import accumulate, islice
@@ -30,8 +30,10 @@ from distcron_app.queries.monitoring.run_counts import (
     DURATION_BOUNDS,
     OUTCOMES,
     DurationHistogram,
+    OutcomeCounts,
     count_outcomes,
 )
+from distcron_app.queries.monitoring.task_loads import TaskLoad, read_task_loads
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 # The label for schedules without their own series. It cannot clash with a schedule key.
@@ -45,6 +47,14 @@ _BATCH_SIZE = 400  # schedules per query for their newest runs
 _MAX_STREAK = 20  # Longer failure streaks are reported as this number.
 # How many scheduled times to examine when looking for those that are not holidays.
 _MAX_EXCLUDED_TIMES = 400
+_TASK_GAUGES = {
+    "waiting": "Runs that are due and have not started.",
+    "deferred": "Runs that wait for their run_after or their next attempt.",
+    "oldest_wait_seconds": "How long the oldest waiting run has been due.",
+    "running": "Runs that a node or Celery worker has taken.",
+    "failing": "1 if the task's latest run failed or was lost in the last 24 hours.",
+    "paused": "1 if the task is paused.",
+}
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -123,6 +133,7 @@ def counter_families(max_schedules: int) -> Iterator[Family]:
         samples=[
             ("", {"schedule": key, "outcome": outcome}, count)
             for key, counted in (*outcomes.schedules.items(), (REST, outcomes.rest))
+            if key not in outcomes.tasks
             for outcome, count in zip(OUTCOMES, counted, strict=True)
         ],
     )
@@ -130,8 +141,13 @@ def counter_families(max_schedules: int) -> Iterator[Family]:
         name="distcron_run_seconds_total",
         kind="counter",
         text="Total run duration, by schedule.",
-        samples=[("", {"schedule": key}, seconds) for key, seconds in outcomes.seconds.items()],
+        samples=[
+            ("", {"schedule": key}, seconds)
+            for key, seconds in outcomes.seconds.items()
+            if key not in outcomes.tasks
+        ],
     )
+    yield from _task_counters(outcomes)
     yield _durations(outcomes.durations)
     *below, total = accumulate(counts[name] for name in lags)
     bounds = [str(2**number / 1000) for number in range(LAG_BUCKETS - 1)]
@@ -151,6 +167,26 @@ def counter_families(max_schedules: int) -> Iterator[Family]:
         kind="counter",
         text="Runs that lost their lock while they ran, by node since it started.",
         samples=[("", {"node": name}, lost) for name, lost in losses.annotate(Sum("leases_lost"))],
+    )
+
+
+def _task_counters(outcomes: OutcomeCounts) -> Iterator[Family]:
+    tasks = outcomes.tasks.items()
+    yield Family(
+        name="distcron_task_runs_total",
+        kind="counter",
+        text="Runs that ended, by task and outcome.",
+        samples=[
+            ("", {"task": path, "outcome": outcome}, count)
+            for key, path in tasks
+            for outcome, count in zip(OUTCOMES, outcomes.schedules[key], strict=True)
+        ],
+    )
+    yield Family(
+        name="distcron_task_run_seconds_total",
+        kind="counter",
+        text="Total run duration, by task.",
+        samples=[("", {"task": path}, outcomes.seconds[key]) for key, path in tasks],
     )
 
 
@@ -201,6 +237,25 @@ def health_families(health: Health) -> list[Family]:
             "Blocked schedules that the running code defines. To fix them, run schedulerctl sync.",
             len(health.verdicts.unsynced_keys),
         ),
+    ]
+
+
+def task_families(now: datetime, health: Health) -> list[Family]:
+    """Return the gauges of each task. One query, and a few more if the project has tasks."""
+    tasks = list(Schedule.objects.here().tasks().order_by("name").only("name", "state"))
+    loads = read_task_loads(now) if tasks else {}
+    values = defaultdict[str, dict[str, float]](dict)
+    for task in tasks:
+        load = loads.get(task.pk, TaskLoad())
+        values["waiting"][task.name] = load.waiting
+        values["deferred"][task.name] = load.deferred
+        values["oldest_wait_seconds"][task.name] = (now - (load.oldest_at or now)).total_seconds()
+        values["running"][task.name] = load.running
+        values["failing"][task.name] = task.pk in health.failing
+        values["paused"][task.name] = task.state == Schedule.State.PAUSED
+    return [
+        Family.by("task", f"distcron_task_{name}", text, values[name])
+        for name, text in _TASK_GAUGES.items()
     ]
 
 
@@ -262,9 +317,13 @@ def _nodes(members: Membership) -> Iterator[Family]:
 def _schedules(now: datetime) -> Iterator[Family]:
     active = Q(state=Schedule.State.ACTIVE)
     states = {f"in_{state}": Count("pk", filter=Q(state=state)) for state in Schedule.State.values}
-    counts = Schedule.objects.here().aggregate(
-        **states,
-        due=Count("pk", filter=active & Q(next_run_at__lte=now)),
+    counts = (
+        Schedule.objects.here()
+        .without_tasks()
+        .aggregate(
+            **states,
+            due=Count("pk", filter=active & Q(next_run_at__lte=now)),
+        )
     )
     yield Family.by(
         "state",
@@ -280,8 +339,8 @@ def _schedules(now: datetime) -> Iterator[Family]:
 def _per_schedule(now: datetime, limit: int) -> Iterator[Family]:
     """Yield per-schedule gauges. Schedules beyond ``limit`` share a series with the worst value."""
     succeeded = Run.objects.filter(schedule=OuterRef("pk"), state=Run.State.SUCCEEDED)
-    active = Schedule.objects.here().filter(state=Schedule.State.ACTIVE).select_related("calendar")
-    rows = active.annotate(
+    active = Schedule.objects.here().without_tasks().filter(state=Schedule.State.ACTIVE)
+    rows = active.select_related("calendar").annotate(
         succeeded_at=succeeded.last_finished("finished_at"),
         last_outcome_id=latest_outcome(Run, OuterRef("pk")),
     )

@@ -24,7 +24,7 @@ from django.db.models import Case, Count, Max, Q, Sum, Value, When
 from distcron_app.database.instants import DatabaseNow, SecondsBetween, database_now
 from distcron_app.database.plans import rarely
 from distcron_app.db import atomic
-from distcron_app.models import Run, RunQuerySet, Schedule, ScheduleCounts
+from distcron_app.models import Run, RunQuerySet, Schedule, ScheduleCounts, ScheduleQuerySet
 from distcron_app.models.runs import unindexed
 
 OUTCOMES = ("succeeded", "failed", "cancelled", "lost", "skipped")
@@ -60,13 +60,15 @@ class OutcomeCounts:
     """Run counts in the order of ``OUTCOMES``: by schedule key, and in ``rest`` for all others.
 
     ``seconds`` is the total duration by schedule key. ``durations`` covers the runs whose schedule
-    had its own series when they ended.
+    had its own series when they ended, apart from tasks. ``tasks`` has the path for each key that
+    is a task's.
     """
 
     schedules: Mapping[str, Counts]
     rest: Counts
     seconds: Mapping[str, float]
     durations: DurationHistogram
+    tasks: Mapping[str, str]
 
 
 def count_outcomes(totals: Counts, limit: int) -> OutcomeCounts:
@@ -86,6 +88,7 @@ def count_outcomes(totals: Counts, limit: int) -> OutcomeCounts:
         # Rows written by older versions have neither "seconds" nor "durations".
         seconds=counts.get("seconds", {}),
         durations=DurationHistogram(**counts.get("durations", {})),
+        tasks=counts.get("tasks", {}),
     )
 
 
@@ -113,7 +116,8 @@ def _accumulate(row: ScheduleCounts, until: datetime, totals: Counts, limit: int
     # Only the first ``limit`` schedules have their own metric series. Also count those that had one
     # at the last count (``known``) one last time, because a schedule that drops out may have just
     # failed.
-    keys = _ranked(limit)
+    tasks = dict(_ranked(Schedule.objects.tasks(), limit))
+    keys = [*dict(_ranked(Schedule.objects.without_tasks(), limit)), *tasks]
     names = dict(Schedule.objects.filter(key__in={*keys, *known}).values_list("pk", "key"))
     runs = Run.objects.filter(schedule__in=list(names)).order_by()
     # Read the highest id and the active runs first, and leave active and newer runs to the next
@@ -126,7 +130,9 @@ def _accumulate(row: ScheduleCounts, until: datetime, totals: Counts, limit: int
     is_ended = Q(was_ended, schedule__in=list(names), state__in=OUTCOMES)
     fresh, new_durations = _tally(names, _uncounted(is_ended, row, until))
     lost = runs.filter(state=Run.State.LOST, finished_at__gt=until - _LATE_REPORT)
-    durations = sum(new_durations.values(), DurationHistogram(**row.counts.get("durations", {})))
+    task_keys = {*tasks, *row.counts.get("tasks", ())}
+    of_schedules = (each for key, each in new_durations.items() if key not in task_keys)
+    durations = sum(of_schedules, DurationHistogram(**row.counts.get("durations", {})))
     seconds: Mapping[str, float] = row.counts.get("seconds", {})
     counted = {key: _sum(known.get(key, _ZEROS), fresh.get(key, _ZEROS)) for key in {*keys, *known}}
     retired = _sum(
@@ -143,6 +149,7 @@ def _accumulate(row: ScheduleCounts, until: datetime, totals: Counts, limit: int
             for key in keys
         },
         "durations": dataclasses.asdict(durations),
+        "tasks": tasks,
         "gone": retired,
         "rest": rest,
         "totals": list(totals),
@@ -170,11 +177,11 @@ def _uncounted(is_ended: Q, row: ScheduleCounts, until: datetime) -> Iterator[Ru
         yield runs.filter(was_pending, unindexed(is_ended & Q(finished_at__lte=row.until)))
 
 
-def _ranked(limit: int) -> list[str]:
-    """Return the keys of the schedules that get their own series, active ones first."""
+def _ranked(rows: ScheduleQuerySet, limit: int) -> list[tuple[str, str]]:
+    """Return the key and name of the rows that get their own series, active ones first."""
     is_idle = Case(When(state=Schedule.State.ACTIVE, then=Value(0)), default=Value(1))
-    ranked = Schedule.objects.order_by(is_idle, "-priority", "pk")
-    return list(ranked.values_list("key", flat=True)[:limit])
+    ranked = rows.order_by(is_idle, "-priority", "pk")
+    return list(ranked.values_list("key", "name")[:limit])
 
 
 def _tally(

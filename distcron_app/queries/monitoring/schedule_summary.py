@@ -16,6 +16,7 @@ from distcron_app.models import ChainLink, FailureKey, Run, RunQuerySet, Schedul
 from distcron_app.models.calendars import exclusions_of
 from distcron_app.models.environments import runs_here
 from distcron_app.models.job_targets import job_target
+from distcron_app.models.schedule_queryset import IS_OF_TASK
 from distcron_app.queries.history.statistics import RECENT_PERIOD
 from distcron_app.queries.scheduling.schedules import next_effective_run
 
@@ -73,7 +74,8 @@ class ScheduleSummary:
     """Counts and short lists of schedules, by status.
 
     ``counts`` has the keys "schedules", "paused", "auto_paused", "invalid" and "soon". ``paused``
-    schedules were paused on purpose, and ``auto_paused`` ones after repeated failures.
+    schedules were paused on purpose, and ``auto_paused`` ones after repeated failures. Tasks are
+    included only as "auto_paused" and "invalid", which need attention.
     """
 
     counts: Mapping[str, int]
@@ -90,7 +92,7 @@ def summarize_schedules(now: datetime, limit: int) -> ScheduleSummary:
     paused = Q(state=Schedule.State.PAUSED) & runs_here()
     is_automatic = Q(state_by=Schedule.SCHEDULER_ACTOR)
     conditions = {
-        "paused": paused & ~is_automatic,
+        "paused": paused & ~is_automatic & ~IS_OF_TASK,
         "auto_paused": paused & is_automatic,
         "resuming": paused & Q(paused_until__isnull=False),
         "invalid": Q(state=Schedule.State.INVALID) & runs_here(),
@@ -98,7 +100,7 @@ def summarize_schedules(now: datetime, limit: int) -> ScheduleSummary:
         "soon": active & Q(next_run_at__range=(now, now + _DUE_SOON)),
     }
     counts = Schedule.objects.aggregate(
-        schedules=Count("pk"),
+        schedules=Count("pk", filter=~IS_OF_TASK),
         **{status: Count("pk", filter=condition) for status, condition in conditions.items()},
     )
 
@@ -140,7 +142,7 @@ def recent_success_ids(schedule_count: int, limit: int) -> list[int]:
     own = Run.objects.filter(schedule=OuterRef("pk"))
     states = (Run.State.SUCCEEDED, *Run.BROKEN_STATES)
     latest = [own.filter(state=state).last_finished("pk") for state in states]
-    schedules = Schedule.objects.filter(runs_here(), pk__in=searched).order_by()
+    schedules = Schedule.objects.without_tasks().filter(runs_here(), pk__in=searched).order_by()
     ids = []
     for success, *failures in schedules.values_list(*latest):
         if success and success > max(filter(None, failures), default=0):

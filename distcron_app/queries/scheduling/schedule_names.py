@@ -37,7 +37,8 @@ def id_of_name(text: str) -> int | None:
 
 
 def id_of_key(key: str) -> int | None:
-    return schedules_matching(schedule_key=key).values_list("pk", flat=True).first()
+    matches = schedules_matching(Schedule.objects.all(), schedule_key=key)
+    return matches.values_list("pk", flat=True).first()
 
 
 def unambiguous_name(name: str, schedule_id: int) -> str:

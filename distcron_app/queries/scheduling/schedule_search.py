@@ -38,13 +38,14 @@ def relevance(text: str) -> Case:
 
 def search_schedules(text: str) -> ScheduleQuerySet:
     """Return the schedules that match ``text``, the most relevant first."""
-    return Schedule.objects.filter(search_condition(text)).order_by(relevance(text), "name", "pk")
+    matches = Schedule.objects.without_tasks().filter(search_condition(text))
+    return matches.order_by(relevance(text), "name", "pk")
 
 
 def searched_tag(text: str, among: Any = Schedule.objects) -> str:
     """Return ``text`` if it is the tag of a schedule in the queryset ``among``, otherwise ""."""
     words = text.split()
-    return words[0] if len(words) == 1 and among.tagged(words[0]).exists() else ""
+    return words[0] if len(words) == 1 and among.without_tasks().tagged(words[0]).exists() else ""
 
 
 def _words(text: str) -> list[str]:

@@ -9,6 +9,7 @@ import functools
 import operator
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime, time, timedelta
+from typing import Any
 
 from django.db.models import Exists, OuterRef, Q, Value
 from django.db.models.functions import Left
@@ -48,6 +49,7 @@ class Chains:
 
 
 def schedules_matching(
+    among: ScheduleQuerySet | None = None,
     *,
     text: str = "",
     state: str = "",
@@ -64,12 +66,13 @@ def schedules_matching(
 ) -> ScheduleQuerySet:
     """Return the schedules that match all given conditions.
 
+    Tasks are left out, unless ``among`` has them. It holds the rows to search.
     ``state`` also accepts the computed states ``overdue`` (every late schedule, as in the HTTP
     API), ``failing``, ``unacknowledged`` (the failing ones that the health check counts) and
     ``never``. ``job`` is a part of the job's name.
     ``schedule_key``, ``key_prefix`` and the whole ``pause_reason`` are case-sensitive.
     """
-    schedules = Schedule.objects.all()
+    schedules = Schedule.objects.without_tasks() if among is None else among
     if text:
         columns = ("name", "key", "job", "owner", "tags")
         conditions = (Q(**{f"{column}__icontains": text}) for column in columns)
@@ -109,6 +112,12 @@ def schedules_matching(
     if state == "never":
         return schedules.never_ran()
     return schedules.filter(state=state) if state else schedules
+
+
+def owners_of_runs(**filters: str) -> ScheduleQuerySet | None:
+    """Return the schedules and tasks that match ``SHARED_FILTERS``, or None if none is set."""
+    given: dict[str, Any] = {name: value for name, value in filters.items() if value}
+    return schedules_matching(Schedule.objects.all(), **given) if given else None
 
 
 def _equals(column: Left | str, text: str) -> Exact[str]:

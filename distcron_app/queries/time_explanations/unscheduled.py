@@ -46,6 +46,8 @@ def _explain_mismatch(inquiry: Inquiry) -> TimeExplanation:
     inner, resolved = without_calendar(inquiry.rule), inquiry.time
     if not inquiry.schedule.has_timetable:
         why = _("the schedule only runs manually or when triggered by another schedule")
+        if inquiry.schedule.is_task:
+            why = _("a task only runs when it is enqueued")
         return _not_scheduled(inquiry, "no_timetable", why, ())
     if not resolved.skipped and inner.matches(resolved.at):
         why = _("the holiday calendar moves this date's runs to another day")

@@ -22,6 +22,9 @@ def after_problems(plan: LinkPlan) -> dict[str, str]:
                 "schedule. Remove that link in the admin."
             )
             continue
+        if refusal and refusal.reason == "task":
+            problems[link.follower] = f"after: {refusal}"
+            continue
         if refusal:
             message = _(
                 "after: no schedule has the key %r, so this one runs only manually. Create that "

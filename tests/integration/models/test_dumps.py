@@ -23,7 +23,10 @@ from distcron_app.models import (
     Schedule,
     fields,
 )
+from distcron_app.testing import run_due
 from distcron_app.transfer.sync import SyncActor, sync
+from distcron_app.transfer.task_schedules import store_task_schedules
+from tests import sample_tasks
 from tests.compatibility import RELEASES
 from tests.factories import make_run, make_schedule
 from tests.integration.schemas import insert_released_rows, released_apps, reset_sequences
@@ -271,3 +274,28 @@ def test_columns_combine_with_djangos_own_types():
     run = make_run()
     values = Coalesce("parent", "schedule"), Concat(models.Value("#"), "job")
     assert Run.objects.values_list(*values).get() == (run.schedule_id, f"#{run.job}")
+
+
+@pytest.mark.every_database
+@pytest.mark.parametrize("flags", FLAGS, ids=" ".join)
+def test_tasks_are_restored_over_the_rows_that_migrate_created(dump, use_tasks, flags):
+    make_schedule("close", pk=1)
+    reset_sequences(MODELS)
+    done = sample_tasks.log_in.enqueue("ann", "hunter2-secret")
+    run_due()
+    waiting = sample_tasks.add.enqueue(2, b=3)
+    path = dump("distcron", *flags)
+    empty()
+    store_task_schedules("migrate")
+    for offset in (10**6, 0):
+        for pk, key in enumerate(Schedule.objects.order_by("key").values_list("key", flat=True), 1):
+            models.QuerySet(Schedule).filter(key=key).update(id=pk + offset)
+    keys = {"close", *Schedule.objects.values_list("key", flat=True)}
+
+    load(path)
+    run_due()
+
+    assert set(Schedule.objects.values_list("key", flat=True)) == keys
+    assert all(run.job == run.schedule.job for run in Run.objects.all())
+    assert sample_tasks.add.get_result(waiting.id).return_value == 5
+    assert sample_tasks.log_in.get_result(done.id).return_value == "ann:hunter2-secret"

@@ -20,6 +20,7 @@ from distcron_app.locks import get_backend, new_owner_token
 from distcron_app.models import FailureSilence, Node, Run, RunTotal, Schedule, ScheduleCounts
 from distcron_app.queries.monitoring.run_counts import OUTCOMES
 from distcron_app.views.cache import clear_caches
+from tests import sample_tasks
 from tests.factories import make_node, make_past_run, make_schedule
 from tests.prometheus import PROMTOOL, Samples, promtool, samples_of
 from tests.services import free_port
@@ -106,8 +107,11 @@ def test_each_family_has_samples_if_there_is_data(client: Client) -> None:
     assert found['distcron_schedules{state="active"}'] == 2
 
 
-def test_the_document_lists_the_exported_metrics(client: Client, settings: Any) -> None:
+def test_the_document_lists_the_exported_metrics(
+    client: Client, settings: Any, use_tasks: Any
+) -> None:
     fill()
+    sample_tasks.add.enqueue(1)
     settings.DISTCRON = {"LOCK_BACKEND": "redis", "METRICS_TOKEN": TOKEN}
     text = ask(client).text
     page = (Path(settings.BASE_DIR) / "docs/reference/metrics.md").read_text()

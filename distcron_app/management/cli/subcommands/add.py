@@ -46,6 +46,7 @@ from distcron_app.management.cli.schedule_fields import (
 )
 from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import Schedule, default_timezone
+from distcron_app.models.schedule_validation import refuse_tasks
 from distcron_app.parsing import parse_zone
 from distcron_app.parsing.durations import parse_seconds
 from distcron_app.queries.chains.parents import load_parents
@@ -115,7 +116,8 @@ def add_arguments(parser: CommandParser) -> None:
 def handle(console: Console, options: dict[str, Any]) -> None:
     actor = permitted_actor(options, operations.ADD_SCHEDULES)
     key, dry_run = options["key"], options["dry_run"]
-    if not options["if_missing"] and Schedule.objects.filter(key=key).exists():
+    if not options["if_missing"] and (stored := Schedule.objects.filter(key=key).first()):
+        refuse_tasks(stored)
         hint = _("To edit it: python manage.py schedulerctl edit %s") % key
         raise Exit(REFUSED, _("schedule %r: already exists.") % key, hint=hint)
     (result,) = import_schedules([_import_entry(key, options)], actor, dry_run=dry_run)

@@ -64,6 +64,9 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     also = _("These related objects are also deleted: %s.") % "; ".join(related) if related else ""
     followers = follower_keys([schedule.pk for schedule in schedules])
     also = f"{also} {followers_warning(followers)}".strip()
+    if any(schedule.is_task for schedule in schedules):
+        note = _("Deleting a task cancels its waiting runs. Its next enqueue() adds it again.")
+        also = f"{also} {note}".strip()
     if keys and not dry_run:
         question = _("Delete %s? This cannot be undone.") % ", ".join(keys)
         hint = _("Not confirmed. Add --yes, or --dry-run to preview.")

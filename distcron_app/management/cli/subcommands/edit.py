@@ -41,6 +41,7 @@ from distcron_app.management.cli.schedule_fields import (
 )
 from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import OVERRIDABLE_FIELDS, Schedule
+from distcron_app.models.schedule_validation import refuse_tasks
 from distcron_app.operations.actor import Actor
 from distcron_app.platforms import native
 from distcron_app.queries.json_schema import (
@@ -95,6 +96,7 @@ def add_arguments(parser: CommandParser) -> None:
 def handle(console: Console, options: dict[str, Any]) -> None:
     actor = permitted_actor(options, operations.MANAGE_SCHEDULES)
     schedule = find_schedule(options["key"])
+    refuse_tasks(schedule)
     pairs = assignments(options)
     if schedule.is_in_code and {name for name, _text in pairs} - {*OVERRIDABLE_FIELDS}:
         message = _(

@@ -12,6 +12,7 @@ from django.utils.translation import gettext_lazy, ngettext
 from distcron_app.management.cli.lookup import find_schedules
 from distcron_app.management.cli.output.console import Console
 from distcron_app.models import Schedule
+from distcron_app.models.schedule_validation import refuse_tasks
 from distcron_app.queries.json_schema import OBJECT, Schemas, array, record
 from distcron_app.transfer import VERSION, export_document, to_yaml
 
@@ -56,5 +57,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
 
 def schedules_to_export(keys: Sequence[str]) -> list[Schedule]:
     if keys:
-        return find_schedules(keys)
-    return list(Schedule.objects.select_related("calendar").order_by("key"))
+        named = find_schedules(keys)
+        refuse_tasks(*named)
+        return named
+    return list(Schedule.objects.without_tasks().select_related("calendar").order_by("key"))

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import dataclasses
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from django.core.management.base import CommandParser
@@ -21,17 +22,18 @@ from distcron_app.management.cli.lookup import SCHEDULE_FILTERS, filter_schedule
 from distcron_app.management.cli.output import states, times
 from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.management.cli.standstill import warn_of_standstill
-from distcron_app.models import Schedule
+from distcron_app.models import Schedule, ScheduleQuerySet
 from distcron_app.queries.documents.schedules import (
     SCHEDULE,
     ScheduleStatus,
     read_schedule_statuses,
 )
 from distcron_app.queries.json_schema import Schemas, array, record
+from distcron_app.queries.monitoring.task_loads import TaskLoad, read_task_loads
 from distcron_app.queries.scheduling.reasons import translate_reason
 
 HELP = gettext_lazy("List schedules with their state, last result and next run.")
-EXAMPLES = ("--failing", "--job demo --json")
+EXAMPLES = ("--failing", "--job demo --json", "--tasks")
 
 SCHEMAS: Schemas = {"list": [record(schedules=array(SCHEDULE))]}
 
@@ -53,6 +55,13 @@ _COLUMNS = (
     Column(title=gettext_lazy("DEFINED IN"), wide_only=True),
     Column(title=gettext_lazy("TRIGGERS"), wide_only=True),
 )
+_TASK_COLUMNS = (
+    *_COLUMNS[:2],
+    Column(title=gettext_lazy("TASK"), flexible=True, optional=True),
+    Column(title=gettext_lazy("LAST")),
+    Column(title=gettext_lazy("WAITING"), right=True),
+    Column(title=gettext_lazy("RUNNING"), right=True),
+)
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -70,18 +79,25 @@ def add_arguments(parser: CommandParser) -> None:
         action="store_true",
         help=_("Show only schedules that are failing or invalid."),
     )
+    parser.add_argument("--tasks", action="store_true", help=_("List tasks instead of schedules."))
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
-    statuses = read_schedule_statuses(filter_schedules(options))
+    listed = Schedule.objects.tasks() if options["tasks"] else Schedule.objects.without_tasks()
+    statuses = read_schedule_statuses(filter_schedules(options, listed))
     if options["failing"]:
         statuses = [status for status in statuses if status.is_failing]
     if console.options.as_json:
         console.json("list", schedules=SCHEDULE.serialize_all(statuses))
     else:
-        if statuses:
+        if statuses and options["tasks"]:
+            loads = read_task_loads(statuses[0].now)
+            console.table(_TASK_COLUMNS, [_task_row(status, loads) for status in statuses])
+        elif statuses:
             console.table(_COLUMNS, [_row(status, console.options.zone) for status in statuses])
-        _print_summary(console, options, [status.schedule.key for status in statuses])
+        _print_summary(console, options, [status.schedule.key for status in statuses], listed)
+        if not options["tasks"] and Schedule.objects.tasks().exists():
+            console.info(_("To list tasks instead, add --tasks."))
     if statuses:
         warn_of_standstill(console)
 
@@ -108,6 +124,14 @@ def _row(status: ScheduleStatus, zone: str) -> list[Cell | str]:
         schedule.defined_in if schedule.is_in_code else "",
         ", ".join(f"{item.event} → {item.follower.key}" for item in status.starts),
     ]
+
+
+def _task_row(status: ScheduleStatus, loads: Mapping[int, TaskLoad]) -> list[Cell | str]:
+    task = status.schedule
+    load = loads.get(task.pk, TaskLoad())
+    # An active run may only be waiting for its retry, so RUNNING has its own column.
+    state = _state(dataclasses.replace(status, active=()))
+    return [state, task.key, task.name, _last(status), str(load.waiting), str(load.running)]
 
 
 def _state(status: ScheduleStatus) -> Cell:
@@ -157,7 +181,9 @@ def _time_until_next(status: ScheduleStatus) -> str:
     return format_relative(at, status.now) if at else ""
 
 
-def _print_summary(console: Console, options: dict[str, Any], keys: Sequence[str]) -> None:
+def _print_summary(
+    console: Console, options: dict[str, Any], keys: Sequence[str], listed: ScheduleQuerySet
+) -> None:
     shown, first_key = len(keys), next(iter(keys), "")
     names = (*SCHEDULE_FILTERS, "failing")
     filters = ", ".join(
@@ -166,10 +192,12 @@ def _print_summary(console: Console, options: dict[str, Any], keys: Sequence[str
         if options[name]
     )
     if filters:
-        params = {"shown": shown, "total": Schedule.objects.count(), "filters": filters}
+        params = {"shown": shown, "total": listed.count(), "filters": filters}
         console.info(_("%(shown)d of %(total)d, filters: %(filters)s") % params)
         if options["failing"] and first_key:
             console.info(_("For details: python manage.py schedulerctl show %s") % first_key)
+    elif not shown and options["tasks"]:
+        console.info(_("No tasks yet."))
     elif not shown:
         console.info(
             _(

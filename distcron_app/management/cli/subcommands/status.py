@@ -194,7 +194,8 @@ def _database_label() -> str:
 
 
 def _schedule_states() -> dict[str, int]:
-    counts = Schedule.objects.order_by().values_list("state").annotate(count=Count("pk"))
+    schedules = Schedule.objects.without_tasks().order_by()
+    counts = schedules.values_list("state").annotate(count=Count("pk"))
     return {state: 0 for state in Schedule.State.values} | dict(counts)
 
 

@@ -18,7 +18,7 @@ tests:
       - {series: 'distcron_health_problems{check="overdue"}', values: '0x60'}
       - {series: 'distcron_runs_total{schedule="close", outcome="lost"}', values: '7x60'}
       - {series: 'distcron_task_runs_total{task="shop.tasks.send", outcome="lost"}', values: '7x60'}
-      - {series: 'distcron_task_failing{task="shop.tasks.send"}', values: '0x50 1x9'}
+      - {series: 'distcron_task_failing{task="shop.tasks.send"}', values: '0x60'}
       - {series: 'distcron_lease_lost_total{node="web-1"}', values: '2x60'}
       - {series: 'distcron_locks{verdict="stuck"}', values: '0x60'}
       - {series: 'distcron_lock_level_up{level="standard"}', values: '1x60'}

@@ -18,6 +18,7 @@ from typing import Any
 from django.db.models import Count, OuterRef, Q, Sum
 
 from distcron_app.errors import TimetableError
+from distcron_app.jobs import registry
 from distcron_app.lifecycle.nodes import computed_state
 from distcron_app.models import LAG_BUCKETS, Node, Run, RunTotal, Schedule
 from distcron_app.models.failing import latest_outcome, unacknowledged_failures
@@ -241,9 +242,11 @@ def health_families(health: Health) -> list[Family]:
 
 
 def task_families(now: datetime, health: Health) -> list[Family]:
-    """Return the gauges of each task. One query, and a few more if the project has tasks."""
+    """Return the gauges of each task. There is no query if the project has no tasks."""
+    if not registry.task_jobs():
+        return []
     tasks = list(Schedule.objects.here().tasks().order_by("name").only("name", "state"))
-    loads = read_task_loads(now) if tasks else {}
+    loads = read_task_loads(now)
     values = defaultdict[str, dict[str, float]](dict)
     for task in tasks:
         load = loads.get(task.pk, TaskLoad())

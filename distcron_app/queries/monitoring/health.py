@@ -162,7 +162,10 @@ def _latest_failures() -> Any:
     if connections[failures.db].vendor == "postgresql":
         # Start from the failures. They have a partial index, so healthy schedules cost nothing.
         latest = failures.values("schedule").annotate(latest=Max("pk")).values("latest")
-        later = outcomes(Run).filter(schedule=OuterRef("schedule"), pk__gt=OuterRef("pk"))
+        # Find the schedule's next outcome in index order. Otherwise, PostgreSQL may search all the
+        # runs of other schedules and tasks since the failure.
+        own = outcomes(Run).of_schedule(OuterRef(OuterRef("schedule"))).reverse()
+        later = Run.objects.filter(pk=own.filter(pk__gt=OuterRef(OuterRef("pk"))).newest())
         return failures.filter(~Exists(later), pk__in=latest)
     newest = latest_outcome(Run, OuterRef("pk"))
     return Run.objects.filter(pk__in=Schedule.objects.order_by().values(latest=newest)).order_by()

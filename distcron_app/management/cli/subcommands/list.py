@@ -16,6 +16,7 @@ from distcron_app.formatting import (
     format_relative,
     zone_to_name,
 )
+from distcron_app.jobs import registry
 from distcron_app.jobs.commands.command_names import shown_name
 from distcron_app.management.cli.arguments import add_exact_job, add_shared_filters, schedule_state
 from distcron_app.management.cli.lookup import SCHEDULE_FILTERS, filter_schedules
@@ -96,7 +97,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         elif statuses:
             console.table(_COLUMNS, [_row(status, console.options.zone) for status in statuses])
         _print_summary(console, options, [status.schedule.key for status in statuses], listed)
-        if not options["tasks"] and Schedule.objects.tasks().exists():
+        if not options["tasks"] and registry.task_jobs():
             console.info(_("To list tasks instead, add --tasks."))
     if statuses:
         warn_of_standstill(console)

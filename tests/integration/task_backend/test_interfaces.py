@@ -191,6 +191,12 @@ def test_operations_for_schedules_refuse_a_task(site):
     assert stored() == before
 
 
+def test_the_shortest_abbreviation_of_tag_still_works(site):
+    make_schedule("tagged", tags="nightly")
+    (listed,) = ctl("list", "--ta", "nightly", "--json").data["schedules"]
+    assert listed["key"] == "tagged"
+
+
 def test_a_task_is_addressed_by_its_key_or_path(site):
     def state():
         return schedules.get(KEY).state

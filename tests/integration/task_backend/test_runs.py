@@ -3,11 +3,12 @@
 from datetime import timedelta
 
 import pytest
+from django.db import OperationalError, connections
 from django.utils import timezone
 
 from distcron_app import job, lifecycle, schedules
 from distcron_app.conf import get_config
-from distcron_app.db import atomic
+from distcron_app.db import atomic, db_alias
 from distcron_app.jobs import registry
 from distcron_app.lifecycle.repairs.clock_steps import rewind_open_runs
 from distcron_app.locks import new_owner_token, wakeup
@@ -270,3 +271,18 @@ def test_node_of_an_earlier_release_is_reported():
     make_node("new")
     (finding,) = node_warnings.node_findings(read_membership(), node_warnings.NO_TASKS)
     assert finding.subject == "old"
+
+
+def test_retry_is_called_although_its_earlier_attempts_cannot_be_read(use_tasks):
+    use_tasks({"*": {"max_attempts": 2, "backoff_delays": [60]}})
+    result = tasks.succeed_in_attempt.enqueue(2)
+    run_due()
+
+    def outage(execute, sql, *rest):
+        if "distcron:call" in f"{sql}{rest[0]}" and sql.startswith("SELECT"):
+            raise OperationalError("the server has closed the connection")
+        return execute(sql, *rest)
+
+    with connections[db_alias()].execute_wrapper(outage):
+        (run,) = run_due(DAY)
+    assert run.result == [result.id, 2, 0]

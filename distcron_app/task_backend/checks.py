@@ -17,8 +17,7 @@ from distcron_app.jobs.checks import definition_problem
 from distcron_app.jobs.tasks.sent_tasks import is_allowed
 from distcron_app.models import Schedule
 from distcron_app.task_backend import registration
-from distcron_app.task_backend.enqueuing import queue_problem
-from distcron_app.task_backend.options import Options
+from distcron_app.task_backend.options import Options, queue_problem
 from distcron_app.task_backend.registration import TaskJob
 from distcron_app.transfer.task_schedules import task_schedule
 

@@ -13,9 +13,7 @@ from django.utils import timezone
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import utc_now
-from distcron_app.conf import clean_queues
 from distcron_app.db import db_alias, on_commit
-from distcron_app.errors import ConfigurationError
 from distcron_app.jobs import registry
 from distcron_app.jobs.concurrency_keys import render_key
 from distcron_app.jobs.context import current_context
@@ -25,6 +23,7 @@ from distcron_app.models import Schedule
 from distcron_app.models.wakeups import announce_task_on_commit
 from distcron_app.task_backend import calls, registration
 from distcron_app.task_backend.framework import InvalidTask, signals_named
+from distcron_app.task_backend.options import queue_problem
 from distcron_app.task_backend.registration import TaskJob
 
 if TYPE_CHECKING:
@@ -69,16 +68,6 @@ def enqueue(backend: Any, task: Any, args: Sequence[Any], kwargs: Mapping[str, A
 
     _with_caller(insert)
     return result
-
-
-@functools.lru_cache(maxsize=256)
-def queue_problem(name: str) -> str:
-    """Return why no node could serve a queue of this name, or ""."""
-    try:
-        clean_queues([str(name)])
-    except ConfigurationError as error:
-        return f"{error.problem} {error.fix}"
-    return ""
 
 
 def _run_after(task: Any, now: datetime) -> datetime | None:

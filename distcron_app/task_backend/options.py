@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import difflib
+import functools
 from collections.abc import Collection, Mapping
 from typing import Any
 
@@ -11,6 +12,8 @@ from django.conf import settings
 from django.utils.module_loading import import_string
 from django.utils.translation import gettext as _
 
+from distcron_app.conf import clean_queues
+from distcron_app.errors import ConfigurationError
 from distcron_app.jobs.definitions import ScheduleOptions, option_values
 from distcron_app.jobs.option_names import suggest_option
 
@@ -46,6 +49,16 @@ def read_options() -> dict[str, Options]:
         for alias, entry in backends.items()
         if _is_own_backend(entry.get("BACKEND", ""))
     }
+
+
+@functools.lru_cache(maxsize=256)
+def queue_problem(name: str) -> str:
+    """Return why no node could serve a queue of this name, or ""."""
+    try:
+        clean_queues([str(name)])
+    except ConfigurationError as error:
+        return f"{error.problem} {error.fix}"
+    return ""
 
 
 def _is_own_backend(path: str) -> bool:

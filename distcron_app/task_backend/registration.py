@@ -27,7 +27,7 @@ from distcron_app.jobs.signature import Signature, call_signature
 from distcron_app.jobs.tasks import django_tasks
 from distcron_app.jobs.tasks.sent_tasks import is_allowed
 from distcron_app.lazy import deferred
-from distcron_app.task_backend.options import Options, read_options
+from distcron_app.task_backend.options import Options, queue_problem, read_options
 
 if TYPE_CHECKING:
     from distcron_app.lifecycle import task_runs
@@ -166,7 +166,7 @@ def _register(task: Any) -> None:
         source=f"{task.func.__module__}:{code.co_firstlineno}",
         permission=next((job.permission for job in senders if job.permission), None),
         declared_secrets=secrets | {django_tasks.CALL: False},
-        schedules=(Definition(columns=_columns(path, label)),),
+        schedules=(Definition(columns=_columns(task, label)),),
         task=task,
         positional=tuple(each.name for each in parameters if each.kind < each.VAR_POSITIONAL),
     )
@@ -185,8 +185,11 @@ def _label(path: str) -> str:
     return f"{re.sub('[^a-z0-9_.]', '', path.lower())[-78:]}.{digest}"
 
 
-def _columns(path: str, label: str) -> dict[str, Any]:
-    columns: dict[str, Any] = dict(_DEFAULTS)
+def _columns(task: Any, label: str) -> dict[str, Any]:
+    path, columns = task.module_path, dict[str, Any](_DEFAULTS)
+    # Each run has its call's queue. The schedule's is the one that the options must suit.
+    if not queue_problem(task.queue_name):
+        columns["queue"] = task.queue_name
     for options in backends.values():
         for pattern, policy in options.policies.items():
             if is_allowed(path, [pattern]):

@@ -73,3 +73,26 @@ def test_outcomes_arrive_after_a_restart(make_host, environment, package):
     assert "shop/tasks.py" in failed["traceback"]
     enqueued = host.query("SELECT priority FROM django_tasks_database_dbtaskresult")
     assert sorted(row["priority"] for row in enqueued) == [0, 10]
+
+
+def test_switch_keeps_the_old_backends_waiting_tasks(make_host):
+    files = {
+        "shop/tasks.py": example(PAGE, "shop/tasks.py, with a task"),
+        "old_tasks.py": example(PAGE, "old_tasks.py"),
+    }
+    host = make_host(BUILT_IN, database="postgresql", settings=SETTINGS, files=files)
+    view = f"from shop.tasks import *\n{example(PAGE, 'In a view')}\nprint(result.id)"
+    host.shell(view)
+
+    host.add_settings(example(PAGE, "settings.py, for the backend"))
+    host.add_settings(example(PAGE, "settings.py, for a task's options"))
+    host.manage("migrate")
+    result_id = host.shell(view)
+    host.manage("runscheduler", "--once")
+    host.manage("db_worker", "--settings", "old_tasks", "--batch")
+
+    receipt = "Sent the receipt for order 42"
+    read = f"from shop.tasks import *\nprint(send_receipt.get_result({result_id!r}).return_value)"
+    assert host.shell(read) == receipt
+    (old,) = host.query("SELECT status FROM django_tasks_database_dbtaskresult")
+    assert (old["status"], len(host.runs())) == ("SUCCESSFUL", 1)

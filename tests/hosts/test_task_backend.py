@@ -15,6 +15,7 @@ EXTRAS = ("postgres",)
 BACKPORT = Environment("tasks-5.2", ("django-tasks", "PyMySQL"), EXTRAS, pinned=True)
 DJANGO_60 = Environment("tasks-6.0", ("django-tasks", "PyMySQL"), EXTRAS, pinned=True, django="6.0")
 DJANGO_61 = Environment("tasks-6.1", ("PyMySQL",), EXTRAS, pinned=True, django="6.1")
+WITH_CELERY = Environment("tasks-celery", ("celery[redis]",), EXTRAS, newest_python=True)
 SETTINGS = """
 POLICIES = {
     "shop.tasks.flaky": {"max_attempts": 2, "backoff_delays": [0]},
@@ -24,6 +25,7 @@ POLICIES = {
 TASKS = {
     "default": {
         "BACKEND": "distcron_app.task_backend.Backend",
+        "QUEUES": ["default", "apart"],
         "OPTIONS": {"POLICIES": POLICIES},
     }
 }
@@ -71,7 +73,7 @@ def hold(number):
     while not pathlib.Path("finish").exists():
         time.sleep(0.05)
 
-@task
+@task(queue_name="apart")
 def hold_apart(number):
     hold.call(number)
 """
@@ -163,9 +165,30 @@ def test_tasks_run_in_every_mode(make_shop, environment, database, flags, settin
     ],
 )
 def test_transactions_on_sqlite_wait_for_the_nodes(make_shop, settings, mode):
-    host = make_shop(settings=settings, migrate=False)
+    host = make_shop(settings=f'DATABASES["default"]["OPTIONS"] = {{}}\n{settings}', migrate=False)
     code = "from django.db import connection as c; c.ensure_connection(); print(c.transaction_mode)"
     assert host.shell(code) == mode
+
+
+def test_tasks_of_a_celery_queue_run_on_its_workers(make_shop, redis):
+    host = make_shop(WITH_CELERY, 'DISTCRON["CELERY_QUEUES"] = ["default"]', database="postgresql")
+    app = f"from celery import Celery\napp = Celery(broker={redis.url!r})\napp.autodiscover_tasks()"
+    host.write("mysite/celery.py", app)
+    host.write("mysite/__init__.py", "from .celery import app")
+    options = ("-Q", "default", "--concurrency=1", "--without-mingle", "--without-gossip")
+    settings = {"DJANGO_SETTINGS_MODULE": "mysite.settings"}
+    host.spawn("celery", "-A", "mysite", "worker", *options, env=settings)
+    host.start_node()
+    ids = enqueue(host, "echo.enqueue(1.0, z=1)", "add.enqueue(1, 2)", "flaky.enqueue()")
+    host.wait_for_runs(count=3)
+
+    assert results(host, ids) == [
+        ["SUCCESSFUL", [[1.0], {"z": 1}], []],
+        ["SUCCESSFUL", 3, []],
+        ["SUCCESSFUL", 1.0, ["ZeroDivisionError"]],
+    ]
+    expected = ["add SUCCESSFUL", "echo SUCCESSFUL", "flaky SUCCESSFUL"]
+    host.wait_for(lambda: recorded(host, "finished") == expected, "the signals")
 
 
 def test_task_wakes_a_sleeping_node(make_shop):

@@ -8,7 +8,7 @@ import pytest
 from django.core.exceptions import ImproperlyConfigured, ValidationError
 
 from distcron_app import job, operations, schedules
-from distcron_app.errors import InvalidArguments
+from distcron_app.errors import JobError
 from distcron_app.jobs import registry
 from distcron_app.jobs.inspection import needs_process
 from distcron_app.models import Run, Schedule
@@ -183,7 +183,7 @@ def test_only_enqueue_starts_a_task():
     row, run = Schedule.objects.get(), Run.objects.get()
 
     for arguments in (None, run.arguments):
-        with pytest.raises(InvalidArguments, match=r"Only enqueue\(\)"):
+        with pytest.raises(JobError, match=r"Only enqueue\(\)"):
             operations.run_now(row, actor="siti", via="cli", arguments=arguments, behind=True)
     with pytest.raises(ValidationError, match=r"Only enqueue\(\)"):
         Schedule(key="mine", name="Mine", kind="manual", job=row.job).full_clean()

@@ -26,6 +26,7 @@ BENCHMARKS: Mapping[str, int] = {
     "workloads": 9,
     "schedule_options": 6,
     "waiting_runs": 4,
+    "task_backends": 8,
     "celery_workers": 4,
     "databases": 3,
     "soak": 37,

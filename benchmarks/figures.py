@@ -30,7 +30,8 @@ class Target:
     """A measured value and its upper or lower limit. Without a limit, it is informational.
 
     If ``peer`` is set, ``value`` is the ratio of distcron's figure (``ours``) to the peer's.
-    ``unit`` applies to the figure and ``spread_percent`` to ``value``.
+    ``unit`` applies to the figure and ``spread_percent`` to ``value``. ``margin`` is two standard
+    errors of ``value``, if they are known.
     """
 
     what: str
@@ -41,6 +42,7 @@ class Target:
     peer: str = ""
     ours: float | None = None
     spread_percent: float = 0.0
+    margin: float | None = None
 
     @property
     def is_met(self) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any
+from uuid import UUID
 
 from django.db import connection
 from django.db.models import QuerySet
@@ -34,7 +35,7 @@ def copy_rows(rows: QuerySet[Any], numbers: range, values: Mapping[str, str]) ->
     places = range(len(str(len(numbers) - 1)))
     number = " + ".join(f"{10**place} * d{place}.d" for place in places)
     digits = " CROSS JOIN ".join(f"({_DIGITS}) d{place}" for place in places)
-    ids = ", ".join(map(str, rows.values_list("pk", flat=True)))
+    ids = ", ".join(_literal(pk) for pk in rows.values_list("pk", flat=True))
     execute(
         f"INSERT INTO {meta.db_table} ({', '.join(map(quote, columns))}) "
         f"SELECT {', '.join(columns.values())} "
@@ -42,6 +43,10 @@ def copy_rows(rows: QuerySet[Any], numbers: range, values: Mapping[str, str]) ->
         f"CROSS JOIN {meta.db_table} r "
         f"WHERE r.id IN ({ids}) AND n < {numbers.stop} ORDER BY n DESC, r.id"
     )
+
+
+def _literal(pk: int | UUID) -> str:
+    return str(pk) if isinstance(pk, int) else f"'{pk}'"
 
 
 def analyze() -> None:

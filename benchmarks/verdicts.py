@@ -14,6 +14,8 @@ def summary_lines(result: Mapping[str, Any]) -> Iterator[str]:
             ours = f" ({_quantity(item['ours'], unit)})"
             what, unit = f"{what} relative to {item['peer']}", "×"
         figure = _quantity(item["value"], unit)
+        if item.get("margin") is not None:
+            figure += f" ± {item['margin']:.2f}"
         yield f"{result['benchmark']}: {what}: {figure}{ours}{_verdict(item, unit)}"
 
 

@@ -1,0 +1,88 @@
+"""The process that enqueues tasks, as a web server would.
+
+It stays up, so that a measurement includes no start-up. Each line of its input names a function
+and its keyword arguments in JSON, and it answers with a line that has the result.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+import time
+from collections.abc import Sequence
+from datetime import timedelta
+from typing import Any
+
+import django
+from django.apps import apps
+from django.db import transaction
+from django.utils import timezone
+
+django.setup()
+
+from benchmarks.queued import tasks  # noqa: E402
+from benchmarks.queued.backends import BACKENDS  # noqa: E402
+from benchmarks.rows import copy_rows, execute  # noqa: E402
+
+_BACKEND = BACKENDS[os.environ["DISTCRON_BENCH_SYSTEM"]]
+
+
+def enqueue(count: int) -> float:
+    """Enqueue each task in a transaction of its own, and return this process's CPU seconds."""
+    before = time.process_time()
+    for _ in range(count):
+        tasks.QUERIES[0].enqueue()
+    return time.process_time() - before
+
+
+def enqueue_timed() -> None:
+    tasks.timed.enqueue(time.time())
+
+
+def add_due(count: int, task_count: int = 1) -> None:
+    """Add a backlog that is spread over ``task_count`` different tasks."""
+    _add(tasks.QUERIES[:task_count], count)
+
+
+def add_slow(count: int, seconds: float) -> None:
+    _add([tasks.slow], count, seconds)
+
+
+def add_deferred(count: int, priority: int = 0) -> None:
+    """Defer calls of the task that the backlogs use, for a month."""
+    run_after = timezone.now() + timedelta(days=30)
+    _add([tasks.QUERIES[0].using(run_after=run_after, priority=priority)], count)
+
+
+def add_paused(count: int) -> None:
+    """Pause a task, and add calls of it. Only distcron can pause one."""
+    from distcron_app import schedules
+    from distcron_app.models import Schedule
+
+    schedule = Schedule.objects.get(job=f"task:{tasks.PAUSED.module_path}")
+    schedules.pause(schedule.key, reason="Benchmark")
+    _add([tasks.PAUSED], count)
+
+
+def _add(originals: Sequence[Any], count: int, *arguments: object) -> None:
+    """Enqueue each task once, and copy the rows in SQL until there are about ``count``.
+
+    The workers see the backlog all at once, and with current statistics.
+    """
+    (model,) = (each for each in apps.get_models() if each._meta.db_table == _BACKEND.table)
+    values = {name: f"r.{name} - n * interval '10 microseconds'" for name in _BACKEND.times}
+    if _BACKEND.has_uuid:
+        values["id"] = "gen_random_uuid()"
+    with transaction.atomic():
+        for task in originals:
+            task.enqueue(*arguments)
+        rows = model._default_manager.order_by(f"-{_BACKEND.order}")[: len(originals)]
+        copy_rows(rows, range(1, count // len(originals)), values)
+        execute(f"ANALYZE {_BACKEND.table}")
+
+
+if __name__ == "__main__":
+    for line in sys.stdin:
+        name, keywords = json.loads(line)
+        print(json.dumps(globals()[name](**keywords)), flush=True)

@@ -1,0 +1,19 @@
+"""The one-second schedule for distcron, which discovers this module."""
+
+from __future__ import annotations
+
+import time
+from datetime import timedelta
+
+from django.conf import settings
+
+from distcron_app import every, job
+
+
+def tick() -> float:
+    """Return the time at which the job began."""
+    return time.time()
+
+
+if settings.HAS_SCHEDULE:  # type: ignore[misc]
+    job(schedule=every(timedelta(seconds=1)))(tick)

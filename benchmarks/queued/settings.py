@@ -1,0 +1,33 @@
+"""Settings for one backend of Django's tasks, with its defaults and persistent connections."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Any
+
+from benchmarks.queued.backends import BACKENDS, OURS
+from project.service_urls import cache_settings, database_settings
+
+SYSTEM = os.environ["DISTCRON_BENCH_SYSTEM"]
+HAS_SCHEDULE = bool(os.environ["DISTCRON_BENCH_SCHEDULE"])
+
+SECRET_KEY = "benchmark-only"
+USE_TZ = True
+INSTALLED_APPS = [
+    "django.contrib.auth",
+    "django.contrib.contenttypes",
+    BACKENDS[SYSTEM].path.partition(".")[0],
+    "benchmarks.queued",
+]
+DATABASES = {"default": database_settings(os.environ["DATABASE_URL"], Path())}
+DATABASES["default"].update(CONN_MAX_AGE=None, CONN_HEALTH_CHECKS=False)
+CACHES = cache_settings(os.environ["REDIS_URL"])
+EMAIL_BACKEND = "django.core.mail.backends.locmem.EmailBackend"
+DISTCRON = {"LOCK_DIRECTORY": os.environ["DISTCRON_BENCH_LOCKS"]}
+TASKS: dict[str, dict[str, Any]] = {"default": {"BACKEND": BACKENDS[SYSTEM].path}}
+
+if HAS_SCHEDULE and SYSTEM != OURS:
+    # django-ox queues a scheduled task with the others, so only a priority keeps it on time.
+    _TICK = {"task": "benchmarks.queued.tasks.tick", "every": 1, "priority": 100}
+    TASKS["default"]["OPTIONS"] = {"SCHEDULES": {"tick": _TICK}}

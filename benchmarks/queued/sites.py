@@ -1,0 +1,198 @@
+"""Run one backend's workers and caller, with servers that nothing else uses."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+from benchmarks.counting import executions
+from benchmarks.nodes import ROOT, exact_cpu_seconds
+from benchmarks.peers.running import Peer
+from benchmarks.queued.backends import BACKENDS, OURS
+from benchmarks.servers import PostgresServer, RedisServer, until
+
+_TIMEOUT_SECONDS = 120.0
+# Enough tasks to start each worker and to open the connection of each thread.
+_WARM_UP_TASKS = 200
+_STATEMENTS = """
+SELECT coalesce(sum(calls), 0)::int FROM pg_stat_statements WHERE query NOT LIKE '%pg_stat_statem%'
+"""
+
+
+class Site:
+    """A project with one backend. With ``has_redis``, the caller shares no pipe with the node."""
+
+    def __init__(
+        self,
+        system: str,
+        *,
+        has_redis: bool = False,
+        has_schedule: bool = False,
+        counts_statements: bool = False,
+    ) -> None:
+        self.system, self.backend = system, BACKENDS[system]
+        self._postgres = PostgresServer(counts_statements=counts_statements)
+        self._redis = RedisServer() if has_redis else None
+        self._has_schedule = has_schedule
+        self._set_aside_count = 0
+
+    @contextlib.contextmanager
+    def running(self) -> Iterator[Site]:
+        """Start and warm up everything. At the end, exit if distcron lost or doubled a task."""
+        with contextlib.ExitStack() as stack:
+            folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="distcron-bench-site-"))
+            self._trace = Path(folder, "trace")
+            stack.enter_context(self._postgres)
+            if self._redis:
+                stack.enter_context(self._redis)
+            self._database = stack.enter_context(self._postgres.connect())
+            environment = self._environment(folder)
+            self._workers = Peer(**environment)
+            self._workers.migrate()
+            commands = [["-m", "django", *command] for command in self.backend.commands]
+            stack.enter_context(self._workers.running(*commands))
+            if self._redis:
+                environment["DISTCRON_BENCH_LOCKS"] = f"{folder}/other-host"
+            self._caller = stack.enter_context(_start_caller(environment))
+            self.call("add_due", count=_WARM_UP_TASKS)
+            self.wait(lambda: self.executions() >= _WARM_UP_TASKS)
+            self.clear()
+            yield self
+            self._verify()
+
+    def _environment(self, folder: str) -> dict[str, str]:
+        return {
+            "DJANGO_SETTINGS_MODULE": "benchmarks.queued.settings",
+            "DATABASE_URL": self._postgres.url,
+            "REDIS_URL": self._redis.url if self._redis else "",
+            "DISTCRON_BENCH_SYSTEM": self.system,
+            "DISTCRON_BENCH_SCHEDULE": "1" if self._has_schedule else "",
+            "DISTCRON_BENCH_TRACE": str(self._trace),
+            "DISTCRON_BENCH_LOCKS": f"{folder}/locks",
+        }
+
+    def call(self, function: str, **keywords: object) -> Any:
+        """Call a function of ``caller`` in its process, and return the result."""
+        assert self._caller.stdin is not None
+        assert self._caller.stdout is not None
+        print(json.dumps([function, keywords]), file=self._caller.stdin, flush=True)
+        if line := self._caller.stdout.readline():
+            return json.loads(line)
+        raise SystemExit(f"{function}() failed for {self.system}.")
+
+    def set_aside(self, function: str, count: int, **keywords: object) -> None:
+        """Add tasks that must not start, through a function of ``caller``."""
+        self.call(function, count=count, **keywords)
+        self._set_aside_count += count
+        self.clear()
+        # Otherwise, PostgreSQL would write the new rows to disk during a measurement.
+        self._database.execute("CHECKPOINT")
+
+    def clear(self) -> None:
+        """Delete the due tasks, and wait for those that have started."""
+        table, due, active = self.backend.table, self.backend.due, self.backend.active
+
+        def is_clear() -> bool:
+            self._database.execute(f"DELETE FROM {table} WHERE {due}")
+            return not self._count(f"({due}) OR ({active})")
+
+        self.wait(is_clear)
+        # Each turn starts without dead rows, and gives autovacuum no reason to start.
+        self._database.execute(f"VACUUM (TRUNCATE false) {table}")
+
+    def freeze(self) -> None:
+        for pid in self._workers.pids:
+            os.killpg(pid, signal.SIGSTOP)
+
+    def thaw(self) -> None:
+        for pid in self._workers.pids:
+            os.killpg(pid, signal.SIGCONT)
+
+    def wait(self, condition: Callable[[], object]) -> None:
+        """Wait for a condition. Exit if a worker fails first."""
+
+        def holds() -> object:
+            self._workers.check()
+            return condition()
+
+        until(holds, _TIMEOUT_SECONDS, f"the tasks of {self.system}")
+
+    def executions(self) -> int:
+        return executions(self._trace)
+
+    def start_delays(self) -> list[float]:
+        """Return the seconds that each ``timed`` task waited."""
+        path = self._trace.with_suffix(".delays")
+        return list(map(float, path.read_text().split())) if path.exists() else []
+
+    def worst_tick_delay(self, since: float, until_at: float) -> float:
+        """Return the longest delay of the one-second schedule between two times.
+
+        A skipped time is late until a later one starts, or until now if none has.
+        """
+        ticks, now = self._database.execute(self.backend.ticks).fetchall(), time.time()
+        # The fraction of a second at which the schedule is due.
+        phase = ticks[0][0] % 1
+        delays = []
+        for second in range(int(since - phase) + 1, int(until_at - phase) + 1):
+            due_at = second + phase
+            starts = [began_at for at, began_at in ticks if at > due_at - 0.5]
+            delays.append(min(starts, default=now) - due_at)
+        return float(max(delays))
+
+    def has_ticked(self) -> bool:
+        return bool(self._database.execute(self.backend.ticks).fetchall())
+
+    def statement_count(self) -> int:
+        """Return how many statements PostgreSQL has received, including BEGIN and COMMIT."""
+        self._database.execute("CREATE EXTENSION IF NOT EXISTS pg_stat_statements")
+        return int(self._database.execute(_STATEMENTS).fetchall()[0][0])
+
+    def cpu_seconds(self) -> dict[str, float]:
+        """Return the CPU time so far. Only distcron has a node beside its workers."""
+        workers = sum(map(exact_cpu_seconds, self._workers.pids))
+        seconds = {"database": exact_cpu_seconds(self._postgres.pid), "workers": workers}
+        if self.system == OURS:
+            node = exact_cpu_seconds(self._workers.pid, with_descendants=False)
+            seconds |= {"workers": workers - node, "node": node}
+        if self._redis:
+            seconds["redis"] = exact_cpu_seconds(self._redis.pid)
+        return seconds
+
+    def _count(self, condition: str) -> int:
+        query = f"SELECT count(*) FROM {self.backend.table} WHERE {condition}"
+        return int(self._database.execute(query).fetchall()[0][0])
+
+    def _verify(self) -> None:
+        if self.system != OURS:
+            return
+        self.clear()
+        succeeded, executed = self._count(self.backend.succeeded), self.executions()
+        others = self._count("trigger = 'task' AND state <> 'succeeded'")
+        if (succeeded, others) != (executed, self._set_aside_count):
+            raise SystemExit(
+                f"distcron executed {executed} tasks and stored {succeeded} successes. It has "
+                f"{others} other tasks, of {self._set_aside_count} that should be waiting. "
+                f"The node's log ends with:\n{self._workers.output[-2000:]}"
+            )
+
+
+def _start_caller(environment: dict[str, str]) -> subprocess.Popen[str]:
+    """Start the caller. It exits when its input is closed."""
+    return subprocess.Popen(
+        [sys.executable, "-m", "benchmarks.queued.caller"],
+        cwd=ROOT,
+        env={**os.environ, **environment},
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+    )

@@ -1,0 +1,52 @@
+"""The tasks. Each one but ``tick`` counts its executions outside the database."""
+
+from __future__ import annotations
+
+import os
+import time
+from importlib import import_module
+from typing import Any
+
+import django
+
+from benchmarks.query import run_counted_query
+
+QUERY_TASK_COUNT = 30
+
+_task: Any = import_module("django.tasks" if django.VERSION >= (6, 0) else "django_tasks").task
+
+
+def _query_task(name: str) -> Any:
+    """Define a task that makes one query. Django accepts only functions at module level."""
+
+    def query() -> None:
+        run_counted_query()
+
+    query.__name__ = query.__qualname__ = name
+    globals()[name] = _task(query)
+    return globals()[name]
+
+
+QUERIES = [_query_task(f"query_{number}") for number in range(QUERY_TASK_COUNT)]
+PAUSED = _query_task("paused")
+
+
+@_task  # type: ignore[untyped-decorator]
+def slow(seconds: float) -> None:
+    run_counted_query()
+    time.sleep(seconds)
+
+
+@_task  # type: ignore[untyped-decorator]
+def timed(enqueued_at: float) -> None:
+    """Append the seconds from ``enqueued_at`` to the task's first line to a file."""
+    delay = time.time() - enqueued_at
+    with open(f"{os.environ['DISTCRON_BENCH_TRACE']}.delays", "a") as file:
+        file.write(f"{delay}\n")
+    run_counted_query()
+
+
+@_task  # type: ignore[untyped-decorator]
+def tick() -> float:
+    """Return the time at which the task began."""
+    return time.time()

@@ -58,6 +58,10 @@ class Site:
             environment = self._environment(folder)
             self._workers = Peer(**environment)
             self._workers.migrate()
+            # Each turn vacuums and analyzes the table. Autovacuum would do so during random turns.
+            self._database.execute(
+                f"ALTER TABLE {self.backend.table} SET (autovacuum_enabled = off)"
+            )
             commands = [["-m", "django", *command] for command in self.backend.commands]
             stack.enter_context(self._workers.running(*commands))
             if self._redis:
@@ -72,6 +76,8 @@ class Site:
     def _environment(self, folder: str) -> dict[str, str]:
         return {
             "DJANGO_SETTINGS_MODULE": "benchmarks.queued.settings",
+            # Without cached bytecode, each site would take several times as long to start.
+            "PYTHONDONTWRITEBYTECODE": "",
             "DATABASE_URL": self._postgres.url,
             "REDIS_URL": self._redis.url if self._redis else "",
             "DISTCRON_BENCH_SYSTEM": self.system,
@@ -106,7 +112,6 @@ class Site:
             return not self._count(f"({due}) OR ({active})")
 
         self.wait(is_clear)
-        # Each turn starts without dead rows, and gives autovacuum no reason to start.
         self._database.execute(f"VACUUM (TRUNCATE false) {table}")
 
     def freeze(self) -> None:

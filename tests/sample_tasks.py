@@ -32,6 +32,11 @@ def echo(*args, **kwargs):
 
 
 @task
+def identity(value):
+    return value
+
+
+@task
 def fail(message="declined"):
     raise Declined(message)
 

@@ -1,7 +1,7 @@
 """Random sequences of claims, starts, outcomes, crashes, pauses, edits and user actions.
 
 Hypothesis drives the real dispatcher, lifecycle and sweeper, and checks every invariant after each
-step. Time advances by shifting all rows into the past.
+step. Time advances by shifting all rows into the past. A second machine adds tasks.
 
 DISTCRON_MACHINE_EXAMPLES and DISTCRON_MACHINE_STEPS set the size. Setting either one also
 randomizes the examples.
@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta
 from typing import Any
 from unittest import mock
@@ -32,15 +32,19 @@ from distcron_app import lifecycle, operations
 from distcron_app.conf import Config
 from distcron_app.database.instants import database_now
 from distcron_app.errors import ScheduleBusy
+from distcron_app.jobs import registry
 from distcron_app.lifecycle import ClaimedRun, Decision, Failure, Finished, nodes
 from distcron_app.lifecycle.nodes import NodeStats
+from distcron_app.lifecycle.task_runs import with_result_id
 from distcron_app.locks import Level, new_owner_token, schedule_lock_name
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Attempt, Node, Run, Schedule
 from distcron_app.scheduler.claiming.dispatch import Dispatcher
-from distcron_app.scheduler.due import DueReader
+from distcron_app.scheduler.due.lanes import ALL_WORK, TASKS, Lane
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.scheduler.liveness.leases import LeaseRegistry
+from distcron_app.transfer.task_schedules import store_task_schedules
+from tests import sample_tasks
 from tests.clock import OffsetClock
 from tests.factories import make_node, make_schedule
 from tests.sizes import size
@@ -64,12 +68,18 @@ class Process:
     def __init__(self, backend: MemoryLockBackend, clock: OffsetClock) -> None:
         self.node_id = make_node().pk
         self.leases = LeaseRegistry(15_000, clock=clock)
-        self.dispatcher = Dispatcher(
-            config=CONFIG,
-            clock=clock,
-            find_level=lambda name: Level(name=name, parts=("memory",), backend=backend),
-            leases=self.leases,
-        )
+        self.dispatchers = {
+            lane: Dispatcher(
+                config=CONFIG,
+                clock=clock,
+                find_level=lambda name: Level(name=name, parts=("memory",), backend=backend),
+                leases=self.leases,
+                lane=lane,
+            )
+            for lane in ((Lane(tasks=False), TASKS) if registry.task_jobs() else (ALL_WORK,))
+        }
+        # The dispatcher for the schedules.
+        self.dispatcher = next(iter(self.dispatchers.values()))
         self.sweeper = Sweeper(config=CONFIG, clock=clock)
         self.owned: dict[int, ClaimedRun] = {}
         self.ready: list[int] = []
@@ -211,9 +221,10 @@ class Machine(RuleBasedStateMachine):
         for process in self.processes:
             for held in process.leases._entries.values():
                 held.since -= by
-            process.dispatcher._database_time = database_now()
-            # Rows that are written without the model keep their version.
-            process.dispatcher._reader = DueReader(CONFIG, self.clock)
+            for lane, dispatcher in process.dispatchers.items():
+                dispatcher._database_time = database_now()
+                # Rows that are written without the model keep their version.
+                dispatcher._reader = type(dispatcher._reader)(CONFIG, self.clock, lane=lane)
         self.stale = [_earlier(decision, by) for decision in self.stale]
 
     # --- node actions -----------------------------------------------------------------------
@@ -224,15 +235,19 @@ class Machine(RuleBasedStateMachine):
         if process.is_slow:
             return
         self.settle(process)
-        queued = process.dispatcher.claim_queued(
-            process.node_id, capacity, active_here=process.owned.keys()
-        )
-        self.accept(process, list(queued.runs))
+        for dispatcher in process.dispatchers.values():
+            self.claim_queued(process, dispatcher, capacity)
         tick = process.dispatcher.tick(process.node_id, capacity)
         assert not tick.invalid
         self.accept(process, list(tick.claimed.runs))
         if starts:
             self.start(pick)
+
+    def claim_queued(self, process: Process, dispatcher: Dispatcher, capacity: int) -> None:
+        queued = dispatcher.claim_queued(
+            process.node_id, capacity, active_here=process.owned.keys()
+        )
+        self.accept(process, list(queued.runs))
 
     @rule(pick=PICK, is_committed=st.booleans())
     def tick_without_response(self, pick: int, is_committed: bool) -> None:
@@ -500,10 +515,13 @@ class Machine(RuleBasedStateMachine):
     def run_again(self, pick: int) -> None:
         run = self.run_of(pick, *Run.RETRYABLE_STATES)
         if run is not None:
-            with contextlib.suppress(ScheduleBusy):
-                assert lifecycle.queue_retry(run.pk) is not None
-                self.reopened.add(run.pk)
-                self.grant([run.pk])
+            self.retry(run.pk)
+
+    def retry(self, run_id: int) -> None:
+        with contextlib.suppress(ScheduleBusy):
+            assert lifecycle.queue_retry(run_id) is not None
+            self.reopened.add(run_id)
+            self.grant([run_id])
 
     def cancel(self, pick: int) -> None:
         run = self.run_of(pick, *Run.OPEN_STATES)
@@ -519,8 +537,8 @@ class Machine(RuleBasedStateMachine):
     # --- bookkeeping ----------------------------------------------------------------------------
 
     def settle(self, process: Process) -> None:
-        runs = process.dispatcher.reconcile_claims(process.node_id)
-        self.accept(process, runs, is_read_back=True)
+        for dispatcher in process.dispatchers.values():
+            self.accept(process, dispatcher.reconcile_claims(process.node_id), is_read_back=True)
 
     def accept(
         self, process: Process, runs: list[ClaimedRun], *, is_read_back: bool = False
@@ -637,7 +655,8 @@ class Machine(RuleBasedStateMachine):
     def drain(self) -> None:
         """Without further faults, every open run finishes."""
         # Not a pause, which would hold the waiting runs.
-        Schedule.objects.filter(pk__in=self.schedules).update(state="exhausted", next_run_at=None)
+        Schedule.objects.without_tasks().update(state="exhausted", next_run_at=None)
+        Schedule.objects.tasks().update(state="active")
         for process in self.processes:
             self.expire_lease(process)
         self.processes = [Process(self.backend, self.clock)]
@@ -651,6 +670,104 @@ class Machine(RuleBasedStateMachine):
                 self.finish_or_start_job(0, 0, "succeeded")
         rows = list(Run.objects.open().values_list("pk", "state", "reason", "attempt", "due_at"))
         raise AssertionError(f"never ends: {rows}")
+
+
+class TaskMachine(Machine):
+    """Adds a task as a third schedule, to which the other rules and invariants apply too."""
+
+    def __init__(self, use_tasks: Callable[..., None]) -> None:
+        super().__init__()
+        self.use_tasks = use_tasks
+        # Per committed call: the earliest start in the state machine's time, if it was deferred.
+        self.calls: dict[int, datetime | None] = {}
+
+    @initialize(
+        policy=st.fixed_dictionaries(
+            {
+                "max_active": st.sampled_from([None, 2]),
+                "delivery": st.sampled_from(Schedule.Delivery.values),
+                "max_attempts": st.sampled_from([2, 1]),
+            }
+        )
+    )
+    def begin_tasks(self, policy: dict[str, Any]) -> None:
+        fixed = {"backoff": "fixed", "backoff_delays": [3], "backoff_jitter": "none"}
+        self.use_tasks({"*": policy | fixed | {"keep_succeeded": 1, "keep_failed": 1}})
+        job = registry.get(f"task:{sample_tasks.add.module_path}")
+        store_task_schedules("test", [job])
+        self.task_id = Schedule.objects.get(job=job.name).pk
+        self.schedules.append(self.task_id)
+        self.decided[self.task_id], self.tokens[self.task_id] = set(), 0
+        self.enqueue([None, None, 20, 600], priority=0, commits=True)
+
+    @rule(
+        delays=st.lists(st.sampled_from([None, None, 4, 20, 600]), min_size=1, max_size=3),
+        priority=st.sampled_from([0, 100, -100]),
+        commits=st.sampled_from([True, True, False]),
+    )
+    def enqueue(self, delays: list[int | None], priority: int, commits: bool) -> None:
+        calls = {}
+        with transaction.atomic():
+            for delay in delays:
+                run_after = database_now() + timedelta(seconds=delay) if delay else None
+                result = sample_tasks.add.using(priority=priority, run_after=run_after).enqueue(1)
+                calls[with_result_id(result.id).get().pk] = run_after and run_after + self.moved
+            transaction.set_rollback(not commits)
+        if commits:
+            self.calls |= calls
+
+    @rule(pick=PICK, action=st.sampled_from(["pause", "resume", "cancel", "cancel and retry"]))
+    def act_on_task(self, pick: int, action: str) -> None:
+        if action in ("pause", "resume"):
+            getattr(self, action)(self.schedules.index(self.task_id))
+        elif ids := list(Run.objects.tasks().open().order_by("-pk").values_list("pk", flat=True)):
+            run_id = ids[pick % len(ids)]
+            lifecycle.request_cancel([run_id], cause="by siti")
+            self.invariants_hold()
+            if action != "cancel" and self.states[run_id] == "cancelled":
+                self.retry(run_id)
+        self.invariants_hold()
+        self.advance_and_tick(pick, 5)
+
+    @rule(pick=PICK)
+    def repair_clock(self, pick: int) -> None:
+        """The waiting tasks were enqueued while the clock was an hour ahead."""
+        waiting = Run.objects.tasks().filter(state="queued", attempt=0)
+        at_once = waiting.filter(pk__in=[pk for pk, after in self.calls.items() if not after])
+        at_once.update(due_at=database_now() + timedelta(hours=1))
+        lifecycle.rewind_open_runs()
+        assert not at_once.filter(due_at__gt=database_now()).exists()
+        self.tick(pick, capacity=4, starts=True)
+
+    def edit(self, pick: int) -> None:
+        if not self.schedule(pick).is_task:
+            super().edit(pick)
+
+    def run_now(self, pick: int) -> None:
+        if not self.schedule(pick).is_task:
+            super().run_now(pick)
+
+    def claim_queued(self, process: Process, dispatcher: Dispatcher, capacity: int) -> None:
+        paused = Run.objects.tasks().filter(state="queued", schedule__state="paused")
+        held = set(paused.exclude(reason=Run.Reason.AGAIN).values_list("pk", flat=True))
+        before = set(process.owned)
+        super().claim_queued(process, dispatcher, capacity)
+        for run_id in process.owned.keys() - before:
+            assert run_id not in held, f"task {run_id} was claimed during a pause"
+            is_task_lane = dispatcher is process.dispatchers[TASKS]
+            assert (run_id in self.calls) == is_task_lane, f"run {run_id} took the wrong slot"
+
+    def record_job_start(self, process: Process, run: ClaimedRun) -> None:
+        super().record_job_start(process, run)
+        if run_after := self.calls.get(run.run_id):
+            assert database_now() + self.moved >= run_after, f"task {run.run_id} started early"
+
+    @invariant()
+    def only_committed_tasks_exist_and_none_is_dropped(self) -> None:
+        for run in Run.objects.tasks():
+            assert run.pk in self.calls, f"task {run.pk} was rolled back"
+            assert run.state != "skipped", f"task {run.pk} was skipped: {run.reason}"
+            assert run.state != "cancelled" or run.reason == "cancelled", f"task {run.pk}"
 
 
 def _move(model: type[models.Model], by: timedelta) -> None:
@@ -723,11 +840,9 @@ def _between(schedule: Schedule, after: datetime, before: datetime) -> Iterator[
         at = schedule.first_after(at)
 
 
-@pytest.mark.tier("ci")
-@pytest.mark.django_db
-def test_invariants_hold_for_any_sequence_of_events() -> None:
+def _check(machine: Callable[[], Machine]) -> None:
     run_state_machine_as_test(
-        Machine,
+        machine,
         settings=settings(
             max_examples=EXAMPLES,
             stateful_step_count=STEPS,
@@ -740,6 +855,18 @@ def test_invariants_hold_for_any_sequence_of_events() -> None:
             print_blob=True,
         ),
     )
+
+
+@pytest.mark.tier("ci")
+@pytest.mark.django_db
+def test_invariants_hold_for_any_sequence_of_events() -> None:
+    _check(Machine)
+
+
+@pytest.mark.tier("ci")
+@pytest.mark.django_db
+def test_invariants_hold_with_tasks(use_tasks: Callable[..., None]) -> None:
+    _check(lambda: TaskMachine(use_tasks))
 
 
 @pytest.mark.django_db

@@ -226,7 +226,7 @@ def reject_outcomes(host):
 
 EDIT = """
 import datetime
-for pk in Schedule.objects.values_list("pk", flat=True)[::7]:
+for pk in Schedule.objects.without_tasks().values_list("pk", flat=True)[::7]:
     schedule = Schedule.objects.get(pk=pk)
     schedule.ends_at = datetime.datetime.now(datetime.UTC) + datetime.timedelta(days=9)
     schedule.save()

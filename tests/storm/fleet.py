@@ -1,4 +1,4 @@
-"""Three default nodes, a fresh one, a sleeping one and a Celery worker, under a process manager."""
+"""Nodes of each kind, a Celery worker and a caller of tasks, under a process manager."""
 
 import contextlib
 import os
@@ -12,7 +12,9 @@ from tests.services.redis import redis_server
 from tests.services.redis_failover import RedisPair
 
 # The Redis transport of kombu imports "packaging" without requiring it.
-ENVIRONMENT = Environment("storm", ("PyMySQL", "packaging"), extras=("postgres", "celery"))
+ENVIRONMENT = Environment(
+    "storm", ("PyMySQL", "packaging", "django-tasks"), extras=("postgres", "celery")
+)
 LEASE_SECONDS = 6
 SEED = int(os.environ.get("DISTCRON_STORM_SEED", 1))
 SETTINGS = """
@@ -37,6 +39,18 @@ SETTINGS = """
         NOTIFY=["ops@example.com"],
         NOTIFY_GATHER_SECONDS=5,
     )
+    POLICIES = {{
+        "shop.tasks.repeatable": {{"delivery": "at_least_once"}},
+        "shop.tasks.retried": {{"max_attempts": 2, "backoff": "fixed", "backoff_delays": [1]}},
+        "shop.tasks.write": {{"delivery": "transactional"}},
+    }}
+    TASKS = {{
+        "default": {{
+            "BACKEND": "distcron_app.task_backend.Backend",
+            "QUEUES": ["default", "celery"],
+            "OPTIONS": {{"POLICIES": POLICIES}},
+        }}
+    }}
     app = Celery("storm", broker={broker!r})
     app.autodiscover_tasks()
 """
@@ -110,6 +124,7 @@ class Fleet:
             ENVIRONMENT,
             database=database.url,
             jobs=Path(__file__).with_name("host_jobs.py").read_text(),
+            files={"shop/tasks.py": Path(__file__).with_name("host_tasks.py").read_text()},
             settings=SETTINGS.format(
                 quorum=[server.url for server in self.quorum],
                 redis=self.redis.address.port,
@@ -126,7 +141,9 @@ class Fleet:
         self.nodes += [self.fresh, self.sleeping]
         worker = "-m celery -A mysite.settings:app worker -c 2 -l INFO --without-mingle"
         self.celery = Member(self, stack, "celery", *worker.split())
-        self.members = [*self.nodes, self.celery]
+        enqueue = "from shop import tasks; tasks.enqueue_until_asked_to_stop()"
+        self.caller = Member(self, stack, "caller", "manage.py", "shell", "-c", enqueue)
+        self.members = [*self.nodes, self.celery, self.caller]
         self.replicated = [database] if isinstance(database, PostgresPair) else []
         for pair in self.replicated:
             pair.on_promotion = self._change_address

@@ -1,4 +1,4 @@
-"""Mixed faults under load, checked against effects that jobs write outside the database.
+"""Mixed faults under load, checked against effects that jobs and tasks write outside the database.
 
 DISTCRON_STORM_FAULTS is the total for both databases; DISTCRON_STORM_SEED changes their order.
 """
@@ -17,8 +17,10 @@ import pytest
 from distcron_app.scheduler.claiming.slots import REQUEUE_SECONDS
 from tests.replication import PostgresPair
 from tests.services.mysql import MySQLServer
+from tests.storm.effects import read_effects
 from tests.storm.faults import Injector
 from tests.storm.fleet import LEASE_SECONDS, SEED, Fleet
+from tests.storm.task_checks import count_calls, find_task_violations, finish_tasks, read_calls
 
 FAULTS = int(os.environ.get("DISTCRON_STORM_FAULTS", 500)) // 2
 SECONDS_BETWEEN_FAULTS = 2
@@ -70,16 +72,16 @@ def create_load(host):
         timing = {"kind": "interval", "interval_seconds": INTERVAL, "interval_anchor": anchor}
         schedules[key] = fields | timing
     host.create_schedules(**schedules)
+    host.write("start-enqueuing", "")
 
 
 def next_times(host):
-    rows = host.query("SELECT s.key, next_run_at FROM distcron_schedule s")
+    rows = host.query("SELECT s.key, next_run_at FROM distcron_schedule s WHERE kind = 'interval'")
     return {row["key"]: int(row["next_run_at"].timestamp()) for row in rows}
 
 
-def read_effects(host, kind):
-    lines = (host.path / "effects.jsonl").read_text().split("\n")[:-1]
-    return [json.loads(line) for line in lines if line.startswith(f'{{"kind": "{kind}"')]
+def scheduled_runs(host):
+    return [run for run in host.runs() if run["trigger"] != "task"]
 
 
 def read_overlaps(host):
@@ -144,6 +146,7 @@ def find_lost_before_beginning(fleet, history):
     """Return the lost attempts that never began, although no fault came with their start."""
     host = fleet.host
     begun = {(e["key"], e["at"], e["attempt"]) for e in read_effects(host, "begin")}
+    begun |= {(e["number"], e["attempt"]) for e in read_effects(host, "task_begin")}
     by_pid = {pid: member for member in fleet.nodes for pid in member.main_pids}
     members = {
         row["id"]: fleet.sleeping if row["name"] == "sleeping" else by_pid.get(row["pid"])
@@ -151,7 +154,8 @@ def find_lost_before_beginning(fleet, history):
     }
     found = []
     for run in host.runs():
-        if run["state"] != "lost" or (*covered(run)[0], run["attempt"]) in begun:
+        work = [run["arguments"]["number"]] if run["trigger"] == "task" else covered(run)[0]
+        if run["state"] != "lost" or (*work, run["attempt"]) in begun:
             continue
         member = members.get(run["node_id"]) or fleet.celery
         # Other nodes start short jobs in advance, which can then get stuck behind long ones.
@@ -165,7 +169,7 @@ def find_lost_before_beginning(fleet, history):
 
 
 def find_violations(host, planned, history):
-    runs = host.runs()
+    runs = scheduled_runs(host)
     rows = Counter(occurrence for run in runs for occurrence in covered(run))
     started = {covered(run)[0]: run for run in runs if run["attempt"]}
     succeeded = {occurrence for occurrence, run in started.items() if run["state"] == "succeeded"}
@@ -197,6 +201,10 @@ def find_violations(host, planned, history):
     }
 
 
+def count_rows(runs):
+    return Counter(f"{run['state']} {run['reason']}".strip() for run in runs)
+
+
 @pytest.mark.parametrize("database", DATABASES)
 def test_the_guarantees_hold_in_a_storm_of_faults(make_host, database):
     with ExitStack() as stack:
@@ -215,12 +223,15 @@ def test_the_guarantees_hold_in_a_storm_of_faults(make_host, database):
         # During the storm, later faults cut the connections that a failover has left behind.
         fleet.redis.fail_over()
         wait_for_recovery(fleet, first)
+        finish_tasks(fleet)
         last = next_times(host)
         for member in fleet.members:
             member.process.stop()
 
         planned = {(key, at) for key in first for at in range(first[key], last[key], INTERVAL)}
         violations = find_violations(host, planned, history)
+        calls = read_calls(host)
+        violations |= find_task_violations(host, calls)
         violations["lost_before_beginning"] = find_lost_before_beginning(fleet, history)
         violations["orphans"] = [pid for member in fleet.members for pid in member.pids()]
         figures = {
@@ -237,7 +248,9 @@ def test_the_guarantees_hold_in_a_storm_of_faults(make_host, database):
             "rejected_outcomes": sum("storm" in run["error"] for run in host.runs()),
             "overlaps": len(read_effects(host, "overlap")),
             **{name: len(found) for name, found in violations.items()},
-            "rows": Counter(f"{run['state']} {run['reason']}".strip() for run in host.runs()),
+            "rows": count_rows(scheduled_runs(host)),
+            "task_rows": count_rows(run for run in host.runs() if run["trigger"] == "task"),
+            "task_results": count_calls(calls),
         }
     print(json.dumps(figures))
     assert not any(violations.values()), str({k: found[:20] for k, found in violations.items()})
@@ -245,3 +258,8 @@ def test_the_guarantees_hold_in_a_storm_of_faults(make_host, database):
     assert figures["sleeping_attempts"], "The sleeping node executed nothing."
     assert figures["rows"]["lost node_died"], "No fault hit a running job."
     assert figures["rejected_outcomes"], "No outcome was rejected."
+    results = figures["task_results"]
+    assert results["SUCCESSFUL"] > 4 * results["FAILED"], "Too many tasks failed."
+    assert results["FAILED"], "No fault hit a running task."
+    assert results["rolled back"], "No transaction with a task was rolled back."
+    assert results["READY"], "No task was deferred beyond the storm."

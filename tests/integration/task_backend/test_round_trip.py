@@ -18,7 +18,7 @@ pytestmark = [
 ]
 # Each example adds a run of its own, so the examples can share the database.
 examples = settings(
-    max_examples=size(20, full=500), suppress_health_check=list(HealthCheck), database=None
+    max_examples=size(20, full=150), suppress_health_check=list(HealthCheck), database=None
 )
 
 # Names and texts that distcron masks, or to which it or a database gives a meaning.

@@ -69,7 +69,8 @@ def _check_identifiers(runs: list[Run], run: Run, seen: dict[str, Any]) -> None:
 
 
 def _check_last_success(runs: list[Run], run: Run, seen: datetime | None) -> None:
-    allowed = list(_last_successes(runs, run))
+    # The calls of a task are independent, so none continues the work of an earlier one.
+    allowed = [None] if run.is_task else list(_last_successes(runs, run))
     expect(
         seen in allowed,
         f"Attempt {run.attempt} of {run} saw last_success_at = {show(seen)}, "

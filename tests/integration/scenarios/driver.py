@@ -15,23 +15,42 @@ from django.core import mail
 from django.db.models.functions import Coalesce
 from django.test import override_settings
 
-from distcron_app import GiveUp, JobContext, RetryLater, cron, every, job, models, once, schedules
+from distcron_app import (
+    GiveUp,
+    JobContext,
+    RetryLater,
+    cron,
+    every,
+    job,
+    lifecycle,
+    models,
+    once,
+    schedules,
+)
 from distcron_app.conf import get_config
 from distcron_app.database.compiled import Compiled
-from distcron_app.db import connection
+from distcron_app.db import atomic, connection
 from distcron_app.errors import ScheduleBusy
+from distcron_app.jobs import registry
+from distcron_app.jobs.context import current_context
+from distcron_app.jobs.tasks.django_tasks import CALL
 from distcron_app.notifications import incidents, outbox, scanner
 from distcron_app.queries.scheduling.forecast import build_forecast
 from distcron_app.testing import FrozenClock, frozen_clock
+from distcron_app.transfer.task_schedules import store_task_schedules
 from tests.code import Code
+from tests.integration.scenarios import tasks
 from tests.integration.scenarios.generator import FOLLOWER_JOBS, ROOT_JOBS
 from tests.integration.scenarios.history import History, Row
 from tests.integration.scenarios.node import Node, start_nodes
+from tests.integration.scenarios.options import TASK_DEFAULTS
 from tests.integration.scenarios.predictions import HORIZON, UPCOMING, Prediction
 from tests.integration.scenarios.times import HOLIDAY_ZONE, HOLIDAYS, STARTS, TICK, Cron, Dates
 from tests.integration.scenarios.values import (
     DEFAULT_RECIPIENTS,
     RETRY_LATER,
+    TASK_MODULE,
+    Call,
     Fleet,
     Message,
     Run,
@@ -40,6 +59,7 @@ from tests.integration.scenarios.values import (
 )
 from tests.integration.schedulerctl import ctl
 from tests.receivers import WebhookServer
+from tests.sample_tasks import exceptions
 
 _REFUSED = 5
 _ERRORS = {"OSError": OSError, "KeyError": KeyError, "GiveUp": GiveUp}
@@ -148,6 +168,8 @@ class Driver:
         self._clock = clock
         self._webhook = webhook
         self._schedules: list[Schedule] = []
+        # Each task's result as enqueue() returned it, by the time of that call.
+        self._results: dict[datetime, Any] = {}
         self._fleet = Fleet()
         self._nodes: list[Node] = []
 
@@ -168,9 +190,8 @@ class Driver:
         for assignment, context in self._nodes[node].poll(source):
             seconds = assignment.timeout_seconds
             timeout = None if seconds is None else timedelta(seconds=seconds)
-            started.append(
-                _describe(context) | {"arguments": assignment.arguments, "timeout": timeout}
-            )
+            arguments = {name: each for name, each in assignment.arguments.items() if name != CALL}
+            started.append(_describe(context) | {"arguments": arguments, "timeout": timeout})
         return started
 
     def finish(self, run: Run, error: str, checkpoint: Any, result: Any) -> None:
@@ -191,12 +212,27 @@ class Driver:
             return result
 
         _bodies[:] = [body]
+        tasks.bodies[:] = [lambda given: body(current_context(), current_context().job, given)]
         node.finish(run.id)
         expect(calls == [(run.job, run.arguments)], f"The calls for {run} were {calls}.")
 
     def history(self) -> History:
         rows = {row[0]: Row(*row, bool(asked_at)) for *row, asked_at in _RUNS.rows()}
         return History(rows, dict(_NEXT_RUNS.rows()))
+
+    def result(self, run: Run) -> dict[str, Any] | None:
+        """Return what the caller of a task can read about it, or None if it has no result."""
+        enqueued = self._results[run.scheduled_at]
+        try:
+            result = enqueued.task.get_result(enqueued.id)
+        except exceptions.TaskResultDoesNotExist:
+            return None
+        names = ("status", "args", "enqueued_at", "attempts", "is_finished")
+        return {name: getattr(result, name) for name in names} | {
+            "priority": result.task.priority,
+            "errors": len(result.errors),
+            "return_value": result.return_value if result.status == "SUCCESSFUL" else None,
+        }
 
     def predict(self, wanted: list[Schedule]) -> Iterator[Prediction]:
         now, stored = self._clock.now, models.Schedule.objects.in_bulk()
@@ -227,8 +263,30 @@ class Driver:
             calendar = models.Calendar.objects.create(name=name, timezone=HOLIDAY_ZONE)
             for day in HOLIDAYS[name]:
                 models.CalendarEntry.objects.create(calendar=calendar, first=day, last=day)
-        schedules.apply([_entry(schedule)])
+        if schedule.is_task:
+            self._configure_tasks()
+            store_task_schedules("scenario", [registry.get(schedule.options["job"])])
+        else:
+            schedules.apply([_entry(schedule)])
         schedule.id = schedules.get(schedule.key).pk
+
+    def _configure_tasks(self) -> None:
+        policies = {}
+        for each in self._schedules:
+            if each.is_task:
+                policy = {k: v for k, v in each.options.items() if k not in TASK_DEFAULTS}
+                policies[policy.pop("job").removeprefix("task:")] = policy
+        options = {"MODULES": [TASK_MODULE], "POLICIES": policies}
+        backend = {"BACKEND": "distcron_app.task_backend.Backend", "QUEUES": [], "OPTIONS": options}
+        self._stack.enter_context(override_settings(TASKS={"default": backend}))
+
+    def enqueue(self, task: Schedule, call: Call) -> None:
+        chosen = getattr(tasks, str(task)).using(
+            priority=call.priority, queue_name=call.queue, run_after=call.run_after
+        )
+        with atomic():
+            self._results[self._clock.now] = chosen.enqueue(call.number)
+            connection.set_rollback(not call.commits)
 
     def link(self, schedule: Schedule, event: str, follower: Schedule) -> None:
         models.ChainLink.objects.create(
@@ -271,7 +329,8 @@ class Driver:
         schedules.delete(schedule.key, reason="scenario")
 
     def apply_again(self) -> None:
-        schedules.apply(_entry(each) for each in self._schedules if not each.is_deleted)
+        kept = (each for each in self._schedules if not (each.is_deleted or each.is_task))
+        schedules.apply(map(_entry, kept))
 
     def prune(self) -> bool:
         return _command("prune", "--yes")
@@ -297,6 +356,9 @@ class Driver:
 
     def crash(self) -> None:
         self._stop_nodes()
+
+    def repair_clock(self) -> None:
+        lifecycle.rewind_open_runs()
 
     def _stop_nodes(self) -> None:
         while self._nodes:
@@ -350,7 +412,8 @@ def _read_emails() -> Iterator[Message]:
         for text in email.body.split("\n\n"):
             if text.startswith("If the problem continues"):
                 continue
-            key, headline = re.match(r"(\w*)(.*)", text).groups()
+            name, headline = re.match(r"([\w.]*)(.*)", text).groups()
+            key = f"task-{name.replace('.', '-')}" if name.startswith(TASK_MODULE) else name
             run_id = re.search(r"/runs/(\d+)/", text)
             event = (_HEADLINES | _STALL_HEADLINES).get(headline, headline)
             is_stall = headline in _STALL_HEADLINES

@@ -14,6 +14,7 @@ from typing import Any
 from tests.integration.scenarios import options
 from tests.integration.scenarios.model import Model
 from tests.integration.scenarios.retries import TIMEOUTS
+from tests.integration.scenarios.task_steps import TaskSteps
 from tests.integration.scenarios.times import (
     DAY,
     MINUTE,
@@ -76,6 +77,7 @@ class Generator:
         self._node_random = random.Random(seed)
         self._burst_random = random.Random(-seed - 1)
         self._burst_rate = 0.3 * (self._burst_random.random() < 0.25)
+        self.tasks = TaskSteps(seed, model)
         self._turns = rng.choice(_NODE_TURNS)
         self._number = 0
         # Most schedules then run in both environments.
@@ -119,6 +121,7 @@ class Generator:
 
     def steps(self) -> Iterator[Step]:
         yield from self._set_up()
+        yield from self.tasks.set_up()
         for _ in range(self._turns):
             for _ in range(self._random.choice(self._action_counts)):
                 (name,) = self._random.choices(_ACTIONS, self._weights)
@@ -126,11 +129,15 @@ class Generator:
             if self._is_shared and self._chance(0.6):
                 yield from self._visit_staging()
             yield from self._burst()
+            yield from self.tasks.turn()
             yield from self._follow_up()
             yield from self._disturb_jobs()
             if self._is_sparse and self._chance(0.35):
                 yield from self._long_break()
             yield from self._visit() if self._is_triggered else [self._work()]
+        if self.tasks.end_with_pruning:
+            yield from self._long_break()
+            yield from self._prune()
 
     def behaviour(self, run: Run) -> Behaviour:
         if self._chance(self._hang_rate):
@@ -147,7 +154,7 @@ class Generator:
     def disturbance(self, run: Run) -> Step | None:
         """Return what a user does just before a job ends."""
         schedule = run.schedule
-        if self._chance(self._disturbance_rate) and not schedule.is_deleted:
+        if self._chance(self._disturbance_rate) and not (schedule.is_deleted or run.is_task):
             edit = Step("edit", schedule, self._random.choice(self._changes(schedule)))
             pauses = [] if schedule.is_paused else [Step("pause", schedule)]
             return self._random.choice([Step("delete", schedule), edit, *pauses])
@@ -160,7 +167,8 @@ class Generator:
     def polls(self) -> list[tuple[int, str]]:
         """Return each node with each source of work, in the order in which they poll."""
         nodes = range(self._model.fleet.size)
-        polls = [(node, source) for node in nodes for source in ("queue", "schedules")]
+        sources = ("queue", "schedules", *["tasks"] * self.tasks.are_used)
+        polls = [(node, source) for node in nodes for source in sources]
         return self._node_random.sample(polls, len(polls))
 
     def _chance(self, probability: float) -> bool:
@@ -217,7 +225,7 @@ class Generator:
         return self._on_grid(self._model.now) + self._random.choice((2, 6, 12)) * MINUTE
 
     def _existing(self) -> list[Schedule]:
-        schedules = self._model.schedules
+        schedules = [each for each in self._model.schedules if not each.is_task]
         return [each for each in schedules if not each.is_deleted and not each.may_have_expired]
 
     def _pick(self, schedules: list[Schedule]) -> list[Schedule]:
@@ -404,6 +412,7 @@ class Generator:
         yield Step("enter", "staging")
         if self._chance(0.7):
             yield from self._random.choice((self._run_now, self._backfill, self._retry))()
+        yield from self.tasks.turn()
         if self._chance(0.8):
             yield self._work()
         yield Step("enter", "production")

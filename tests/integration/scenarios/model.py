@@ -29,6 +29,7 @@ from tests.integration.scenarios.values import (
     BLOCKED_AFTER_SKIPS,
     ENVIRONMENTS,
     PUNCTUAL,
+    Call,
     Fleet,
     Run,
     Schedule,
@@ -75,10 +76,22 @@ class Model:
             if not is_holiday(schedule, at):
                 _bind(self._add(schedule, "backfill", at), self.environment)
 
+    def enqueue(self, task: Schedule, call: Call) -> None:
+        if not call.commits:
+            self.covered.add(("task", "rollback"))
+            return
+        run = self._add(task, "task", self.now, {"number": call.number})
+        run.queue, run.priority = call.queue, call.priority
+        run.due_at = max(self.now, call.run_after or self.now)
+        _bind(run, self.environment)
+
     def retry(self, run: Run) -> bool:
         if len(self._active(run.scope)) >= run.schedule.max_active:
             return True
-        run.state, run.due_at, run.first_started_at = "queued", self.now, None
+        # A task that was cancelled before its time still waits for that time.
+        if not (run.is_task and not run.attempt and run.due_at > self.now):
+            run.due_at, run.is_retried_manually = self.now, True
+        run.state, run.first_started_at = "queued", None
         run.is_asked_to_stop = run.is_replaced = False
         _bind(run, self.environment)
         for alerts in self.alerts.values():
@@ -91,6 +104,9 @@ class Model:
         self._cover("cancellation", [run])
         if run.hangs:
             self.covered.add("hung job cancelled")
+        if run.state == "queued":
+            run.is_retried_manually = False
+            self._end(run, "cancelled", "cancelled")
 
     def pause(self, schedule: Schedule, until: datetime | None = None) -> None:
         if schedule.pause_has_ended(self.now):
@@ -176,6 +192,11 @@ class Model:
         for run in self.open_runs():
             run.ends_at = None
 
+    def repair_clock(self) -> None:
+        """The repair after a clock step changes nothing if the clock has not gone back."""
+        waiting = (run for run in self.open_runs() if not run.attempt)
+        self._cover("clock repair", (run for run in waiting if run.due_at > self.now + MINUTE))
+
     def stay_down_until(self, at: datetime) -> None:
         if at - self.now > DAY:
             unreported = self.alerts[self.environment].unreported_runs()
@@ -241,12 +262,15 @@ class Model:
             if not self._apply_overlap(run, may_skip=may_skip):
                 return
         run.state, run.attempt, run.waits_for = "running", run.attempt + 1, ""
+        run.is_retried_manually = False
         run.started_at, run.first_started_at = self.now, run.first_started_at or self.now
         run.environment, run.times_out_at = self.environment, retries.timeout_at(run)
         if run.schedule["spread_seconds"]:
             self._cover("jitter", [run])
-        if run.is_bound:
+        if run.is_bound and not (run.is_task and self.environment == ENVIRONMENTS[0]):
             self._cover("environment", [run])
+        if run.is_task and run.attempt == 1 and run.due_at > run.created_at + MINUTE:
+            self._cover("deferral", [run])
 
     def finish(self, run: Run, error: str, result: Any) -> None:
         run.error, run.was_interrupted = error, False
@@ -633,7 +657,9 @@ class Model:
                 self._skip(each, "overlap")
 
     def _in_scope(self, scope: str) -> list[Run]:
-        return [run for run in self.open_runs() if run.scope == scope and not run.is_held_by_pause]
+        """A task that waits for a retry stays active while it is paused."""
+        runs = (run for run in self.open_runs() if run.scope == scope)
+        return [run for run in runs if run.is_active or not run.is_held_by_pause]
 
     def _active(self, scope: str) -> list[Run]:
         return [run for run in self._in_scope(scope) if run.is_active]
@@ -742,7 +768,8 @@ def _place_in_queue(run: Run) -> tuple[object, ...]:
 
 
 def _takes_turns(run: Run) -> bool:
-    return run.origin not in ("manual", "run --at", "chain") and run.attempt <= run.recoveries
+    has_own_lock = run.origin in ("manual", "run --at", "chain", "task")
+    return not has_own_lock and run.attempt <= run.recoveries
 
 
 def _timing(run: Run) -> str:

@@ -7,10 +7,12 @@ is its job called. Any number of jobs can therefore be running in the test's one
 from __future__ import annotations
 
 import dataclasses
+import functools
 
 from distcron_app import JobContext, lifecycle
 from distcron_app.clock import Clock, utc_now
 from distcron_app.conf import get_config
+from distcron_app.jobs import registry
 from distcron_app.jobs.context import TIMEOUT
 from distcron_app.jobs.execution.placement import Placement
 from distcron_app.jobs.execution.runner import Assignment
@@ -20,6 +22,7 @@ from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.locks import Level
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.scheduler.claiming.dispatch import Dispatcher
+from distcron_app.scheduler.due.lanes import TASKS, Lane
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.scheduler.liveness.leases import LeaseRegistry
 from distcron_app.scheduler.runs.active_runs import ActiveRuns
@@ -58,9 +61,11 @@ class Node:
         clock = _ScenarioClock()
         self._id = nodes.register(config)
         self._leases = LeaseRegistry(int(config.lock_ttl_seconds * 1000), clock=clock)
-        self._dispatcher = Dispatcher(
-            config=config, clock=clock, find_level=lambda _name: level, leases=self._leases
+        dispatcher = functools.partial(
+            Dispatcher, config=config, clock=clock, find_level=lambda _: level, leases=self._leases
         )
+        self._dispatcher = dispatcher(lane=Lane(tasks=False if registry.task_jobs() else None))
+        self._task_dispatcher = dispatcher(lane=TASKS)
         self._sweeper = Sweeper(config=config, clock=_StoppedClock())
         self._active = ActiveRuns()
         self._progress = ProgressBuffer(clock)
@@ -94,9 +99,10 @@ class Node:
                 record_executions({run.run_id: execution}, active.tokens([run.run_id]))
 
     def poll(self, source: str) -> list[tuple[Assignment, JobContext]]:
-        """Poll the "queue" or the "schedules" once, and start what was claimed."""
-        dispatcher, active = self._dispatcher, self._active
-        if source == "queue":
+        """Poll the "queue", the "tasks" or the "schedules" once, and start what was claimed."""
+        dispatcher = self._task_dispatcher if source == "tasks" else self._dispatcher
+        active = self._active
+        if source != "schedules":
             runs = dispatcher.claim_queued(self._id, _FREE_SLOTS, active_here=active.ids).runs
         else:
             runs = dispatcher.tick(self._id, _FREE_SLOTS, active_here=active.ids).claimed.runs

@@ -146,6 +146,10 @@ SUBJECTS = {
 }
 OPTIONS = {name: option for options in SUBJECTS.values() for name, option in options.items()}
 
+# The subjects whose options a task can have, and those of its options that are fixed.
+_TASK_SUBJECTS = ("concurrency", "retries", "errors", "timeouts", "recovery", "pauses", "alerts")
+TASK_DEFAULTS = {"overlap": "allow", "environments": "*", "arguments": {"number": 0}}
+
 
 def choose(
     schedule: Schedule, rng: random.Random, favoured: Collection[str], now: datetime
@@ -166,3 +170,12 @@ def choose(
     if schedule["retry_stops_at_next"] or schedule["total_timeout_seconds"]:
         # Otherwise chance would decide whether there is a retry.
         chosen["backoff_jitter"] = "none"
+
+
+def choose_for_task(task: Schedule, rng: random.Random, concurrency_key: str) -> None:
+    """Give a task a random policy."""
+    choose(task, rng, rng.sample(_TASK_SUBJECTS, 2), EPOCH)
+    allowed = {name for subject in _TASK_SUBJECTS for name in SUBJECTS[subject]}
+    allowed = {"job", *allowed} - {"retry_stops_at_next"}
+    policy = {name: value for name, value in task.options.items() if name in allowed}
+    task.options = policy | TASK_DEFAULTS | {"concurrency_key": concurrency_key}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
-from tests.integration.scenarios import contexts, history
+from tests.integration.scenarios import contexts, history, results
 from tests.integration.scenarios.alerts import LONGEST_DELAY
 from tests.integration.scenarios.generator import Generator
 from tests.integration.scenarios.model import Model
@@ -30,7 +30,11 @@ _MOMENT = timedelta(milliseconds=3)
 _PATIENCE = timedelta(milliseconds=600)
 # These steps replace the nodes, which first finish their jobs, and are killed if one hangs.
 _RESTARTS = ("enter", "deploy", "stay_down_until")
-_FOLLOW = {"queue": history.follow_queue, "schedules": history.follow_schedules}
+_FOLLOW = {
+    "queue": history.follow_queue,
+    "tasks": history.follow_queue,
+    "schedules": history.follow_schedules,
+}
 
 
 class Scenario:
@@ -42,6 +46,7 @@ class Scenario:
         self._checks_alerts = driver is not None and self.generator.checks_alerts
         self._jobs: dict[Run, Behaviour] = {}
         self._history = history.History({}, {})
+        self._result_stages: dict[Run, tuple[str, int, bool]] = {}
         self._predictions: list[Prediction] = []
         self._watchdog = Watchdog(self.model)
 
@@ -82,6 +87,15 @@ class Scenario:
         if self._driver:
             self._history = known or self._driver.history()
             history.compare(self.model, self._history)
+            self._compare_results()
+
+    def _compare_results(self) -> None:
+        """Read the result of each task that has changed."""
+        for run in self.model.runs:
+            stage = (run.state, run.attempt, run.is_pruned)
+            if run.is_task and self._result_stages.get(run) != stage:
+                self._result_stages[run] = stage
+                results.check(run, self._driver.result(run))
 
     def _perform(self, step: Step) -> None:
         if step.name == "work":
@@ -165,6 +179,8 @@ class Scenario:
             _FOLLOW[source](self.model, self._history, after)
             self._compare(after)
             for seen in sorted(started, key=lambda seen: seen["fencing_token"]):
+                is_task = seen["job"].startswith("task:")
+                expect(is_task == (source == "tasks"), f"{seen['job']} took the wrong slot.")
                 contexts.check(self.model.runs, seen)
             self._begin_jobs()
             return True

@@ -103,7 +103,7 @@ class SleepingDriver(Driver):
         self._sweeper = self._sweeper or Sweeper(config=config, clock=_ScenarioClock())
         result = self._sweeper.sweep(node._id, node.jobs, database_up_seconds=0)
         started = []
-        for source in () if result.maintenance else ("queue", "schedules"):
+        for source in () if result.maintenance else ("queue", "tasks", "schedules"):
             started += [context.run_id for _assignment, context in node.poll(source)]
         _send_alerts(checks_stalls=True)
         if config.ping_url:

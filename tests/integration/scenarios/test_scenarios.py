@@ -11,7 +11,7 @@ import pytest
 from tests.integration.scenarios.driver import editable_fields, given_fields, new_project
 from tests.integration.scenarios.options import EXEMPT, OPTIONS
 from tests.integration.scenarios.scenario import Scenario
-from tests.integration.scenarios.values import EVENTS, HAZARDS, ORIGINS, TIMINGS
+from tests.integration.scenarios.values import EVENTS, HAZARDS, ORIGINS, TASK_EVENTS, TIMINGS
 
 PAIRS = set(itertools.product(ORIGINS, EVENTS))
 OVERLAPS = set(itertools.product(OPTIONS["overlap"].values, TIMINGS))
@@ -62,6 +62,21 @@ def play(seeds, webhook):
     return covered
 
 
+def play_until_covered(missing, seeds, webhook):
+    """Play until each item has really occurred, because a play can differ from its rehearsal.
+
+    Return the items that no seed covers.
+    """
+    seeds = sorted(seeds, key=lambda seed: len(rehearse(seed).log))
+    while missing:
+        best = max(seeds, key=lambda seed: len(missing & rehearse(seed).model.covered))
+        if not missing & rehearse(best).model.covered:
+            break
+        seeds.remove(best)
+        missing = missing - play([best], webhook)
+    return missing
+
+
 def test_one_scenario(db, webhook):
     play([int(REPLAY)] if REPLAY else quick_seeds()[:1], webhook)
 
@@ -75,15 +90,8 @@ def test_a_few_more_scenarios(db, webhook, rank):
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize("hazards", [] if REPLAY else [HAZARDS])
 def test_no_hazard_stops_a_schedule_silently(db, webhook, hazards):
-    """A play can differ from its rehearsal, so continue until each hazard has really occurred."""
-    missing = set(hazards)
     seeds = [seed for seed in REHEARSED if rehearse(seed).generator.waits_for_alerts]
-    seeds.sort(key=lambda seed: len(rehearse(seed).log))
-    while missing:
-        best = max(seeds, key=lambda seed: len(missing & rehearse(seed).model.covered))
-        assert missing & rehearse(best).model.covered, f"No seed covers {missing}."
-        seeds.remove(best)
-        missing -= play([best], webhook)
+    assert play_until_covered(set(hazards), seeds, webhook) == set()
 
 
 @pytest.mark.tier("ci")
@@ -91,6 +99,13 @@ def test_no_hazard_stops_a_schedule_silently(db, webhook, hazards):
 def test_a_burst_of_manual_runs(db, webhook, overlap):
     seeds = (seed for seed in range(2000) if ("burst", overlap) in rehearse(seed).model.covered)
     assert any(("burst", overlap) in play([seed], webhook) for seed in seeds)
+
+
+@pytest.mark.tier("ci")
+@pytest.mark.parametrize("events", [] if REPLAY else [TASK_EVENTS])
+def test_tasks_beside_schedules(db, webhook, events):
+    seeds = [seed for seed in REHEARSED if rehearse(seed).generator.tasks.are_used]
+    assert play_until_covered({("task", event) for event in events}, seeds, webhook) == set()
 
 
 @pytest.mark.tier("scale")

@@ -33,6 +33,12 @@ HAZARDS = (
     *("blocked despite a new timeout", "time due after a pause that ended in an outage"),
     *("run_all partly dropped", "time missed between two visits of a node"),
 )
+# What happens to tasks, which have the origin "task".
+TASK_EVENTS = (
+    *("rollback", "deferral", "clock repair", "pause", "cancellation", "manual retry"),
+    *("automatic retry", "recovery", "timeout", "pruning", "environment", "long break"),
+)
+TASK_MODULE = "tests.integration.scenarios.tasks"
 BLOCKED_AFTER_SKIPS = 3
 # The duration of a job that hangs.
 FOREVER = timedelta(days=3650)
@@ -85,7 +91,7 @@ class Schedule:
     fencing_token: int = 0
 
     def __str__(self) -> str:
-        return self.key
+        return self.key.rpartition("-")[2]
 
     def __getitem__(self, name: str) -> Any:
         return self.options.get(name, OPTIONS[name].default)
@@ -99,7 +105,12 @@ class Schedule:
 
     @property
     def max_active(self) -> float:
-        return self["max_active"] or (math.inf if self.overlap == "allow" else 1)
+        is_limited = self.overlap != "allow" or (self.is_task and self["concurrency_key"])
+        return self["max_active"] or (1 if is_limited else math.inf)
+
+    @property
+    def is_task(self) -> bool:
+        return self.options["job"].startswith("task:")
 
     def scope(self, arguments: dict[str, Any] | None = None) -> str:
         """Return the name that runs share if they can overlap."""
@@ -173,6 +184,8 @@ class Run:
     was_interrupted: bool = False
     is_asked_to_stop: bool = False
     is_replaced: bool = False
+    # A user has retried it, and that attempt has not begun.
+    is_retried_manually: bool = False
     # Of the latest attempt. It has no end if its node has died.
     started_at: datetime | None = None
     times_out_at: datetime | None = None
@@ -207,9 +220,15 @@ class Run:
         return self.state in ("failed", "lost")
 
     @property
+    def is_task(self) -> bool:
+        return self.origin == "task"
+
+    @property
     def is_held_by_pause(self) -> bool:
-        is_waiting = self.state == "queued" and not self.attempt and self.waits_for != "jitter"
         is_paused = self.schedule.is_paused and not self.schedule.is_deleted
+        if self.is_task:
+            return self.state == "queued" and is_paused and not self.is_retried_manually
+        is_waiting = self.state == "queued" and not self.attempt and self.waits_for != "jitter"
         return is_waiting and is_paused and self.is_scheduled
 
     @property
@@ -230,11 +249,25 @@ class Run:
 
     @property
     def is_scheduled(self) -> bool:
-        return self.is_automatic and self.origin != "chain"
+        return self.is_automatic and self.origin not in ("chain", "task")
 
     @property
     def first_in_chain(self) -> Run:
         return self.parent_run.first_in_chain if self.parent_run else self
+
+
+@dataclass(frozen=True)
+class Call:
+    """A call of ``enqueue()``, in a transaction of its own."""
+
+    number: int
+    priority: int
+    queue: str
+    run_after: datetime | None
+    commits: bool
+
+    def __str__(self) -> str:
+        return show(vars(self))
 
 
 @dataclass(frozen=True)

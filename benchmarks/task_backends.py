@@ -56,7 +56,7 @@ FLOOD_ROUNDS = 2
 WITH_REDIS = "distcron, Redis"
 
 SIZES = {"rounds": 4, "peers": 1, "calls": 500, "tasks": 2_000, "backlog": 20_000, "slow": 100}
-SIZES |= {"starts": 15, "seconds": 8}
+SIZES |= {"starts": 15, "seconds": 6}
 QUICK = {"rounds": 2, "calls": 200, "backlog": 2_000, "starts": 3, "seconds": 3}
 
 # Each round's figures, by case.

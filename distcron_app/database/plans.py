@@ -6,9 +6,10 @@ import re
 from collections.abc import Iterable
 from typing import Any
 
+from django.core.exceptions import EmptyResultSet
 from django.db import connections
-from django.db.models import BooleanField, ExpressionWrapper, Func, Q, QuerySet, Subquery
-from django.db.models.lookups import Exact, In
+from django.db.models import BooleanField, CharField, ExpressionWrapper, Func, Q, QuerySet, Subquery
+from django.db.models.lookups import Exact, In, StartsWith
 
 # The first table of a subquery, and its alias.
 _TABLE = re.compile(r" FROM `\w+`( `?[A-Z]+\d+`?)?")
@@ -17,6 +18,17 @@ _TABLE = re.compile(r" FROM `\w+`( `?[A-Z]+\d+`?)?")
 def force_index(sql: str, index: str) -> str:
     """Make MySQL and MariaDB read the first table by this index. Other SQL is not changed."""
     return _TABLE.sub(rf"\g<0> FORCE INDEX ({index})", sql, count=1)
+
+
+def read_ids(ids: QuerySet[Any, Any], index: str) -> list[int]:
+    """Read a queryset of ids. MySQL and MariaDB must use the index."""
+    try:
+        sql, params = ids.query.get_compiler(ids.db).as_sql()
+    except EmptyResultSet:
+        return []
+    with connections[ids.db].cursor() as cursor:
+        cursor.execute(force_index(sql, index), params)
+        return [pk for (pk,) in cursor.fetchall()]
 
 
 class ByIndex(Subquery):
@@ -62,7 +74,8 @@ class SortedExact(Exact):
     def as_postgresql(self, compiler: Any, connection: Any) -> tuple[str, Any]:
         column, column_params = self.process_lhs(compiler, connection)
         value, params = self.process_rhs(compiler, connection)
-        return f"{column} = ANY(ARRAY[{value}]::bigint[])", (*column_params, *params)
+        kind = "text" if isinstance(self.lhs.output_field, CharField) else "bigint"
+        return f"{column} = ANY(ARRAY[{value}]::{kind}[])", (*column_params, *params)
 
 
 class IndexCondition(In):
@@ -90,6 +103,14 @@ class OnlyValue(IndexCondition):
     def as_postgresql(self, compiler: Any, connection: Any) -> tuple[str, Any]:
         column, params = self.process_lhs(compiler, connection)
         return f"{column}::text LIKE '{self.rhs[0]}%%'", params
+
+
+class IndexPrefix(StartsWith):
+    """A ``startswith`` lookup that matches a partial index, for which SQLite needs the literal."""
+
+    def as_sqlite(self, compiler: Any, connection: Any) -> tuple[str, Any]:
+        column, params = self.process_lhs(compiler, connection)
+        return f"{column} LIKE '{self.rhs}%%' ESCAPE '\\'", params
 
 
 class Unindexed(Func):

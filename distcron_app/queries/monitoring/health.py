@@ -14,6 +14,7 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.errors import LockUnavailable
+from distcron_app.jobs import registry
 from distcron_app.locks import get_backend
 from distcron_app.models import Incident, Notification, Run, Schedule
 from distcron_app.models.failing import latest_outcome, outcomes, unacknowledged_failures
@@ -168,7 +169,24 @@ def _latest_failures() -> Any:
         later = Run.objects.filter(pk=own.filter(pk__gt=OuterRef(OuterRef("pk"))).newest())
         return failures.filter(~Exists(later), pk__in=latest)
     newest = latest_outcome(Run, OuterRef("pk"))
-    return Run.objects.filter(pk__in=Schedule.objects.order_by().values(latest=newest)).order_by()
+    schedules = Schedule.objects.exclude(pk__in=_sound_tasks()).order_by()
+    return Run.objects.filter(pk__in=schedules.values(latest=newest)).order_by()
+
+
+def _sound_tasks() -> list[int]:
+    """Return the ids of tasks that are plainly not failing, without reading their waiting runs.
+
+    The search for a task's latest outcome has to pass all of those.
+    """
+    if not registry.task_jobs():
+        return []
+    own = Run.objects.filter(schedule=OuterRef("pk"), state=Run.State.SUCCEEDED)
+    successes = dict(Schedule.objects.tasks().order_by().values_list("pk", own.last_finished("pk")))
+    broken = Run.objects.filter(
+        schedule__in=successes, state__in=Run.BROKEN_STATES, finished_at__isnull=False
+    )
+    failures = dict(broken.order_by().values_list("schedule").annotate(Max("pk")))
+    return [pk for pk, success in successes.items() if (success or 0) >= failures.get(pk, 0)]
 
 
 def _undelivered() -> Any:

@@ -23,6 +23,7 @@ from distcron_app.errors import TimetableError
 from distcron_app.jobs.tasks.django_tasks import is_task_job
 from distcron_app.models import Incident, Node, ParallelIncident, Run, RunQuerySet, Schedule
 from distcron_app.models.environments import is_own_alert
+from distcron_app.models.runs import unindexed
 from distcron_app.queries.cluster.nodes import Membership
 
 # Two periods, as multiples of the grace period. A queue is falling behind if its backlog has not
@@ -85,7 +86,9 @@ def _in_turn(
     """Apply ``awaiting_turn()`` to work that shares its slots with ``runs``."""
     oldest = now - _LONGEST_WAIT_PERIODS * grace
     hopeful = [each for each in waiting if each.due_at >= oldest and not each.is_lost]
-    if not hopeful:
+    # A task with one run that has waited too long is stalled, whatever its later runs are doing.
+    stalled = {each.schedule_id for each in waiting if each.due_at < oldest}
+    if all(is_task_job(each.job) and each.schedule_id in stalled for each in hopeful):
         return set()
     reached = _reached(runs, nodes, oldest, max(each.due_at for each in hopeful), now - grace)
     moving = [
@@ -122,7 +125,8 @@ def _alerted() -> set[int]:
 def _read_waiting(
     schedule_ids: Collection[int], run_ids: Collection[int], now: datetime, config: Config
 ) -> Iterator[_Waiting]:
-    runs = Run.objects.filter(pk__in=inline_ids(run_ids), state=Run.State.QUEUED).order_by()
+    is_queued = unindexed(Q(state=Run.State.QUEUED))
+    runs = Run.objects.filter(is_queued, pk__in=inline_ids(run_ids)).order_by()
     yield from itertools.starmap(
         _Waiting, runs.values_list("schedule", "pk", "queue", "job", "due_at")
     )
@@ -169,8 +173,10 @@ def _reached(
     That is the earliest due time, from ``oldest`` to ``newest``, among the runs that the node has
     started or finished after ``since``.
     """
+    # The states give MySQL an index for each part, so that it need not read the waiting tasks.
+    is_started = Q(state__in=Run.ACTIVE_STATES, started_at__gte=since)
     runs = runs.filter(
-        Q(started_at__gte=since) | Q(finished_at__gte=since, started_at__isnull=False),
+        is_started | Q(finished_at__gte=since, started_at__isnull=False),
         due_at__gte=oldest,
         due_at__lte=newest,
         node__in=[node.pk for node in nodes],

@@ -10,14 +10,16 @@ from __future__ import annotations
 import itertools
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
-from django.db.models import Q, QuerySet
+from django.db.models import Max, Min, OuterRef, Q, QuerySet
 
 from distcron_app.database.compiled import compiled, first_rows
 from distcron_app.database.instants import DatabaseNow
-from distcron_app.models import Run
+from distcron_app.database.plans import ByIndex
+from distcron_app.jobs import registry
+from distcron_app.models import Run, Schedule
 from distcron_app.models.runs import QUEUE_INDEX, unindexed
 
 # A line, the queued runs with one schedule, trigger and attempt number, counts as long if it has at
@@ -93,15 +95,20 @@ def long_lines(lines: Iterable[Line], *, known_count: int) -> list[Line]:
     return [line for line, count in counts if count >= LONG_LINE]
 
 
-def leading_run_ids() -> list[int] | None:
+def leading_run_ids(late: datetime | None = None) -> list[int] | None:
     """Return the ids of the open runs, except those far back in one schedule's long backlog.
 
-    Return None if no run is left out. Takes one query unless hundreds of runs are queued.
+    Return None if no run is left out. Takes one query unless hundreds of runs are queued. If
+    several tasks have a backlog, each line of tasks is represented by runs that were due before
+    ``late``.
     """
     sizes: dict[Line, int] = {}
     sample = read_sample(sizes, 0.0)
     while len(sample.others) >= SAMPLE_SIZE:
         found = long_lines((entry.line for entry in sample.others), known_count=len(sizes))
+        long_task_count = sum(line.trigger == Run.Trigger.TASK for line in (*sizes, *found))
+        if late and (long_task_count > 1 or (not found and registry.task_jobs())):
+            return _beside_tasks(late)
         if not found:
             return None
         sizes |= dict.fromkeys(found, LEADING_COUNT)
@@ -109,6 +116,30 @@ def leading_run_ids() -> list[int] | None:
     if not sizes:
         return None
     ids = [entry.pk for entry in itertools.chain(sample.others, *sample.heads.values())]
+    ids += Run.objects.filter(state__in=Run.ACTIVE_STATES).order_by().values_list("pk", flat=True)
+    return ids
+
+
+def _beside_tasks(late: datetime) -> list[int]:
+    """Return the first and last overdue run of each line of tasks, and the other open runs.
+
+    Any number of tasks can have a backlog at once, so each task's line is looked up directly.
+    """
+    queued = Run.objects.in_lines()
+    overdue = queued.tasks().filter(due_at__lt=late)
+    line = overdue.filter(attempt=0, schedule=OuterRef("pk")).values("pk")
+    first, last = (ByIndex(each[:1], QUEUE_INDEX) for each in (line, line.reverse()))
+    ends = list(Schedule.objects.tasks().order_by().values_list(first, last))
+    retries = overdue.filter(attempt__gt=0)
+    # Look for one retry first, because PostgreSQL may start parallel workers for the aggregate.
+    if retries.values("pk")[:1]:
+        lines = retries.order_by().values(*Line._fields)
+        ends += lines.annotate(first=Min("pk"), last=Max("pk")).values_list("first", "last")
+    ids = [pk for pair in ends for pk in pair if pk is not None]
+    for gap in _gaps(("attempt", "trigger"), [(0, Run.Trigger.TASK)]):
+        others = queued.filter(gap).without_tasks().values_list("pk", *Line._fields)
+        for _line, rows in itertools.groupby(others, key=lambda row: row[1:]):
+            ids += (row[0] for row in itertools.islice(rows, LEADING_COUNT))
     ids += Run.objects.filter(state__in=Run.ACTIVE_STATES).order_by().values_list("pk", flat=True)
     return ids
 

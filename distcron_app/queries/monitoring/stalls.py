@@ -11,7 +11,18 @@ from collections.abc import Collection, Mapping
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from django.db.models import BigIntegerField, Case, Exists, F, OuterRef, Q, QuerySet, Value, When
+from django.db.models import (
+    BigIntegerField,
+    Case,
+    Exists,
+    F,
+    OuterRef,
+    Q,
+    QuerySet,
+    TextField,
+    Value,
+    When,
+)
 from django.db.models.functions import Coalesce, Least
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
@@ -20,13 +31,15 @@ from distcron_app.conf import Config, Environment, current_environment, get_conf
 from distcron_app.database.compiled import Compiled, Placeholder, compiled
 from distcron_app.database.instants import InstantField
 from distcron_app.database.jit import without_jit
+from distcron_app.db import connection
 from distcron_app.errors import TimetableError
 from distcron_app.jobs.tasks.django_tasks import is_task_job
 from distcron_app.lazy import deferred
-from distcron_app.lifecycle.arrays import pk_in
+from distcron_app.lifecycle.arrays import array_literal, pk_in
 from distcron_app.lifecycle.attempts.execution import timeout_at
 from distcron_app.models import ChainLink, Incident, Node, Run, RunQuerySet, Schedule
 from distcron_app.models.nodes import merge_queues
+from distcron_app.models.runs import unindexed
 from distcron_app.models.schedule_queryset import IS_OF_TASK
 from distcron_app.queries.chains.lost_parents import LostParent, lost_parents, without_parent
 from distcron_app.queries.cluster.nodes import Membership
@@ -407,13 +420,24 @@ def _read_candidates(
     """Return (cause, schedule id, run id or 0) for each schedule that may be stalled."""
     # If one schedule has many queued runs, check only the first ones. If any of its queued runs is
     # stalled, the first ones are stalled too.
-    ids = leading_run_ids()
+    limits = _limits(now, config)
+    ids = leading_run_ids(limits["late"])
     levels, environment = tuple(config.strict_levels), current_environment()
     if ids is None:
-        query = _all_candidates(served, levels, environment)
-    else:
-        query = Compiled(_candidates(served, levels, environment, Run.objects.filter(pk_in(ids))))
-    return query.rows(**_limits(now, config))
+        return _all_candidates(served, levels, environment).rows(**limits)
+    if connection.vendor == "postgresql":
+        query = _candidates_in_array(served, levels, environment)
+        return query.rows(ids=array_literal(ids), **limits)
+    leading, begun = Run.objects.filter(pk_in(ids)), Run.objects.active_by_index()
+    return Compiled(_candidates(served, levels, environment, leading, begun)).rows(**limits)
+
+
+@compiled
+def _candidates_in_array(
+    served: frozenset[str] | None, levels: tuple[str, ...], environment: Environment
+) -> Any:
+    leading = Run.objects.filter(pk_in(Placeholder("ids", TextField())))
+    return _candidates(served, levels, environment, leading, Run.objects.active_by_index())
 
 
 @compiled
@@ -428,11 +452,12 @@ def _candidates(
     levels: tuple[str, ...],
     environment: Environment,
     leading: RunQuerySet,
+    begun: RunQuerySet | None = None,
 ) -> Any:
     """Return a query for the schedules and runs that may be stalled.
 
     ``served`` are the queues that have a node, and ``levels`` the strict lock levels. Only the open
-    runs in ``leading`` are checked.
+    runs in ``leading`` are checked. With a backlog, ``begun`` has the active runs.
     """
     late = Placeholder("late", InstantField())
     very_late = Placeholder("very_late", InstantField())
@@ -440,15 +465,21 @@ def _candidates(
     locked_out = Placeholder("locked_out", InstantField())
     here = Schedule.objects.here(environment)
     active = here.filter(state=Schedule.State.ACTIVE)
+    # With a backlog, the leading runs are found by id. SQLite would read the whole backlog instead
+    # if it saw a condition on the state.
+    where: Any = Q if begun is None else unindexed
     runs = leading.filter(schedule__state__in=_WATCHED_STATES)
     runs = runs.monitored().own()
+    overdue = runs.filter(where(Q(state=Run.State.QUEUED, due_at__lt=late)))
     claimed = runs.filter(
         Q(node=None) | Q(claimed_at__lt=very_late), state=Run.State.CLAIMED, due_at__lt=very_late
     )
     future = Run.objects.filter(due_at__gt=ahead, scheduled_at__gt=ahead)
     # Only a schedule with an active run, a concurrency key or a start deadline can have its runs
     # held up. Check only those, because reading the history of every schedule would be slow.
-    busy = here.filter(pk__in=leading.active().values("schedule"))
+    has_begun = Q(state__in=Run.ACTIVE_STATES) | Q(state=Run.State.QUEUED, attempt__gt=0)
+    started = leading.active() if begun is None else leading.filter(unindexed(has_begun))
+    busy = here.filter(pk__in=started.values("schedule"))
     constrained = active.filter(~Q(concurrency_key="") | Q(start_deadline_seconds__isnull=False))
     strict = active.filter(lock_level__in=levels, next_run_at__lt=locked_out)
     strict_runs = (
@@ -457,9 +488,8 @@ def _candidates(
         .begun_or_due()
         .not_held()
         .filter(
-            state__in=[Run.State.QUEUED, Run.State.CLAIMED],
+            where(Q(state__in=[Run.State.QUEUED, Run.State.CLAIMED], due_at__lt=locked_out)),
             node=None,
-            due_at__lt=locked_out,
             schedule__lock_level__in=levels,
         )
     )
@@ -468,10 +498,10 @@ def _candidates(
         _rows(Cause.FOREIGN_LOCK, strict),
         _rows(Cause.FOREIGN_LOCK, strict_runs, run="pk"),
         _rows(Cause.UNSERVED_QUEUE, Schedule.objects.unserved(served)),
-        _rows(Cause.UNSERVED_QUEUE, _unserved_tasks(runs, served, late), run="pk"),
+        _rows(Cause.UNSERVED_QUEUE, _unserved_tasks(overdue, served), run="pk"),
         _rows(Cause.UNCLAIMED, active.filter(next_run_at__lt=late)),
         _rows(Cause.TIMEOUT, runs.over_limit(), run="pk"),
-        _rows(Cause.NOT_STARTED, _unclaimed(runs, late), run="pk"),
+        _rows(Cause.NOT_STARTED, _unclaimed(overdue, late, begun), run="pk"),
         _rows(Cause.NOT_STARTED, claimed, run="pk"),
         _rows(Cause.CLOCK_STEP, active.filter(planned_from__gt=ahead)),
         _rows(Cause.CLOCK_STEP, active.filter(pk__in=future.values("schedule"))),
@@ -491,27 +521,25 @@ def _rows(cause: Cause, queryset: Any, run: str = "") -> Any:
     return queryset.order_by().annotate(**columns).values_list(*columns)
 
 
-def _unserved_tasks(runs: Any, served: frozenset[str] | None, late: Placeholder) -> Any:
+def _unserved_tasks(overdue: Any, served: frozenset[str] | None) -> Any:
     """Return the overdue tasks whose queue has no node, even if other calls of theirs do run."""
     if served is None:
-        return runs.none()
-    overdue = runs.tasks().filter(state=Run.State.QUEUED, due_at__lt=late)
-    return overdue.exclude(queue__in=served)
+        return overdue.none()
+    return overdue.tasks().exclude(queue__in=served)
 
 
-def _unclaimed(runs: Any, late: Placeholder) -> Any:
-    """Return queued runs that are overdue although no other run is in their way."""
+def _unclaimed(overdue: Any, late: Placeholder, active: RunQuerySet | None) -> Any:
+    """Return the ``overdue`` runs that have not started although no other run is in the way."""
     # If a run waited for an earlier run or during a pause, its grace period starts when that wait
     # ended.
-    overdue = runs.filter(state=Run.State.QUEUED, due_at__lt=late).begun_or_due()
-    overdue = overdue.exclude(schedule__state_at__gt=late)
+    overdue = overdue.begun_or_due().exclude(schedule__state_at__gt=late)
     own = Run.objects.filter(schedule=OuterRef("schedule"))
     # Use one index lookup for each state instead of NOT EXISTS, for which MySQL may read the whole
     # table.
     for state in (Run.State.SUCCEEDED, Run.State.CANCELLED, *Run.BROKEN_STATES):
         ended_at = Coalesce(own.filter(state=state).last_finished("finished_at"), "due_at")
         overdue = overdue.alias(**{f"{state}_at": ended_at}).filter(**{f"{state}_at__lt": late})
-    return overdue.startable()
+    return overdue.startable(active)
 
 
 def _history() -> Any:

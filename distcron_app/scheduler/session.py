@@ -16,6 +16,7 @@ from distcron_app.conf import Config
 from distcron_app.db import atomic
 from distcron_app.jobs.execution.placement import Placement
 from distcron_app.jobs.execution.runner import TRANSACTIONAL
+from distcron_app.jobs.tasks.django_tasks import is_task_job
 from distcron_app.lifecycle import ClaimedRun, nodes
 from distcron_app.lifecycle.attempts.execution import Limits, describe_execution, record_executions
 from distcron_app.lifecycle.history.totals import NodeTotals
@@ -154,9 +155,11 @@ class NodeSession:
         """Count, log and ping the start of attempts, once each even if they are resubmitted."""
         runs = self.runs.mark_submitted(claims, self.clock.monotonic())
         now = self.heartbeat.database_time()
-        due = Counter(run.due_at for run in runs if run.is_first_attempt and not run.had_to_wait)
-        for due_at, count in due.items():
-            self.totals.started(now - due_at, now, count)
+        prompt = (run for run in runs if run.is_first_attempt and not run.had_to_wait)
+        due = Counter((run.due_at, run.schedule.job) for run in prompt)
+        for (due_at, job), count in due.items():
+            if not is_task_job(job):
+                self.totals.started(now - due_at, now, count)
         self.log.each("run_started", runs, start_fields)
         if self.config.ping_schedules:
             for run in runs:

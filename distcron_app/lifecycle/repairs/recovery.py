@@ -36,12 +36,16 @@ _orphaned = compiled(Run.objects.orphaned)
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Recovered:
-    """The ids of recovered runs by new state, and the number of skipped followers."""
+    """The ids of recovered runs by new state, and the number of skipped followers.
+
+    ``ended_task_count`` says how many of the lost and failed runs are tasks.
+    """
 
     requeued: tuple[int, ...] = ()
     lost: tuple[int, ...] = ()
     failed: tuple[int, ...] = ()
     followers_skipped: int = 0
+    ended_task_count: int = 0
 
     def __add__(self, other: Recovered) -> Recovered:
         return Recovered(
@@ -49,6 +53,7 @@ class Recovered:
             lost=self.lost + other.lost,
             failed=self.failed + other.failed,
             followers_skipped=self.followers_skipped + other.followers_skipped,
+            ended_task_count=self.ended_task_count + other.ended_task_count,
         )
 
 
@@ -398,6 +403,7 @@ def _recover_runs(
         lost=tuple(ended) if lost else (),
         failed=() if lost else tuple(ended),
         followers_skipped=followers_skipped,
+        ended_task_count=sum(run.is_task and run.is_final for run in rows),
     )
 
 

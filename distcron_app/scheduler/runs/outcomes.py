@@ -122,7 +122,7 @@ class OutcomeWriter:
 
     def count_recovered(self, recovered: Recovered, final_state: str) -> None:
         """Count the runs that a recovery ended in ``final_state`` instead of requeuing them."""
-        ended = len(recovered.lost) + len(recovered.failed)
+        ended = len(recovered.lost) + len(recovered.failed) - recovered.ended_task_count
         self._totals.ended(final_state, self._database_time(), ended)
         self.count_skipped(recovered.followers_skipped)
         self.pinger.interrupted(recovered.lost + recovered.failed)
@@ -236,12 +236,16 @@ class OutcomeWriter:
             self._log("run_finished", **self._fields(report, result))
 
     def _count(self, reports: Sequence[Finished]) -> None:
-        counts = Counter((report.state, report.finished_at) for report in reports)
-        for (state, finished_at), count in counts.items():
-            self._totals.ended(state, finished_at, count)
+        counts = Counter(
+            (report.state, report.finished_at, self._runs[report.run_id].claim.schedule.job)
+            for report in reports
+        )
+        for (state, finished_at, job), count in counts.items():
+            if not is_task_job(job):
+                self._totals.ended(state, finished_at, count)
             self.counts_by_state[state] += count
         if counts:
-            rescan_from(min(finished_at for _state, finished_at in counts), self._database_time())
+            rescan_from(min(at for _state, at, _job in counts), self._database_time())
 
     def _fields(self, report: Finished, result: FinishResult) -> dict[str, Any]:
         run = self._runs[report.run_id]

@@ -67,6 +67,7 @@ urlpatterns = [
         name="cancel_backfill",
     ),
     route("explain/", "explain.ExplainPage", name="explain"),
+    route("tasks/", "tasks.TasksPage", name="tasks"),
     route("runs/", "runs.RunsPage", name="runs"),
     route("runs/export.csv", "exports.RunsAsCsv", name="runs_csv"),
     route("runs/export.json", "exports.RunsAsJson", name="runs_json"),

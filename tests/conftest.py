@@ -92,7 +92,7 @@ def code(monkeypatch: pytest.MonkeyPatch) -> Code:
 
 
 @pytest.fixture
-def use_tasks(settings):
+def use_tasks(own_registry, settings):
     """Make distcron the backend for ``tests.sample_tasks``; return a function to set policies."""
 
     def configure(policies=None, **entry):

@@ -206,6 +206,8 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
                 logged.insert(0, "first_logged_error_shown")
             outcome[1:1] = logged
         job = ["schedule_shown", "job_shown", "arguments_shown", "delivery", "trigger"]
+        if obj is not None and run_explanations.task_call(obj):
+            job = ["call_shown", "result_id_shown", "queue", "task_priority_shown", *job[3:]]
         timing = [
             "scheduled_shown",
             "due_shown",
@@ -246,6 +248,8 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
         if run.schedule is None:
             text = _("deleted")
             return format_html('{} <span class="distcron-quiet">{}</span>', run.schedule_name, text)
+        if run.is_task:
+            return format_html("{}", run.schedule_name)  # The admin has no page for a task.
         return display.link(run.schedule, run.schedule_name, site=self.admin_site.name)
 
     @admin.display(description=gettext_lazy("scheduled"))
@@ -289,6 +293,18 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
     @admin.display(description=gettext_lazy("arguments"))
     def arguments_shown(self, run: Run) -> str:
         return display.json_block(audit.masked({"arguments": run.arguments}, run.job)["arguments"])
+
+    @admin.display(description=gettext_lazy("Task call"))
+    def call_shown(self, run: Run) -> str:
+        return display.text_block(str(run_explanations.task_call(run) or ""))
+
+    @admin.display(description=gettext_lazy("result ID"))
+    def result_id_shown(self, run: Run) -> str:
+        return task.result_id if (task := run_explanations.task_call(run)) else "–"
+
+    @admin.display(description=gettext_lazy("priority"))
+    def task_priority_shown(self, run: Run) -> str:
+        return str(task.priority) if (task := run_explanations.task_call(run)) else "–"
 
     @admin.display(description=gettext_lazy("result"))
     def result_shown(self, run: Run) -> str:

@@ -433,7 +433,9 @@ def job_name(row: Any) -> str:
 
 @register.filter
 def takes_arguments(schedule: Any) -> bool:
-    """Return whether a schedule's job has parameters; True if this process does not know it."""
+    """Return whether a user can give a schedule's job arguments; True if the job is unknown."""
+    if schedule.is_task:
+        return False
     try:
         job = registry.get(schedule.job)
     except UnknownJob:
@@ -446,12 +448,15 @@ def call(run: Any) -> str:
     """Format a job and its arguments as a command line or a Python call, with secrets masked."""
     if line := command_line(run):
         return line
-    shown = registry.masked_arguments(run.arguments or {}, run.job)
-    arguments = [f"{name}={value!r}" for name, value in shown.items()]
-    text = f"{run.job}({', '.join(arguments)})"
+    if task := isinstance(run, Run) and run_explanations.task_call(run):
+        function, arguments = task.path, task.arguments
+    else:
+        shown = registry.masked_arguments(run.arguments or {}, run.job)
+        function, arguments = run.job, [f"{name}={value!r}" for name, value in shown.items()]
+    text = f"{function}({', '.join(arguments)})"
     if len(text) <= _LINE_LENGTH:
         return text
-    return "\n".join([f"{run.job}(", *(f"    {each}," for each in arguments), ")"])
+    return "\n".join([f"{function}(", *(f"    {each}," for each in arguments), ")"])
 
 
 @register.filter

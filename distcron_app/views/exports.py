@@ -13,7 +13,7 @@ from asgiref.sync import sync_to_async
 from django.core.handlers.asgi import ASGIRequest
 from django.http import HttpRequest, HttpResponseBase, StreamingHttpResponse
 
-from distcron_app.forms.filters import RunFilters
+from distcron_app.forms.run_list import RunListFilters
 from distcron_app.jobs import registry
 from distcron_app.models import Run
 from distcron_app.queries.history.run_search import PAGE_SIZE, RunSearch
@@ -34,7 +34,7 @@ class RunsExport(Page):
     extension: ClassVar[str]
 
     def get(self, request: HttpRequest, **kwargs: Any) -> HttpResponseBase:
-        form = RunFilters(request.GET)
+        form = RunListFilters(request.GET)
         if not form.is_valid():
             return self.render_page("distcron_app/export_error.html", {"form": form}, status=400)
         records = map(_serialize, _iter_runs(form.search()))

@@ -1,4 +1,4 @@
-"""Dashboard navigation: five sections, each with one or more tabs."""
+"""Dashboard navigation: sections, each with one or more tabs."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from django.utils.translation import gettext_lazy as _
+
+from distcron_app.jobs import registry
 
 if TYPE_CHECKING:
     from django.utils.functional import Promise
@@ -34,6 +36,7 @@ SECTIONS = (
             Tab("forecast", "view_schedule", _("Forecast"), "f"),
         ],
     ),
+    Section(_("Tasks"), [Tab("tasks", "view_schedule", _("Tasks"), "b")]),
     Section(
         _("Runs"),
         [
@@ -68,8 +71,13 @@ def navigation_context(user: Any, current_route: str) -> dict[str, Any]:
     sections = [
         Section(label, allowed)
         for label, tabs in SECTIONS
-        if (allowed := [tab for tab in tabs if user.has_perm(f"distcron.{tab.permission}")])
+        if (allowed := [tab for tab in tabs if _is_offered(tab, user)])
     ]
     by_route = {tab.route: (section, tab) for section in sections for tab in section.tabs}
     section, tab = by_route.get(current_route, (None, None))
     return {"sections": sections, "current_section": section, "current_tab": tab}
+
+
+def _is_offered(tab: Tab, user: Any) -> bool:
+    is_used = tab.route != "tasks" or bool(registry.task_jobs())
+    return is_used and user.has_perm(f"distcron.{tab.permission}")

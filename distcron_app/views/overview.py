@@ -13,6 +13,7 @@ from distcron_app.models.zones import zone_or_default
 from distcron_app.queries.cluster.old_code import find_old_code
 from distcron_app.queries.locks import LockReport, possibly_stuck_locks
 from distcron_app.queries.monitoring import overview
+from distcron_app.queries.monitoring.tasks import MAX_COUNT
 from distcron_app.views.cache import QueryCache
 from distcron_app.views.charting import last_hour
 from distcron_app.views.page import DEFAULT_POLL_SECONDS, Page
@@ -35,6 +36,8 @@ class OverviewPage(Page):
         return {
             "overview": cached.value,
             "held": cached.value.locks if may_view_locks else None,
+            "most_tasks": MAX_COUNT,
+            "only_schedules": "none" if cached.value.tasks else "",
             "read_at": self.read_at(cached),
             "alive": members.alive_count,
             "known": members.alive_count + len(members.silent),

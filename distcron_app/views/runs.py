@@ -12,7 +12,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app import operations
 from distcron_app.errors import ConfigurationError
-from distcron_app.forms.filters import RunFilters
+from distcron_app.forms.run_list import RunListFilters
 from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.jobs.tasks.sent_tasks import SentTask
 from distcron_app.lifecycle import audit
@@ -58,7 +58,7 @@ class RunsPage(FilteredPage):
     schedule_parameter = "schedule_id"
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:
-        form = RunFilters(self.request.GET)
+        form = RunListFilters(self.request.GET)
         autocomplete = self.filter_context(form)
         if not form.is_valid():
             return {"form": form, "page": None, "status": 400} | autocomplete
@@ -79,6 +79,9 @@ class RunsPage(FilteredPage):
             "poll_params": {"top": top} if is_followed else {},
             "query": self._filter_query(),
             "other_order": self._filter_query(sort="" if is_oldest_first else "oldest"),
+            "hides_tasks": not form.cleaned_data.get("tasks")
+            and form.search().task_states is not None,
+            "with_tasks": self._filter_query(tasks="all"),
             "bulk": _bulk_actions(form),
             "most": MAX_EXPORT_ROWS,
             "searched": group_digits(page.scan_limit or 0),
@@ -113,7 +116,7 @@ class RunsPage(FilteredPage):
         )
 
 
-def _bulk_actions(form: RunFilters) -> dict[str, bool]:
+def _bulk_actions(form: RunListFilters) -> dict[str, bool]:
     """Return whether to offer "retry" and "cancel" for all runs that match the filters.
 
     An action is offered if the list is filtered, and may contain runs in a state that it accepts.
@@ -181,6 +184,7 @@ class RunPage(Page):
             "frames": text and without_last_error(run_explanations.app_frames(text.traceback)),
             "has_raised": text and text.traceback not in ("", text.first_logged_error),
             "logged_error_advice": logged_error_advice(run),
+            "task": run_explanations.task_call(run),
             "checkpoint": masked_checkpoint(run),
             "concurrency_key": masked_key(run.concurrency_key, run.job, run.arguments),
             "explanation": explanation,

@@ -28,6 +28,7 @@ from distcron_app.models import (
     Schedule,
     default_timezone,
 )
+from distcron_app.models.schedule_validation import ONLY_ENQUEUED
 from distcron_app.models.zones import zone_or_default
 from distcron_app.queries import locks, run_explanations
 from distcron_app.queries.chains.dropped_children import find_dropped
@@ -70,6 +71,7 @@ from distcron_app.transfer.from_code.deploy_problems import problems_of
 from distcron_app.views.access import usable_admin_sites
 from distcron_app.views.charting import sparklines, trends
 from distcron_app.views.lookups import schedule_or_404
+from distcron_app.views.navigation import navigation_context
 from distcron_app.views.page import SLOW_POLL_SECONDS, Page
 from distcron_app.views.stalls import cached_verdicts
 
@@ -271,6 +273,7 @@ class SchedulePage(Page):
             "problems": problems,
             "held": self._lock_report(schedule),
             "description": schedule.in_words(),
+            "only_enqueued": ONLY_ENQUEUED,
             "overridden": _overridden(schedule),
             "pause_policy": run_explanations.describe_pause_policy(schedule),
             "upcoming": _upcoming(schedule),
@@ -281,6 +284,8 @@ class SchedulePage(Page):
         }
         if self.is_poll:
             return context
+        if schedule.is_task:
+            context |= navigation_context(self.request.user, "tasks")
         since = self.membership.now - timedelta(days=_DAYS)
         deployments = deployments_since(self.membership, since)
         context |= self._sidebar_context(schedule, deployments, chains)
@@ -300,7 +305,9 @@ class SchedulePage(Page):
             "alert_events": [
                 label for event, label in Notification.Event.choices if event in events
             ],
-            "scope": masked_key(schedule.scope(), schedule.job, schedule.arguments),
+            "scope": schedule.concurrency_key
+            if schedule.is_task
+            else masked_key(schedule.scope(), schedule.job, schedule.arguments),
             "badge": self._signed_url("badge", schedule),
             "feed": self._signed_url("feed", schedule),
             "changes": _changes(schedule, deployments),
@@ -413,7 +420,7 @@ def _changes(schedule: Schedule, deployments: Sequence[Deployment]) -> list[Chan
                 deployments=since,
                 entry=entry,
                 differences=_differences(entry, described[entry.pk], schedule),
-                may_revert=operations.can_revert(entry),
+                may_revert=operations.can_revert(entry) and not schedule.is_task,
             )
         )
     return [*changes, Change(deployments=remaining)] if remaining else changes

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import statistics
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
@@ -19,6 +19,8 @@ from distcron_app.queries.history.runs import TIMED_STATES
 RECENT_RUNS = 200
 _MAX_PERIODS, _RUNS_PER_PERIOD = 30, 24
 _LAST_SUCCESSES = 5
+# The runs for a median, and the schedules per query. SQLite allows 500 parts in a union.
+_MEDIAN_RUNS, _MEDIANS_PER_QUERY = 40, 100
 _INDEX = "distcron_run_ended"
 
 
@@ -64,6 +66,18 @@ def period_medians(schedule_id: int) -> list[PeriodMedian]:
         PeriodMedian(rows[-1][0], max(0.0, statistics.median_low(seconds for _at, seconds in rows)))
         for rows in by_period.values()
     ]
+
+
+def recent_medians(schedule_ids: Sequence[int]) -> dict[int, float]:
+    """Return the median duration of each schedule's last successes, however many runs wait."""
+    durations: dict[int, list[float]] = {}
+    for start in range(0, len(schedule_ids), _MEDIANS_PER_QUERY):
+        ids = schedule_ids[start : start + _MEDIANS_PER_QUERY]
+        runs = _first_of_each((_ended(pk, Run.State.SUCCEEDED) for pk in ids), _MEDIAN_RUNS)
+        rows = runs.values_list("schedule", SecondsBetween("started_at", "finished_at"))
+        for pk, seconds in rows:
+            durations.setdefault(pk, []).append(seconds)
+    return {pk: statistics.median_low(seconds) for pk, seconds in durations.items()}
 
 
 def with_longest_recent(schedules: QuerySet[Schedule]) -> QuerySet[Any, Any]:

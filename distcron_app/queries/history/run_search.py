@@ -20,10 +20,12 @@ from django.db.models.functions import Coalesce
 from django.db.models.lookups import In
 
 from distcron_app.database.bulk import inline_ids
-from distcron_app.database.plans import Derived
+from distcron_app.database.plans import Derived, IndexCondition, SortedExact, read_ids
 from distcron_app.database.text_search import contains
+from distcron_app.lifecycle.task_runs import with_result_id
 from distcron_app.models import Run, RunQuerySet, Schedule
 from distcron_app.models.job_targets import has_target
+from distcron_app.models.runs import IN_TRIGGER_INDEX, IS_TASK, QUEUE_INDEX, TRIGGER_INDEX
 from distcron_app.queries.scheduling.command_search import is_job, mentions_command
 
 PAGE_SIZE = 50
@@ -36,8 +38,9 @@ _BY_DUE = ("-due_at", "-id")
 # searching for a rare condition, the database must not choose that index.
 _BY_DUE_UNINDEXED = (Coalesce("due_at", "scheduled_at").desc(), "-id")
 _RUN_ID = re.compile(r"#?[0-9]{1,18}")
+_RESULT_ID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}", re.I)
 # The states in the partial index distcron_run_trouble, which makes a search for them cheap.
-_INDEXED_STATES = {*Run.BROKEN_STATES, Run.State.CANCELLED}
+_INDEXED_STATES = (*Run.BROKEN_STATES, Run.State.CANCELLED.value)
 _LISTED_FIELDS = {
     "id",
     "key",
@@ -74,9 +77,10 @@ class RunSearch:
     """Conditions that a run must all meet. Empty ones are ignored.
 
     ``text`` is a case-insensitive substring of the error, the job or the schedule's name or key;
-    ``#123`` is a run id. ``since`` and ``until`` are inclusive bounds, which match a run's
-    scheduled time or the due time of its latest attempt. ``of_schedules`` limits the search to the
-    runs of these schedules.
+    ``#123`` is a run id, and a task's result ID finds its run. ``since`` and ``until`` are
+    inclusive bounds, which match a run's scheduled time or the due time of its latest attempt.
+    ``of_schedules`` limits the search to the runs of these schedules. Unless ``task_states`` is
+    None, tasks match only in those states.
     """
 
     text: str = ""
@@ -92,6 +96,7 @@ class RunSearch:
     since: datetime | None = None
     until: datetime | None = None
     of_schedules: QuerySet[Schedule] | None = None
+    task_states: Collection[str] | None = None
 
     def matching(self) -> RunQuerySet:
         """Return all matching runs, without a scan limit. Use ``page()`` to read the first few."""
@@ -113,6 +118,8 @@ class RunSearch:
             runs = runs.filter(state__in=self.states)
         elif self.states:
             runs = runs.in_states(self.states)
+        if self.task_states is not None:
+            runs = runs.filter(~IS_TASK | Q(state__in=self.task_states))
         if self.nodes is not None:
             runs = runs.filter(In(F("node_id"), list(self.nodes)))
         if self.of_schedules is not None:
@@ -126,6 +133,8 @@ class RunSearch:
             # An exception name alone matches wherever it was raised.
             raised_anywhere = Q(fingerprint__startswith=f"{self.failure} in ")
             runs = runs.filter(Q(fingerprint=self.failure) | raised_anywhere)
+        if run_id := _run_with_result_id(self.text):
+            return runs.filter(id=run_id)
         return runs.filter(_text_condition(self.text)) if self.text else runs
 
     def page(
@@ -155,6 +164,10 @@ class RunSearch:
             scan_limit=self._scan_limit(),
         )
 
+    def newest(self, count: int) -> RunQuerySet:
+        """Return the newest ``count`` matching runs, without a scan limit."""
+        return self._in_period(self._unbounded(), count)[:count]
+
     def count_newer(self, top: int) -> int:
         """Count the matching runs newer than ``top``, up to one more than a page."""
         runs = self._unbounded()
@@ -172,6 +185,8 @@ class RunSearch:
         schedule's full name or key matches regardless of age. ``limit`` is the number of matches
         that the list can show.
         """
+        if run_id := _run_with_result_id(self.text):
+            return runs.filter(id=run_id), False
         condition, last_scanned = _text_condition(self.text), self._last_scanned()
         if last_scanned is None:
             return runs.filter(condition), False
@@ -217,6 +232,9 @@ class RunSearch:
         of ``_periods()`` gets its own query. If they were combined with OR, the database would read
         every newer run.
         """
+        if self._skips_tasks:
+            ids = [pk for part in self._parts(runs, slice(count), **cursor) for pk in part]
+            return Run.objects.filter(pk__in=inline_ids(ids))
         is_due, *others = self._periods()
         ids = [
             pk
@@ -229,6 +247,31 @@ class RunSearch:
             return runs.filter(is_due)
         ids += _from_cursor(runs.filter(is_due), **cursor).values_list("pk", flat=True)[:count]
         return runs.filter(pk__in=inline_ids(ids))
+
+    @property
+    def _skips_tasks(self) -> bool:
+        """Return whether reading the runs in id order might pass any number of hidden tasks."""
+        has_own_index = self.schedule_id or self.backfill_id or self.since or self.until
+        return self.task_states is not None and not (has_own_index or _are_indexed(self.states))
+
+    def _parts(self, runs: RunQuerySet, rows: slice, **cursor: Any) -> list[list[int]]:
+        """Return a slice of the ids beyond the cursor, for each index range with listed runs.
+
+        There is a range for each trigger but that of tasks, and one for ``task_states``.
+        """
+        parts = []
+        for trigger in Run.Trigger.values:
+            if trigger != Run.Trigger.TASK:
+                own = runs.filter(IN_TRIGGER_INDEX, SortedExact(F("trigger"), trigger))
+                parts.append((own.order_by("trigger", "-id"), TRIGGER_INDEX))
+        if self.task_states:
+            own = runs.filter(state__in=self.task_states)
+            if _are_indexed(self.task_states):
+                own = own.filter(IndexCondition(F("state"), _INDEXED_STATES))
+            parts.append((own, QUEUE_INDEX))
+        return [
+            read_ids(_from_cursor(own, **cursor).values("pk")[rows], index) for own, index in parts
+        ]
 
     def _in_scope(self) -> RunQuerySet:
         """Apply the conditions, other than the period, that an index supports on every database."""
@@ -243,7 +286,8 @@ class RunSearch:
 
     def _scan_limit(self) -> int | None:
         if self.text:
-            return None if _is_run_id(self.text) else MAX_SEARCHED_RUNS
+            is_one = _is_run_id(self.text) or _run_with_result_id(self.text)
+            return None if is_one else MAX_SEARCHED_RUNS
         if self.schedule_id or self.backfill_id or self.since or self.until:
             return None
         unindexed = (self.job, self.target, self.nodes, self.trigger, self.queue, self.failure)
@@ -255,9 +299,13 @@ class RunSearch:
         limit = self._scan_limit()
         if limit is None:
             return None
+        if self._skips_tasks:
+            parts = self._parts(Run.objects.all(), slice(limit - 1, limit + 1), **cursor)
+            nearest = min if cursor.get("after") is not None or cursor.get("is_last") else max
+            return nearest((ids[0] for ids in parts if len(ids) == 2), default=None)
         runs = self._in_scope().filter(self._periods()[0])
         has_state_index = connections[runs.db].vendor == "postgresql"
-        if has_state_index and self.states and _INDEXED_STATES.issuperset(self.states):
+        if has_state_index and _are_indexed(self.states):
             runs = runs.filter(state__in=self.states)
         ids = _from_cursor(runs, **cursor).values_list("id", flat=True)
         if self.text:
@@ -345,6 +393,22 @@ def _position(runs: RunQuerySet, lookup: Literal["lt", "lte", "gt", "gte"], pk: 
     strict = lookup.removesuffix("e")
     # Keep the range on due_at outside the OR, because no database uses the index for the OR.
     return Q((f"due_at__{strict}e", due_at)) & (Q((f"due_at__{strict}", due_at)) | by_id)
+
+
+def names_one_run(text: str) -> bool:
+    """Return whether a search text has the form of a run id or a result ID."""
+    return _is_run_id(text) or _RESULT_ID.fullmatch(text) is not None
+
+
+def _run_with_result_id(text: str) -> int | None:
+    """Return the id of the run with this result ID. Any other UUID may be part of an error."""
+    if _RESULT_ID.fullmatch(text) is None:
+        return None
+    return next(iter(with_result_id(text).values_list("pk", flat=True)), None)
+
+
+def _are_indexed(states: Collection[str]) -> bool:
+    return bool(states) and set(states) <= set(_INDEXED_STATES)
 
 
 def _is_run_id(text: str) -> bool:

@@ -120,7 +120,7 @@ class Timeline:
 def node_timeline(time_range: TimeRange) -> Timeline:
     """Return the timeline by node, in three or four queries. Nodes with one name share a row."""
     due = Q(due_at__gte=time_range.start - _LOOKBACK, due_at__lt=time_range.end)
-    bars = _bars(Run.objects.filter(due).order_by("-due_at"), time_range)
+    bars = _bars(Run.objects.without_tasks().filter(due).order_by("-due_at"), time_range)
     if bars is None:
         return _counted_nodes(time_range)
     names = _nodes({bar.node_id for bar in bars if bar.node_id is not None})
@@ -172,7 +172,7 @@ def _bars(runs: RunQuerySet, time_range: TimeRange) -> list[Bar] | None:
         # There are too many runs to draw as bars. Checking that first costs a tenth as much as
         # reading the rows.
         return None
-    active = Run.objects.filter(state__in=Run.ACTIVE_STATES).order_by()
+    active = Run.objects.filter(state__in=Run.ACTIVE_STATES).without_tasks().order_by()
     bars: list[Bar] = []
     for queryset in (active, ended):
         rows = queryset.filter(started_at__lt=time_range.end).values_list(

@@ -11,6 +11,7 @@ from django.db.models import Count, Min, Q
 from django.utils.translation import ngettext
 
 from distcron_app.database.bulk import inline_ids
+from distcron_app.lifecycle.task_runs import AWAITED_PRIORITY, PRIORITY_OFFSET
 from distcron_app.models import Backfill, Run, Schedule
 from distcron_app.models.runs import is_held
 from distcron_app.queries.history.run_search import with_schedule_and_node
@@ -25,7 +26,7 @@ class QueueDepth:
     """The queued runs of one queue and priority, excluding backfills.
 
     ``waiting`` runs are due, the first since ``oldest_at``. ``later`` runs are not due yet, or
-    wait for their schedule to be resumed.
+    wait for their schedule to be resumed. Tasks have lines of their own.
     """
 
     queue: str
@@ -33,6 +34,12 @@ class QueueDepth:
     waiting: int
     later: int
     oldest_at: datetime | None
+    is_of_tasks: bool = False
+
+    @property
+    def task_priority(self) -> int | None:
+        """Return Django's priority, or None if schedules wait for these tasks, which go first."""
+        return None if self.priority == AWAITED_PRIORITY else self.priority - PRIORITY_OFFSET
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,7 +83,7 @@ def backlog(now: datetime) -> Backlog:
     is_due = ~is_later & ~in_backfill
     rows = (
         queued.order_by()
-        .values_list("queue", "priority", "backfill_id")
+        .values_list("queue", "priority", "trigger", "backfill_id")
         .annotate(
             waiting=Count("pk", filter=is_due),
             later=Count("pk", filter=is_later & ~in_backfill),
@@ -84,16 +91,21 @@ def backlog(now: datetime) -> Backlog:
             held=Count("pk", filter=in_backfill),
         )
     )
-    lines: dict[tuple[str, int], QueueDepth] = {}
+    lines: dict[tuple[str, int, bool], QueueDepth] = {}
     held: Counter[int | None] = Counter()
-    for queue, priority, backfill_id, waiting, later, oldest_at, backfill_count in rows:
+    for queue, priority, trigger, backfill_id, waiting, later, oldest_at, backfill_count in rows:
         held[backfill_id] += backfill_count
         if waiting or later:
-            before = lines.get((queue, priority))
             depth = QueueDepth(
-                queue=queue, priority=priority, waiting=waiting, later=later, oldest_at=oldest_at
+                queue=queue,
+                priority=priority,
+                waiting=waiting,
+                later=later,
+                oldest_at=oldest_at,
+                is_of_tasks=trigger == Run.Trigger.TASK,
             )
-            lines[queue, priority] = depth if before is None else _merge(before, depth)
+            key = (queue, priority, depth.is_of_tasks)
+            lines[key] = _merge(lines[key], depth) if key in lines else depth
     planned = Schedule.objects.here().filter(state=Schedule.State.ACTIVE, next_run_at__lte=now)
     unclaimed = list(planned.order_by("next_run_at", "id")[: MAX_ROWS + 1])
     active = Backfill.objects.active().here().select_related("schedule").order_by("id")

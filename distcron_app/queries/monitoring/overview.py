@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import dataclasses
 from collections import defaultdict
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from operator import attrgetter
+from typing import Any
 
+from distcron_app.jobs import registry
 from distcron_app.lifecycle.history import totals
 from distcron_app.lifecycle.repairs.clock_steps import last_occurrence
 from distcron_app.models import FailureKey, Incident, Run, RunQuerySet, Schedule
@@ -32,10 +34,13 @@ from distcron_app.queries.monitoring.schedule_summary import (
     summarize_schedules,
 )
 from distcron_app.queries.monitoring.stalls import Cause, Lateness
+from distcron_app.queries.monitoring.tasks import TaskTotals, count_queued, count_succeeded
 
 # Limits for the overview's lists. Each list links to a page with the remaining rows.
 _MAX_ROWS = 10
 _MAX_OVERDUE_ROWS = 3
+# Failing and blocked tasks have their own limit, so that they displace no schedule.
+_MAX_TASK_ROWS = 3
 # Show few running jobs, to leave room for the upcoming runs on the first screen.
 _MAX_RUNNING_ROWS = 4
 _MAX_UPCOMING_ROWS = 7
@@ -105,11 +110,14 @@ class RunProgress:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Overview:
-    """The overview's data. Lists of runs and schedules are truncated, except ``claimed``."""
+    """The overview's data. Lists of runs and schedules are truncated, except ``claimed``.
+
+    Tasks appear only in ``tasks``, in ``health`` and in the lists of problems.
+    """
 
     health: Health
     locks: LockReport
-    # Blocked schedules with the cause, except those in ``unserved`` queues.
+    # Blocked schedules with the cause, except those in ``unserved`` queues, and blocked tasks.
     blocked: Sequence[tuple[Schedule, str]]
     numbers: Mapping[str, int]
     active: Sequence[RunProgress]
@@ -124,7 +132,7 @@ class Overview:
     broken: Sequence[Schedule]
     # The schedules that were paused on purpose.
     paused: Sequence[Schedule]
-    # All active runs, with the columns needed to assess their locks.
+    # All active runs but those of tasks, with the columns needed to assess their locks.
     claimed: Sequence[Run]
     has_silent_nodes: bool
     # The number of overdue schedules if there are too many to list, otherwise 0.
@@ -139,6 +147,7 @@ class Overview:
     has_more_missed: bool = False
     # The latest chained run of each schedule that was dropped because the schedule was busy.
     dropped: Sequence[Run] = ()
+    tasks: TaskTotals | None = None
 
     @property
     def failing(self) -> Sequence[ScheduleFailure]:
@@ -148,7 +157,11 @@ class Overview:
     @property
     def failing_count(self) -> int:
         """Return how many schedules have failed and not succeeded since."""
-        return len(self.health.failing)
+        return len(self.health.failing) - (self.tasks.failing if self.tasks else 0)
+
+    @property
+    def blocked_count(self) -> int:
+        return self.health.checks["blocked"] - (self.tasks.blocked if self.tasks else 0)
 
     @property
     def recovered(self) -> Sequence[ScheduleFailure]:
@@ -182,14 +195,17 @@ def overview(
     recent = summarize_failures(now)
     outcomes = count_failures(failing_outcomes())
     failing = {each.schedule_id or 0: each.latest_run_id for each in outcomes}
-    groups = _group_by_error(recent, outcomes, now)
+    tasks = _read_tasks()
+    groups = _group_by_error(_without(recent, tasks), _without(outcomes, tasks), now)
+    groups |= _failing_task_groups(recent, outcomes, tasks)
     success_ids = recent_success_ids(summary.counts["schedules"], _MAX_ROWS)
-    claimed, failed_runs, successes = _runs([*groups, *success_ids])
-    locks = read_locks(claimed, now)
+    active, failed_runs, successes = _runs([*groups, *success_ids])
+    locks = read_locks(active, now)
+    claimed = [run for run in active if run.schedule_id not in tasks]
     health = read_health(members, locks, failing=failing)
     running = claimed[:_MAX_RUNNING_ROWS]
     ids = {run.schedule_id for run in (*running, *failed_runs.values())}
-    newest = newest_runs([pk for pk in ids if pk is not None], _RUNS_READ)
+    newest = newest_runs([pk for pk in ids if pk is not None and pk not in tasks], _RUNS_READ)
     # If many schedules are overdue, show only their number. They usually share one cause, and
     # listing them would hide the other problems.
     is_many = health.checks["overdue"] > _MAX_OVERDUE_ROWS
@@ -201,7 +217,7 @@ def overview(
     return Overview(
         health=health,
         locks=locks,
-        blocked=_blocked(health),
+        blocked=_blocked(health, tasks),
         numbers={
             **summary.counts,
             "overdue": health.checks["overdue"],
@@ -212,7 +228,7 @@ def overview(
         successes=[run for run in successes if run.pk in success_ids],
         failures=_failures(groups, failed_runs, newest, failing, now),
         success_count=totals.count_successes(now - RECENT_PERIOD),
-        problem_count=sum(group.total for group in recent),
+        problem_count=sum(group.total for group in _without(recent, tasks)),
         broken=broken[:_MAX_ROWS],
         paused=summary.paused[:_MAX_PAUSED_NAMES],
         many_overdue=health.checks["overdue"] if is_many else 0,
@@ -223,7 +239,53 @@ def overview(
         missed=[(run, last_occurrence(run)) for run in missed[:_MAX_ROWS]],
         has_more_missed=len(missed) > _MAX_ROWS,
         dropped=_dropped() if summary.has_chains else [],
+        tasks=_task_totals(tasks, health, recent, len(active) - len(claimed), now),
     )
+
+
+def _read_tasks() -> dict[int, str]:
+    """Return each task's state by schedule id. Without the backend, there is no query."""
+    if not registry.task_jobs():
+        return {}
+    return dict(Schedule.objects.tasks().order_by().values_list("pk", "state"))
+
+
+def _task_totals(
+    tasks: Mapping[int, str],
+    health: Health,
+    recent: Sequence[ScheduleFailures],
+    running: int,
+    now: datetime,
+) -> TaskTotals | None:
+    if not tasks:
+        return None
+    return TaskTotals(
+        queued=count_queued(),
+        running=running,
+        succeeded=count_succeeded(list(tasks), now),
+        failed=sum(each.total for each in recent if each.schedule_id in tasks),
+        paused=sum(state == Schedule.State.PAUSED for state in tasks.values()),
+        failing=health.of_tasks["failing"],
+        blocked=health.of_tasks["blocked"],
+    )
+
+
+def _without(failures: Iterable[ScheduleFailures], ids: Container[Any]) -> list[ScheduleFailures]:
+    return [each for each in failures if each.schedule_id not in ids]
+
+
+def _failing_task_groups(
+    recent: Sequence[ScheduleFailures],
+    failing: Sequence[ScheduleFailures],
+    tasks: Container[int | None],
+) -> dict[int, list[ScheduleFailures]]:
+    """Like ``_group_by_error()``, for the latest error of the few tasks that failed last."""
+    own = [each for each in failing if each.schedule_id in tasks]
+    groups = {}
+    for last in sorted(own, key=lambda each: -each.latest_run_id)[:_MAX_TASK_ROWS]:
+        same = [each for each in recent if each.latest_run_id == last.latest_run_id]
+        groups[last.latest_run_id] = same or [last]
+    return groups
 
 
 def _group_by_error(
@@ -251,10 +313,12 @@ def _group_by_error(
     return listed
 
 
-def _blocked(health: Health) -> list[tuple[Schedule, str]]:
+def _blocked(health: Health, tasks: Collection[int]) -> list[tuple[Schedule, str]]:
     stalls, blocked = health.verdicts.stalls, health.verdicts.ids(Incident.Problem.BLOCKED)
-    ids = [pk for pk in blocked if stalls[pk].cause != Cause.UNSERVED_QUEUE]
-    schedules = health.verdicts.schedules(ids[:_MAX_ROWS])
+    ids = [pk for pk in blocked if stalls[pk].cause != Cause.UNSERVED_QUEUE and pk not in tasks]
+    task_ids = [pk for pk in blocked if pk in tasks]
+    schedules = health.verdicts.schedules([*ids[:_MAX_ROWS], *task_ids[:_MAX_TASK_ROWS]])
+    schedules.sort(key=lambda schedule: schedule.pk in tasks)
     return [(schedule, stalls[schedule.pk].describe(schedule)) for schedule in schedules]
 
 

@@ -12,11 +12,13 @@ from django.db.models import Count, Exists, Max, Min, OuterRef, Q
 
 from distcron_app.conf import get_config
 from distcron_app.errors import TimetableError
+from distcron_app.jobs import registry
 from distcron_app.models import ChainLink, FailureKey, Run, RunQuerySet, Schedule, ScheduleQuerySet
 from distcron_app.models.calendars import exclusions_of
 from distcron_app.models.environments import runs_here
 from distcron_app.models.job_targets import job_target
 from distcron_app.models.schedule_queryset import IS_OF_TASK
+from distcron_app.queries.history.run_search import RunSearch
 from distcron_app.queries.history.statistics import RECENT_PERIOD
 from distcron_app.queries.scheduling.schedules import next_effective_run
 
@@ -135,8 +137,8 @@ def recent_success_ids(schedule_count: int, limit: int) -> list[int]:
     schedules, only the schedules of the newest runs are searched.
     """
     if schedule_count > _MAX_SEARCHED_SCHEDULES:
-        newest = Run.objects.order_by("-id").values_list("schedule", flat=True)
-        searched = set(newest[:_MAX_SEARCHED_SCHEDULES])
+        search = RunSearch(task_states=() if registry.task_jobs() else None)
+        searched = set(search.newest(_MAX_SEARCHED_SCHEDULES).values_list("schedule", flat=True))
     else:
         searched = set(Schedule.objects.order_by().values_list("pk", flat=True))
     own = Run.objects.filter(schedule=OuterRef("pk"))

@@ -17,6 +17,7 @@ from distcron_app.queries.run_explanations.states import (
     node_name,
     node_name_among,
 )
+from distcron_app.queries.run_explanations.tasks import task_call
 from distcron_app.queries.run_explanations.upcoming import (
     UpcomingRun,
     describe_pause,
@@ -44,5 +45,6 @@ __all__ = [
     "node_label",
     "node_name",
     "node_name_among",
+    "task_call",
     "upcoming_runs",
 ]

@@ -10,6 +10,7 @@ from distcron_app.queries.cluster.maintenance import maintenance_behind
 from distcron_app.queries.cluster.nodes import Membership, read_membership
 from distcron_app.queries.history.runs import blocking_schedule
 from distcron_app.queries.run_explanations.states import Explanation, explain_run
+from distcron_app.queries.run_explanations.tasks import explain_waiting_task
 
 
 def read_explanation(
@@ -31,6 +32,7 @@ def read_explanation(
         members = members or read_membership()
         if attempts is None and run.attempt:
             attempts = list(run.attempts.defer("output", "traceback").order_by("fencing_token"))
+    is_waiting_task = run.is_task and run.state == Run.State.QUEUED
     mode = members.maintenance if members else None
     return explain_run(
         run,
@@ -39,4 +41,5 @@ def read_explanation(
         served=members.served if members else None,
         blocking_schedule=blocking_schedule(run),
         maintenance=maintenance_behind(run, mode, with_audit=with_audit, at=at),
+        task_wait=explain_waiting_task(run, now, members) if members and is_waiting_task else None,
     )

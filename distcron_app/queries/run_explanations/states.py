@@ -35,6 +35,7 @@ from distcron_app.queries.run_explanations.stopping import describe_edited_limit
 # The stored formats of a cancellation cause. They are always English and must not change.
 _CANCELLED_BY = re.compile(r"by (?P<who>.+?): (?P<why>.*)", re.DOTALL)
 _REPLACED = "a newer occurrence replaces it"
+_REQUEUED = (Run.Reason.RETRY, Run.Reason.RECOVERY)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,16 +71,22 @@ def explain_run(
     served: Collection[str] | None = None,
     blocking_schedule: str = "",
     maintenance: MaintenancePeriod | None = None,
+    task_wait: Explanation | None = None,
 ) -> Explanation:
     """Explain ``run``. Load its node and schedule with ``select_related()``.
 
     ``attempts`` are its earlier attempts, oldest first. ``served`` are the queues that have a node,
     or None for all. ``blocking_schedule`` names the blocking run's schedule, if it is a different
     one. ``maintenance`` is the period that holds the run back, or in which it was missed.
+    ``task_wait`` says what keeps a queued task from starting.
     """
     warning = _environment_warning(run) or _lock_warning(run) or _queue_warning(run, served)
     warning = f"{warning} {describe_caveats(run)}".strip()
     explanation = _explain_task(run) or _explain_state(run, now, attempts)
+    if task_wait and task_wait.why:
+        # Keep the account of an earlier attempt, which says why the run is queued again.
+        earlier = explanation.why if run.reason in _REQUEUED else ""
+        explanation = dataclasses.replace(task_wait, why=f"{earlier} {task_wait.why}".strip())
     if blocking_schedule and explanation.blocked_by is not None:
         explanation = dataclasses.replace(
             explanation,
@@ -260,8 +267,10 @@ def cancellation_reason(run: Run) -> str:
 
 
 def describe_trigger(run: Run) -> str:
-    """Describe who triggered a manual or backfill run. Return "" for other runs."""
+    """Describe who triggered a manual run, a backfill run or an awaited task, or return ""."""
     who = {"who": escape_control_characters(run.triggered_by) or _("an unknown user")}
+    if run.is_task and run.triggered_by:
+        return _("Enqueued by a run of “%(who)s”, which waits for its outcome.") % who
     if run.trigger == Run.Trigger.BACKFILL:
         return _("Part of backfill %(id)d, started by %(who)s.") % (who | {"id": run.backfill_id})
     if run.trigger == Run.Trigger.MANUAL and run.nominal_at is not None:
@@ -421,6 +430,8 @@ def _explain_lost(run: Run) -> Explanation:
         if is_transactional
         else _("Check whether the work was done. If not, run the schedule manually.")
     )
+    if run.is_task and not is_transactional:
+        advice = _("Check whether the work was done. If not, retry the run.")
     if was_killed(run):
         return Explanation(why=why, advice=f"{advice} {shutdown_advice(run)}")
     late = (
@@ -468,7 +479,8 @@ def _explain_active(run: Run, now: datetime) -> Explanation:
 
 
 def _explain_queued(run: Run, now: datetime, attempts: Sequence[Attempt]) -> Explanation:
-    if run.waits_during_pause and run.schedule and run.schedule.state == Schedule.State.PAUSED:
+    is_paused = run.schedule is not None and run.schedule.state == Schedule.State.PAUSED
+    if is_paused and run.waits_during_pause and not run.is_task:
         return Explanation(
             why=_("Waiting for the schedule to be resumed."),
             advice=_("Cancel the run if it should not start after the pause."),
@@ -557,7 +569,7 @@ def _explain_failed(run: Run) -> Explanation:
 def _explain_cancelled(run: Run) -> Explanation:
     if run.reason != Run.Reason.CANCELLED:
         advice = ""
-        if run.reason == Run.Reason.LEASE_LOST:
+        if run.reason == Run.Reason.LEASE_LOST and not run.is_task:
             advice = _("Run the schedule manually if the work is still needed.")
         elif run.reason == Run.Reason.SHUTDOWN:
             advice = shutdown_advice(run)

@@ -47,6 +47,8 @@ def describe_pause(schedule: Schedule) -> str:
 
 def describe_pause_policy(schedule: Schedule) -> str:
     """Describe what happens to the runs that are missed while the schedule is paused."""
+    if schedule.is_task:
+        return _("The task can still be enqueued during a pause.")
     if schedule.on_resume == Schedule.OnResume.MISFIRE:
         message = _("Runs missed while paused follow the misfire policy on resume: %s.")
         return message % schedule.get_misfire_display()

@@ -10,7 +10,8 @@ from django.shortcuts import redirect
 from distcron_app.forms.actions import ActionForm
 from distcron_app.operations.batches import Batch
 from distcron_app.views.actions.base import ActionView
-from distcron_app.views.actions.results import show_results, summarize
+from distcron_app.views.actions.results import Message, summarize
+from distcron_app.views.page import add_message
 
 
 class BatchView(ActionView[Batch]):
@@ -36,6 +37,10 @@ class BatchView(ActionView[Batch]):
         """Return the form values to post again in the request that continues the batch."""
         return form.cleaned_data
 
+    def summary(self) -> list[Message]:
+        """Return the messages that report the results so far."""
+        return summarize(self.action, self.target)
+
     def get(self, request: HttpRequest, **kwargs: Any) -> HttpResponse:
         response = super().get(request, **kwargs)
         if response.status_code == 200 and any(name for name, _text in self.filter_errors()):
@@ -56,13 +61,14 @@ class BatchView(ActionView[Batch]):
         batch = self.target
         self.perform_batch(options)
         if not batch.ids:
-            show_results(self.request, self.action, batch)
+            for level, text in self.summary():
+                add_message(self.request, text, level=level)
             return redirect(self.back_url())
         context = {
             "heading": self.heading(),
             "back": self.back_url(),
             "batch": batch,
-            "results": summarize(self.action, batch),
+            "results": self.summary(),
             "next_form": batch.next_form(self.next_values(form)),
             "of_runs": self.section != "schedules",
         }

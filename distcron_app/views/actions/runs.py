@@ -15,7 +15,7 @@ from django.utils.translation import ngettext
 from distcron_app.conf.routes import page_url
 from distcron_app.errors import RunMovedOn
 from distcron_app.forms.actions import ActionForm, ForcibleCancelForm, RetryForm
-from distcron_app.forms.filters import RunFilters
+from distcron_app.forms.run_list import RunListFilters
 from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions, selections
 from distcron_app.operations.batches import Batch
@@ -110,10 +110,13 @@ class RetryRun(_RunActionView):
     def changed(self) -> Schedule | None:
         """Return the run's schedule if its job or arguments now differ from the run's.
 
-        Return None if the run cannot be retried, or if the user may not run the schedule.
+        Return None for a task, if the run cannot be retried, or if the user may not run the
+        schedule.
         """
         run, schedule = self.target, self.target.schedule
-        if schedule is None or not self.action.applies_to(run) or is_same_call(run, schedule):
+        if schedule is None or run.is_task or not self.action.applies_to(run):
+            return None
+        if is_same_call(run, schedule):
             return None
         return schedule if actions.RUN_NOW.allows(self.request.user, schedule) else None
 
@@ -184,8 +187,8 @@ class _MatchingRunsView(RunBatchView):
     """An action on the runs that match the filters of the run list."""
 
     @functools.cached_property
-    def filters(self) -> RunFilters:
-        return RunFilters(self.request.GET)
+    def filters(self) -> RunListFilters:
+        return RunListFilters(self.request.GET)
 
     def filter_errors(self) -> list[tuple[str, str]]:
         return self.filters.selection_errors(is_filter_required=True)

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import functools
 from datetime import datetime
-from typing import Any
+from typing import Any, ClassVar
 
+from django.contrib import messages
 from django.http import HttpRequest, HttpResponse, QueryDict
 from django.shortcuts import redirect
 from django.utils.translation import gettext as _
-from django.utils.translation import ngettext
+from django.utils.translation import gettext_lazy, ngettext
 
 from distcron_app import operations
 from distcron_app.conf.routes import page_url
@@ -17,6 +18,7 @@ from distcron_app.forms.actions import ActionForm
 from distcron_app.forms.filters import ScheduleListFilters
 from distcron_app.lifecycle.repairs.clock_steps import last_occurrence
 from distcron_app.models import Run, Schedule, ScheduleQuerySet
+from distcron_app.models.schedule_validation import ONLY_ENQUEUED
 from distcron_app.operations import actions
 from distcron_app.operations.batches import Batch, parse_ids
 from distcron_app.operations.selections import select_schedules
@@ -36,6 +38,7 @@ from distcron_app.queries.selections import count_jobs, count_pause_reasons
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.actions.batches import BatchView
 from distcron_app.views.actions.results import (
+    Message,
     change_schedules,
     pause_end_response,
     run_schedules,
@@ -43,6 +46,7 @@ from distcron_app.views.actions.results import (
     why_unchanged,
 )
 from distcron_app.views.lookups import schedule_or_404
+from distcron_app.views.navigation import navigation_context
 from distcron_app.views.page import add_message
 
 
@@ -81,6 +85,9 @@ class BatchActionView(BatchView):
 
     section = "schedules"
     template = "distcron_app/actions/schedules.html"
+    # For a task, these replace the action's description and its message of success.
+    task_description: ClassVar[Any] = None
+    task_result: ClassVar[Any] = None
 
     @functools.cached_property
     def schedule(self) -> Schedule | None:
@@ -93,6 +100,18 @@ class BatchActionView(BatchView):
         if self.schedule:
             return [self.schedule]
         return self.target.first(Schedule.objects.order_by("name", "pk"))
+
+    @property
+    def task(self) -> Schedule | None:
+        """Return the schedule in the URL if it is a task's."""
+        return self.schedule if self.schedule and self.schedule.is_task else None
+
+    def base_context(self) -> dict[str, Any]:
+        context = super().base_context()
+        # Read no schedule here, because the pages of errors have this context too.
+        schedule = vars(self).get("schedule")
+        is_task = schedule is not None and schedule.is_task
+        return context | navigation_context(self.request.user, "tasks") if is_task else context
 
     def get_target(self) -> Batch:
         return Batch(ids=[self.schedule.pk]) if self.schedule else super().get_target()
@@ -117,7 +136,7 @@ class BatchActionView(BatchView):
         is_all = self.schedule is None and bool(self.request.GET.get("all"))
         return super().confirmation_context() | {
             "subject": self.schedule.name if self.schedule else count,
-            "description": self.action.description,
+            "description": (self.task and self.task_description) or self.action.description,
             "schedule": self.schedule,
             "pause_policy": self.schedule and run_explanations.describe_pause_policy(self.schedule),
             "rows": rows,
@@ -130,6 +149,8 @@ class BatchActionView(BatchView):
         }
 
     def back_url(self) -> str:
+        if self.task:
+            return page_url("tasks")
         if self.schedule:
             return self.schedule.get_absolute_url()
         query = self._list_query()
@@ -137,6 +158,11 @@ class BatchActionView(BatchView):
 
     def next_values(self, form: ActionForm) -> dict[str, Any]:
         return form.cleaned_data | {"list": self._list_query()}
+
+    def summary(self) -> list[Message]:
+        if self.task and self.task_result and self.target.changed:
+            return [(messages.SUCCESS, str(self.task_result) % self.task.name)]
+        return super().summary()
 
     def perform_batch(self, options: dict[str, Any]) -> None:
         may_view = self.request.user.has_perm("distcron.view_schedule")
@@ -172,6 +198,8 @@ class RunSchedules(BatchActionView):
 
     def confirmation_context(self) -> dict[str, Any]:
         run, context = self.earlier_run, super().confirmation_context()
+        if self.task:
+            return context | {"is_possible": False, "problem": str(ONLY_ENQUEUED)}
         if run is None:
             return context
         return context | {
@@ -207,6 +235,8 @@ class RunSchedules(BatchActionView):
         """
         run_id = self.request.GET.get("like", "")
         is_id = run_id.isascii() and run_id.isdigit() and len(run_id) < 19
+        if self.task:
+            return None
         if is_id and self.schedule and self.request.user.has_perm("distcron.view_run"):
             return Run.objects.filter(pk=run_id, schedule=self.schedule.pk).first()
         return None
@@ -240,6 +270,11 @@ def _time_of(run: Run) -> datetime:
 class PauseSchedules(BatchActionView):
     action = actions.PAUSE
     template = "distcron_app/actions/pause.html"
+    task_description = gettext_lazy(
+        "Waiting and new runs of the task are held, also between attempts. Running ones finish, "
+        "and manual retries still start."
+    )
+    task_result = gettext_lazy("Task %s was paused.")
 
     def get(self, request: HttpRequest, **kwargs: Any) -> HttpResponse:
         if "pause_end" in request.GET and self.shows_end and not self.missing_permission():
@@ -249,7 +284,8 @@ class PauseSchedules(BatchActionView):
     @property
     def shows_end(self) -> bool:
         """Return whether the page names the first run after the pause."""
-        return len(self.target.ids) == 1 and self.request.user.has_perm("distcron.view_schedule")
+        is_one = len(self.target.ids) == 1 and not self.task
+        return is_one and self.request.user.has_perm("distcron.view_schedule")
 
     def confirmation_context(self) -> dict[str, Any]:
         url = self.shows_end and f"{page_url('pause', self.target.ids[0])}?pause_end"
@@ -259,6 +295,14 @@ class PauseSchedules(BatchActionView):
 class ResumeSchedules(BatchActionView):
     action = actions.RESUME
     template = "distcron_app/actions/resume.html"
+    task_description = gettext_lazy("The task’s waiting runs start again.")
+    task_result = gettext_lazy("Task %s was resumed.")
+
+    def get_form(self, data: QueryDict | None) -> ActionForm:
+        form = super().get_form(data)
+        if self.task:
+            form.fields.pop("missed")
+        return form
 
     def confirmation_context(self) -> dict[str, Any]:
         missed = self.schedule and operations.missed_while_paused(self.schedule)
@@ -281,6 +325,11 @@ class DeleteSchedule(BatchActionView):
     action = actions.DELETE
     template = "distcron_app/actions/delete.html"
     is_destructive = True
+    task_description = gettext_lazy(
+        "Waiting runs are cancelled and running ones finish. The run history is kept. If the task "
+        "is still in the code, it returns when it is next enqueued."
+    )
+    task_result = gettext_lazy("Task %s was deleted.")
 
     def confirmation_context(self) -> dict[str, Any]:
         context = super().confirmation_context()
@@ -295,4 +344,4 @@ class DeleteSchedule(BatchActionView):
 
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
         super().perform(form, options)
-        return redirect(page_url("schedules"))
+        return redirect(page_url("tasks" if self.task else "schedules"))

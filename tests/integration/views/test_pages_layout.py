@@ -34,7 +34,8 @@ def links(html: str) -> list[str]:
 def test_five_sections_link_to_all_their_tabs(admin_client):
     landing_pages = links(element(admin_client.get("/cron/").text, 'class="dc-nav"'))
     assert len(landing_pages) == 5
-    for url, section in zip(landing_pages[1:], SECTIONS[1:], strict=True):
+    with_tabs = [section for section in SECTIONS if len(section.tabs) > 1]
+    for url, section in zip(landing_pages[1:], with_tabs, strict=True):
         tabs = links(element(admin_client.get(url).text, 'class="dc-tabs"'))
         assert tabs == [reverse(f"distcron:{tab.route}") for tab in section.tabs]
 

@@ -223,7 +223,8 @@ def _run_details(details: RunDetails, zone_name: str) -> Iterator[tuple[str, str
     yield _("advice"), explanation.advice or logged_error_advice(run)
     yield _("warning"), explanation.warning
     yield _("triggered by"), run_explanations.describe_trigger(run)
-    yield _("scheduled time"), format_time(run.scheduled_time)
+    task = run_explanations.task_call(run)
+    yield _("enqueued") if task else _("scheduled time"), format_time(run.scheduled_time)
     if span := explanation.stretch:
         values = {"count": span.count, "last": format_time(span.last)}
         yield _("covers"), _("%(count)d scheduled times, until %(last)s") % values
@@ -235,7 +236,13 @@ def _run_details(details: RunDetails, zone_name: str) -> Iterator[tuple[str, str
     if run.lag_seconds is not None:
         yield _("start delay"), format_duration(run.lag_seconds)
     yield _("node"), run_explanations.node_label(run)
-    yield _("job"), _format_call(run.job, run.arguments)
+    if task:
+        yield _("task"), str(task)
+        yield _("result ID"), task.result_id
+        yield _("queue"), run.queue
+        yield _("priority"), str(task.priority)
+    else:
+        yield _("job"), _format_call(run.job, run.arguments)
     if run.progress_percent is not None and not run.is_final:
         yield _("progress"), f"{run.progress_percent:.0f} % {run.progress_message}"
     yield _("error"), translate_error(run.error)

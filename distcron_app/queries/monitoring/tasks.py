@@ -1,0 +1,107 @@
+"""The state of Django's tasks: a row for each on the Tasks page, and the overview's totals."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Collection
+from datetime import datetime
+from typing import Any
+
+from django.db.models import Count
+
+from distcron_app.jobs import registry
+from distcron_app.models import Run, RunQuerySet, Schedule
+from distcron_app.models.runs import IS_TASK, unindexed
+from distcron_app.queries.history.durations import recent_medians
+from distcron_app.queries.history.statistics import RECENT_PERIOD
+from distcron_app.queries.monitoring.task_loads import TaskLoad, read_task_loads
+
+# The overview counts queued and successful tasks only up to this number.
+MAX_COUNT = 10_000
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class TaskRow:
+    """One task's runs. Lost ones count as failed.
+
+    ``succeeded`` and ``failed`` cover the last day, and ``all_failed`` the whole history.
+    """
+
+    schedule: Schedule
+    is_in_code: bool
+    load: TaskLoad
+    succeeded: int
+    failed: int
+    all_failed: int
+    median_seconds: float | None
+
+    @property
+    def needs_attention(self) -> bool:
+        return bool(self.failed) or self.schedule.state != Schedule.State.ACTIVE
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class TaskTotals:
+    """The numbers of all tasks together. ``queued`` and ``succeeded`` stop at ``MAX_COUNT`` + 1."""
+
+    queued: int
+    running: int
+    succeeded: int
+    failed: int
+    # These count tasks instead of runs.
+    paused: int
+    failing: int
+    blocked: int
+
+
+def task_rows(now: datetime) -> list[TaskRow]:
+    """Return the tasks by name.
+
+    A task that has left the code is included only while it has open runs or recent failures.
+    """
+    jobs = {job.name for job in registry.task_jobs()}
+    schedules = list(Schedule.objects.tasks().order_by("name", "pk"))
+    ids, since = [each.pk for each in schedules], now - RECENT_PERIOD
+    broken = Run.objects.filter(schedule__in=ids, state__in=Run.BROKEN_STATES)
+    loads, medians = read_task_loads(now), recent_medians(ids)
+    succeeded = _by_task(_succeeded(ids, since))
+    failed = _by_task(broken.filter(finished_at__gte=since))
+    all_failed = _by_task(broken.filter(finished_at__isnull=False))
+    return [
+        TaskRow(
+            schedule=each,
+            is_in_code=each.job in jobs,
+            load=loads.get(each.pk, TaskLoad()),
+            succeeded=succeeded.get(each.pk, 0),
+            failed=failed.get(each.pk, 0),
+            all_failed=all_failed.get(each.pk, 0),
+            median_seconds=medians.get(each.pk),
+        )
+        for each in schedules
+        if each.job in jobs or each.pk in loads or each.pk in failed
+    ]
+
+
+def count_queued() -> int:
+    """Count the queued tasks, but no more than ``MAX_COUNT`` + 1."""
+    # With an equality, SQLite would sort the runs although the index has their order.
+    return _capped_count(Run.objects.in_lines().filter(unindexed(IS_TASK)))
+
+
+def count_succeeded(schedule_ids: Collection[int], now: datetime) -> int:
+    """Count these tasks' successes of the last day, but no more than ``MAX_COUNT`` + 1."""
+    return _capped_count(_succeeded(schedule_ids, now - RECENT_PERIOD).order_by())
+
+
+def _capped_count(runs: RunQuerySet) -> int:
+    return runs.values("schedule")[: MAX_COUNT + 1].count()
+
+
+def _succeeded(schedule_ids: Collection[int], since: datetime) -> RunQuerySet:
+    runs = Run.objects.filter(schedule__in=schedule_ids, state=Run.State.SUCCEEDED)
+    return runs.filter(finished_at__gte=since)
+
+
+def _by_task(runs: Any) -> dict[int, int]:
+    # Count finished_at rather than the id, because it is in the index.
+    return dict(runs.order_by().values_list("schedule").annotate(Count("finished_at")))

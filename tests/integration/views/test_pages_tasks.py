@@ -1,0 +1,348 @@
+"""Django's tasks on the dashboard, on the admin's run page and in ``schedulerctl show``."""
+
+import io
+import re
+from datetime import timedelta
+
+import pytest
+from django.core.management import call_command
+from django.db import connection
+from django.test.utils import CaptureQueriesContext
+from django.utils import timezone
+
+from distcron_app import job, operations
+from distcron_app.database.instants import database_now
+from distcron_app.models import Run, Schedule
+from distcron_app.queries.cluster.nodes import read_membership
+from distcron_app.queries.history import run_search
+from distcron_app.queries.history.run_search import RunSearch
+from distcron_app.queries.monitoring import queue_lines, schedule_summary
+from distcron_app.queries.monitoring.health import failing_runs
+from distcron_app.queries.monitoring.stalls import classify_schedules
+from distcron_app.queries.run_explanations.loading import read_explanation
+from distcron_app.testing import run_due
+from tests import sample_tasks as tasks
+from tests.factories import make_node, make_past_run, make_schedule, make_user
+
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("use_tasks")]
+FORM = {"idempotency_key": "0123456789abcdef", "reason": "an incident"}
+
+
+def enqueue(task, *args, **kwargs):
+    task.enqueue(*args, **kwargs)
+    return Run.objects.latest("pk")
+
+
+def ended(task, state, *args):
+    run, now = enqueue(task, *args), database_now()
+    started_at = now - timedelta(seconds=2)
+    Run.objects.filter(pk=run.pk).update(
+        state=state, attempt=1, started_at=started_at, finished_at=now
+    )
+    return Run.objects.get(pk=run.pk)
+
+
+def listed(client, query=""):
+    return [run.pk for run in client.get(f"/cron/runs/?{query}").context["page"].rows]
+
+
+def rows(client):
+    return {row.schedule.name: row for row, _cause in client.get("/cron/tasks/").context["rows"]}
+
+
+def pause(schedule):
+    operations.pause([schedule], reason="an incident", actor="siti", via="cli")
+
+
+def act_on_matches(client, url):
+    """Submit a bulk action's form as the page has filled it in."""
+    hidden = re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', client.get(url).text)
+    return client.post(url, dict(hidden) | FORM)
+
+
+class TestTasksPage:
+    def test_the_tab_needs_the_backend(self, admin_client, settings):
+        assert 'href="/cron/tasks/"' in admin_client.get("/cron/runs/").text
+        settings.TASKS = {}
+        html = admin_client.get("/cron/runs/").text
+        assert "/cron/tasks/" not in html and 'name="tasks"' not in html
+
+    @pytest.mark.every_database
+    def test_a_row_counts_its_own_runs(self, admin_client):
+        for state in ("succeeded", "succeeded", "failed", "lost"):
+            old = ended(tasks.add, state, 1)
+        Run.objects.filter(pk=old.pk).update(finished_at=database_now() - timedelta(days=2))
+        waiting = enqueue(tasks.add, 1)
+        enqueue(tasks.add.using(run_after=timezone.now() + timedelta(days=1)), 1)
+        ended(tasks.echo, "failed")
+
+        row = rows(admin_client)["tests.sample_tasks.add"]
+
+        assert row.load == (1, 1, waiting.due_at, 0)
+        assert (row.succeeded, row.failed, row.all_failed, row.median_seconds) == (2, 1, 2, 2)
+
+    @pytest.mark.parametrize(
+        ("state", "is_shown"), [("queued", True), ("failed", True), ("succeeded", False)]
+    )
+    def test_a_removed_task_is_shown_while_it_matters(self, admin_client, state, is_shown):
+        gone = make_schedule("gone", job="task:shop.gone", kind="manual", cron="")
+        make_past_run(gone, state, trigger="task")
+        assert ("Gone" in rows(admin_client)) == is_shown
+
+    @pytest.mark.tier("ci")
+    def test_the_links_retry_and_cancel_only_that_tasks_runs(self, admin_client):
+        runs = [ended(tasks.add, "failed", 1), enqueue(tasks.add, 1)]
+        runs += [ended(tasks.echo, "failed"), enqueue(tasks.echo)]
+        html = admin_client.get("/cron/tasks/").text.replace("&amp;", "&")
+        for verb in ("cancel", "retry"):
+            link = rf"/cron/runs/matching/{verb}/\?schedule_id={runs[0].schedule_id}&[^\"]+"
+            act_on_matches(admin_client, re.search(link, html)[0])
+
+        states = [Run.objects.get(pk=run.pk).state for run in runs]
+        assert states == ["queued", "cancelled", "failed", "queued"]
+
+    @pytest.mark.tier("ci")
+    def test_a_pause_holds_the_runs_until_the_resume(self, admin_client):
+        url = f"/cron/schedules/{enqueue(tasks.add, 1).schedule_id}/"
+        assert "scheduled run" not in admin_client.get(f"{url}pause/").text
+        assert admin_client.post(f"{url}pause/", FORM)["Location"] == "/cron/tasks/"
+        assert run_due() == []
+        assert "issed" not in admin_client.get(f"{url}resume/").text
+        admin_client.post(f"{url}resume/", FORM)
+        assert [run.state for run in run_due()] == ["succeeded"]
+
+    @pytest.mark.tier("ci")
+    def test_no_page_offers_to_start_or_edit_a_task(self, admin_client):
+        make_node()
+        run = ended(tasks.add, "failed", 1)
+        own = f"/cron/schedules/{run.schedule_id}/"
+        controls = re.compile(rf"{own}(run|backfill|changes)|/schedule/\d+/change|use_current\"")
+        pages = [own, f"{own}run/", run.get_absolute_url(), f"{run.get_absolute_url()}again/"]
+        pages += ["/cron/", "/cron/tasks/", "/cron/failures/", "/cron/runs/"]
+        for url in pages:
+            response = admin_client.get(url)
+            html = response.text.replace(f'value="{url}"', "")
+            assert (response.status_code, controls.search(html)) == (200, None), url
+        assert not admin_client.get(f"{own}run/").context["is_possible"]
+
+
+class TestOverview:
+    def test_routine_tasks_are_only_in_their_totals(self, admin_client):
+        make_node()
+        ended(tasks.add, "failed", 1)
+        ended(tasks.add, "succeeded", 1)
+        Run.objects.filter(pk=enqueue(tasks.add, 1).pk).update(state="running", owner_token="a")
+        pause(enqueue(tasks.echo).schedule)
+        own = make_past_run(make_schedule())
+
+        response = admin_client.get("/cron/")
+
+        found = response.context["overview"]
+        assert "sample_tasks" not in response.text
+        assert (found.successes, found.problem_count, found.is_healthy) == ([own], 0, True)
+        totals = found.tasks
+        counts = (totals.queued, totals.running, totals.succeeded, totals.failed, totals.paused)
+        assert counts == (1, 1, 1, 1, 1)
+
+    def test_tasks_hide_no_success_among_many_schedules(self, monkeypatch):
+        monkeypatch.setattr(schedule_summary, "_MAX_SEARCHED_SCHEDULES", 1)
+        own = make_past_run(make_schedule())
+        ended(tasks.add, "succeeded", 1)
+        assert schedule_summary.recent_success_ids(2, 10) == [own.pk]
+
+    def test_failing_tasks_come_after_a_failing_schedule(self, admin_client):
+        make_node()
+        invoice = make_past_run(make_schedule(), "failed")
+        failed = [ended(each, "failed") for each in (tasks.add, tasks.echo, tasks.fail)]
+        failed.append(ended(tasks.log_in, "failed"))
+
+        found = admin_client.get("/cron/").context["overview"]
+
+        assert [each.run for each in found.failing] == [invoice, *failed[:0:-1]]
+        assert (found.failing_count, found.tasks.failing) == (1, 4)
+
+    def test_a_task_without_a_node_for_its_queue_needs_attention(self, admin_client):
+        make_node(queues=["default"])
+        run = enqueue(tasks.add.using(queue_name="mail"), 1)
+        Run.objects.update(due_at=database_now() - timedelta(hours=1))
+
+        response = admin_client.get("/cron/")
+
+        found = response.context["overview"]
+        assert [schedule.pk for schedule, _cause in found.blocked] == [run.schedule_id]
+        assert (found.blocked_count, found.tasks.blocked, found.is_healthy) == (0, 1, False)
+        assert 'id="attention"' in response.text
+
+    @pytest.mark.every_database
+    def test_a_task_fails_only_until_a_later_call_succeeds(self):
+        for state in ("failed", "succeeded", "queued"):
+            ended(tasks.add, state, 1)
+        failed = [ended(tasks.echo, state) for state in ("succeeded", "failed")][-1]
+        assert failing_runs() == {failed.schedule_id: failed.pk}
+
+    @pytest.mark.every_database
+    def test_stalls_are_found_beside_the_backlogs_of_several_tasks(self, monkeypatch):
+        monkeypatch.setattr(queue_lines, "SAMPLE_SIZE", 4)
+        monkeypatch.setattr(queue_lines, "LONG_LINE", 2)
+        make_node()
+        overdue = [enqueue(each) for each in (tasks.add, tasks.echo) for _ in range(5)]
+        overdue += [enqueue(tasks.fail), make_past_run(make_schedule(), "queued")]
+        Run.objects.update(due_at=database_now() - timedelta(hours=1))
+        Run.objects.filter(job__endswith="fail").update(attempt=1)
+        Schedule.objects.tasks().update(updated_at=database_now() - timedelta(days=1))
+        enqueue(tasks.add.using(priority=9, run_after=timezone.now() + timedelta(days=1)))
+        enqueue(tasks.log_in)
+
+        stalls = classify_schedules(read_membership()).stalls
+
+        assert set(stalls) == {run.schedule_id for run in overdue}
+        assert len(queue_lines.leading_run_ids(database_now() - timedelta(minutes=1))) == 7
+
+    def test_the_queue_page_shows_djangos_priority(self, admin_client):
+        enqueue(tasks.add.using(priority=37), 1)
+        assert 'data-label="Priority">37<' in admin_client.get("/cron/queue/").text
+
+
+@pytest.mark.every_database
+class TestRunList:
+    @pytest.fixture
+    def runs(self):
+        return {
+            "invoice": make_past_run(make_schedule(), "failed", error="No paper").pk,
+            "manual": make_past_run(make_schedule(), trigger="manual").pk,
+            "failed": ended(tasks.add, "failed", 1).pk,
+            "succeeded": ended(tasks.add, "succeeded", 1).pk,
+            "queued": enqueue(tasks.add, 1).pk,
+        }
+
+    @pytest.mark.parametrize(
+        ("query", "expected", "has_notice"),
+        [
+            ("", "failed manual invoice", True),
+            ("since=2020-01-01", "failed manual invoice", True),
+            ("state=succeeded&state=queued", "queued manual", True),
+            ("state=queued", "queued", False),
+            ("trigger=task", "queued succeeded failed", False),
+            ("job=task:tests.sample_tasks.add", "queued succeeded failed", False),
+            ("tasks=all", "queued succeeded failed manual invoice", False),
+            ("tasks=none", "manual invoice", False),
+            ("tasks=none&state=failed", "invoice", False),
+        ],
+    )
+    def test_routine_tasks_are_hidden(self, admin_client, runs, query, expected, has_notice):
+        response = admin_client.get(f"/cron/runs/?{query}")
+        assert {run.pk for run in response.context["page"].rows} == {
+            runs[name] for name in expected.split()
+        }
+        assert ('id="hidden-tasks"' in response.text) == has_notice
+
+    @pytest.mark.databases("sqlite")
+    def test_sqlite_passes_over_no_task(self):
+        with CaptureQueriesContext(connection) as queries:
+            RunSearch(task_states=()).page()
+        with connection.cursor() as cursor:
+            cursor.execute(f"EXPLAIN QUERY PLAN {queries[0]['sql']}")
+            assert "distcron_run_trigger" in str(cursor.fetchall())
+
+    def test_pages_follow_each_other_in_both_directions(self, runs):
+        search = RunSearch(task_states=Run.BROKEN_STATES)
+        first = search.page(size=2)
+        second = search.page(size=2, before=first.older)
+        assert [run.pk for run in (*first.rows, *second.rows)] == sorted(runs.values())[2::-1]
+        assert search.page(size=2, after=second.newer).rows == first.rows
+        assert search.count_newer(runs["invoice"]) == 2
+
+    def test_hidden_tasks_do_not_use_up_a_search(self, admin_client, runs, monkeypatch):
+        monkeypatch.setattr(run_search, "MAX_SEARCHED_RUNS", 2)
+        assert listed(admin_client, "q=paper") == [runs["invoice"]]
+        assert listed(admin_client, "q=paper&tasks=all") == []
+
+    def test_a_bulk_action_spares_the_hidden_tasks(self, admin_client, runs):
+        for query, count in (("q=add", 0), ("q=add&tasks=all", 1), ("tasks=all", 0)):
+            response = admin_client.get(f"/cron/runs/matching/cancel/?{query}")
+            assert len(response.context["batch"].ids) == count
+
+    def test_search_finds_a_result_id(self, admin_client, monkeypatch):
+        monkeypatch.setattr(run_search, "MAX_SEARCHED_RUNS", 2)
+        result_id, *_later = (tasks.add.enqueue(1).id for _ in range(4))
+        run = Run.objects.earliest("pk")
+        assert listed(admin_client, f"q={result_id.upper()}") == [run.pk]
+        found = admin_client.get(f"/admin/distcron/run/?q={result_id}").context["cl"].result_list
+        assert list(found) == list(RunSearch(text=result_id).matching()) == [run]
+
+    def test_search_finds_another_uuid_in_an_error(self, admin_client):
+        other = "019a0000-0000-7000-8000-000000000000"
+        run = make_past_run(make_schedule(), "failed", error=f"No order {other}")
+        assert listed(admin_client, f"q={other}") == [run.pk]
+
+
+class TestRunPage:
+    @pytest.mark.tier("ci")
+    @pytest.mark.every_database
+    def test_every_interface_shows_the_call(self, admin_client):
+        task = tasks.echo.using(priority=37)
+        result = task.enqueue(2, [1], zebra=3, password="hunter22", a=None)
+        (run,) = run_due()
+        out = io.StringIO()
+        call_command("schedulerctl", "show", str(run.pk), stdout=out)
+        pages = [run.get_absolute_url(), f"/admin/distcron/run/{run.pk}/change/"]
+        for text in (out.getvalue(), *(admin_client.get(url).text for url in pages)):
+            text = text.replace("&#x27;", "'")
+            assert "tests.sample_tasks.echo(2, [1], zebra=3, password='••••', a=None)" in text
+            assert result.id in text and re.search(r"priority\W+(.*>)?37", text, re.I | re.S)
+            assert "hunter22" not in text and "-164" not in text.replace(result.id, "")
+
+    def why(self, run):
+        run = Run.objects.get(pk=run.pk)
+        explanation = read_explanation(run, database_now(), with_audit=False)
+        return f"{explanation.why} {explanation.warning}"
+
+    def test_each_cause_of_a_wait_is_named(self, use_tasks):
+        use_tasks({"*.echo": {"max_active": 1}})
+        make_node(queues=["default"], jobs=[f"task:{tasks.echo.module_path}"])
+        first, second = enqueue(tasks.echo), enqueue(tasks.echo)
+        assert "free slot" in self.why(second)
+        Run.objects.filter(pk=first.pk).update(state="running", owner_token="a")
+        assert "limit of concurrent runs (1)" in self.why(second)
+        later = tasks.echo.using(run_after=timezone.now() + timedelta(days=1))
+        assert "Deferred" in self.why(enqueue(later))
+        assert "no node has this task" in self.why(enqueue(tasks.add, 1))
+        assert "serves the queue “mail”" in self.why(enqueue(tasks.add.using(queue_name="mail")))
+        pause(second.schedule)
+        Run.objects.filter(pk=second.pk).update(attempt=1, reason="retry", error="Declined.")
+        assert re.search("Declined.*task to be resumed", self.why(second))
+
+
+@pytest.mark.tier("ci")
+class TestPermissions:
+    def test_arguments_results_and_ids_need_view_run(self, client):
+        result = tasks.add.enqueue("quokka", "s")
+        (run,) = run_due()
+        client.force_login(make_user("view_dashboard", "view_schedule"))
+        for url in ("/cron/", "/cron/tasks/", "/cron/queue/", run.schedule.get_absolute_url()):
+            html = client.get(url).text
+            assert "quokka" not in html and result.id not in html and "/cron/runs/?" not in html
+        for url in (run.get_absolute_url(), f"/cron/runs/?q={result.id}"):
+            assert client.get(url).status_code == 403
+        client.force_login(make_user("view_run"))
+        assert "quokkas" in client.get(run.get_absolute_url()).text
+        assert client.get("/cron/tasks/").status_code == 403
+
+    def test_actions_need_their_permissions(self, client):
+        run = ended(tasks.add, "failed", 1)
+        enqueue(tasks.add, 1)
+        client.force_login(make_user("view_schedule", "view_run"))
+        assert not re.search("/matching/|/pause/", client.get("/cron/tasks/").text)
+        urls = [f"/cron/runs/matching/{verb}/" for verb in ("retry", "cancel")]
+        urls += [f"/cron/schedules/{run.schedule_id}/{verb}/" for verb in ("pause", "resume")]
+        assert {client.post(url, FORM).status_code for url in urls} == {403}
+
+    def test_a_retry_needs_the_permission_of_the_tasks_job(self, client, own_registry, use_tasks):
+        job(name="tests.adding", permission="auth.change_user")(tasks.add)
+        use_tasks()
+        run = ended(tasks.add, "failed", 1)
+        url = f"/cron/runs/matching/retry/?schedule_id={run.schedule_id}&state=failed"
+        for extra, state in (((), "failed"), (("auth.change_user",), "queued")):
+            client.force_login(make_user("view_run", "run_schedule", *extra))
+            act_on_matches(client, url)
+            assert Run.objects.get().state == state

@@ -89,6 +89,33 @@ def make_shops() -> None:
     analyze()
 
 
+def add_tasks(finished: int, waiting: int) -> None:
+    """Insert finished and then waiting runs of 30 tasks, all newer than the schedules' runs.
+
+    The finished ones are one second apart, and 0.1% of them failed. The waiting ones are overdue.
+    """
+    from benchmarks.page_tasks import TASKS
+
+    for task in TASKS:
+        task.enqueue(1)
+    templates = Run.objects.filter(pk__in=list(Run.objects.values_list("pk", flat=True)[:30]))
+    ago = f"n * {len(TASKS)} + r.id % {len(TASKS)}"
+    fails = f"({ago}) % 1001 = 500"
+    values = {
+        **dict.fromkeys(("effective_at", *_TIMES[1:]), earlier("r.due_at", ago)),
+        "started_at": earlier("r.due_at", f"{ago} + 1"),
+        "attempt": "1",
+        "state": f"CASE WHEN {fails} THEN 'failed' ELSE 'succeeded' END",
+        "reason": f"CASE WHEN {fails} THEN 'error' ELSE '' END",
+        "error": f"CASE WHEN {fails} THEN 'OSError: The shop answered 503.' ELSE '' END",
+        "fingerprint": f"CASE WHEN {fails} THEN 'OSError in shop.handle' END",
+    }
+    copy_rows(templates, range(finished // len(TASKS)), values)
+    overdue = dict.fromkeys(("effective_at", "due_at"), earlier("r.due_at", "n"))
+    copy_rows(templates, range(waiting // len(TASKS)), overdue)
+    analyze()
+
+
 def _add_nodes() -> list[Node]:
     now, template = database_now(), Node.objects.get()
     nodes = [copy.copy(template) for _ in range(NODES)]

@@ -5,7 +5,8 @@
 Prints one JSON line. Each database in turn gets 1,000 schedules, their runs (some with long
 output), nodes, totals and audit entries. A superuser requests each page through Django's test
 client with cold caches. Reports the median times and any unbounded COUNT queries on runs. The pages
-of everyday tasks are then requested with 2,000 schedules.
+of everyday tasks are then requested with 2,000 schedules. Finally, the main pages are timed before
+and after the backend for Django's tasks gets as many finished runs, and a fifth as many waiting.
 """
 
 from __future__ import annotations
@@ -37,6 +38,9 @@ LISTS = {
 }
 LIST_MAX_SECONDS = 1.0
 MAIN_PAGES = {**LISTS, "Overview": "/cron/", "Metrics": "/cron/metrics"}
+# With Django's tasks, these may take at most MAX_SLOWDOWN times as long as without.
+BESIDE_TASKS = {"overview": "/cron/", "schedules": "/cron/schedules/", "runs": "/cron/runs/"}
+MAX_SLOWDOWN = 2.0
 _COUNT = re.compile(r'COUNT\(.* FROM ["`]distcron_run["`]', re.DOTALL)
 _PREVIEW = "/admin/distcron/schedule/preview/"
 # The pages that are requested with POST, and their data.
@@ -86,7 +90,24 @@ def measure(name: str, nodes: Nodes, runs: int, rounds: int) -> tuple[dict[str, 
             for page, url in tasks.items()
         )
     medians = {"seconds": _medians(seconds), "task_seconds": _medians(task_seconds)}
+    progress(f"{name}: adding {runs:,} finished and {runs // 5:,} waiting Django tasks")
+    without, beside = time_beside_tasks(nodes, runs, rounds)
+    medians |= {"without_tasks": _medians(without), "beside_tasks": _medians(beside)}
+    for page, url in BESIDE_TASKS.items():
+        slowdown = summary(beside[url]).median / summary(without[url]).median
+        what = f"{page} beside tasks on {name}, against none"
+        own_targets.append(Target(what=what, value=round(slowdown, 2), limit=MAX_SLOWDOWN))
     return {**medians, "counting": counting}, own_targets
+
+
+def time_beside_tasks(nodes: Nodes, runs: int, rounds: int) -> tuple[Any, Any]:
+    """Return the pages' times without the task backend, and then with its runs."""
+    urls = [*BESIDE_TASKS.values()]
+    without = nodes.call("pages.time_pages", rounds, urls)["seconds"]
+    nodes.overrides = {"DJANGO_SETTINGS_MODULE": "benchmarks.page_settings"}
+    nodes.call("page_seeding.add_tasks", runs, runs // 5)
+    urls += ["/cron/tasks/", "/cron/queue/", "/cron/timeline/"]
+    return without, nodes.call("pages.time_pages", rounds, urls)["seconds"]
 
 
 def _medians(seconds: Mapping[str, Sequence[float]]) -> dict[str, float]:

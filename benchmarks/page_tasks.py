@@ -1,0 +1,22 @@
+"""The 30 tasks of the ``pages`` benchmark."""
+
+from __future__ import annotations
+
+from importlib import import_module
+from typing import Any
+
+import django
+
+_framework = import_module("django.tasks" if django.VERSION >= (6, 0) else "django_tasks")
+
+
+def _define(name: str) -> Any:
+    def function(order_id: int) -> None:
+        pass
+
+    function.__name__ = function.__qualname__ = name
+    globals()[name] = _framework.task(function)
+    return globals()[name]
+
+
+TASKS = [_define(f"handle_{number:02}") for number in range(30)]

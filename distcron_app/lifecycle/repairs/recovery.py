@@ -229,9 +229,12 @@ def _may_repeat(run: Run) -> bool:
     return run.delivery in Schedule.REPEATING_DELIVERIES and not run.cancel_requested_at
 
 
-def cancel_without_schedule() -> int:
-    """Cancel runs of deleted schedules that wait in the queue or in Celery; return how many."""
-    orphaned = _without_schedule()
+def cancel_without_schedule(*, is_quick: bool = False) -> int:
+    """Cancel runs of deleted schedules that wait in the queue or in Celery; return how many.
+
+    With ``is_quick``, leave out the runs in Celery and the tasks, of which many may be deferred.
+    """
+    orphaned = _without_schedule(is_quick)
     if not orphaned.exists():
         return 0
     ids = first_unlocked(orphaned.queryset.order_by("pk"), _BATCH)
@@ -247,8 +250,10 @@ def cancel_without_schedule() -> int:
 
 
 @compiled
-def _without_schedule() -> RunQuerySet:
+def _without_schedule(is_quick: bool) -> RunQuerySet:
     waiting = Run.objects.filter(state__in=[Run.State.QUEUED, Run.State.CLAIMED], node=None)
+    if is_quick:
+        waiting = Run.objects.queued_without_new_tasks()
     return waiting.exclude(schedule__in=Schedule.objects.values("pk"))
 
 

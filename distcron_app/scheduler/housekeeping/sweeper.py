@@ -26,6 +26,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.database.rowlocks import first_unlocked, first_unlocked_of
 from distcron_app.db import connection
 from distcron_app.errors import PartitionsRefused
+from distcron_app.jobs import registry
 from distcron_app.lifecycle import Recovered, nodes
 from distcron_app.lifecycle.history import totals
 from distcron_app.lifecycle.repairs.unknown_jobs import UnknownJobRuns
@@ -48,6 +49,8 @@ logger = logging.getLogger("distcron.maintenance")
 SWEEP_SECONDS = 2.0
 # Old nodes, totals and notifications are deleted once in this many sweeps.
 _CLEANUP_EVERY = 300
+# In a project with tasks, all waiting runs are checked for a deleted schedule this often.
+_ALL_WAITING_SECONDS = 60.0
 # A run that this node owns but does not track is recovered only after this time. By then, an
 # unconfirmed COMMIT of its claim has either been applied or never will be.
 _STRAY_AFTER = timedelta(seconds=10)
@@ -115,7 +118,7 @@ class Sweeper:
         self._clock_repair = ClockRepair(clock)
         self._unknown_jobs = UnknownJobRuns(config, clock)
         self._unsynced = UnsyncedWatch(config, clock)
-        self._zones_at = clock.monotonic()
+        self._zones_at = self._all_waiting_at = clock.monotonic()
         self._partitions_at = clock.monotonic() + _jittered(_PARTITIONS_SECONDS)
         self._partitions_thread: threading.Thread | None = None
         # By schedule id, the latest failures that were checked for an automatic pause.
@@ -178,7 +181,7 @@ class Sweeper:
             "recover", lambda: lifecycle.recover(self._gate.still_executing), Recovered()
         )
         strays = self.recover_strays(node_id, known_runs)
-        cancelled = step("deleted", lifecycle.cancel_without_schedule, 0)
+        cancelled = step("deleted", self._cancel_without_schedule, 0)
         expired = step("expire", lifecycle.expire, 0)
         step("unknown jobs", self._unknown_jobs.end, 0)
         step("unsynced", lambda: self._unsynced.update(node_id), None)
@@ -230,6 +233,14 @@ class Sweeper:
             lambda: lifecycle.recover_untracked(node_id, known_runs, _STRAY_AFTER),
             Recovered(),
         )
+
+    def _cancel_without_schedule(self) -> int:
+        now = self._clock.monotonic()
+        is_quick = now < self._all_waiting_at and bool(registry.task_jobs())
+        count = lifecycle.cancel_without_schedule(is_quick=is_quick)
+        if not (is_quick or count):
+            self._all_waiting_at = now + _ALL_WAITING_SECONDS
+        return count
 
     def _plan_with_newer_zones(self, slices: TimeSlices) -> tuple[str, ...]:
         """Replan future runs that were computed with older time zone data; return the invalid keys.

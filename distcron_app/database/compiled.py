@@ -23,7 +23,7 @@ from distcron_app.database.rowlocks import skip_locked_sql
 from distcron_app.db import db_alias
 
 # The number of argument combinations that are cached for each decorated function.
-_CACHE_SIZE = 64
+_CACHE_SIZE = 256
 
 P = ParamSpec("P")
 Q = TypeVar("Q", bound=QuerySet[Any, Any])

@@ -28,6 +28,8 @@ LONG_LINE = 16
 # Each long line adds ranges to the query, so their number is limited. Any further lines are read
 # with the rest of the queue.
 MAX_LONG_LINES = 16
+# All tasks have a backlog after an outage, so up to this many more lines are allowed for them.
+_MAX_TASK_LINES = 100
 # The most runs that are read from each range between the long lines.
 SAMPLE_SIZE = 256
 # The number of runs from each long line that ``leading_run_ids()`` includes.
@@ -91,7 +93,8 @@ def long_lines(lines: Iterable[Line], *, known_count: int) -> list[Line]:
     ``lines`` has one item for each sampled run outside the long lines that are already known. Their
     number, ``known_count``, counts towards ``MAX_LONG_LINES``.
     """
-    counts = Counter(lines).most_common(MAX_LONG_LINES - known_count)
+    most = MAX_LONG_LINES + min(len(registry.task_jobs()), _MAX_TASK_LINES)
+    counts = Counter(lines).most_common(most - known_count)
     return [line for line, count in counts if count >= LONG_LINE]
 
 
@@ -158,6 +161,8 @@ def _gaps(fields: Sequence[str], lines: Collection[tuple[Any, ...]]) -> Iterator
     name = fields[0]
     values = sorted({line[0] for line in lines})
     for low, high in itertools.pairwise([None, *values, None]):
+        if isinstance(low, int) and high == low + 1:
+            continue
         above = Q() if low is None else Q((f"{name}__gt", low))
         below = Q() if high is None else Q((f"{name}__lt", high))
         yield above & below

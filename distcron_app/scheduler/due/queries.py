@@ -275,6 +275,14 @@ def behind_head(wanted: RunFilter, line: Line, keys: tuple[str, ...]) -> QuerySe
 
 
 @compiled
+def despite_pause(wanted: RunFilter, line: Line) -> QuerySet[Any, Any]:
+    """Select the runs of a paused task's ``line`` that a user has retried, which are not held."""
+    # SQLite uses the partial index of reasons only if the query repeats its condition.
+    retried = Run.objects.filter(line.condition, reason=Run.Reason.AGAIN).exclude(reason="")
+    return wanted.runs(retried.queued_due(wanted.within_seconds))
+
+
+@compiled
 def below_priority(line: Line, priority: int, within_seconds: float) -> QuerySet[Any, Any]:
     """Select the ids of the runs of ``line`` below a priority that are due soon, in index order."""
     horizon = DatabaseNow(timedelta(seconds=within_seconds))

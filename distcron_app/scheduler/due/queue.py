@@ -15,6 +15,7 @@ from typing import Any
 
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
+from distcron_app.jobs import registry
 from distcron_app.lifecycle.policies.overlap import Scope, active_runs
 from distcron_app.models import Run, Schedule
 from distcron_app.queries.monitoring.queue_lines import (
@@ -26,13 +27,14 @@ from distcron_app.queries.monitoring.queue_lines import (
     long_lines,
     read_sample,
 )
-from distcron_app.scheduler.due.lanes import Lane
+from distcron_app.scheduler.due.lanes import TASKS, Lane
 from distcron_app.scheduler.due.locked import LockedWork
 from distcron_app.scheduler.due.queries import (
     RunFilter,
     behind_head,
     below_priority,
     candidates_among,
+    despite_pause,
     head_of_queue,
     queued_among,
     queued_runs,
@@ -44,6 +46,8 @@ _SEARCH_SHARE = 0.05
 # The first runs of a long line (its head) are all that a poll normally reads. The head has this
 # many runs for each one that could start at the last poll, and at least LONG_LINE.
 _HEAD_GROWTH = 4
+# An idle node of a project with tasks looks for new long lines this often.
+_RESAMPLE_SECONDS = 30.0
 
 
 @dataclasses.dataclass(slots=True)
@@ -68,12 +72,22 @@ class QueueReader:
         self.has_backlog = False
         # Whether some runs of such a line wait for active runs to end.
         self.is_at_limit = False
+        # The monotonic time until which no long line of tasks is assumed to have a due run.
+        self._no_task_backlog_until = 0.0
+
+    @property
+    def may_have_task_backlog(self) -> bool:
+        """Return whether many tasks may be due, even if they cannot start, as during a pause."""
+        return self._clock.monotonic() >= self._no_task_backlog_until and bool(registry.task_jobs())
 
     def read(self, wanted: RunFilter, limit: int) -> list[QueuedRun]:
         """Return up to ``limit`` runs of each long line, and of the rest, in queue order."""
         sample = self._sample(wanted, limit)
         wanted_others = wanted._replace(without_lines=tuple(sorted(sample.heads)))
         self.has_backlog = self.is_at_limit = False
+        tasks = _in_lane(sample, TASKS).heads.values()
+        is_due = any(entry.is_near for head in tasks for entry in head)
+        self._no_task_backlog_until = 0.0 if is_due else self._clock.monotonic() + _RESAMPLE_SECONDS
         own = _in_lane(sample, wanted.lane)
         if len(sample.others) >= SAMPLE_SIZE:
             others = self._read_others(wanted_others, limit)
@@ -145,6 +159,7 @@ class QueueReader:
             ids += line_ids
         candidates = self.fetch(candidates_among(wanted, ids), len(ids)) if ids else []
         rows = _within_limits(candidates)
+        leading = Counter(row.line for row in sorted(rows, key=_place_in_queue)[:limit])
         for line, head in near.items():
             known = self._lines[line]
             own = [row for row in candidates if row.line == line]
@@ -155,7 +170,9 @@ class QueueReader:
                 line, len(head), own, count
             ):
                 rows += self._search(wanted, line, own, limit)
-            known.head_size = max(LONG_LINE, _HEAD_GROWTH * count)
+            # Many tasks may share a batch, so read only about as much of each as gets its turn.
+            used = leading[line] if line.trigger == Run.Trigger.TASK else count
+            known.head_size = max(LONG_LINE, _HEAD_GROWTH * used)
         return list({row.pk: row for row in rows}.values())
 
     def _near_ids(
@@ -181,11 +198,17 @@ class QueueReader:
         if now < known.search_at.get(wanted, 0.0):
             return []
         keys = tuple(sorted({row.concurrency_key for row in head}))
-        rows = self.fetch(behind_head(wanted, line, keys).rows, limit)
+        is_paused = not head and line.trigger == Run.Trigger.TASK and _is_paused(line.schedule_id)
+        query = despite_pause(wanted, line) if is_paused else behind_head(wanted, line, keys)
+        rows = self.fetch(query.rows, limit)
         if not rows:
             pause = (self._clock.monotonic() - now) / _SEARCH_SHARE
             known.search_at[wanted] = now + max(pause, self._config.poll_seconds)
         return rows
+
+
+def _is_paused(schedule_id: int) -> bool:
+    return Schedule.objects.filter(pk=schedule_id, state=Schedule.State.PAUSED).exists()
 
 
 def _in_lane(sample: Sample, lane: Lane) -> Sample:

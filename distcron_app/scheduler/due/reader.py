@@ -155,7 +155,7 @@ class DueReader:
 
     def may_have_work(self, *, without: Sequence[str]) -> bool:
         """Return whether any lane has a schedule, a queued run or a backfill that is due soon."""
-        if self.queue.has_backlog:
+        if self.queue.has_backlog or self.queue.may_have_task_backlog:
             # The last poll found a backlog of queued runs. Assume that it remains, because the
             # query would sort all of it.
             return True

@@ -5,15 +5,18 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from distcron_app import schedules
+from distcron_app import lifecycle, schedules
 from distcron_app.clock import Clock
+from distcron_app.models import Run, Schedule
+from distcron_app.queries.monitoring import queue_lines
 from distcron_app.queries.monitoring.queue_lines import LONG_LINE
-from distcron_app.scheduler.due import DueReader
+from distcron_app.scheduler.due import DueReader, queue, reader
 from distcron_app.scheduler.due.lanes import TASKS, Lane
 from distcron_app.scheduler.due.queue import QueueReader
 from distcron_app.scheduler.due.reader import TaskReader
+from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests import sample_tasks as tasks
-from tests.factories import make_schedule
+from tests.factories import make_node, make_schedule
 from tests.integration.scheduler.members import CONFIG
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("use_tasks")]
@@ -24,8 +27,8 @@ def no_search(monkeypatch):
     monkeypatch.setattr(QueueReader, "_search", lambda *_: pytest.fail("searched a whole line"))
 
 
-def triggers(reader):
-    return [row.trigger for row in reader.queued(8, 0, without=())]
+def triggers(due):
+    return [row.trigger for row in due.queued(8, 0, without=())]
 
 
 @pytest.mark.parametrize("count", [2, 5 * LONG_LINE], ids=["short", "long"])
@@ -44,8 +47,41 @@ def test_deferred_tasks_hide_no_due_one(no_search, priority):
     later = tasks.add.using(run_after=timezone.now() + timedelta(days=1))
     for number in range(5 * LONG_LINE):
         later.enqueue(number)
-    reader = TaskReader(CONFIG, Clock(), lane=TASKS)
-    assert triggers(reader) == []
+    due = TaskReader(CONFIG, Clock(), lane=TASKS)
+    assert triggers(due) == []
 
     tasks.add.using(priority=priority).enqueue(1)
-    assert triggers(reader) == ["task"]
+    assert triggers(due) == ["task"]
+
+
+@pytest.mark.every_database
+def test_paused_backlog_is_not_searched_but_a_retry_in_it_starts(monkeypatch):
+    for number in range(5 * LONG_LINE):
+        tasks.add.enqueue(number)
+    last = Run.objects.latest("pk")
+    schedules.pause(last.schedule.key, reason="the mail server is down")
+    lifecycle.request_cancel([last.pk], cause="by siti: a mistake")
+    for module, name in ((queue, "behind_head"), (reader, "first_queued")):
+        monkeypatch.setattr(module, name, lambda *_: pytest.fail("read the whole backlog"))
+
+    due = TaskReader(CONFIG, Clock(), lane=TASKS)
+    assert (triggers(due), due.may_have_work(without=())) == ([], True)
+    lifecycle.queue_retry(last.pk)
+    assert triggers(TaskReader(CONFIG, Clock(), lane=TASKS)) == ["task"]
+
+
+def test_each_task_may_have_a_long_line(monkeypatch):
+    monkeypatch.setattr(queue_lines, "MAX_LONG_LINES", 1)
+    monkeypatch.setattr(QueueReader, "_read_others", lambda *_: pytest.fail("sorted a backlog"))
+    for number in range(queue_lines.SAMPLE_SIZE):
+        tasks.add.enqueue(number)
+        tasks.echo.enqueue(number)
+    rows = TaskReader(CONFIG, Clock(), lane=TASKS).queued(8, 0, without=())
+    assert [row.pk for row in rows[:8]] == sorted(Run.objects.values_list("pk", flat=True))[:8]
+
+
+def test_sweep_cancels_the_waiting_runs_of_a_deleted_task():
+    tasks.add.using(run_after=timezone.now() + timedelta(days=1)).enqueue(1)
+    Schedule.objects.all().delete()
+    assert lifecycle.cancel_without_schedule(is_quick=True) == 0
+    assert Sweeper(config=CONFIG, clock=Clock()).sweep(make_node().pk, (), 0).cancelled == 1

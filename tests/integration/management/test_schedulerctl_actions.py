@@ -153,6 +153,7 @@ class TestRun:
             "schedule": "invoice-close",
             "job": "project.demo.invoice_close",
             "command_line": None,
+            "task": None,
             "arguments": {"batch": 7},
             "state": "queued",
             "reason": "",

@@ -71,6 +71,11 @@ def log_in(user, password):
 
 
 @task
+def connect(token, /, **options):
+    pass
+
+
+@task
 def exit_with(code):
     sys.exit(code)
 

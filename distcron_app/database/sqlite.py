@@ -23,6 +23,8 @@ RECOMMENDED_OPTIONS = (
 _IMMEDIATE = '"transaction_mode": "IMMEDIATE"'
 _WAL = "journal_mode=WAL"
 _FULL = "synchronous=FULL"
+# Long enough for the transactions of parallel tasks to take turns.
+_SHARED_TIMEOUT_SECONDS = 30
 
 
 def missing_options(database: Mapping[str, Any]) -> list[str]:
@@ -45,8 +47,10 @@ def default_to_immediate() -> None:
     """
     for alias in written_aliases():
         database = connections.settings[alias]
-        if _IMMEDIATE in missing_options(database):
-            database["OPTIONS"].setdefault("transaction_mode", "IMMEDIATE")
+        options = database["OPTIONS"]
+        if _IMMEDIATE in missing_options(database) and "transaction_mode" not in options:
+            options["transaction_mode"] = "IMMEDIATE"
+            options.setdefault("timeout", _SHARED_TIMEOUT_SECONDS)
 
 
 def options_advice() -> str:

@@ -58,7 +58,7 @@ def masked_key(key: str, job: str, arguments: Any) -> str:
     masks = {
         _render_argument(name, values, {}): shown[name] if isinstance(value, str) else MASK
         for name, value in values.items()
-        if shown[name] != value and isinstance(value, str | int | float | list | dict)
+        if shown.get(name, value) != value and isinstance(value, str | int | float | list | dict)
     }
     if masks and len(key) == MAX_KEY_LENGTH and key[-_HASH_LENGTH - 1] == "…":
         return MASK

@@ -3,6 +3,7 @@
 A schedule's latest outcome is its succeeded, failed or lost run with the highest id, whatever
 triggered it. The schedule is failing if that is a failure. The health check leaves out the
 failures that a user has acknowledged. A schedule that does not run here is never failing.
+A task's latest outcome is the one that ended last, because its calls start in any order.
 
 The functions take the models as arguments, because the models' querysets use them.
 """
@@ -14,10 +15,12 @@ from datetime import datetime, timedelta
 from itertools import groupby
 from typing import Any
 
-from django.db.models import Exists, F, OuterRef, Q, Subquery
+from django.db.models import Case, Exists, F, OuterRef, Q, Subquery, When
 
 from distcron_app.database.instants import DatabaseNow, UtcDay
 from distcron_app.database.plans import IndexCondition
+from distcron_app.jobs import registry
+from distcron_app.jobs.tasks.django_tasks import JOB_PREFIX
 
 # How long the failure or missed run of a finished schedule, or the failure of a task, needs
 # attention. Neither has a next run that is certain to clear the problem.
@@ -58,11 +61,32 @@ def latest_outcome(run_model: Any, schedule: OuterRef, *conditions: Q) -> Subque
     return latest
 
 
-def is_failing(schedule_model: Any) -> Exists:
+def latest_task_failures(schedule_model: Any) -> Any:
+    """Return the failed and lost runs that are their task's latest outcome. Takes one query."""
+    run_model = schedule_model.runs.rel.related_model
+    own = run_model.objects.filter(schedule=OuterRef("pk"))
+    columns = [
+        own.filter(state=state).last_finished(column)
+        for state in ("succeeded", *run_model.BROKEN_STATES)
+        for column in ("finished_at", "pk")
+    ]
+    ids = []
+    for row in schedule_model.objects.tasks().order_by().values_list(*columns):
+        ends = [end for end in zip(row[::2], row[1::2], strict=True) if end[1] is not None]
+        if ends and max(ends)[1] != row[1]:
+            ids.append(max(ends)[1])
+    return run_model.objects.filter(pk__in=ids)
+
+
+def is_failing(schedule_model: Any) -> Any:
     """Return a filter for a queryset of schedules that matches the failing ones."""
     run_model = schedule_model.runs.rel.related_model
     latest = run_model.objects.filter(pk=latest_outcome(run_model, OuterRef(OuterRef("pk"))))
-    return Exists(open_failures(latest))
+    has_failed = Exists(open_failures(latest))
+    if not registry.task_jobs():
+        return has_failed
+    tasks = open_failures(latest_task_failures(schedule_model)).filter(schedule=OuterRef("pk"))
+    return Case(When(job__startswith=JOB_PREFIX, then=Exists(tasks)), default=has_failed)
 
 
 def open_failures(latest: Any) -> Any:

@@ -579,7 +579,10 @@ def _reportable(failures: Sequence[_Failure], audience: Mapping[int, _Audience])
     }
     first_runs = {counted[run_id]: run_id for run_id in sorted(counted, reverse=True)}
     limits = {pk: audience[pk].alert_after for pk in first_runs}
-    held = counted.keys() - reportable_failures(first_runs, limits)
+    calls = [run for run in failures if run.pk in counted and run.trigger == Run.Trigger.TASK]
+    calls.sort(key=lambda run: run.finished_at, reverse=True)
+    task_starts = {run.schedule_id: run.finished_at for run in calls}
+    held = counted.keys() - reportable_failures(first_runs, limits, task_starts)
     return [run for run in failures if run.pk not in held]
 
 

@@ -24,11 +24,13 @@ from distcron_app.models.runs import unindexed
 _SCHEDULES_PER_QUERY = 200
 
 
-def reportable_failures(first_runs: Mapping[int, int], limits: Mapping[int, int]) -> set[int]:
+def reportable_failures(
+    first_runs: Mapping[int, int], limits: Mapping[int, int], task_starts: Mapping[int, datetime]
+) -> set[int]:
     """Return the ids of the failures that have reached their limit, or that no run will follow.
 
     ``first_runs`` maps each schedule's id to the id of its first failure to decide on, and
-    ``limits`` to its ``alert_after``.
+    ``limits`` to its ``alert_after``. For tasks, ``task_starts`` has the time of that failure.
     """
     if not first_runs:
         return set()
@@ -49,13 +51,19 @@ def reportable_failures(first_runs: Mapping[int, int], limits: Mapping[int, int]
     )
     schedules = {row.pk: row for row in rows.order_by()}
     reportable: set[int] = set()
-    for pk, runs in _outcomes(first_runs, limits).items():
+    outcomes = _outcomes({pk: first_runs[pk] for pk in first_runs.keys() - task_starts}, limits)
+    outcomes |= {pk: _task_outcomes(pk, at, limits[pk]) for pk, at in task_starts.items()}
+    for pk, runs in outcomes.items():
         schedule = schedules.get(pk)
         for streak in failure_streaks(runs, schedule.state_at if schedule else None):
             # Sort by finish time, because concurrent runs end in any order.
             streak.sort(key=lambda run: run.finished_at)
             reportable.update(run.pk for run in streak[limits[pk] - 1 :])
-        if runs[-1].state in Run.BROKEN_STATES and _is_final(schedule, runs[-1].finished_at):
+        if (
+            runs
+            and runs[-1].state in Run.BROKEN_STATES
+            and _is_final(schedule, runs[-1].finished_at)
+        ):
             reportable.add(runs[-1].pk)
     return reportable
 
@@ -72,6 +80,18 @@ def _is_final(schedule: Any, failed_at: datetime) -> bool:
         is_automatic = schedule.state_by == Schedule.SCHEDULER_ACTOR
         return bool(is_automatic or (schedule.state_at or failed_at) <= failed_at)
     return schedule.state != Schedule.State.ACTIVE and not schedule.has_open_run
+
+
+def _task_outcomes(schedule_id: int, start: datetime, limit: int) -> list[Any]:
+    """Return a task's outcomes in the order of their ends, from ``limit - 1`` before ``start``."""
+    earlier: list[Any] = []
+    later: list[Any] = []
+    for state in (Run.State.SUCCEEDED, *Run.BROKEN_STATES):
+        runs = Run.objects.filter(schedule=schedule_id, state=state).order_by("-finished_at")
+        rows = runs.values_list("finished_at", "pk", "state", named=True)
+        earlier += rows.filter(finished_at__lt=start)[:limit]
+        later += rows.filter(finished_at__gte=start)
+    return sorted(earlier, reverse=True)[: limit - 1][::-1] + sorted(later)
 
 
 def _outcomes(first_runs: Mapping[int, int], limits: Mapping[int, int]) -> dict[int, list[Any]]:

@@ -13,7 +13,7 @@ from django.utils import timezone
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import utc_now
-from distcron_app.db import db_alias, on_commit
+from distcron_app.db import db_alias, is_separate, on_commit
 from distcron_app.jobs import registry
 from distcron_app.jobs.concurrency_keys import render_key
 from distcron_app.jobs.context import current_context
@@ -35,6 +35,8 @@ else:
 
 # Later times would overflow when they are shown in another time zone.
 _LATEST = datetime(9999, 1, 1, tzinfo=UTC)
+# The jobs whose options this process has found valid, by name.
+_checked: dict[str, TaskJob] = {}
 
 
 def enqueue(backend: Any, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
@@ -44,6 +46,9 @@ def enqueue(backend: Any, task: Any, args: Sequence[Any], kwargs: Mapping[str, A
         raise InvalidTask(registration.late_problem(task.module_path))
     if problem := queue_problem(task.queue_name):
         raise InvalidTask(problem)
+    # The run copies these two options, whereas nodes read the others from the validated schedule.
+    if "delivery" in job.options or "concurrency_key" in job.options:
+        _check_options(job)
     now = utc_now()
     run_after = _run_after(task, now)
     arguments = calls.dump(task, task_runs.new_result_id(now), job.positional, args, kwargs)
@@ -68,6 +73,13 @@ def enqueue(backend: Any, task: Any, args: Sequence[Any], kwargs: Mapping[str, A
 
     _with_caller(insert)
     return result
+
+
+def _check_options(job: TaskJob) -> None:
+    if _checked.get(job.name) is not job:
+        if problems := checks.policy_problems(job):
+            raise ImproperlyConfigured(" ".join(problems))
+        _checked[job.name] = job
 
 
 def _run_after(task: Any, now: datetime) -> datetime | None:
@@ -97,8 +109,7 @@ def _insert(job: TaskJob, new: task_runs.NewTask, run_after: datetime | None) ->
     if queue():
         return
     # Neither ``migrate`` nor a node has stored this task's schedule yet, or a user has deleted it.
-    if problems := checks.policy_problems(job):
-        raise ImproperlyConfigured(" ".join(problems))
+    _check_options(job)
     task_schedules.store_task_schedules("enqueue", [job])
     if not queue():
         message = _("Task %(task)s needs the key %(key)r. Rename the schedule that has it.")
@@ -110,10 +121,11 @@ def _insert(job: TaskJob, new: task_runs.NewTask, run_after: datetime | None) ->
 def _with_caller(insert: Callable[[], None]) -> None:
     """Call ``insert`` now, unless the caller is in a transaction on another database.
 
-    In that case, call it once all of the caller's transactions have committed.
+    In that case, call it once all of the caller's transactions have committed. A transaction on
+    ``default`` counts as the caller's only one, if it can include the run.
     """
     waiting = {each.alias for each in connections.all(initialized_only=True) if _is_atomic(each)}
-    if waiting <= {db_alias()}:
+    if waiting <= {db_alias()} or (db_alias() in waiting and not is_separate()):
         insert()
         return
 

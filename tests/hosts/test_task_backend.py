@@ -161,11 +161,12 @@ def test_tasks_run_in_every_mode(make_shop, environment, database, flags, settin
     [
         ("", "IMMEDIATE"),
         ('DATABASES["default"]["OPTIONS"] = {"transaction_mode": "DEFERRED"}', "DEFERRED"),
-        ("del TASKS", "None"),
+        pytest.param("del TASKS", "None", marks=pytest.mark.tier("ci")),
     ],
 )
 def test_transactions_on_sqlite_wait_for_the_nodes(make_shop, settings, mode):
-    host = make_shop(settings=f'DATABASES["default"]["OPTIONS"] = {{}}\n{settings}', migrate=False)
+    settings = f'DATABASES["default"]["OPTIONS"] = {{}}\n{settings}'
+    host = make_shop(DJANGO_61, settings, migrate=False)
     code = "from django.db import connection as c; c.ensure_connection(); print(c.transaction_mode)"
     assert host.shell(code) == mode
 
@@ -225,9 +226,11 @@ def test_slow_tasks_leave_every_slot_to_schedules_and_survive_a_stop(make_shop, 
     assert recorded(host, "started") == ["0", "1"]
 
 
-@pytest.mark.parametrize("separate", [None, "postgresql"])
+@pytest.mark.parametrize(
+    "separate", [None, pytest.param("postgresql", marks=pytest.mark.tier("ci"))]
+)
 def test_task_commits_and_rolls_back_with_its_caller(make_shop, separate):
-    host = make_shop(database="postgresql", separate=separate)
+    host = make_shop(DJANGO_61, database="postgresql", separate=separate)
     host.shell("""
         from contextlib import suppress
         from django.db import transaction
@@ -246,6 +249,24 @@ def test_task_commits_and_rolls_back_with_its_caller(make_shop, separate):
                 echo.enqueue("inner")
                 1 / 0
         result.refresh()
+    """)
+    host.manage("runscheduler", "--once")
+    assert recorded(host, "echo") == ["('committed',)"]
+
+
+def test_task_commits_with_default_although_another_database_rolls_back(make_shop):
+    other = 'DATABASES["other"] = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}'
+    host = make_shop(settings=other)
+    host.shell("""
+        from contextlib import suppress
+        from django.db import transaction
+        from shop.tasks import echo
+
+        with suppress(ZeroDivisionError), transaction.atomic("other"):
+            with transaction.atomic():
+                echo.enqueue("committed")
+            echo.enqueue("rolled back")
+            1 / 0
     """)
     host.manage("runscheduler", "--once")
     assert recorded(host, "echo") == ["('committed',)"]

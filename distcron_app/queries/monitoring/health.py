@@ -12,12 +12,18 @@ from django.db import connections
 from django.db.models import Count, Exists, Max, OuterRef, Q, Subquery
 from django.utils.translation import gettext_lazy
 
+from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.errors import LockUnavailable
 from distcron_app.jobs import registry
 from distcron_app.locks import get_backend
 from distcron_app.models import Incident, Notification, Run, Schedule
-from distcron_app.models.failing import latest_outcome, outcomes, unacknowledged_failures
+from distcron_app.models.failing import (
+    latest_outcome,
+    latest_task_failures,
+    outcomes,
+    unacknowledged_failures,
+)
 from distcron_app.queries.cluster.nodes import Membership
 from distcron_app.queries.history.statistics import RECENT_PERIOD
 from distcron_app.queries.locks import STUCK, LockReport, held_locks
@@ -151,15 +157,21 @@ def failing_runs() -> dict[int, int]:
 
 def failing_outcomes() -> Any:
     """Return the queryset of ``failing_runs()``."""
-    return unacknowledged_failures(_latest_failures())
+    if not registry.task_jobs():
+        return unacknowledged_failures(_latest_failures(Run.objects.all(), Schedule.objects.all()))
+    of_schedules = _latest_failures(Run.objects.without_tasks(), Schedule.objects.without_tasks())
+    ids = [*of_schedules.filter(state__in=Run.BROKEN_STATES).values_list("pk", flat=True)]
+    return unacknowledged_failures(
+        latest_task_failures(Schedule) | Run.objects.filter(pk__in=inline_ids(ids))
+    )
 
 
-def _latest_failures() -> Any:
+def _latest_failures(runs: Any, schedules: Any) -> Any:
     """Return a queryset that includes each failed or lost run that is its schedule's last outcome.
 
     Except on PostgreSQL, it also includes the other schedules' last outcomes.
     """
-    failures = Run.objects.filter(state__in=Run.BROKEN_STATES).order_by()
+    failures = runs.filter(state__in=Run.BROKEN_STATES).order_by()
     if connections[failures.db].vendor == "postgresql":
         # Start from the failures. They have a partial index, so healthy schedules cost nothing.
         latest = failures.values("schedule").annotate(latest=Max("pk")).values("latest")
@@ -169,24 +181,7 @@ def _latest_failures() -> Any:
         later = Run.objects.filter(pk=own.filter(pk__gt=OuterRef(OuterRef("pk"))).newest())
         return failures.filter(~Exists(later), pk__in=latest)
     newest = latest_outcome(Run, OuterRef("pk"))
-    schedules = Schedule.objects.exclude(pk__in=_sound_tasks()).order_by()
-    return Run.objects.filter(pk__in=schedules.values(latest=newest)).order_by()
-
-
-def _sound_tasks() -> list[int]:
-    """Return the ids of tasks that are plainly not failing, without reading their waiting runs.
-
-    The search for a task's latest outcome has to pass all of those.
-    """
-    if not registry.task_jobs():
-        return []
-    own = Run.objects.filter(schedule=OuterRef("pk"), state=Run.State.SUCCEEDED)
-    successes = dict(Schedule.objects.tasks().order_by().values_list("pk", own.last_finished("pk")))
-    broken = Run.objects.filter(
-        schedule__in=successes, state__in=Run.BROKEN_STATES, finished_at__isnull=False
-    )
-    failures = dict(broken.order_by().values_list("schedule").annotate(Max("pk")))
-    return [pk for pk, success in successes.items() if (success or 0) >= failures.get(pk, 0)]
+    return Run.objects.filter(pk__in=schedules.order_by().values(latest=newest)).order_by()
 
 
 def _undelivered() -> Any:

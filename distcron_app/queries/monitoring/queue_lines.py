@@ -18,6 +18,7 @@ from django.db.models import Max, Min, OuterRef, Q, QuerySet
 from distcron_app.database.compiled import compiled, first_rows
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.plans import ByIndex
+from distcron_app.db import connection
 from distcron_app.jobs import registry
 from distcron_app.models import Run, Schedule
 from distcron_app.models.runs import QUEUE_INDEX, unindexed
@@ -101,16 +102,15 @@ def long_lines(lines: Iterable[Line], *, known_count: int) -> list[Line]:
 def leading_run_ids(late: datetime | None = None) -> list[int] | None:
     """Return the ids of the open runs, except those far back in one schedule's long backlog.
 
-    Return None if no run is left out. Takes one query unless hundreds of runs are queued. If
-    several tasks have a backlog, each line of tasks is represented by runs that were due before
-    ``late``.
+    Return None if no run is left out. Takes one query unless hundreds of runs are queued. If a task
+    has a backlog, each line of tasks is represented by runs that were due before ``late``.
     """
     sizes: dict[Line, int] = {}
     sample = read_sample(sizes, 0.0)
     while len(sample.others) >= SAMPLE_SIZE:
         found = long_lines((entry.line for entry in sample.others), known_count=len(sizes))
-        long_task_count = sum(line.trigger == Run.Trigger.TASK for line in (*sizes, *found))
-        if late and (long_task_count > 1 or (not found and registry.task_jobs())):
+        has_tasks = any(line.trigger == Run.Trigger.TASK for line in found)
+        if late and (has_tasks or (not found and registry.task_jobs())):
             return _beside_tasks(late)
         if not found:
             return None
@@ -129,7 +129,9 @@ def _beside_tasks(late: datetime) -> list[int]:
     Any number of tasks can have a backlog at once, so each task's line is looked up directly.
     """
     queued = Run.objects.in_lines()
-    overdue = queued.tasks().filter(due_at__lt=late)
+    # MySQL might read a range of due times once for each task.
+    where: Any = unindexed if connection.vendor == "mysql" else Q
+    overdue = queued.tasks().filter(where(Q(due_at__lt=late)))
     line = overdue.filter(attempt=0, schedule=OuterRef("pk")).values("pk")
     first, last = (ByIndex(each[:1], QUEUE_INDEX) for each in (line, line.reverse()))
     ends = list(Schedule.objects.tasks().order_by().values_list(first, last))

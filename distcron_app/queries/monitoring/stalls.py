@@ -33,6 +33,7 @@ from distcron_app.database.instants import InstantField
 from distcron_app.database.jit import without_jit
 from distcron_app.db import connection
 from distcron_app.errors import TimetableError
+from distcron_app.jobs import registry
 from distcron_app.jobs.tasks.django_tasks import is_task_job
 from distcron_app.lazy import deferred
 from distcron_app.lifecycle.arrays import array_literal, pk_in
@@ -43,6 +44,7 @@ from distcron_app.models.runs import unindexed
 from distcron_app.models.schedule_queryset import IS_OF_TASK
 from distcron_app.queries.chains.lost_parents import LostParent, lost_parents, without_parent
 from distcron_app.queries.cluster.nodes import Membership
+from distcron_app.queries.monitoring.held_up_tasks import blocking_calls
 from distcron_app.queries.monitoring.moving_queues import awaiting_turn
 from distcron_app.queries.monitoring.queue_lines import leading_run_ids
 from distcron_app.queries.monitoring.unsynced import unsynced_schedules
@@ -79,6 +81,7 @@ class Cause(enum.IntEnum):
     NOT_STARTED = enum.auto()
     CLOCK_STEP = enum.auto()
     SKIPPED = enum.auto()
+    HELD_UP = enum.auto()
 
 
 class Lateness(enum.Enum):
@@ -91,7 +94,7 @@ class Lateness(enum.Enum):
 
 _PROBLEMS = {Cause.INVALID: Problem.INVALID, Cause.UNCLAIMED: Problem.OVERDUE}
 _WAITING = (Cause.UNCLAIMED, Cause.NOT_STARTED)
-_EXPECTED_IN_MAINTENANCE = (Cause.UNSERVED_QUEUE, Cause.FOREIGN_LOCK, *_WAITING)
+_EXPECTED_IN_MAINTENANCE = (Cause.UNSERVED_QUEUE, Cause.FOREIGN_LOCK, Cause.HELD_UP, *_WAITING)
 _DESCRIPTIONS = {
     Cause.UNSYNCED: gettext_lazy(
         "The definition in the nodes' code is not synced. Restart any nodes that run old code. "
@@ -117,6 +120,10 @@ _DESCRIPTIONS = {
     ),
     Cause.SKIPPED: gettext_lazy(
         "Several scheduled runs in a row could not start. See run %(run)s for the reason."
+    ),
+    Cause.HELD_UP: gettext_lazy(
+        "Later calls keep waiting for run %(run)s, which has no timeout. If it hangs, cancel it, "
+        "and then force it to stop. Set run_timeout_seconds to the longest time that it may need."
     ),
 }
 
@@ -418,9 +425,17 @@ def _read_candidates(
     served: frozenset[str] | None, now: datetime, config: Config
 ) -> list[tuple[Any, ...]]:
     """Return (cause, schedule id, run id or 0) for each schedule that may be stalled."""
+    limits = _limits(now, config)
+    blocking = blocking_calls(limits["very_late"]) if registry.task_jobs() else ()
+    held_up = [(Cause.HELD_UP, run.schedule_id, run.pk) for run in blocking]
+    return _query_candidates(served, limits, config) + held_up
+
+
+def _query_candidates(
+    served: frozenset[str] | None, limits: Mapping[str, Any], config: Config
+) -> list[tuple[Any, ...]]:
     # If one schedule has many queued runs, check only the first ones. If any of its queued runs is
     # stalled, the first ones are stalled too.
-    limits = _limits(now, config)
     ids = leading_run_ids(limits["late"])
     levels, environment = tuple(config.strict_levels), current_environment()
     if ids is None:

@@ -15,6 +15,7 @@ from django.utils import timezone
 from distcron_app import lifecycle
 from distcron_app.errors import RunStopped
 from distcron_app.jobs import registry
+from distcron_app.jobs.secrets import masking
 from distcron_app.models import Run, RunOutput
 from distcron_app.task_backend import Backend, calls
 from distcron_app.task_backend.framework import InvalidTask
@@ -112,6 +113,18 @@ def test_secrets_are_masked_in_the_run_but_not_in_the_result():
     assert result.return_value == "siti:hunter22"
     assert (run.result, run.text.output) == ("siti:••••", "siti uses ••••\n")
     assert registry.masked_arguments(run.arguments, run.job) == {"user": "siti", "password": "••••"}
+
+
+def test_releases_that_know_no_tasks_mask_the_exact_call():
+    tasks.log_in.enqueue("siti", "hunter22")
+    assert "hunter22" not in str(masking.masked_arguments(Run.objects.get().arguments))
+
+
+def test_positional_secret_is_masked_beside_a_keyword_of_its_name():
+    result = tasks.connect.enqueue("hunter22", token="other")
+    run = Run.objects.get()
+    assert "hunter22" not in str(registry.masked_arguments(run.arguments, run.job))
+    assert (result.args, result.kwargs) == (["hunter22"], {"token": "other"})
 
 
 def circular():

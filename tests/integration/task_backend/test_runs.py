@@ -16,6 +16,7 @@ from distcron_app.models import Notification, Run, Schedule
 from distcron_app.notifications import scanner
 from distcron_app.queries.cluster import node_warnings
 from distcron_app.queries.cluster.nodes import read_membership
+from distcron_app.queries.monitoring import queue_lines
 from distcron_app.queries.monitoring.health import failing_runs
 from distcron_app.queries.monitoring.stalls import classify_schedules
 from distcron_app.testing import run_due
@@ -286,3 +287,77 @@ def test_retry_is_called_although_its_earlier_attempts_cannot_be_read(use_tasks)
     with connections[db_alias()].execute_wrapper(outage):
         (run,) = run_due(DAY)
     assert run.result == [result.id, 2, 0]
+
+
+@pytest.mark.every_database
+def test_task_fails_by_the_order_in_which_its_calls_end(frozen_clock):
+    tasks.maybe_fail.using(run_after=timezone.now() + DAY).enqueue(True)
+    tasks.maybe_fail.enqueue(False)
+    run_due()
+    frozen_clock.advance(86_401)
+    (failed,) = run_due()
+    assert failing_runs() == {failed.schedule_id: failed.pk}
+    assert Schedule.objects.failing().get() == failed.schedule
+
+    frozen_clock.advance(1)
+    tasks.maybe_fail.enqueue(False)
+    run_due()
+    assert (failing_runs(), Schedule.objects.failing().count()) == ({}, 0)
+
+
+@pytest.mark.every_database
+def test_alert_after_counts_calls_in_the_order_of_their_ends(use_tasks, scan, frozen_clock):
+    use_tasks({"*": {"alert_after": 3}})
+    for hours in (1, 2, 3):
+        tasks.maybe_fail.using(run_after=timezone.now() + timedelta(hours=hours)).enqueue(True)
+        tasks.maybe_fail.enqueue(False)
+    run_due()
+
+    counts = []
+    for _ in range(3):
+        frozen_clock.advance(3601)
+        run_due()
+        counts.append(len(scan()))
+    assert counts == [0, 0, 1]
+
+
+@pytest.mark.every_database
+@pytest.mark.parametrize(
+    ("policy", "values", "is_blocked"),
+    [
+        ({"max_active": 1}, [1, 2], True),
+        ({"concurrency_key": "add-{a}"}, [1, 1], True),
+        ({"concurrency_key": "add-{a}"}, [1, 2], False),
+        ({"max_active": 1}, [1], False),
+        ({"max_active": 1, "run_timeout_seconds": 7200}, [1, 2], False),
+    ],
+)
+def test_hung_call_that_holds_up_others_alerts(
+    use_tasks, scan, frozen_clock, policy, values, is_blocked
+):
+    use_tasks({"*.add": policy})
+    for value in values:
+        tasks.add.enqueue(value)
+    claimed = claim_all()
+    lifecycle.start(claimed, Run.objects.get(pk=claimed[0].run_id).node_id)
+    frozen_clock.advance(3600)
+    make_node("alive")
+
+    assert ("which has no timeout" in (stall_text(ADD) or "")) == is_blocked
+    assert check() == ["blocked"] * is_blocked
+
+
+@pytest.mark.every_database
+@pytest.mark.parametrize("priority", [-1, 1])
+def test_backlog_of_a_task_hides_no_call_without_a_node(frozen_clock, monkeypatch, priority):
+    monkeypatch.setattr(queue_lines, "SAMPLE_SIZE", 20)
+    monkeypatch.setattr(queue_lines, "LEADING_COUNT", 4)
+    later = tasks.add.using(run_after=timezone.now() + DAY)
+    for number in range(20):
+        later.enqueue(number)
+    tasks.add.enqueue(1)
+    tasks.add.using(queue_name="gpu", priority=priority).enqueue(1)
+    frozen_clock.advance(3600)
+    make_node(queues=["default"])
+
+    assert stall_text(ADD) == "No node serves the queue gpu."

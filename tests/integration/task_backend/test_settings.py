@@ -145,6 +145,15 @@ def test_pattern_without_a_task_is_a_warning(use_tasks):
     assert [code for code, _text in messages()] == ["distcron.W054"]
 
 
+@pytest.mark.parametrize("policy", [{"delivery": "twice"}, {"concurrency_key": "{password}"}])
+def test_invalid_policy_is_not_copied_to_a_run(use_tasks, policy):
+    tasks.log_in.enqueue("siti", "hunter22")
+    use_tasks({"*.log_in": policy})
+    with pytest.raises(ImproperlyConfigured, match="log_in"):
+        tasks.log_in.enqueue("siti", "hunter22")
+    assert Run.objects.count() == 1
+
+
 def test_invalid_policy_is_named_by_the_first_enqueue(use_tasks):
     use_tasks({"*": {"max_attempts": -1}})
     with pytest.raises(ImproperlyConfigured, match=r"tests\.sample_tasks\.add"):

@@ -346,3 +346,10 @@ class TestPermissions:
             client.force_login(make_user("view_run", "run_schedule", *extra))
             act_on_matches(client, url)
             assert Run.objects.get().state == state
+
+
+def test_pages_show_a_tasks_concurrency_key(admin_client, use_tasks):
+    use_tasks({"*.log_in": {"concurrency_key": "user-{user}"}})
+    run = enqueue(tasks.log_in, "siti", "hunter22")
+    page = admin_client.get(f"/cron/runs/{run.pk}/").text
+    assert ("user-siti" in page, "hunter22" in page) == (True, False)

@@ -136,10 +136,10 @@ def _accumulate(row: ScheduleCounts, until: datetime, totals: Counts, limit: int
     durations = sum(of_schedules, DurationHistogram(**row.counts.get("durations", {})))
     seconds: Mapping[str, float] = row.counts.get("seconds", {})
     counted = {key: _sum(known.get(key, _ZEROS), fresh.get(key, _ZEROS)) for key in {*keys, *known}}
-    retired = _sum(
-        row.counts.get("gone", _ZEROS), *(counted.pop(key) for key in {*known} - {*keys})
-    )
-    own = _sum(retired, *counted.values())
+    # The totals do not include tasks, so their counts must not be subtracted.
+    dropped = {*known} - {*keys} - task_keys
+    retired = _sum(row.counts.get("gone", _ZEROS), *(counted[key] for key in dropped))
+    own = _sum(retired, *(counted[key] for key in keys if key not in task_keys))
     before = row.counts.get("totals", totals)
     remainder = (total - count for total, count in zip(before, own, strict=True))
     rest = [max(pair) for pair in zip(row.counts.get("rest", _ZEROS), remainder, strict=True)]

@@ -19,6 +19,7 @@ from distcron_app.errors import DistcronError
 from distcron_app.jobs.tasks.django_tasks import CALL
 from distcron_app.models import AuditEntry, ChainLink, Notification, Run, Schedule, ScheduleCounts
 from distcron_app.notifications.messages import compose
+from distcron_app.queries.monitoring.run_counts import count_outcomes
 from distcron_app.testing import run_due
 from distcron_app.views.cache import clear_caches
 from tests import sample_tasks as tasks
@@ -299,6 +300,22 @@ def test_sentry_events_lack_the_exact_call(use_tasks, settings, monkeypatch):
     client.close()
     assert events
     assert [each["logger"] for each in events if CALL in str(each)] == []
+
+
+@pytest.mark.parametrize("is_dropped", [False, True])
+def test_tasks_take_nothing_from_the_remainder_of_the_schedules(site, settings, is_dropped):
+    earlier = database_now() - timedelta(minutes=1)
+
+    def count(succeeded):
+        ScheduleCounts.objects.update(until=earlier - timedelta(minutes=1))
+        return count_outcomes([succeeded, 0, 0, 0, 0], 10)
+
+    count(0)
+    Run.objects.exclude(finished_at=None).update(started_at=earlier, finished_at=earlier)
+    assert count(3).schedules["task-tests-sample_tasks-log_in"][0] == 1
+    if is_dropped:
+        settings.TASKS = {}
+    assert count(3).rest == [3, 0, 0, 0, 0]
 
 
 @pytest.mark.every_database

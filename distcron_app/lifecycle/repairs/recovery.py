@@ -234,19 +234,24 @@ def cancel_without_schedule(*, is_quick: bool = False) -> int:
 
     With ``is_quick``, leave out the runs in Celery and the tasks, of which many may be deferred.
     """
+    return len(cancel_orphans(is_quick=is_quick))
+
+
+def cancel_orphans(*, is_quick: bool) -> list[Run]:
+    """Like ``cancel_without_schedule()``, but return the cancelled runs."""
     orphaned = _without_schedule(is_quick)
     if not orphaned.exists():
-        return 0
+        return []
     ids = first_unlocked(orphaned.queryset.order_by("pk"), _BATCH)
 
-    def cancel(rows: Sequence[Run]) -> int:
+    def cancel(rows: Sequence[Run]) -> Sequence[Run]:
         now = database_now()
         for run in rows:
             run.state, run.reason, run.finished_at = Run.State.CANCELLED, "deleted", now
         _write(rows)
-        return len(rows)
+        return rows
 
-    return sum(change_each(orphaned.queryset, ids, cancel))
+    return [run for rows in change_each(orphaned.queryset, ids, cancel) for run in rows]
 
 
 @compiled

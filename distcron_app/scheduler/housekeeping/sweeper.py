@@ -29,6 +29,7 @@ from distcron_app.errors import PartitionsRefused
 from distcron_app.jobs import registry
 from distcron_app.lifecycle import Recovered, nodes
 from distcron_app.lifecycle.history import totals
+from distcron_app.lifecycle.repairs.recovery import cancel_orphans
 from distcron_app.lifecycle.repairs.unknown_jobs import UnknownJobRuns
 from distcron_app.models import Maintenance, Node, Run, Schedule, ScheduleQuerySet
 from distcron_app.models.calendar_changes import forget_changed_calendars
@@ -73,6 +74,7 @@ class SweepResult:
     dead_names: dict[UUID, str] = dataclasses.field(default_factory=dict)
     recovered: Recovered = dataclasses.field(default_factory=Recovered)
     invalid: tuple[str, ...] = ()
+    # The runs of deleted schedules. Tasks are left out, because the totals do not count them.
     cancelled: int = 0
     expired: int = 0
     resumed: tuple[str, ...] = ()
@@ -237,10 +239,10 @@ class Sweeper:
     def _cancel_without_schedule(self) -> int:
         now = self._clock.monotonic()
         is_quick = now < self._all_waiting_at and bool(registry.task_jobs())
-        count = lifecycle.cancel_without_schedule(is_quick=is_quick)
-        if not (is_quick or count):
+        cancelled = cancel_orphans(is_quick=is_quick)
+        if not (is_quick or cancelled):
             self._all_waiting_at = now + _ALL_WAITING_SECONDS
-        return count
+        return sum(not run.is_task for run in cancelled)
 
     def _plan_with_newer_zones(self, slices: TimeSlices) -> tuple[str, ...]:
         """Replan future runs that were computed with older time zone data; return the invalid keys.

@@ -84,4 +84,5 @@ def test_sweep_cancels_the_waiting_runs_of_a_deleted_task():
     tasks.add.using(run_after=timezone.now() + timedelta(days=1)).enqueue(1)
     Schedule.objects.all().delete()
     assert lifecycle.cancel_without_schedule(is_quick=True) == 0
-    assert Sweeper(config=CONFIG, clock=Clock()).sweep(make_node().pk, (), 0).cancelled == 1
+    Sweeper(config=CONFIG, clock=Clock()).sweep(make_node().pk, (), 0)
+    assert Run.objects.get().state == "cancelled"

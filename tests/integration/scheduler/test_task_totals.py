@@ -6,7 +6,7 @@ from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.jobs.execution.runner import Outcome
 from distcron_app.lifecycle.history import totals
-from distcron_app.models import Run
+from distcron_app.models import Run, Schedule
 from tests import sample_tasks as tasks
 from tests.factories import make_node, make_run
 from tests.integration.scheduler.loops import Loop
@@ -52,3 +52,9 @@ def test_only_a_schedules_lost_run_is_counted(loop):
     recovered = lifecycle.recover()
     session.outcomes.count_recovered(recovered, "lost")
     assert (len(recovered.lost), stored(session).lost) == (2, 1)
+
+
+def test_only_a_deleted_schedules_cancelled_run_is_counted(loop):
+    Schedule.objects.all().delete()
+    result = loop.scheduler._sweeper.sweep(loop.node_id, (), 0)
+    assert (Run.objects.filter(state="cancelled").count(), result.cancelled) == (2, 1)

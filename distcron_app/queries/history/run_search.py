@@ -22,6 +22,7 @@ from django.db.models.lookups import In
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.plans import Derived, IndexCondition, SortedExact, read_ids
 from distcron_app.database.text_search import contains
+from distcron_app.jobs import registry
 from distcron_app.lifecycle.task_runs import with_result_id
 from distcron_app.models import Run, RunQuerySet, Schedule
 from distcron_app.models.job_targets import has_target
@@ -195,12 +196,22 @@ class RunSearch:
         named = Schedule.objects.filter(Q(name=self.text) | Q(key=self.text))
         if schedule_ids := list(named.values_list("pk", flat=True)[:PAGE_SIZE]):
             exact |= Q(schedule__in=schedule_ids)
+        if older_ids := self._behind_tasks(runs.filter(condition, id__lt=last_scanned), limit):
+            exact |= Q(pk__in=inline_ids(older_ids))
         if not exact:
             return recent, True
         # Find the text matches in a separate query. If the text condition were combined with the
         # exact one by OR, the database would scan the whole table.
         other_ids = list(recent.exclude(exact).values_list("pk", flat=True)[:limit])
         return runs.filter(exact | Q(pk__in=other_ids)), True
+
+    def _behind_tasks(self, runs: QuerySet[Run], count: int) -> list[int]:
+        """Return the ids of the runs that are within the scan limit if routine tasks are hidden."""
+        if not registry.task_jobs():
+            return []
+        search = dataclasses.replace(self, task_states=Run.BROKEN_STATES)
+        scanned: Any = runs.filter(id__gte=search._last_scanned() or 0).order_by("-id")
+        return [pk for part in search._parts(scanned, slice(count)) for pk in part]
 
     def _read(self, runs: RunQuerySet, size: int | None = None, **cursor: Any) -> RunListPage:
         count = (size or PAGE_SIZE) + 1
@@ -251,22 +262,34 @@ class RunSearch:
     @property
     def _skips_tasks(self) -> bool:
         """Return whether reading the runs in id order might pass any number of hidden tasks."""
-        has_own_index = self.schedule_id or self.backfill_id or self.since or self.until
-        return self.task_states is not None and not (has_own_index or _are_indexed(self.states))
+        return self._hides_tasks and not _are_indexed(self.states)
+
+    @property
+    def _hides_tasks(self) -> bool:
+        """Return whether successful tasks are left out, and no schedule or period bounds them."""
+        if self.schedule_id or self.backfill_id or self.since or self.until:
+            return False
+        is_implied = _are_indexed(self.states) or self._has_other_trigger
+        return self.task_states is not None or (is_implied and bool(registry.task_jobs()))
+
+    @property
+    def _has_other_trigger(self) -> bool:
+        return bool(self.trigger) and self.trigger != Run.Trigger.TASK
 
     def _parts(self, runs: RunQuerySet, rows: slice, **cursor: Any) -> list[list[int]]:
         """Return a slice of the ids beyond the cursor, for each index range with listed runs.
 
-        There is a range for each trigger but that of tasks, and one for ``task_states``.
+        There is a range for each trigger but that of tasks, and one for the listed tasks.
         """
         parts = []
         for trigger in Run.Trigger.values:
-            if trigger != Run.Trigger.TASK:
+            if trigger != Run.Trigger.TASK and trigger == (self.trigger or trigger):
                 own = runs.filter(IN_TRIGGER_INDEX, SortedExact(F("trigger"), trigger))
                 parts.append((own.order_by("trigger", "-id"), TRIGGER_INDEX))
-        if self.task_states:
-            own = runs.filter(state__in=self.task_states)
-            if _are_indexed(self.task_states):
+        task_states = self.states if self.task_states is None else self.task_states
+        if task_states and not self._has_other_trigger:
+            own = runs.filter(state__in=task_states)
+            if _are_indexed(task_states):
                 own = own.filter(IndexCondition(F("state"), _INDEXED_STATES))
             parts.append((own, QUEUE_INDEX))
         return [
@@ -299,13 +322,13 @@ class RunSearch:
         limit = self._scan_limit()
         if limit is None:
             return None
-        if self._skips_tasks:
+        runs = self._in_scope().filter(self._periods()[0])
+        has_state_index = connections[runs.db].vendor == "postgresql" and _are_indexed(self.states)
+        if self._hides_tasks and not has_state_index:
             parts = self._parts(Run.objects.all(), slice(limit - 1, limit + 1), **cursor)
             nearest = min if cursor.get("after") is not None or cursor.get("is_last") else max
             return nearest((ids[0] for ids in parts if len(ids) == 2), default=None)
-        runs = self._in_scope().filter(self._periods()[0])
-        has_state_index = connections[runs.db].vendor == "postgresql"
-        if has_state_index and _are_indexed(self.states):
+        if has_state_index:
             runs = runs.filter(state__in=self.states)
         ids = _from_cursor(runs, **cursor).values_list("id", flat=True)
         if self.text:

@@ -257,6 +257,35 @@ class TestRunList:
         assert listed(admin_client, "q=paper") == [runs["invoice"]]
         assert listed(admin_client, "q=paper&tasks=all") == []
 
+    @pytest.mark.parametrize(
+        ("query", "expected"),
+        [
+            ("q=paper&state=failed", "invoice"),
+            ("q=paper&state=failed&tasks=none", "invoice"),
+            ("q=paper&trigger=timetable", "invoice"),
+            ("trigger=manual", "manual"),
+            ("q=add&state=failed&trigger=task", "failed"),
+        ],
+    )
+    def test_tasks_that_a_filter_excludes_do_not_use_up_a_search(
+        self, admin_client, runs, monkeypatch, query, expected
+    ):
+        monkeypatch.setattr(run_search, "MAX_SEARCHED_RUNS", 2)
+        monkeypatch.setattr(run_search, "MAX_SCANNED_RUNS", 2)
+        assert listed(admin_client, query) == [runs[expected]]
+
+    def test_routine_tasks_do_not_use_up_the_admins_search(self, admin_client, runs, monkeypatch):
+        def found(text):
+            response = admin_client.get(f"/admin/distcron/run/?q={text}")
+            return [run.pk for run in response.context["cl"].result_list]
+
+        monkeypatch.setattr(run_search, "MAX_SEARCHED_RUNS", 2)
+        assert found("paper") == [runs["invoice"]]
+        assert found("tasks.add") == [runs["queued"], runs["succeeded"], runs["failed"]]
+        for _ in range(2):
+            make_past_run(make_schedule())
+        assert found("paper") == []
+
     def test_a_bulk_action_spares_the_hidden_tasks(self, admin_client, runs):
         for query, count in (("q=add", 0), ("q=add&tasks=all", 1), ("tasks=all", 0)):
             response = admin_client.get(f"/cron/runs/matching/cancel/?{query}")

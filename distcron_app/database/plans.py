@@ -22,13 +22,23 @@ def force_index(sql: str, index: str) -> str:
 
 def read_ids(ids: QuerySet[Any, Any], index: str) -> list[int]:
     """Read a queryset of ids. MySQL and MariaDB must use the index."""
+    return [pk for (pk,) in read_rows(ids, index)]
+
+
+def count_rows(rows: QuerySet[Any, Any], index: str) -> int:
+    """Count the rows of a queryset, which may be sliced. MySQL and MariaDB must use the index."""
+    return sum(count for (count,) in read_rows(rows, index, "SELECT COUNT(*) FROM ({}) counted"))
+
+
+def read_rows(rows: QuerySet[Any, Any], index: str, template: str = "{}") -> list[Any]:
+    """Read a queryset of integer columns. MySQL and MariaDB must use the index."""
     try:
-        sql, params = ids.query.get_compiler(ids.db).as_sql()
+        sql, params = rows.query.get_compiler(rows.db).as_sql()
     except EmptyResultSet:
         return []
-    with connections[ids.db].cursor() as cursor:
-        cursor.execute(force_index(sql, index), params)
-        return [pk for (pk,) in cursor.fetchall()]
+    with connections[rows.db].cursor() as cursor:
+        cursor.execute(template.format(force_index(sql, index)), params)
+        return list(cursor.fetchall())
 
 
 class ByIndex(Subquery):

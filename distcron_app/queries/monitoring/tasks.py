@@ -7,8 +7,9 @@ from collections.abc import Collection
 from datetime import datetime
 from typing import Any
 
-from django.db.models import Count
+from django.db.models import Count, QuerySet
 
+from distcron_app.database.plans import count_rows, read_rows
 from distcron_app.jobs import registry
 from distcron_app.models import Run, RunQuerySet, Schedule
 from distcron_app.models.runs import IS_TASK, unindexed
@@ -18,6 +19,8 @@ from distcron_app.queries.monitoring.task_loads import TaskLoad, read_task_loads
 
 # The overview counts queued and successful tasks only up to this number.
 MAX_COUNT = 10_000
+# MySQL may otherwise choose an index by the state alone, and read the runs of any age.
+_ENDED_INDEX = "distcron_run_ended"
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,16 +88,17 @@ def task_rows(now: datetime) -> list[TaskRow]:
 def count_queued() -> int:
     """Count the queued tasks, but no more than ``MAX_COUNT`` + 1."""
     # With an equality, SQLite would sort the runs although the index has their order.
-    return _capped_count(Run.objects.in_lines().filter(unindexed(IS_TASK)))
+    return _capped(Run.objects.in_lines().filter(unindexed(IS_TASK))).count()
 
 
 def count_succeeded(schedule_ids: Collection[int], now: datetime) -> int:
     """Count these tasks' successes of the last day, but no more than ``MAX_COUNT`` + 1."""
-    return _capped_count(_succeeded(schedule_ids, now - RECENT_PERIOD).order_by())
+    runs = _succeeded(schedule_ids, now - RECENT_PERIOD).order_by()
+    return count_rows(_capped(runs), _ENDED_INDEX)
 
 
-def _capped_count(runs: RunQuerySet) -> int:
-    return runs.values("schedule")[: MAX_COUNT + 1].count()
+def _capped(runs: RunQuerySet) -> QuerySet[Any, Any]:
+    return runs.values("schedule")[: MAX_COUNT + 1]
 
 
 def _succeeded(schedule_ids: Collection[int], since: datetime) -> RunQuerySet:
@@ -104,4 +108,5 @@ def _succeeded(schedule_ids: Collection[int], since: datetime) -> RunQuerySet:
 
 def _by_task(runs: Any) -> dict[int, int]:
     # Count finished_at rather than the id, because it is in the index.
-    return dict(runs.order_by().values_list("schedule").annotate(Count("finished_at")))
+    counts = runs.order_by().values_list("schedule").annotate(Count("finished_at"))
+    return dict(read_rows(counts, _ENDED_INDEX))

@@ -19,6 +19,7 @@ from distcron_app.queries.history.run_search import RunSearch
 from distcron_app.queries.monitoring import queue_lines, schedule_summary
 from distcron_app.queries.monitoring.health import failing_runs
 from distcron_app.queries.monitoring.stalls import classify_schedules
+from distcron_app.queries.monitoring.tasks import count_succeeded, task_rows
 from distcron_app.queries.run_explanations.loading import read_explanation
 from distcron_app.testing import run_due
 from tests import sample_tasks as tasks
@@ -80,6 +81,15 @@ class TestTasksPage:
 
         assert row.load == (1, 1, waiting.due_at, 0)
         assert (row.succeeded, row.failed, row.all_failed, row.median_seconds) == (2, 1, 2, 2)
+
+    @pytest.mark.databases("mysql")
+    def test_mysql_counts_successes_by_their_finish_time(self):
+        run = ended(tasks.add, "succeeded", 1)
+        with CaptureQueriesContext(connection) as queries:
+            assert count_succeeded([run.schedule_id], database_now()) == 1
+            assert sum(row.succeeded for row in task_rows(database_now())) == 1
+        counts = [each["sql"] for each in queries if re.search("COUNT.*succeeded", each["sql"])]
+        assert ["FORCE INDEX (distcron_run_ended)" in sql for sql in counts] == [True, True]
 
     @pytest.mark.parametrize(
         ("state", "is_shown"), [("queued", True), ("failed", True), ("succeeded", False)]

@@ -195,7 +195,7 @@ def overview(
     recent = summarize_failures(now)
     outcomes = count_failures(failing_outcomes())
     failing = {each.schedule_id or 0: each.latest_run_id for each in outcomes}
-    tasks = _read_tasks()
+    tasks = _read_tasks() if summary.has_tasks else {}
     groups = _group_by_error(_without(recent, tasks), _without(outcomes, tasks), now)
     groups |= _failing_task_groups(recent, outcomes, tasks)
     success_ids = recent_success_ids(summary.counts["schedules"], _MAX_ROWS)
@@ -244,9 +244,7 @@ def overview(
 
 
 def _read_tasks() -> dict[int, str]:
-    """Return each task's state by schedule id. Without the backend, there is no query."""
-    if not registry.task_jobs():
-        return {}
+    """Return each task's state by schedule id."""
     return dict(Schedule.objects.tasks().order_by().values_list("pk", "state"))
 
 
@@ -257,7 +255,8 @@ def _task_totals(
     running: int,
     now: datetime,
 ) -> TaskTotals | None:
-    if not tasks:
+    # Tasks that remain after the backend was removed are shown only while they have problems.
+    if not tasks or not (registry.task_jobs() or any(health.of_tasks.values())):
         return None
     return TaskTotals(
         queued=count_queued(),

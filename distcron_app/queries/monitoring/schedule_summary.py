@@ -82,6 +82,8 @@ class ScheduleSummary:
 
     counts: Mapping[str, int]
     has_chains: bool
+    # Whether any task is stored, even if the TASKS setting has been removed since.
+    has_tasks: bool
     invalid: Sequence[Schedule]
     paused: Sequence[Schedule]
     auto_paused: Sequence[Schedule]
@@ -99,6 +101,7 @@ def summarize_schedules(now: datetime, limit: int) -> ScheduleSummary:
         "resuming": paused & Q(paused_until__isnull=False),
         "invalid": Q(state=Schedule.State.INVALID) & runs_here(),
         "has_chains": Q(Exists(ChainLink.objects.order_by())),
+        "has_tasks": IS_OF_TASK,
         "soon": active & Q(next_run_at__range=(now, now + _DUE_SOON)),
     }
     counts = Schedule.objects.aggregate(
@@ -123,6 +126,7 @@ def summarize_schedules(now: datetime, limit: int) -> ScheduleSummary:
     return ScheduleSummary(
         counts=counts,
         has_chains=bool(counts.pop("has_chains")),
+        has_tasks=bool(counts.pop("has_tasks")),
         invalid=first("invalid"),
         paused=first("paused"),
         auto_paused=first("auto_paused"),

@@ -171,6 +171,24 @@ class TestOverview:
         assert [each.run for each in found.failing] == [invoice, *failed[:0:-1]]
         assert (found.failing_count, found.tasks.failing) == (1, 4)
 
+    def test_leftover_tasks_do_not_count_as_schedules(self, admin_client, settings):
+        make_node(queues=["default"])
+        ended(tasks.echo, "failed")
+        enqueue(tasks.add.using(queue_name="mail"), 1)
+        Run.objects.update(due_at=database_now() - timedelta(hours=1))
+        settings.TASKS = {}
+
+        found = admin_client.get("/cron/").context["overview"]
+
+        assert (found.failing_count, found.blocked_count) == (0, 0)
+        assert (found.tasks.failing, found.tasks.blocked) == (1, 1)
+        assert set(rows(admin_client)) == {tasks.add.module_path, tasks.echo.module_path}
+
+    def test_leftover_tasks_without_problems_have_no_totals(self, admin_client, settings):
+        ended(tasks.add, "succeeded", 1)
+        settings.TASKS = {}
+        assert admin_client.get("/cron/").context["overview"].tasks is None
+
     def test_a_task_without_a_node_for_its_queue_needs_attention(self, admin_client):
         make_node(queues=["default"])
         run = enqueue(tasks.add.using(queue_name="mail"), 1)

@@ -19,6 +19,7 @@ from django.utils.translation import gettext_lazy as _
 from distcron_app.database.bulk import inline_ids
 from distcron_app.forms.fields import ZonedDateTimeField, choice_errors
 from distcron_app.forms.list_filters import ListFilters
+from distcron_app.jobs import registry
 from distcron_app.jobs.output import output_lines
 from distcron_app.lifecycle import audit
 from distcron_app.models import (
@@ -321,7 +322,7 @@ class RunFilters(OneScheduleFilters, SharedFilters):
             schedule_id=self._schedule_id,
             nodes=data["node"],
             trigger=data["trigger"],
-            job=data["job"],
+            job=registry.resolve_task_path(data["job"]),
             target=data["target"],
             backfill_id=data["backfill"],
             queue=data["queue"],

@@ -11,6 +11,7 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
+from distcron_app.jobs import registry
 from distcron_app.management.cli.arguments import (
     add_shared_filters,
     add_yes,
@@ -123,7 +124,7 @@ def run_search(console: Console, options: dict[str, Any]) -> tuple[RunSearch, st
         text=(options["search"] or "").strip(),
         states=options["state"],
         schedule_id=schedule.pk if schedule else None,
-        job=options["job"] or "",
+        job=registry.resolve_task_path(options["job"] or ""),
         target=options["target"] or "",
         trigger=options["trigger"],
         queue=options["queue"] or "",

@@ -223,6 +223,12 @@ def test_a_task_is_addressed_by_its_key_or_path(site):
     assert Schedule.objects.tasks().count() == 2
 
 
+def test_the_job_filter_takes_a_tasks_path(site):
+    run = Run.objects.get(state="queued")
+    assert [each["id"] for each in ctl("runs", "--job", PATH, "--json").data["runs"]] == [run.pk]
+    assert run.get_absolute_url() in site.page("runs", query=f"?job={PATH}")
+
+
 def test_problems_of_tasks_are_reported_as_such(site):
     make_node(jobs=[JOB])
     long_ago = database_now() - timedelta(days=1)

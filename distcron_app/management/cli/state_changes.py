@@ -13,6 +13,7 @@ from django.utils.translation import ngettext
 
 from distcron_app import operations
 from distcron_app.database.instants import database_now
+from distcron_app.jobs import registry
 from distcron_app.management.cli.exits import INTERRUPTED, PARTIAL, USAGE, Exit
 from distcron_app.management.cli.lookup import (
     SCHEDULE_FILTERS,
@@ -110,6 +111,8 @@ def change_state(
         console.info(text % count)
     if action is actions.PAUSE:
         _explain_pause(console, selected, changed, action_options["until"])
+        if options["all"] and registry.task_jobs():
+            console.info(_("Tasks keep running. To pause a task, give its dotted path."))
     if action is actions.RESUME:
         planned = {"state": Schedule.State.ACTIVE} if dry_run else {}
         resumed = (row._replace(**planned) for row in stored_outlines(changed))

@@ -229,6 +229,14 @@ def test_the_job_filter_takes_a_tasks_path(site):
     assert run.get_absolute_url() in site.page("runs", query=f"?job={PATH}")
 
 
+def test_pausing_all_schedules_says_that_tasks_keep_running(site, settings):
+    words = ("pause", "--all", "--dry-run", *REASON)
+    assert "Tasks keep running." in cli(*words)
+    assert "Tasks keep running." not in cli("pause", "tidy", *REASON)
+    settings.TASKS = {}
+    assert "Tasks keep running." not in cli(*words)
+
+
 def test_problems_of_tasks_are_reported_as_such(site):
     make_node(jobs=[JOB])
     long_ago = database_now() - timedelta(days=1)

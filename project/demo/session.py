@@ -157,6 +157,7 @@ class Session:
             _print(f", {DAYS} days of sample history (disable with --no-history)")
         if not self._options.load:
             place_orders()
+            _print(", sample tasks enqueued")
         _print(f"\n[4/6] redis … {locks.description}\n")
 
     def _start_web(self) -> None:

@@ -141,6 +141,7 @@ def test_demo_has_a_cli_and_ctrl_c_leaves_no_process_behind(folder: Path) -> Non
     demo = Demo(folder)
     demo.wait_for_text(" live ", 120)
     assert "ctl run greeting --wait" in demo.text
+    assert "sample tasks enqueued" in demo.text
     greeted = subprocess.run([folder / "ctl", "run", "greeting", "--wait"], capture_output=True)
     assert (greeted.returncode, b"succeeded" in greeted.stdout) == (0, True), greeted.stderr
     # A restart fails if the demo kills a node meanwhile.

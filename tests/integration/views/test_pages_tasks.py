@@ -314,6 +314,20 @@ class TestRunList:
             make_past_run(make_schedule())
         assert found("paper") == []
 
+    def test_an_upward_scan_stops_at_the_nearest_limit(self, monkeypatch):
+        monkeypatch.setattr(run_search, "MAX_SEARCHED_RUNS", 2)
+        triggers = ["timetable"] * 3 + ["manual"] * 3
+        ids = [make_past_run(make_schedule(), trigger=each).pk for each in triggers]
+        search = RunSearch(text="nothing", task_states=())
+        assert search.page(is_last=True).newer == search.page(after=ids[0] - 1).newer == ids[1]
+
+    @pytest.mark.parametrize(("query", "count"), [("", 1), ("tasks=none", 0), ("tasks=all", 3)])
+    @pytest.mark.parametrize("kind", ["csv", "json"])
+    def test_exports_leave_out_the_hidden_tasks(self, admin_client, runs, kind, query, count):
+        text = b"".join(admin_client.get(f"/cron/runs/export.{kind}?{query}")).decode()
+        assert "No paper" in text
+        assert text.count("task:tests.sample_tasks.add") == count
+
     def test_a_bulk_action_spares_the_hidden_tasks(self, admin_client, runs):
         for query, count in (("q=add", 0), ("q=add&tasks=all", 1), ("tasks=all", 0)):
             response = admin_client.get(f"/cron/runs/matching/cancel/?{query}")

@@ -55,6 +55,11 @@ _SCHEDULER_ROWS = {
     "django-q2, without its polling delay": "django-q2",
     "django-celery-beat": "django-celery-beat",
 }
+_TASK_ROWS = {
+    "**distcron**": "distcron",
+    "django-ox, four threads in each worker": "django-ox",
+    "django-tasks-db": "django-tasks-db",
+}
 _BACKLOG_ROWS = {
     '**distcron**, `overlap="allow"`': "allow",
     "distcron, `max_active=4`": "max-active",
@@ -251,6 +256,16 @@ def _waiting_runs(result: Result) -> str:
     return _table(["System", "One call (ms)", "Runs/s", "Runs/s, ten times the backlog"], rows)
 
 
+def _django_tasks(result: Result) -> str:
+    parts, rows = result["parts"], []
+    for label, case in _TASK_ROWS.items():
+        delay = parts["flood"].get(case, {}).get("worst_delay_s", "No schedules")
+        rate, start = parts["drain"][case]["per_second"], parts["start"][case]["start_ms"]
+        rows.append([label, parts["enqueue"][case]["cpu_us"] / 1000, rate, start, delay])
+    columns = ["CPU time of `enqueue()` (ms)", "Tasks/s", "Until the start (ms)"]
+    return _table(["System", *columns, "A schedule's delay beside 20,000 tasks (s)"], rows)
+
+
 def _burst(size: int, figures: Mapping[str, float]) -> str:
     """Return the duration of a burst, and anything that went wrong in it."""
     text = f"{format_number(figures['seconds'])} s"
@@ -437,6 +452,7 @@ _REGIONS: Mapping[str, Mapping[str, Callable[[Result], str]]] = {
     },
     "schedule_options": {"schedule-options": _schedule_options},
     "waiting_runs": {"waiting-runs": _waiting_runs},
+    "task_backends": {"django-tasks": _django_tasks},
     "celery_workers": {"celery": partial(_ranking, "Task", _CELERY_ROWS)},
     "databases": {"databases": _databases},
     "footprint": {

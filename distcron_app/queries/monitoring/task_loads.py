@@ -30,13 +30,18 @@ def read_task_loads(now: datetime) -> dict[int, TaskLoad]:
     # Filter by environment only if necessary, because the queue's index lacks that column.
     runs = Run.objects.here() if Schedule.objects.are_restricted() else Run.objects.all()
     runs, is_due = runs.tasks(), Q(due_at__lte=now)
-    queued = runs.in_lines().order_by().values_list("schedule")
+    # Group in the order of the queue's index. By schedule alone, SQLite would read the history.
+    queued = runs.in_lines().order_by().values_list("attempt", "trigger", "schedule")
     rows = queued.annotate(
         waiting=Count("pk", filter=is_due),
         deferred=Count("pk", filter=~is_due),
         oldest_at=Min("due_at", filter=is_due),
     )
-    loads = {pk: TaskLoad(*counts) for pk, *counts in rows}
+    loads: dict[int, TaskLoad] = {}
+    for _attempt, _trigger, pk, waiting, deferred, oldest_at in rows:
+        load = loads.get(pk, TaskLoad())
+        oldest_at = min(filter(None, (oldest_at, load.oldest_at)), default=None)
+        loads[pk] = TaskLoad(load.waiting + waiting, load.deferred + deferred, oldest_at)
     active = runs.filter(state__in=Run.ACTIVE_STATES).order_by().values_list("schedule")
     for pk, count in active.annotate(Count("pk")):
         loads[pk] = loads.get(pk, TaskLoad())._replace(running=count)

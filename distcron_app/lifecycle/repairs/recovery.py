@@ -18,6 +18,7 @@ from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.database.rowlocks import first_unlocked, first_unlocked_of, lock_available
 from distcron_app.db import atomic
 from distcron_app.errors import TimetableError
+from distcron_app.jobs import registry
 from distcron_app.lifecycle.attempts.output import store_attempts
 from distcron_app.lifecycle.attempts.ownership import lock_owned
 from distcron_app.lifecycle.chains import queue_followers
@@ -25,7 +26,15 @@ from distcron_app.lifecycle.policies.admission import uncount
 from distcron_app.lifecycle.repairs.interruptions import report_interrupted
 from distcron_app.lifecycle.repairs.rejected import change_each
 from distcron_app.lifecycle.types import ClaimedRun
-from distcron_app.models import Attempt, Node, Run, RunQuerySet, Schedule, ended_attempt
+from distcron_app.models import (
+    Attempt,
+    Node,
+    Run,
+    RunQuerySet,
+    Schedule,
+    ScheduleQuerySet,
+    ended_attempt,
+)
 from distcron_app.models.nodes import KILLED_IN_DRAIN
 
 # Runs per transaction. The next sweep handles the rest.
@@ -229,17 +238,14 @@ def _may_repeat(run: Run) -> bool:
     return run.delivery in Schedule.REPEATING_DELIVERIES and not run.cancel_requested_at
 
 
-def cancel_without_schedule(*, is_quick: bool = False) -> int:
-    """Cancel runs of deleted schedules that wait in the queue or in Celery; return how many.
-
-    With ``is_quick``, leave out the runs in Celery and the tasks, of which many may be deferred.
-    """
-    return len(cancel_orphans(is_quick=is_quick))
+def cancel_without_schedule() -> int:
+    """Cancel runs of deleted schedules that wait in the queue or in Celery; return how many."""
+    return len(cancel_orphans())
 
 
-def cancel_orphans(*, is_quick: bool) -> list[Run]:
+def cancel_orphans() -> list[Run]:
     """Like ``cancel_without_schedule()``, but return the cancelled runs."""
-    orphaned = _without_schedule(is_quick)
+    orphaned = _without_schedule()
     if not orphaned.exists():
         return []
     ids = first_unlocked(orphaned.queryset.order_by("pk"), _BATCH)
@@ -255,10 +261,8 @@ def cancel_orphans(*, is_quick: bool) -> list[Run]:
 
 
 @compiled
-def _without_schedule(is_quick: bool) -> RunQuerySet:
+def _without_schedule() -> RunQuerySet:
     waiting = Run.objects.filter(state__in=[Run.State.QUEUED, Run.State.CLAIMED], node=None)
-    if is_quick:
-        waiting = Run.objects.queued_without_new_tasks()
     return waiting.exclude(schedule__in=Schedule.objects.values("pk"))
 
 
@@ -268,6 +272,9 @@ def expire() -> int:
     The deadline counts from the scheduled time, or from the end of the start jitter. It does not
     apply to retries, which have their own policy, or to backfills, which are late on purpose.
     """
+    # Tasks have no deadline, but the database might read all deferred ones to find that out.
+    if registry.task_jobs() and not _schedules_with_deadline().exists():
+        return 0
     limited = _with_deadline(current_environment())
     if not limited.exists():
         return 0
@@ -286,6 +293,11 @@ def expire() -> int:
         return len(expired) + queue_followers([run.pk for run in expired])
 
     return sum(change_each(Run.objects.filter(state=Run.State.QUEUED, attempt=0), late, skip))
+
+
+@compiled
+def _schedules_with_deadline() -> ScheduleQuerySet:
+    return Schedule.objects.filter(start_deadline_seconds__isnull=False).order_by()
 
 
 @compiled

@@ -50,8 +50,9 @@ logger = logging.getLogger("distcron.maintenance")
 SWEEP_SECONDS = 2.0
 # Old nodes, totals and notifications are deleted once in this many sweeps.
 _CLEANUP_EVERY = 300
-# In a project with tasks, all waiting runs are checked for a deleted schedule this often.
-_ALL_WAITING_SECONDS = 60.0
+# The search for abandoned runs reads all waiting ones. In a project with tasks, of which many may
+# be deferred, it is repeated only after this time or on request.
+_ABANDONED_SECONDS = 60.0
 # A run that this node owns but does not track is recovered only after this time. By then, an
 # unconfirmed COMMIT of its claim has either been applied or never will be.
 _STRAY_AFTER = timedelta(seconds=10)
@@ -120,7 +121,7 @@ class Sweeper:
         self._clock_repair = ClockRepair(clock)
         self._unknown_jobs = UnknownJobRuns(config, clock)
         self._unsynced = UnsyncedWatch(config, clock)
-        self._zones_at = self._all_waiting_at = clock.monotonic()
+        self._zones_at = self._abandoned_at = clock.monotonic()
         self._partitions_at = clock.monotonic() + _jittered(_PARTITIONS_SECONDS)
         self._partitions_thread: threading.Thread | None = None
         # By schedule id, the latest failures that were checked for an automatic pause.
@@ -158,7 +159,7 @@ class Sweeper:
 
     def request_sweep(self) -> None:
         """Make the next sweep due now, for example because a schedule was edited."""
-        self._next_at = 0.0
+        self._next_at = self._abandoned_at = 0.0
         self.notifier.invalidate()
 
     def clock_stepped(self) -> None:
@@ -183,9 +184,8 @@ class Sweeper:
             "recover", lambda: lifecycle.recover(self._gate.still_executing), Recovered()
         )
         strays = self.recover_strays(node_id, known_runs)
-        cancelled = step("deleted", self._cancel_without_schedule, 0)
+        cancelled = self._end_abandoned()
         expired = step("expire", lifecycle.expire, 0)
-        step("unknown jobs", self._unknown_jobs.end, 0)
         step("unsynced", lambda: self._unsynced.update(node_id), None)
         step("backfills", lifecycle.finish_backfills, 0)
         is_draining = nodes.is_draining(node_id)
@@ -236,12 +236,15 @@ class Sweeper:
             Recovered(),
         )
 
-    def _cancel_without_schedule(self) -> int:
-        now = self._clock.monotonic()
-        is_quick = now < self._all_waiting_at and bool(registry.task_jobs())
-        cancelled = cancel_orphans(is_quick=is_quick)
-        if not (is_quick or cancelled):
-            self._all_waiting_at = now + _ALL_WAITING_SECONDS
+    def _end_abandoned(self) -> int:
+        """End the waiting runs whose schedule or job is gone; return the former, without tasks."""
+        now, step = self._clock.monotonic(), self._blocked.call
+        if now < self._abandoned_at:
+            return 0
+        cancelled = step("deleted", cancel_orphans, list[Run]())
+        ended_count = step("unknown jobs", self._unknown_jobs.end, 0)
+        if registry.task_jobs() and not (cancelled or ended_count):
+            self._abandoned_at = now + _ABANDONED_SECONDS
         return sum(not run.is_task for run in cancelled)
 
     def _plan_with_newer_zones(self, slices: TimeSlices) -> tuple[str, ...]:

@@ -82,7 +82,12 @@ def test_each_task_may_have_a_long_line(monkeypatch):
 
 def test_sweep_cancels_the_waiting_runs_of_a_deleted_task():
     tasks.add.using(run_after=timezone.now() + timedelta(days=1)).enqueue(1)
+    sweeper, node = Sweeper(config=CONFIG, clock=Clock()), make_node()
+    sweeper.sweep(node.pk, (), 0)
     Schedule.objects.all().delete()
-    assert lifecycle.cancel_without_schedule(is_quick=True) == 0
-    Sweeper(config=CONFIG, clock=Clock()).sweep(make_node().pk, (), 0)
+    sweeper.sweep(node.pk, (), 0)
+    assert Run.objects.get().state == "queued"
+
+    sweeper.request_sweep()
+    sweeper.sweep(node.pk, (), 0)
     assert Run.objects.get().state == "cancelled"

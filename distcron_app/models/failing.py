@@ -15,9 +15,11 @@ from datetime import datetime, timedelta
 from itertools import groupby
 from typing import Any
 
-from django.db.models import Case, Exists, F, OuterRef, Q, Subquery, When
+from django.db.models import Case, Exists, F, OuterRef, Q, Subquery, Value, When
+from django.db.models.functions import Coalesce
 
-from distcron_app.database.instants import DatabaseNow, UtcDay
+from distcron_app.clock import EPOCH
+from distcron_app.database.instants import DatabaseNow, InstantField, UtcDay
 from distcron_app.database.plans import IndexCondition
 from distcron_app.jobs import registry
 from distcron_app.jobs.tasks.django_tasks import JOB_PREFIX
@@ -85,7 +87,10 @@ def is_failing(schedule_model: Any) -> Any:
     has_failed = Exists(open_failures(latest))
     if not registry.task_jobs():
         return has_failed
-    tasks = open_failures(latest_task_failures(schedule_model)).filter(schedule=OuterRef("pk"))
+    # The rule of ``latest_task_failures()``, as a subquery.
+    successes = run_model.objects.filter(schedule=OuterRef(OuterRef("pk")), state="succeeded")
+    since = Coalesce(successes.last_finished("finished_at"), Value(EPOCH, InstantField()))
+    tasks = open_failures(run_model.objects.filter(schedule=OuterRef("pk"), finished_at__gt=since))
     return Case(When(job__startswith=JOB_PREFIX, then=Exists(tasks)), default=has_failed)
 
 

@@ -19,13 +19,13 @@ from distcron_app.jobs.option_names import suggest_option
 
 _OPTIONS = ("MODULES", "POLICIES")
 # The schedule options that apply to a task. The others concern scheduled times, would drop calls,
-# or are chosen by each call.
+# assume that runs end in order, or are chosen by each call.
 POLICY_OPTIONS = (
     *("max_attempts", "backoff", "backoff_delays", "backoff_longest_seconds", "backoff_jitter"),
     *("retry_on", "give_up_on", "retry_on_timeout", "delivery", "max_recoveries"),
     *("run_timeout_seconds", "total_timeout_seconds", "kill_grace_seconds"),
     *("max_active", "concurrency_key", "lock_level", "isolation", "memory_limit_mb"),
-    *("keep_days", "keep_succeeded", "keep_failed", "auto_pause_after", "auto_pause_minutes"),
+    *("keep_days", "keep_succeeded", "keep_failed"),
     *("notify", "notify_on", "alert_after", "fail_on_logged_error"),
     *("notes", "owner", "tags", "runbook_url"),
 )

@@ -159,15 +159,20 @@ def test_tasks_run_in_every_mode(make_shop, environment, database, flags, settin
 @pytest.mark.parametrize(
     ("settings", "mode"),
     [
-        ("", "IMMEDIATE"),
-        ('DATABASES["default"]["OPTIONS"] = {"transaction_mode": "DEFERRED"}', "DEFERRED"),
-        pytest.param("del TASKS", "None", marks=pytest.mark.tier("ci")),
+        ("", "IMMEDIATE 30"),
+        ('DATABASES["default"]["OPTIONS"] = {"transaction_mode": "DEFERRED"}', "DEFERRED 5"),
+        pytest.param("del TASKS", "None 5", marks=pytest.mark.tier("ci")),
     ],
 )
 def test_transactions_on_sqlite_wait_for_the_nodes(make_shop, settings, mode):
     settings = f'DATABASES["default"]["OPTIONS"] = {{}}\n{settings}'
     host = make_shop(DJANGO_61, settings, migrate=False)
-    code = "from django.db import connection as c; c.ensure_connection(); print(c.transaction_mode)"
+    code = """
+        from django.db import connection
+
+        (milliseconds,) = connection.cursor().execute("PRAGMA busy_timeout").fetchone()
+        print(connection.transaction_mode, milliseconds // 1000)
+    """
     assert host.shell(code) == mode
 
 

@@ -242,8 +242,9 @@ class Sweeper:
         if now < self._abandoned_at:
             return 0
         cancelled = step("deleted", cancel_orphans, list[Run]())
+        was_due = self._unknown_jobs.is_due
         ended_count = step("unknown jobs", self._unknown_jobs.end, 0)
-        if registry.task_jobs() and not (cancelled or ended_count):
+        if was_due and registry.task_jobs() and not (cancelled or ended_count):
             self._abandoned_at = now + _ABANDONED_SECONDS
         return sum(not run.is_task for run in cancelled)
 

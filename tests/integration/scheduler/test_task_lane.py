@@ -16,6 +16,7 @@ from distcron_app.scheduler.due.queue import QueueReader
 from distcron_app.scheduler.due.reader import TaskReader
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests import sample_tasks as tasks
+from tests.clock import OffsetClock
 from tests.factories import make_node, make_schedule
 from tests.integration.scheduler.members import CONFIG
 
@@ -80,14 +81,25 @@ def test_each_task_may_have_a_long_line(monkeypatch):
     assert [row.pk for row in rows[:8]] == sorted(Run.objects.values_list("pk", flat=True))[:8]
 
 
-def test_sweep_cancels_the_waiting_runs_of_a_deleted_task():
+@pytest.mark.parametrize("is_requested", [False, True])
+def test_sweep_cancels_the_waiting_runs_of_a_deleted_task(is_requested):
     tasks.add.using(run_after=timezone.now() + timedelta(days=1)).enqueue(1)
-    sweeper, node = Sweeper(config=CONFIG, clock=Clock()), make_node()
+    clock = OffsetClock()
+    sweeper, node = Sweeper(config=CONFIG, clock=clock), make_node()
     sweeper.sweep(node.pk, (), 0)
     Schedule.objects.all().delete()
     sweeper.sweep(node.pk, (), 0)
     assert Run.objects.get().state == "queued"
 
-    sweeper.request_sweep()
+    if is_requested:
+        sweeper.request_sweep()
+    else:
+        clock.ahead += 61
     sweeper.sweep(node.pk, (), 0)
     assert Run.objects.get().state == "cancelled"
+
+
+def test_start_deadlines_apply_beside_tasks():
+    schedules.run_now(make_schedule(start_deadline_seconds=60).key)
+    Run.objects.update(due_at=timezone.now() - timedelta(hours=1))
+    assert lifecycle.expire() == 1

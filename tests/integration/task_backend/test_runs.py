@@ -3,11 +3,13 @@
 from datetime import timedelta
 
 import pytest
+from asgiref.sync import async_to_sync
 from django.db import OperationalError, connections
 from django.utils import timezone
 
 from distcron_app import job, lifecycle, schedules
 from distcron_app.conf import get_config
+from distcron_app.database.instants import database_now
 from distcron_app.db import atomic, db_alias
 from distcron_app.jobs import registry
 from distcron_app.lifecycle.repairs.clock_steps import rewind_open_runs
@@ -19,6 +21,7 @@ from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring import queue_lines
 from distcron_app.queries.monitoring.health import failing_runs
 from distcron_app.queries.monitoring.stalls import classify_schedules
+from distcron_app.queries.monitoring.task_loads import read_task_loads
 from distcron_app.testing import run_due
 from tests import sample_tasks as tasks
 from tests.factories import make_node, make_run, make_schedule
@@ -48,6 +51,10 @@ def claim_all():
         pk: new_owner_token() for pk in Run.objects.order_by("pk").values_list("pk", flat=True)
     }
     return lifecycle.claim_queued(tokens, make_node().pk).runs
+
+
+async def first_failing():
+    return await Schedule.objects.failing().afirst()
 
 
 def stall_text(key):
@@ -291,13 +298,13 @@ def test_retry_is_called_although_its_earlier_attempts_cannot_be_read(use_tasks)
 
 @pytest.mark.every_database
 def test_task_fails_by_the_order_in_which_its_calls_end(frozen_clock):
-    tasks.maybe_fail.using(run_after=timezone.now() + DAY).enqueue(True)
+    tasks.maybe_fail.using(run_after=database_now() + DAY).enqueue(True)
     tasks.maybe_fail.enqueue(False)
     run_due()
     frozen_clock.advance(86_401)
     (failed,) = run_due()
     assert failing_runs() == {failed.schedule_id: failed.pk}
-    assert Schedule.objects.failing().get() == failed.schedule
+    assert async_to_sync(first_failing)() == failed.schedule
 
     frozen_clock.advance(1)
     tasks.maybe_fail.enqueue(False)
@@ -309,7 +316,7 @@ def test_task_fails_by_the_order_in_which_its_calls_end(frozen_clock):
 def test_alert_after_counts_calls_in_the_order_of_their_ends(use_tasks, scan, frozen_clock):
     use_tasks({"*": {"alert_after": 3}})
     for hours in (1, 2, 3):
-        tasks.maybe_fail.using(run_after=timezone.now() + timedelta(hours=hours)).enqueue(True)
+        tasks.maybe_fail.using(run_after=database_now() + timedelta(hours=hours)).enqueue(True)
         tasks.maybe_fail.enqueue(False)
     run_due()
 
@@ -352,7 +359,7 @@ def test_hung_call_that_holds_up_others_alerts(
 def test_backlog_of_a_task_hides_no_call_without_a_node(frozen_clock, monkeypatch, priority):
     monkeypatch.setattr(queue_lines, "SAMPLE_SIZE", 20)
     monkeypatch.setattr(queue_lines, "LEADING_COUNT", 4)
-    later = tasks.add.using(run_after=timezone.now() + DAY)
+    later = tasks.add.using(run_after=database_now() + DAY)
     for number in range(20):
         later.enqueue(number)
     tasks.add.enqueue(1)
@@ -361,3 +368,21 @@ def test_backlog_of_a_task_hides_no_call_without_a_node(frozen_clock, monkeypatc
     make_node(queues=["default"])
 
     assert stall_text(ADD) == "No node serves the queue gpu."
+
+
+def test_task_recovers_by_the_order_in_which_its_calls_end(scan, frozen_clock):
+    for hours, fails in ((3, False), (6, True), (0, True)):
+        tasks.maybe_fail.using(run_after=database_now() + timedelta(hours=hours)).enqueue(fails)
+    for _ in range(3):
+        run_due()
+        events = [event for event, _key in scan()]
+        frozen_clock.advance(3 * 3600)
+    assert events == ["failed", "recovered", "failed"]
+
+
+def test_load_adds_up_new_calls_and_retries():
+    for number in range(3):
+        tasks.add.enqueue(number)
+    retry, now = Run.objects.latest("pk"), database_now() + DAY
+    Run.objects.filter(pk=retry.pk).update(attempt=1, due_at=now - 2 * DAY)
+    assert read_task_loads(now) == {retry.schedule_id: (3, 0, now - 2 * DAY, 0)}

@@ -27,7 +27,6 @@ from distcron_app.models import DeletedSchedule, Notification, Run, RunQuerySet,
 from distcron_app.models.environments import is_own_run
 from distcron_app.models.failing import latest_outcome
 from distcron_app.models.runs import IS_AWAITED_TASK, unindexed
-from distcron_app.models.schedule_queryset import IS_OF_TASK
 from distcron_app.notifications.dropped_times import among_catch_ups, span_of
 from distcron_app.notifications.streaks import reportable_failures
 from distcron_app.queries.chains.dropped_children import IS_OVERLAPPED_CHILD, WANTS_EVERY_CHILD
@@ -428,7 +427,7 @@ class _Search:
             )
             .values_list("pk", "success", "success_at", "failed_recently", "trigger")
             # A task's calls end in any order, so ``failed_recently`` alone decides for it.
-            .filter(Q(fails=False) | IS_OF_TASK)
+            .filter(Q(fails=False) | Q(trigger=Run.Trigger.TASK))
         )
         recovered = [each for each in schedules if each[2] > spans[each[0]][1]]
         catching_up = among_catch_ups([run_id for _pk, run_id, *_rest in recovered])

@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-from django.core.management import load_command_class
+from django.core.management import get_commands, load_command_class
 from django.template import Context, Template
 
 import distcron_app
@@ -221,7 +221,7 @@ def test_every_copyable_command_is_valid() -> None:
     assert "python manage.py runscheduler" in found
     for python, manage, command, *words in map(str.split, found):
         assert (python, manage) == ("python", "manage.py")
-        parser = load_command_class("distcron_app", command).create_parser(manage, command)
+        parser = load_command_class(get_commands()[command], command).create_parser(manage, command)
         parser.parse_args(words)
 
 

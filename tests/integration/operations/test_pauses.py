@@ -184,7 +184,9 @@ class TestMissedRuns:
 
     @pytest.mark.parametrize("way", ["by_user", "by_sweep", "by_list_action"])
     def test_from_now_none_runs_and_one_row_says_which(self, way: str) -> None:
-        schedule = paused(interval_anchor=datetime(2026, 1, 1, tzinfo=UTC))
+        # No run may be due in the second between the end of a timed pause and the sweep.
+        anchor = database_now().replace(microsecond=0) - timedelta(days=1, seconds=30)
+        schedule = paused(interval_anchor=anchor)
         start = schedule.planned_from
         getattr(self, way)(schedule)
         row = Run.objects.get()

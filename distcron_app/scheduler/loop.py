@@ -46,7 +46,7 @@ from distcron_app.scheduler.liveness.watchdog import EXIT_BROKEN, HANG_SECONDS, 
 from distcron_app.scheduler.logging.console import EventLog
 from distcron_app.scheduler.logging.event_fields import skip_fields
 from distcron_app.scheduler.runs.loading import SpawningSupervisor
-from distcron_app.scheduler.runs.outcomes import FLUSH_SECONDS
+from distcron_app.scheduler.runs.outcome_writer import FLUSH_SECONDS
 from distcron_app.scheduler.runs.supervisor import RunSupervisor
 from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.shutdown import Shutdown

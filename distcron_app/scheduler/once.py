@@ -29,7 +29,7 @@ from distcron_app.scheduler.housekeeping.pruner import Pruner
 from distcron_app.scheduler.housekeeping.sweeper import SWEEP_SECONDS
 from distcron_app.scheduler.liveness.watchdog import EXIT_DEPENDENCY_DOWN, Watchdog
 from distcron_app.scheduler.loop import Scheduler
-from distcron_app.scheduler.runs.outcomes import FLUSH_SECONDS
+from distcron_app.scheduler.runs.outcome_writer import FLUSH_SECONDS
 
 logger = logging.getLogger("distcron.scheduler")
 

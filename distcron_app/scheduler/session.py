@@ -28,7 +28,7 @@ from distcron_app.scheduler.liveness.partition_guard import PartitionGuard
 from distcron_app.scheduler.logging.console import EventLog
 from distcron_app.scheduler.logging.event_fields import run_fields, start_fields
 from distcron_app.scheduler.runs.active_runs import ActiveRuns
-from distcron_app.scheduler.runs.outcomes import OutcomeWriter
+from distcron_app.scheduler.runs.outcome_writer import OutcomeWriter
 from distcron_app.scheduler.runs.progress_buffer import ProgressBuffer
 
 

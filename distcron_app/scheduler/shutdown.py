@@ -16,8 +16,8 @@ from distcron_app.jobs.execution.error_text import with_statement_hint
 from distcron_app.lifecycle import ClaimedRun, nodes
 from distcron_app.models import Run
 from distcron_app.scheduler.liveness.health import NodeHealth
-from distcron_app.scheduler.runs.attempts import killed_after_timeout, log_failure
-from distcron_app.scheduler.runs.outcomes import FLUSH_SECONDS
+from distcron_app.scheduler.runs.assignments import killed_after_timeout, log_failure
+from distcron_app.scheduler.runs.outcome_writer import FLUSH_SECONDS
 from distcron_app.scheduler.runs.supervisor import RunSupervisor
 from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.workers import ProcessPool

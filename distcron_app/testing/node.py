@@ -25,8 +25,8 @@ from distcron_app.scheduler.claiming.planner import Planner
 from distcron_app.scheduler.due import DueReader
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.scheduler.runs.active_runs import ActiveRuns
-from distcron_app.scheduler.runs.attempts import build_assignment, timed_out_before_start
-from distcron_app.scheduler.runs.outcomes import OutcomeWriter
+from distcron_app.scheduler.runs.assignments import build_assignment, timed_out_before_start
+from distcron_app.scheduler.runs.outcome_writer import OutcomeWriter
 from distcron_app.scheduler.runs.progress_buffer import ProgressBuffer
 from distcron_app.scheduler.tasks import task_outcomes
 from distcron_app.scheduler.workers.events import Checkpointed, Progressed

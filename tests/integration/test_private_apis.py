@@ -46,9 +46,9 @@ from distcron_app.jobs.tasks import celery_app
 from distcron_app.locks import redis_clients
 from distcron_app.locks.session import LockSession
 from distcron_app.models import Run, Schedule
+from distcron_app.scheduler.celery import pool_job
 from distcron_app.scheduler.liveness import watchdog
 from distcron_app.scheduler.logging import log_files
-from distcron_app.scheduler.workers import pool_job
 from distcron_app.scheduler.workers.fork_safety import forking
 from distcron_app.scheduler.workers.worker_side import dedicated
 from distcron_app.task_backend import framework

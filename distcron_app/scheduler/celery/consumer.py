@@ -40,7 +40,7 @@ from distcron_app.scheduler.celery.jobs import CeleryJobs
 from distcron_app.scheduler.celery.sender import Sender
 from distcron_app.scheduler.liveness.leases import Grant
 from distcron_app.scheduler.logging.console import EventLog, TextConsole
-from distcron_app.scheduler.runs.attempts import (
+from distcron_app.scheduler.runs.assignments import (
     build_assignment,
     timed_out_before_start,
     transaction_lock_name,

@@ -34,9 +34,9 @@ from distcron_app.jobs.execution.error_text import with_statement_hint
 from distcron_app.jobs.execution.failure_log import FailureRecord
 from distcron_app.jobs.execution.placement import Placement
 from distcron_app.jobs.execution.runner import Assignment, Outcome, execute
+from distcron_app.scheduler.celery.pool_job import PoolJob
 from distcron_app.scheduler.transactional import run_in_transaction
 from distcron_app.scheduler.workers.node_side.handle import StopRequest
-from distcron_app.scheduler.workers.pool_job import PoolJob
 
 logger = logging.getLogger("distcron.consumer")
 

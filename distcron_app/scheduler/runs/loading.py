@@ -12,7 +12,7 @@ from distcron_app.jobs.execution.runner import Assignment
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.models import Run
 from distcron_app.scheduler.claiming.slots import Slots
-from distcron_app.scheduler.runs.attempts import build_assignment
+from distcron_app.scheduler.runs.assignments import build_assignment
 from distcron_app.scheduler.runs.supervisor import RunSupervisor
 
 

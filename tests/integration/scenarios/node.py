@@ -26,8 +26,8 @@ from distcron_app.scheduler.due.lanes import TASKS, Lane
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.scheduler.liveness.leases import LeaseRegistry
 from distcron_app.scheduler.runs.active_runs import ActiveRuns
-from distcron_app.scheduler.runs.attempts import build_assignment
-from distcron_app.scheduler.runs.outcomes import OutcomeWriter
+from distcron_app.scheduler.runs.assignments import build_assignment
+from distcron_app.scheduler.runs.outcome_writer import OutcomeWriter
 from distcron_app.scheduler.runs.progress_buffer import ProgressBuffer
 from distcron_app.scheduler.workers.events import Checkpointed, Progressed
 from distcron_app.testing.execution import commit_callbacks, execute

@@ -14,7 +14,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.locks import new_owner_token
 from distcron_app.models import Attempt, Run, RunOutput, Schedule
-from distcron_app.scheduler.runs.attempts import build_assignment
+from distcron_app.scheduler.runs.assignments import build_assignment
 from distcron_app.scheduler.runs.progress_buffer import ProgressBuffer
 from distcron_app.scheduler.workers import Checkpointed, Printed, Progressed
 from tests.clock import ManualClock

@@ -25,7 +25,7 @@ from distcron_app.jobs.execution.runner import execute
 from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 from distcron_app.jobs.tasks.sent_tasks import SentTask
 from distcron_app.models import Node, Run, Schedule
-from distcron_app.scheduler.runs.attempts import build_assignment
+from distcron_app.scheduler.runs.assignments import build_assignment
 from distcron_app.scheduler.tasks import task_calls
 from distcron_app.scheduler.tasks.task_tracker import TaskTracker
 from tests.docs import code_blocks, schedulerctl_calls

@@ -26,7 +26,7 @@ from distcron_app.scheduler.contention import BlockedRows
 from distcron_app.scheduler.logging.console import EventLog
 from distcron_app.scheduler.logging.event_fields import failure_fields, run_fields
 from distcron_app.scheduler.runs.active_runs import ActiveRuns
-from distcron_app.scheduler.runs.attempts import log_failure
+from distcron_app.scheduler.runs.assignments import log_failure
 from distcron_app.scheduler.runs.progress_buffer import ProgressBuffer
 
 # A batch is written when it reaches this age or this size.

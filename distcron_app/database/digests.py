@@ -12,8 +12,8 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.models import Aggregate, Field, Func
 from django.db.models.sql.compiler import SQLCompiler
 
-# The hash function for each database. None is MD5, which is unavailable under FIPS and in recent
-# versions of MySQL. Django provides the SHA256 function on SQLite.
+# The hash function for each database. MD5 is avoided, because it is unavailable under FIPS and in
+# recent versions of MySQL. Django provides the SHA256 function on SQLite.
 _TEMPLATES = {
     "postgresql": "hash_record_extended(ROW(%(expressions)s), 0)",
     "mysql": "CRC32(JSON_ARRAY(%(expressions)s))",

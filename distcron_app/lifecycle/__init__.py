@@ -1,13 +1,15 @@
 """Run state transitions. This package is the only writer of ``Run.state``.
 
-    (new) ──► queued ──► claimed ──► running ──► succeeded, failed
+    (new) ──► queued ──► claimed ──► running ──► succeeded, failed, cancelled
       │        │  ▲         │         │   │
-      │        │  └─────────┴─────────┘   └────► lost ──► succeeded, failed
-      │        │     requeued, recovered           (late outcome from its node)
-      │        ├──► cancelled   by a user, or the schedule was deleted
+      │        │  └─────────┴─────────┘   └────► lost ──► succeeded, failed, cancelled
+      │        │   requeued, recovered, retried    (late outcome from its node)
       │        └──► skipped     overlap or pause at the end of the start jitter
       ├──► claimed, or running if delivery is at least once
       └──► skipped
+
+    queued, claimed ──► cancelled, failed     before the job has started
+    failed, cancelled, lost ──► queued        by a manual retry
 
 Runs dispatched to Celery (``celery_dispatch``) stay claimed, without a node, until a worker starts
 them. Chained runs (``chains``) are inserted in the transaction that finishes their parent. An open

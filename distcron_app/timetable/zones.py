@@ -61,7 +61,7 @@ _FRACTIONAL_OFFSETS = {
     570: "Australia/Darwin",
     -570: "Pacific/Marquesas",
 }
-# Over twice the length of the longest zone name. It bounds the search for a similar name.
+# Twice the length of the longest zone name. It bounds the search for a similar name.
 _MAX_NAME_LENGTH = 64
 
 # The supported range of Unix time. It stops short of years 1 and 9999, where datetimes overflow

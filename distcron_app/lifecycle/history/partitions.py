@@ -7,8 +7,9 @@
         ├── distcron_run_rest        the original table: older runs, and no scheduled_at
         └── distcron_run_late        times whose partition is missing or was dropped
 
-Every row fits some partition, so a claim never fails for lack of one. Changes hold the table lock
-briefly and wait for it for at most 2 s, because claims queue up behind them.
+Every row fits some partition, so a claim never fails for lack of one. A change waits at most 2 s
+for the table lock, because claims queue up behind it. ``join_partitions()`` then holds the lock
+while it copies all rows.
 """
 
 from __future__ import annotations

@@ -98,7 +98,8 @@ def describe(timetable: Timetable, *, timezone: str = "UTC") -> str:
 def with_end(rule: str, ends_at: datetime | None, max_runs: int | None, timezone: str) -> str:
     """Append the end date and the run limit to a description."""
     if isinstance(ends_at, datetime):  # an unsaved schedule may hold text
-        # datetime.max means "no end". If it overflows in the time zone, mention no end date.
+        # An end date near datetime.max can overflow in the schedule's time zone. Such a date stands
+        # for "no end", so the description omits it.
         with contextlib.suppress(OverflowError):
             at = ends_at.astimezone(timetables.zone(timezone)) if ends_at.tzinfo else ends_at
             params = {"rule": rule, "date": long_date(at), "time": exact_time(at)}
@@ -342,7 +343,8 @@ def _day_words(summary: Outline, join: Callable[[Iterable[str]], str]) -> str:
         for day in summary.nearest_weekdays
     ]
     words = format_ranges(summary.days, ordinal, join, more=last)
-    # Translators: a noun for the numbers, if needed. "last day" and the like stand without it.
+    # Translators: %s lists days of the month, such as "1st and 15th". Add a noun such as "date" if
+    # your language needs one. A list of only named days, such as "last day", does not use this.
     return pgettext("numbered days of the month", "%s") % words if summary.days else words
 
 

@@ -214,8 +214,8 @@ class _ScheduleBuilder:
     def _new_key(self, step: Step) -> str:
         """Return a new key that is based on the step's command.
 
-        If the crontab calls that command with different arguments, add the first one if it is a
-        plain word.
+        If the crontab calls that command with different arguments, the key also has the step's
+        first argument, provided that this argument is a plain word.
         """
         name, args = command_name(step), step.arguments.get("args") or [""]
         if len(self._variants[name]) > 1 and _KEY_WORD.fullmatch(args[0]):

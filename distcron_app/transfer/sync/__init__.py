@@ -7,7 +7,8 @@ Code owns the definition. Users own the paused state, and any arguments or notes
 * A user-created schedule with the same key is left alone unless it is explicitly adopted.
 * An invalid definition is reported and skipped; the others are still synced.
 
-Nodes never sync at start-up: a node with older code would undo a newer release's changes.
+A node syncs at start-up only under ``--reload``, which is for development. In production, a node
+with older code would undo a newer release's changes.
 """
 
 from distcron_app.jobs.defined import defined_keys

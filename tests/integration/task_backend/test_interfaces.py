@@ -233,6 +233,14 @@ def test_a_task_is_addressed_by_its_key_or_path(site):
     assert ctl("prune", "--schedule", PATH, "--yes", *REASON).code == 0
 
 
+def test_the_list_of_tasks_counts_deferred_calls(site):
+    for _ in range(2):
+        make_run(site.task, "queued", trigger="task", due_at=datetime(2090, 1, 1, tzinfo=UTC))
+    heading, row, *_others = ctl("list", "--tasks").lines
+    assert heading.split()[-5:] == ["NOT", "YET", "DUE", "WAITING", "RUNNING"]
+    assert row.split()[-3:] == ["2", "1", "0"]
+
+
 DELETIONS = {
     "CLI": lambda site: cli("delete", PATH, "--yes", *REASON),
     "API": lambda site: site.api(f"DELETE schedules/{KEY}?reason=test"),
@@ -253,6 +261,7 @@ def test_a_task_in_the_code_cannot_be_deleted(site):
         lambda text: "defined in code" in text and "sample_tasks:" in text.replace("<wbr>", ""),
     )
     assert "defined_in_code" in DELETIONS["API"](site)
+    assert f"task {PATH!r}" in DELETIONS["CLI"](site)
     DELETIONS["dashboard"](site)
     site.page("admin:distcron_schedule_act", "delete", query=f"?ids={site.task.pk}", data=FORM)
     assert operations.delete_schedules([site.task], reason="test", **BY).changed == ()

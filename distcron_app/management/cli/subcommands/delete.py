@@ -55,7 +55,11 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     for schedule in schedules:
         if not actions.DELETE.applies_to(schedule):
             message = _("schedule %(key)r: defined in code (%(place)s). Remove it there first.")
-            raise Exit(REFUSED, message % {"key": schedule.key, "place": schedule.place_in_code})
+            key = schedule.key
+            if schedule.is_task:
+                message = _("task %(key)r: defined in code (%(place)s). Remove it there first.")
+                key = schedule.name
+            raise Exit(REFUSED, message % {"key": key, "place": schedule.place_in_code})
     refusals, dry_run = protections(schedules), options["dry_run"]
     protected = {each.key: refusals[each.pk] for each in schedules if each.pk in refusals}
     schedules = [each for each in schedules if each.pk not in refusals]

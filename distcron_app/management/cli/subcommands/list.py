@@ -66,6 +66,7 @@ _TASK_COLUMNS = (
     *_COLUMNS[:2],
     Column(title=gettext_lazy("TASK"), flexible=True, optional=True),
     Column(title=gettext_lazy("LAST")),
+    Column(title=gettext_lazy("NOT YET DUE"), right=True),
     Column(title=gettext_lazy("WAITING"), right=True),
     Column(title=gettext_lazy("RUNNING"), right=True),
 )
@@ -141,7 +142,8 @@ def _task_row(status: ScheduleStatus, loads: Mapping[int, TaskLoad]) -> list[Cel
     load = loads.get(task.pk, TaskLoad())
     # An active run may only be waiting for its retry, so RUNNING has its own column.
     state = _state(dataclasses.replace(status, active=()))
-    return [state, task.key, task.name, _last(status), str(load.waiting), str(load.running)]
+    counts = load.deferred, load.waiting, load.running
+    return [state, task.key, task.name, _last(status), *map(str, counts)]
 
 
 def _state(status: ScheduleStatus) -> Cell:

@@ -71,15 +71,15 @@ def wait_for_cancel(ctx: JobContext) -> str:
     return "was not stopped"
 
 
-@job(name="tests.heed")
-def heed(ctx: JobContext) -> None:
+@job(name="tests.cooperative")
+def cooperative(ctx: JobContext) -> None:
     """Run until cancelled, then raise RunStopped."""
     ctx.progress(1, "waits")
     ctx.wait(3600)
 
 
-@job(name="tests.deaf")
-def deaf(ctx: JobContext, gate: str) -> str:
+@job(name="tests.stubborn")
+def stubborn_job(ctx: JobContext, gate: str) -> str:
     """Run until the file ``gate`` exists, ignoring cancellation."""
     ctx.progress(1, "waits")
     while not Path(gate).exists():
@@ -111,8 +111,8 @@ def leave_trace(ctx: JobContext, path: str) -> None:
         Path(path).write_text("cleaned up")
 
 
-@job(name="tests.fortify")
-def fortify(ctx: JobContext) -> None:
+@job(name="tests.ignore_sigterm")
+def ignore_sigterm(ctx: JobContext) -> None:
     """Ignore SIGTERM here and in a child process, and record both pids."""
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     child = subprocess.Popen(["sleep", "3600"])
@@ -154,8 +154,8 @@ def allocate(megabytes: int) -> int:
     return len(bytearray(megabytes * 1024 * 1024))
 
 
-@job(name="tests.hold_interpreter")
-def hold_interpreter(letters: int) -> None:
+@job(name="tests.hold_the_gil")
+def hold_the_gil(letters: int) -> None:
     """Hold the GIL. Each additional letter doubles the duration."""
     re.match(r"(a+)+$", "a" * letters + "b")
 

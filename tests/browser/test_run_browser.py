@@ -81,9 +81,9 @@ def test_a_running_job_is_watched_to_its_end(
     """Live output has no gaps, stops scrolling while it is read, and is limited in size."""
     cluster = make_cluster(config={"OUTPUT_LIMIT_BYTES": 8_000_000})
     cluster.start_node()
-    gate = cluster.gate("recite")
+    gate = cluster.gate("print_in_stages")
     arguments = {"counts": [50, 5000, 5100, 100_000], "gate": str(gate)}
-    cluster.add("report", "recite", every=3600, arguments=arguments)
+    cluster.add("report", "print_in_stages", every=3600, arguments=arguments)
     run = cluster.wait_for_run("report", state="running")
     with served(cluster) as url, opened(browser, url, f"/cron/runs/{run['id']}/", problems) as page:
         log = page.locator("#dc-log")
@@ -91,13 +91,13 @@ def test_a_running_job_is_watched_to_its_end(
         assert log.evaluate(NUMBERS) == list(range(1, 51))
         expect(page.get_by_text("50 lines", exact=False).first).to_be_visible()
 
-        gate.with_name("recite-1").touch()
+        gate.with_name("print_in_stages-1").touch()
         expect(log).to_contain_text("line 5000 of 100000", timeout=PATIENCE_MS)
         assert log.evaluate(NUMBERS) == list(range(3001, 5001))
 
         log.evaluate("log => { log.scrollTop = 100; }")
         page.get_by_role("button", name="Follow").wait_for()
-        gate.with_name("recite-2").touch()
+        gate.with_name("print_in_stages-2").touch()
         expect(page.get_by_text("5100 lines", exact=False).first).to_be_visible(timeout=PATIENCE_MS)
         assert log.evaluate("log => log.scrollTop") == 100
         assert log.evaluate(NUMBERS)[-1] == 5000
@@ -106,7 +106,7 @@ def test_a_running_job_is_watched_to_its_end(
         assert log.evaluate(NUMBERS) == list(range(3101, 5101))
 
         for stage in (3, 4):
-            gate.with_name(f"recite-{stage}").touch()
+            gate.with_name(f"print_in_stages-{stage}").touch()
         page.get_by_text("The job completed successfully.").wait_for(timeout=PATIENCE_MS)
         expect(log).to_contain_text("line 100000 of 100000", timeout=PATIENCE_MS)
         assert log.evaluate(NUMBERS) == list(range(98_001, 100_001))

@@ -440,7 +440,7 @@ class Cluster:
         return [_mark(line) for line in path.read_text().splitlines()] if path.exists() else []
 
     def ledger(self) -> list[tuple[int, datetime]]:
-        """Return the occurrence of each row that a job ``enter`` has committed."""
+        """Return the occurrence of each row that a job ``write_ledger`` has committed."""
         rows = self.database.rows(
             "SELECT name FROM auth_group WHERE name LIKE %s ORDER BY id", [f"{LEDGER} %"]
         )

@@ -91,7 +91,7 @@ def test_a_queue_that_no_node_serves(cluster, hook):
 
 def test_a_run_that_a_deploy_cuts_off(cluster, hook):
     old = cluster.start_node()
-    cluster.add("nightly", "obey", every=DAY)
+    cluster.add("nightly", "wait_for_cancel", every=DAY)
     wait(cluster.marks, "the job to start")
     cluster.start_node()
     old.terminate()
@@ -140,7 +140,7 @@ def test_a_paused_node_does_not_ping(make_cluster, hook):
 
 
 def test_dead_mans_switch_is_pinged_for_the_cluster_and_each_run(make_cluster, hook):
-    jobs = {"good": "touch", "bad": "fail", "killed": "obey"}
+    jobs = {"good": "touch", "bad": "fail", "killed": "wait_for_cancel"}
     urls = {key: f"{hook.url}/{key}" for key in jobs}
     cluster = make_cluster(
         config={"PING_URL": f"{hook.url}/fleet", "PING_SECONDS": 1, "PING_SCHEDULES": urls}

@@ -15,13 +15,13 @@ NOTICE_SECONDS = 3.0
 
 def test_cooperative_job_is_cancelled_and_can_be_retried(cluster: Cluster) -> None:
     node = cluster.start_node()
-    cluster.add("obedient", "obey", every=3600, first=next_second())
-    run = cluster.wait_for_run("obedient", state="running")
+    cluster.add("cooperative", "wait_for_cancel", every=3600, first=next_second())
+    run = cluster.wait_for_run("cooperative", state="running")
     wait_for(cluster.marks, PATIENCE_SECONDS, "the begin of the job")
 
     answer = ctl(cluster, "cancel", str(run["id"]), "--reason", "wrong data")
     asked_at = time.monotonic()
-    cancelled = cluster.wait_for_run("obedient", state="cancelled")
+    cancelled = cluster.wait_for_run("cooperative", state="cancelled")
     noticed_after = time.monotonic() - asked_at
 
     assert answer["outcome"] == "asked"
@@ -33,7 +33,7 @@ def test_cooperative_job_is_cancelled_and_can_be_retried(cluster: Cluster) -> No
     assert node.events("stop_asked", run=run["id"])
 
     ctl(cluster, "again", str(run["id"]))
-    second = cluster.wait_for_run("obedient", state="running")
+    second = cluster.wait_for_run("cooperative", state="running")
     assert (second["id"], second["attempt"]) == (run["id"], 2)
     assert second["cancel_requested_at"] is None
     assert second["fencing_token"] > run["fencing_token"]
@@ -43,7 +43,7 @@ def test_a_run_queued_behind_an_active_one_starts_when_that_is_cancelled(
     cluster: Cluster,
 ) -> None:
     cluster.start_nodes(2)
-    cluster.add("busy", "obey", every=3600, first=next_second())
+    cluster.add("busy", "wait_for_cancel", every=3600, first=next_second())
     first = cluster.wait_for_run("busy", state="running")
     wait_for(cluster.marks, PATIENCE_SECONDS, "the begin of the job")
 
@@ -62,7 +62,7 @@ def test_a_run_queued_behind_an_active_one_starts_when_that_is_cancelled(
 def test_a_newer_occurrence_replaces_the_active_run(cluster: Cluster) -> None:
     cluster.start_nodes(2)
     # Long enough for the old one to stop before a third comes due on a busy machine.
-    cluster.add("replaced", "obey", every=10, first=next_second(), overlap="replace")
+    cluster.add("replaced", "wait_for_cancel", every=10, first=next_second(), overlap="replace")
     first = cluster.wait_for_run("replaced", state="running")
     second = cluster.wait_for_run("replaced", 2)
     new = cluster.wait_for_run("replaced", id=second["id"], attempt=1)

@@ -73,7 +73,11 @@ def test_duplicate_messages_change_nothing(cluster, broker, start_worker, stack,
     cluster.start_node()
     ids = {
         level: add(
-            cluster, level, "heed", lock_level=level, arguments={"gate": str(cluster.gate(level))}
+            cluster,
+            level,
+            "cooperative",
+            lock_level=level,
+            arguments={"gate": str(cluster.gate(level))},
         )
         for level in LEVELS
     }
@@ -125,13 +129,13 @@ def lock_owner(cluster, level, schedule_id):
 def test_timeout_ends_a_job_that_ignores_it(cluster, start_worker, pool):
     start_worker("-P", pool, "-c", "3")
     cluster.start_node()
-    add_until_gate(cluster, "deaf", "hold", **TIMEOUT)
+    add_until_gate(cluster, "stubborn", "hold", **TIMEOUT)
     # Its pids must be written as progress before its outcome discards them.
     add(cluster, "parent", "wait_for_child", **TIMEOUT | {"run_timeout_seconds": 4})
     cluster.wait_for_run(count=2)
     add_until_gate(cluster, "bystander", "hold")
 
-    for key in ("deaf", "parent"):
+    for key in ("stubborn", "parent"):
         assert cluster.wait_for_run(key, state="failed")["reason"] == "timeout"
     if pool != "gevent":
         assert not any(map(is_running, reported_pids(cluster, "parent")))
@@ -223,7 +227,7 @@ def start_proxied_worker(cluster, start_worker, stack, pool):
 def test_nodes_wait_for_a_worker_that_still_reaches_redis(cluster, start_worker, stack):
     database, _redis = start_proxied_worker(cluster, start_worker, stack, "prefork")
     node = cluster.start_node()
-    add_until_gate(cluster, "long", "heed", delivery="at_least_once")
+    add_until_gate(cluster, "long", "cooperative", delivery="at_least_once")
     wait(lambda: marks(cluster, "begin"), "the job")
     (before,) = cluster.runs()
 
@@ -244,13 +248,13 @@ def test_isolated_worker_stops_its_job_before_the_run_is_recovered(
     proxies = start_proxied_worker(cluster, start_worker, stack, pool)
     cluster.start_node()
     path = cluster.folder / "held"
-    add(cluster, "deaf", "hold_file", arguments={"path": str(path)})
+    add(cluster, "stubborn", "hold_file", arguments={"path": str(path)})
     wait(lambda: marks(cluster, "begin"), "the job")
     assert is_held(path)
 
     for proxy in proxies:
         proxy.partition()
-    cluster.wait_for_run("deaf", state="lost")
+    cluster.wait_for_run("stubborn", state="lost")
 
     assert not is_held(path)
 

@@ -20,7 +20,7 @@ PLACES = {
     ),
 }
 # Writes the rows that the checker counts.
-JOBS = {"transactional": "enter"}
+JOBS = {"transactional": "write_ledger"}
 
 
 @pytest.mark.parametrize(

@@ -62,7 +62,9 @@ def test_locked_rows_delay_only_their_own_runs(cluster):
     node = cluster.start_node()
     gate = str(cluster.gate())
     cluster.add("ending", "hold", every=3600, arguments={"gate": gate})
-    cluster.add("printing", "recite", every=3600, arguments={"counts": [1, 2], "gate": gate})
+    cluster.add(
+        "printing", "print_in_stages", every=3600, arguments={"counts": [1, 2], "gate": gate}
+    )
     cluster.add("replaced", "hold", every=3600, arguments={"gate": gate}, overlap="replace")
     keys = ("ending", "printing", "replaced")
     ids = [cluster.wait_for_run(key, state="running")["id"] for key in keys]

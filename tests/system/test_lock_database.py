@@ -76,7 +76,7 @@ def test_paused_node_keeps_its_critical_lock(cluster):
 
 def test_run_is_notified_when_its_session_is_terminated(cluster):
     node = cluster.start_node()
-    cluster.add("ledger", "obey", every=3600, lock_level="critical")
+    cluster.add("ledger", "wait_for_cancel", every=3600, lock_level="critical")
     run = cluster.wait_for_run("ledger", state="running")
     ended = cluster.database.rows(
         "SELECT pg_terminate_backend(pid) AS ended FROM pg_stat_activity "

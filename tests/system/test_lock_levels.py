@@ -147,12 +147,15 @@ def test_quorum_schedules_wait_without_a_majority_and_others_continue(
     nodes = cluster.start_nodes(2)
     each_second(cluster, "quorum")
     each_second(cluster, "standard")
-    heeding, deaf = guarded(cluster, "heed", "quorum"), guarded(cluster, "hold", "quorum")
+    cooperative, stubborn = (
+        guarded(cluster, "cooperative", "quorum"),
+        guarded(cluster, "hold", "quorum"),
+    )
     said = waits_of(nodes, "quorum")
 
     for server in cluster.quorum[:2]:
         server.kill9()
-    mark_of(cluster, "stop", heeding)
+    mark_of(cluster, "stop", cooperative)
     wait_for(
         lambda: all(now > then for now, then in zip(waits_of(nodes, "quorum"), said, strict=True)),
         PATIENCE_SECONDS,
@@ -194,10 +197,10 @@ def test_quorum_schedules_wait_without_a_majority_and_others_continue(
     assert started_between(cluster, "quorum", gone_at, back_at) == []
     assert len(started_between(cluster, "standard", gone_at, back_at)) > EACH
     cluster.wait_for_run("quorum-0", reason="coalesced")
-    stopped = cluster.wait_for_run("heed", state="failed", id=heeding["id"])
+    stopped = cluster.wait_for_run("cooperative", state="failed", id=cooperative["id"])
     assert (stopped["reason"], stopped["attempt"]) == ("lease_lost", 1)
     cluster.gate().touch()
-    done = cluster.wait_for_run("hold", state="succeeded", id=deaf["id"])
+    done = cluster.wait_for_run("hold", state="succeeded", id=stubborn["id"])
     assert done["details"]["lease_lost"].startswith("lock 'schedule:")
     assert cluster.finish_and_check() == []
 
@@ -210,7 +213,7 @@ def test_holder_without_a_quorum_is_cancelled_before_its_lease_ends(
     cluster = make_cluster(quorum=3)
     proxies = [stack.enter_context(tcp_proxy(server.port)) for server in cluster.quorum]
     owner = cluster.start_node(DISTCRON_SYSTEM_QUORUM=urls_of(proxies))
-    run = guarded(cluster, "heed", "quorum")
+    run = guarded(cluster, "cooperative", "quorum")
     other = cluster.start_node()
     wait_for(lambda: votes(cluster.quorum, run) == 3, PATIENCE_SECONDS, "all votes")
 
@@ -220,7 +223,7 @@ def test_holder_without_a_quorum_is_cancelled_before_its_lease_ends(
     stopped = mark_of(cluster, "stop", run)
 
     assert stopped.ended < held_until
-    successor = cluster.wait_for_run("heed", state="running", node_id=other.ids()[0])
+    successor = cluster.wait_for_run("cooperative", state="running", node_id=other.ids()[0])
     assert mark_of(cluster, "begin", successor).began > held_until
     ended = cluster.run(run["id"])
     assert (ended["state"], ended["reason"]) == ("failed", "lease_lost")
@@ -260,7 +263,7 @@ def test_instances_that_lost_a_lock_do_not_grant_it_again_within_its_ttl(
     cluster = make_cluster(quorum=3)
     proxies = [stack.enter_context(tcp_proxy(server.port)) for server in cluster.quorum]
     cluster.start_node(DISTCRON_SYSTEM_QUORUM=urls_of(proxies))
-    run = guarded(cluster, "heed", "quorum")
+    run = guarded(cluster, "cooperative", "quorum")
     ready = cluster.gate("contends")
     code = CONTENDER.format(schedule=run["schedule_id"], ready=ready)
     executor = stack.enter_context(ThreadPoolExecutor(1))
@@ -302,16 +305,16 @@ def test_holder_is_cancelled_without_overlap_when_its_session_ends(
 ) -> None:
     """The end of the session ends the lock, and the job is notified."""
     nodes = cluster.start_nodes(2)
-    run = guarded(cluster, "heed", "critical", delivery="at_least_once")
+    run = guarded(cluster, "cooperative", "critical", delivery="at_least_once")
     owner, _ = held_by(cluster, run, nodes)
 
     assert end_lock_session(postgres, cluster, owner) == 1
     stopped = mark_of(cluster, "stop", run)
     wait_for_begin(cluster, run["schedule_id"], count=2)
-    again = cluster.wait_for_run("heed", state="running", id=run["id"])
+    again = cluster.wait_for_run("cooperative", state="running", id=run["id"])
     (attempt,) = cluster.attempts(run["id"])
     cluster.gate().touch()
-    done = cluster.wait_for_run("heed", state="succeeded", id=run["id"])
+    done = cluster.wait_for_run("cooperative", state="succeeded", id=run["id"])
 
     began = [mark.began for mark in cluster.marks() if mark.kind == "begin"]
     assert sorted(began)[1] > stopped.ended
@@ -348,12 +351,12 @@ def test_suspended_node_cancels_its_job_after_losing_the_lock(
 ) -> None:
     """Ending the session frees the lock, and the resumed holder has the smaller token."""
     nodes = cluster.start_nodes(2)
-    run = guarded(cluster, "heed", "critical")
+    run = guarded(cluster, "cooperative", "critical")
     owner, other = held_by(cluster, run, nodes)
 
     owner.send_group(signal.SIGSTOP)
     assert end_lock_session(postgres, cluster, owner) == 1
-    successor = cluster.wait_for_run("heed", state="running", node_id=other.ids()[0])
+    successor = cluster.wait_for_run("cooperative", state="running", node_id=other.ids()[0])
     owner.send_group(signal.SIGCONT)
     mark_of(cluster, "stop", run)
     owner.wait_for_event("fenced")
@@ -361,7 +364,7 @@ def test_suspended_node_cancels_its_job_after_losing_the_lock(
     assert successor["fencing_token"] > run["fencing_token"]
     assert cluster.run(successor["id"])["state"] == "running"
     cluster.gate().touch()
-    cluster.wait_for_run("heed", state="succeeded", id=successor["id"])
+    cluster.wait_for_run("cooperative", state="succeeded", id=successor["id"])
     assert cluster.finish_and_check() == []
 
 

@@ -63,11 +63,11 @@ def started(cluster: Cluster, key: str, job: str, **values: Any) -> dict[str, An
 
 def test_released_job_is_cancelled_and_its_run_is_lost(cluster: Cluster) -> None:
     node = cluster.start_node()
-    run = started(cluster, "obedient", "obey")
-    lock = lock_key(cluster, "obedient")
+    run = started(cluster, "cooperative", "wait_for_cancel")
+    lock = lock_key(cluster, "cooperative")
     assert holder_of(cluster, lock) != ""
 
-    released = release(cluster, "obedient")
+    released = release(cluster, "cooperative")
     released_at = time.monotonic()
     wait_for(
         lambda: cluster.attempts(run["id"])[0]["late_state"],
@@ -82,7 +82,7 @@ def test_released_job_is_cancelled_and_its_run_is_lost(cluster: Cluster) -> None
     assert noticed_after < NOTICE_SECONDS
     after = cluster.run(run["id"])
     assert (after["state"], after["reason"]) == ("lost", "released")
-    assert released["fencing_token"] == cluster.schedule("obedient")["fencing_token"]
+    assert released["fencing_token"] == cluster.schedule("cooperative")["fencing_token"]
     assert released["fencing_token"] > run["fencing_token"]
     (attempt,) = cluster.attempts(run["id"])
     assert (attempt["reason"], attempt["late_state"]) == ("released", "failed")
@@ -92,10 +92,10 @@ def test_released_job_is_cancelled_and_its_run_is_lost(cluster: Cluster) -> None
 
 def test_late_result_of_a_released_job_is_rejected(cluster: Cluster) -> None:
     node = cluster.start_node()
-    run = started(cluster, "deaf", "hold", arguments={"gate": str(cluster.gate())})
-    lock = lock_key(cluster, "deaf")
+    run = started(cluster, "stubborn", "hold", arguments={"gate": str(cluster.gate())})
+    lock = lock_key(cluster, "stubborn")
 
-    release(cluster, "deaf")
+    release(cluster, "stubborn")
     node.wait_for_event("lease_lost", run=run["id"])
     never_taken_again(cluster, lock)
     cluster.gate().touch()

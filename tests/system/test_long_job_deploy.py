@@ -51,7 +51,7 @@ def test_long_job_finishes_on_the_old_node_while_the_new_one_takes_over(make_clu
             f"{colour} to be {state}",
         )
 
-    cluster.add("long", "heed", every=3600, arguments={"gate": str(cluster.gate())})
+    cluster.add("long", "cooperative", every=3600, arguments={"gate": str(cluster.gate())})
     wait_for(cluster.marks, PATIENCE_SECONDS, "the job to begin")
     wait_for_state("blue", "RUNNING")
     (folder / "env").write_text("".join(f"{key}={value}\n" for key, value in NEXT_RELEASE.items()))

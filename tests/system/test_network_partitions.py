@@ -21,7 +21,7 @@ def cluster(make_cluster):
 def start_long_jobs(cluster):
     """Start a job that can be cancelled, one that cannot, and one that may be repeated."""
     options = {"every": 1, "arguments": {"gate": str(cluster.gate())}}
-    cluster.add("cooperative", "heed", **options)
+    cluster.add("cooperative", "cooperative", **options)
     cluster.add("blocking", "whoami", **options)
     cluster.add("repeatable", "hold", delivery="at_least_once", **options)
     wait_for(lambda: len(marks(cluster, "begin")) == 3, PATIENCE_SECONDS, "the jobs to begin")

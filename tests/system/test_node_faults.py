@@ -262,9 +262,9 @@ def test_job_holding_the_gil_does_not_expire_the_nodes_lease(
     cluster: Cluster,
 ) -> None:
     nodes = cluster.start_nodes(2)
-    cluster.add("hog", "hog", every=3600, arguments={"seconds": LEASE_SECONDS})
-    wait_for(lambda: cluster.runs("hog", state="succeeded"), 60, "the end of the job")
-    (done,) = cluster.runs("hog")
+    cluster.add("hog_the_gil", "hog_the_gil", every=3600, arguments={"seconds": LEASE_SECONDS})
+    wait_for(lambda: cluster.runs("hog_the_gil", state="succeeded"), 60, "the end of the job")
+    (done,) = cluster.runs("hog_the_gil")
 
     assert done["result"] >= LEASE_SECONDS
     assert (done["attempt"], done["late"]) == (1, False)

@@ -38,10 +38,10 @@ def entries(text):
 
 def assert_keeps_running(cluster, node):
     cluster.add("held", "hold", **HOURLY, arguments={"gate": str(cluster.gate())})
-    cluster.add("flood", "shout", **HOURLY, arguments=FLOOD)
-    cluster.add("complain", "complain", every=1)
+    cluster.add("flood", "flood_streams", **HOURLY, arguments=FLOOD)
+    cluster.add("log_stray_errors", "log_stray_errors", every=1)
     cluster.wait_for_run("flood", state="succeeded")
-    cluster.wait_for_run("complain", count=3, state="succeeded")
+    cluster.wait_for_run("log_stray_errors", count=3, state="succeeded")
     cluster.gate().touch()
     cluster.wait_for_run("held", state="succeeded")
     assert node.poll() is None
@@ -66,7 +66,7 @@ def test_node_and_jobs_outlive_their_log(cluster, launch, fault, log):
 
 def test_lines_that_an_unread_pipe_dropped_are_counted(cluster, launch):
     node = launch("--log", "json", stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
-    cluster.add("flood", "shout", **HOURLY, arguments=FLOOD)
+    cluster.add("flood", "flood_streams", **HOURLY, arguments=FLOOD)
     cluster.wait_for_run("flood", state="succeeded")
 
     node.terminate()
@@ -97,7 +97,7 @@ def test_log_file_that_was_full_reports_the_gap_and_stays_valid(cluster):
 
 def test_healthy_log_keeps_every_line_of_a_burst_at_exit(cluster, launch):
     node = launch("--log", "json", stdout=subprocess.PIPE)
-    cluster.add("burst", "shout", **HOURLY, arguments={"lines": 20_000})
+    cluster.add("burst", "flood_streams", **HOURLY, arguments={"lines": 20_000})
     wait_for(cluster.marks, PATIENCE_SECONDS, "the job to begin")
 
     node.terminate()
@@ -117,7 +117,7 @@ def test_json_log_has_only_json_and_each_failure_once(make_cluster, method):
     node = cluster.start_node()
     cluster.add("thread", "fail", **HOURLY)
     cluster.add("process", "fail", **HOURLY, isolation="own")
-    cluster.add("complain", "complain", **HOURLY)
+    cluster.add("log_stray_errors", "log_stray_errors", **HOURLY)
     cluster.wait_for_run(count=2, state="failed")
     wait_for(lambda: "ZeroDivisionError" in node.text, PATIENCE_SECONDS, "the thread to fail")
     assert node.terminate() == 0

@@ -115,7 +115,7 @@ def test_retry_chain_alert_and_ping_happen_in_one_trigger(make_cluster, default_
         cluster = make_cluster(config=alerting(server, PING_URL=monitor.url))
         retries = {"max_attempts": 2, "backoff_delays": "1", "backoff_jitter": "none"}
         parent = cluster.add(
-            "parent", "stumble", every=HOUR, first=ago(300), arguments={"times": 1}, **retries
+            "parent", "flaky", every=HOUR, first=ago(300), arguments={"times": 1}, **retries
         )
         child = cluster.add("child", "fail", kind="manual", planned=False, auto_pause_after=1)
         cluster.database.value(

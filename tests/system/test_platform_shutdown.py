@@ -138,7 +138,7 @@ def test_job_that_outlasts_the_drain_is_still_stopped_by_the_node(cluster):
 @pytest.mark.usefixtures("default_lease")
 def test_drain_counts_from_the_signal_while_the_database_is_silent(cluster, stack):
     node, database, _redis = start_proxied_node(cluster, stack, "--drain-seconds", "2")
-    cluster.add("heeding", "heed", **HOURLY, arguments={"gate": str(cluster.gate())})
+    cluster.add("cooperative", "cooperative", **HOURLY, arguments={"gate": str(cluster.gate())})
     cluster.add("held", "hold", **HOURLY, arguments={"gate": str(cluster.gate())})
     wait_for_jobs(cluster, 2)
     workers = node.workers()

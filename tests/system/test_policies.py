@@ -99,8 +99,8 @@ def test_a_job_that_fails_twice_succeeds_in_its_third_attempt(
 ) -> None:
     cluster.start_nodes(2)
     cluster.add(
-        "stumble",
-        "stumble",
+        "flaky",
+        "flaky",
         every=3600,
         delivery=delivery,
         arguments={"times": 2},
@@ -109,7 +109,7 @@ def test_a_job_that_fails_twice_succeeds_in_its_third_attempt(
         backoff_delays="0.3",
         backoff_jitter="none",
     )
-    done = cluster.wait_for_run("stumble", state="succeeded")
+    done = cluster.wait_for_run("flaky", state="succeeded")
 
     assert (done["attempt"], done["result"], done["error"]) == (3, 3, "")
     attempts = cluster.attempts(done["id"])
@@ -122,7 +122,7 @@ def test_a_job_that_fails_twice_succeeds_in_its_third_attempt(
 def test_job_can_set_its_retry_delay(cluster: Cluster) -> None:
     cluster.start_node()
     cluster.add(
-        "later", "stumble", every=3600, arguments={"times": 1, "how": "later"}, max_attempts=2
+        "later", "flaky", every=3600, arguments={"times": 1, "how": "later"}, max_attempts=2
     )
     done = cluster.wait_for_run("later", state="succeeded")
     (attempt,) = cluster.attempts(done["id"])
@@ -132,7 +132,7 @@ def test_job_can_set_its_retry_delay(cluster: Cluster) -> None:
 def test_job_that_gives_up_is_not_retried(cluster: Cluster) -> None:
     cluster.start_node()
     cluster.add(
-        "useless", "stumble", every=3600, arguments={"times": 9, "how": "give up"}, max_attempts=9
+        "useless", "flaky", every=3600, arguments={"times": 9, "how": "give up"}, max_attempts=9
     )
     failed = cluster.wait_for_run("useless", state="failed")
     assert (failed["attempt"], failed["error"]) == (1, "GiveUp: useless")

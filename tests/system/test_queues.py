@@ -60,10 +60,10 @@ def test_one_long_job_never_delays_the_others(cluster: Cluster, delivery: str) -
 
 def test_job_holding_the_gil_delays_no_other_worker(cluster: Cluster) -> None:
     cluster.start_node("--processes", "2", "--threads", "2")
-    cluster.add("hog", "hog", every=3600, arguments={"seconds": 8})
-    cluster.wait_for_run("hog", state="running")
+    cluster.add("hog_the_gil", "hog_the_gil", every=3600, arguments={"seconds": 8})
+    cluster.wait_for_run("hog_the_gil", state="running")
     cluster.add("short", "touch", every=1)
     rows = [cluster.wait_for_run("short", n, state="succeeded") for n in range(1, 6)]
-    assert [row["state"] for row in cluster.runs("hog")] == ["running"]
+    assert [row["state"] for row in cluster.runs("hog_the_gil")] == ["running"]
     for row in rows:
         assert (row["finished_at"] - row["due_at"]).total_seconds() < 1.5

@@ -32,7 +32,7 @@ def test_a_result_outside_the_encoding_of_postgresql_stops_nothing(postgres, sta
     cluster = stack.enter_context(Cluster(postgres, template="ascii"))
     cluster.start_node()
     cluster.add("plain", "touch", every=1)
-    cluster.add("party", "celebrate", every=1)
+    cluster.add("party", "print_unicode", every=1)
     run = cluster.wait_for_run("party", count=2, state="succeeded")
     assert run["result"] == "caf\\xe9"
     cluster.wait_for_run("plain", count=3, state="succeeded")
@@ -45,7 +45,7 @@ def test_output_outside_the_character_set_of_mariadb_stops_nothing(tmp_path, sta
         cursor.execute("ALTER DATABASE distcron CHARACTER SET utf8mb3")
     env = environment(server.url, DISTCRON_SYSTEM_EFFECTS=str(tmp_path / "effects"))
     manage(env, "migrate", "--verbosity", "0")
-    for key, job in (("party", "celebrate"), ("plain", "touch")):
+    for key, job in (("party", "print_unicode"), ("plain", "touch")):
         manage(
             env, "schedulerctl", "add", key, f"tests.system.app.{job}", "--set=interval_seconds=1"
         )

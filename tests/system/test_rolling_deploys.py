@@ -55,7 +55,7 @@ def test_node_leaves_queued_runs_of_an_unknown_job_to_others(make_cluster):
 def test_rolling_restart_fails_or_repeats_each_job_that_it_cuts_off(make_cluster):
     cluster = make_cluster(config={"DRAIN_SECONDS": 0.2})
     gate = {"gate": str(cluster.gate())}
-    for job in ("hold", "heed"):
+    for job in ("hold", "cooperative"):
         cluster.add(f"once-{job}", job, every=3600, arguments=gate)
         cluster.add(f"again-{job}", job, every=3600, arguments=gate, delivery="at_least_once")
 
@@ -69,13 +69,13 @@ def test_rolling_restart_fails_or_repeats_each_job_that_it_cuts_off(make_cluster
 
     assert {run["key"]: (run["state"], run["reason"]) for run in cluster.runs()} == {
         "once-hold": ("lost", "shutdown"),
-        "once-heed": ("failed", "shutdown"),
+        "once-cooperative": ("failed", "shutdown"),
         "again-hold": ("queued", "recovery"),
-        "again-heed": ("queued", "recovery"),
+        "again-cooperative": ("queued", "recovery"),
     }
     failing = "\n".join(manage(cluster.env, "schedulerctl", "list", "--failing"))
     assert "once-hold" in failing
-    assert "once-heed" in failing
+    assert "once-cooperative" in failing
     cluster.gate().touch()
     cluster.start_node()
     cluster.wait_for_run(count=2, state="succeeded", attempt=3)

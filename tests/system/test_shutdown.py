@@ -192,12 +192,12 @@ def test_cooperative_job_has_a_known_outcome(
     cluster: Cluster, delivery: str, ends_as: tuple[str, str]
 ) -> None:
     node = cluster.start_node("--drain-seconds", "0.5")
-    cluster.add("obedient", "obey", every=3600, delivery=delivery)
-    cluster.wait_for_run("obedient", state="running")
+    cluster.add("cooperative", "wait_for_cancel", every=3600, delivery=delivery)
+    cluster.wait_for_run("cooperative", state="running")
     wait_for(lambda: cluster.marks(), PATIENCE_SECONDS, "the begin of the job")
 
     assert node.terminate() == 0
-    (run,) = cluster.runs("obedient")
+    (run,) = cluster.runs("cooperative")
     assert (run["state"], run["reason"]) == ends_as
     assert_stopped_cleanly(cluster, node)
 

@@ -38,7 +38,7 @@ RETRIES = {"max_attempts": 3, "backoff": "fixed", "backoff_delays": "0.2", "catc
 WORK: tuple[tuple[str, dict[str, Any], dict[str, Any]], ...] = (
     ("touch", {}, {}),
     ("nap", {"seconds": 0.3}, {"start_deadline_seconds": 4}),
-    ("stumble", {"times": 1}, RETRIES),
+    ("flaky", {"times": 1}, RETRIES),
     ("touch", {}, {"spread_seconds": 2}),
     ("nap", {"seconds": 1.3}, {"catchup_window_seconds": 2, "catchup_per_minute": 120}),
     ("fail", {}, RETRIES),
@@ -65,8 +65,10 @@ def add_load(cluster: Cluster) -> None:
         )
     for delivery in DELIVERIES:
         arguments = {"gate": str(cluster.gate())}
-        key = f"heed-{delivery}"
-        cluster.add(key, "heed", every=2, arguments=arguments, overlap="replace", delivery=delivery)
+        key = f"cooperative-{delivery}"
+        cluster.add(
+            key, "cooperative", every=2, arguments=arguments, overlap="replace", delivery=delivery
+        )
 
 
 class Storm:

@@ -16,7 +16,8 @@ from tests.system.schedulerctl import ctl
 
 
 @pytest.mark.parametrize(
-    ("job", "isolation"), [("obey", "shared"), ("dream", "shared"), ("obey", "own")]
+    ("job", "isolation"),
+    [("wait_for_cancel", "shared"), ("await_forever", "shared"), ("wait_for_cancel", "own")],
 )
 def test_timed_out_job_fails_and_is_not_retried(cluster: Cluster, job: str, isolation: str) -> None:
     node = cluster.start_node()
@@ -44,7 +45,7 @@ def test_timeout_is_retried_if_enabled_until_the_total_timeout(
     cluster.start_node()
     cluster.add(
         "again",
-        "obey",
+        "wait_for_cancel",
         every=3600,
         first=next_second(),
         run_timeout_seconds=1,
@@ -82,20 +83,20 @@ def test_an_isolated_job_that_ignores_sigterm_dies_with_its_children(
     cluster.start_node()
     limit = {"run_timeout_seconds": 2} if why == "timeout" else {}
     cluster.add(
-        "fortress",
-        "fortress",
+        "ignore_sigterm",
+        "ignore_sigterm",
         every=3600,
         first=next_second(),
         isolation="own",
         kill_grace_seconds=2,
         **limit,
     )
-    pids = numbers(cluster, "fortress")
+    pids = numbers(cluster, "ignore_sigterm")
     if why == "cancelled":
-        (run,) = cluster.runs("fortress")
+        (run,) = cluster.runs("ignore_sigterm")
         ctl(cluster, "cancel", str(run["id"]), "--reason", "enough")
     state = "failed" if why == "timeout" else "cancelled"
-    ended = cluster.wait_for_run("fortress", state=state)
+    ended = cluster.wait_for_run("ignore_sigterm", state=state)
     assert ended["reason"] == why
     assert_mentions(ended["error"], "SIGKILL", "2 s")
     assert bool(cluster.nodes[0].events("stuck")) is (why == "timeout")
@@ -182,33 +183,37 @@ def test_an_externally_terminated_process_is_recovered_if_allowed(
 def test_job_over_its_memory_limit_fails_with_memory_error(cluster: Cluster) -> None:
     cluster.start_node()
     cluster.add(
-        "eat",
-        "eat",
+        "allocate",
+        "allocate",
         every=3600,
         first=next_second(),
         isolation="own",
         memory_limit_mb=300,
         arguments={"megabytes": 500},
     )
-    failed = cluster.wait_for_run("eat", state="failed")
+    failed = cluster.wait_for_run("allocate", state="failed")
     assert failed["error"].startswith("MemoryError:")
     assert_mentions(failed["error"], "limit", "300 MB")
 
 
 def test_a_killed_node_leaves_no_process_of_its_jobs_behind(cluster: Cluster) -> None:
     node = cluster.start_node()
-    cluster.add("fortress", "fortress", every=3600, first=next_second(), isolation="own")
-    pids = numbers(cluster, "fortress")
+    cluster.add(
+        "ignore_sigterm", "ignore_sigterm", every=3600, first=next_second(), isolation="own"
+    )
+    pids = numbers(cluster, "ignore_sigterm")
     node.kill9()
     wait_until_gone(pids)
 
 
 def test_interrupted_drain_kills_separate_processes(cluster: Cluster) -> None:
     node = cluster.start_node("--drain-seconds", "0.5")
-    cluster.add("fortress", "fortress", every=3600, first=next_second(), isolation="own")
-    pids = numbers(cluster, "fortress")
+    cluster.add(
+        "ignore_sigterm", "ignore_sigterm", every=3600, first=next_second(), isolation="own"
+    )
+    pids = numbers(cluster, "ignore_sigterm")
     assert node.terminate() == 3
-    (run,) = cluster.runs("fortress")
+    (run,) = cluster.runs("ignore_sigterm")
     assert (run["state"], run["reason"]) == ("lost", "shutdown")
     wait_until_gone(pids)
 
@@ -216,8 +221,8 @@ def test_interrupted_drain_kills_separate_processes(cluster: Cluster) -> None:
 def test_overdue_job_interrupted_by_a_drain_is_recorded_as_timed_out(cluster: Cluster) -> None:
     node = cluster.start_node("--drain-seconds", "0.5")
     cluster.add(
-        "deaf",
-        "fortress",
+        "stubborn",
+        "ignore_sigterm",
         every=3600,
         first=next_second(),
         delivery="at_least_once",
@@ -225,7 +230,7 @@ def test_overdue_job_interrupted_by_a_drain_is_recorded_as_timed_out(cluster: Cl
     )
     node.wait_for_event("over_limit")
     assert node.terminate() == 3
-    (run,) = cluster.runs("deaf")
+    (run,) = cluster.runs("stubborn")
     assert (run["state"], run["reason"], run["attempt"]) == ("failed", "timeout", 1)
 
 

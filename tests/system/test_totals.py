@@ -13,7 +13,7 @@ def test_totals_match_the_runs_after_a_drain(cluster: Cluster) -> None:
     nodes = cluster.start_nodes(2, "--drain-seconds", "0.5")
     cluster.add("quick", "touch", every=1)
     cluster.add("repeatable", "touch", every=1, delivery="at_least_once")
-    cluster.add("ledger", "enter", every=1, delivery="transactional")
+    cluster.add("ledger", "write_ledger", every=1, delivery="transactional")
     broken = cluster.add("broken", "fail", every=1)
     # Behind the first run of these everything is skipped: at the claim, by a newer occurrence,
     # or where another schedule's run ends. The end of the drain leaves that first one lost.

@@ -17,7 +17,7 @@ SCHEDULES = 8
 FAULT_SECONDS = 12.0
 
 
-def held(cluster: Cluster, job: str = "enter", **values: object) -> int:
+def held(cluster: Cluster, job: str = "write_ledger", **values: object) -> int:
     """Add a schedule whose job waits for the gate after it has written; return its id."""
     options = {"delivery": "transactional", "first": next_second(), **values}
     return cluster.add("held", job, every=1, arguments={"gate": str(cluster.gate())}, **options)
@@ -71,7 +71,7 @@ def test_a_worker_that_dies_after_the_commit_has_succeeded(cluster: Cluster) -> 
     node = cluster.start_node()
     cluster.add(
         "dies",
-        "enter",
+        "write_ledger",
         every=3600,
         delivery="transactional",
         arguments={"dies": "after"},
@@ -139,7 +139,7 @@ def test_every_success_has_one_effect_despite_terminated_sessions(
     for number in range(SCHEDULES):
         cluster.add(
             f"each-{number}",
-            "enter",
+            "write_ledger",
             every=1,
             delivery="transactional",
             max_attempts=3,
@@ -185,7 +185,7 @@ def test_transactional_jobs_work_on_sqlite(make_sqlite_cluster) -> None:  # type
     cluster = make_sqlite_cluster()
     cluster.start_nodes(2)
     for number in range(4):
-        cluster.add(f"each-{number}", "enter", every=1, delivery="transactional")
+        cluster.add(f"each-{number}", "write_ledger", every=1, delivery="transactional")
     cluster.wait_for_run("each-3", count=3, state="succeeded")
 
     assert cluster.finish_and_check() == []

@@ -303,7 +303,7 @@ def test_a_failure_is_queued_again_by_the_policy_of_its_schedule(consumer: Consu
 
 
 def test_a_user_stops_a_job(consumer: Consumer) -> None:
-    run = dispatched(job="tests.heed")
+    run = dispatched(job="tests.cooperative")
     thread = _execute_in_thread(consumer, run)
     lifecycle.request_cancel([run.pk], cause="by siti: wrong data")
     thread.join(SECONDS)
@@ -314,7 +314,7 @@ def test_a_user_stops_a_job(consumer: Consumer) -> None:
 
 @pytest.mark.tier("ci")
 def test_a_limit_stops_a_job(consumer: Consumer) -> None:
-    run = dispatched(job="tests.heed", run_timeout_seconds=1)
+    run = dispatched(job="tests.cooperative", run_timeout_seconds=1)
     assert execute(consumer, run) == "failed"
     run.refresh_from_db()
     assert run.reason == "timeout"

@@ -28,8 +28,8 @@ def hold_unprotected(context: JobContext, gate: str) -> None:
     hold(context, gate)
 
 
-@job(name=PREFIX + "shout")
-def shout(context: JobContext, lines: int, width: int = 1) -> None:
+@job(name=PREFIX + "flood_streams")
+def flood_streams(context: JobContext, lines: int, width: int = 1) -> None:
     """Write to both streams past the run's output, as a C library does."""
     with traced(context):
         for descriptor in (1, 2):
@@ -37,8 +37,8 @@ def shout(context: JobContext, lines: int, width: int = 1) -> None:
                 stream.writelines(f"line {number} {'x' * width}\n" for number in range(lines))
 
 
-@job(name=PREFIX + "complain")
-def complain() -> None:
+@job(name=PREFIX + "log_stray_errors")
+def log_stray_errors() -> None:
     """Log an exception, and raise another in a thread that belongs to no run."""
     try:
         raise KeyError("no price")

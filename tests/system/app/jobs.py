@@ -122,7 +122,7 @@ def slow_query() -> None:
 
 
 @job
-def hog(context: JobContext, seconds: float) -> float:
+def hog_the_gil(context: JobContext, seconds: float) -> float:
     """Hold the GIL until a single call takes ``seconds``, and return its duration."""
     with traced(context):
         letters, took = 20, 0.0
@@ -136,7 +136,7 @@ def hog(context: JobContext, seconds: float) -> float:
 
 
 @job
-def obey(context: JobContext) -> None:
+def wait_for_cancel(context: JobContext) -> None:
     """Wait until cancelled."""
     with traced(context):
         while True:
@@ -144,7 +144,7 @@ def obey(context: JobContext) -> None:
 
 
 @job
-def heed(context: JobContext, gate: str) -> str:
+def cooperative(context: JobContext, gate: str) -> str:
     """Run until the file ``gate`` exists. If cancelled first, record a "stop" mark."""
     with traced(context):
         try:
@@ -158,7 +158,7 @@ def heed(context: JobContext, gate: str) -> str:
 
 
 @job
-def stumble(context: JobContext, times: int, how: str = "error") -> int:
+def flaky(context: JobContext, times: int, how: str = "error") -> int:
     """Fail the first attempts, then return the number of the successful one."""
     with traced(context):
         if context.attempt > times:
@@ -180,14 +180,14 @@ def greet(context: JobContext, text: str, gate: str) -> str:
 
 
 @job
-def celebrate() -> str:
+def print_unicode() -> str:
     """Write and return text that only a database in UTF-8 can store."""
     print("done 🎉")
     return "café"
 
 
 @job
-def recite(context: JobContext, counts: list[int], gate: str) -> int:
+def print_in_stages(context: JobContext, counts: list[int], gate: str) -> int:
     """Print lines up to each of the counts, and wait after each for the next file ``gate-N``."""
     printed = 0
     for stage, count in enumerate(counts, start=1):
@@ -200,7 +200,7 @@ def recite(context: JobContext, counts: list[int], gate: str) -> int:
 
 
 @job
-def enter(context: JobContext, gate: str = "", dies: str = "") -> int:
+def write_ledger(context: JobContext, gate: str = "", dies: str = "") -> int:
     """Insert a ledger row and wait for the file ``gate``.
 
     With ``dies="after"``, the first attempt kills its worker after the commit.
@@ -229,14 +229,14 @@ def publish(context: JobContext, gate: str) -> list[object]:
 
 
 @job
-async def dream(context: JobContext) -> None:
+async def await_forever(context: JobContext) -> None:
     """Await for an hour without checking for cancellation."""
     with traced(context):
         await asyncio.sleep(3600)
 
 
 @job
-def fortress(context: JobContext) -> None:
+def ignore_sigterm(context: JobContext) -> None:
     """Ignore SIGTERM here and in a child process, and record both pids."""
     with traced(context):
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
@@ -254,7 +254,7 @@ def whoami(context: JobContext, gate: str) -> int:
 
 
 @job
-def eat(context: JobContext, megabytes: int) -> int:
+def allocate(context: JobContext, megabytes: int) -> int:
     """Allocate the given amount of memory."""
     with traced(context):
         return len(bytearray(megabytes * 1024 * 1024))

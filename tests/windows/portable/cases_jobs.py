@@ -29,7 +29,7 @@ def site(module_site):
         crash={},
         chatty={},
         pooled={"isolation": "own", "memory_limit_mb": 2000},
-        litter={},
+        leave_children={},
         command={"job": "distcron.management_command", "arguments": {"command": "check"}},
         program=program(python, "-c", REPORT, *ARGUMENTS, cwd=directory, env={"GREETING": TEXT}),
         failing=program(python, "-c", r"import os; os.write(2, b'caf\x82\r\n'); os._exit(3)"),
@@ -37,7 +37,7 @@ def site(module_site):
         batch=program(str(site.path / "my tool.BAT"), r"C:\data\in.csv"),
         sleeper={"run_timeout_seconds": 1, "kill_grace_seconds": 20},
         overdue={"job": "shop.stubborn", "run_timeout_seconds": 20, "kill_grace_seconds": 2},
-        polite={"kill_grace_seconds": 200},
+        cooperative={"kill_grace_seconds": 200},
         stubborn={"kill_grace_seconds": 2},
         hung=program(python, "shop/family.py", "hung"),
     )
@@ -118,10 +118,10 @@ def test_a_batch_file_gets_only_plain_arguments(site):
 
 
 def test_leftover_processes_are_killed(site):
-    run = site.finished("litter")
+    run = site.finished("leave_children")
     assert run["state"] == "succeeded"
     assert "killed the processes that the job left running" in run["output"]
-    assert site.processes_of("litter")() == []
+    assert site.processes_of("leave_children")() == []
 
 
 def test_a_timeout_interrupts_a_sleep(site):
@@ -136,7 +136,7 @@ def test_a_timeout_kills_a_job_that_ignores_it(site):
     assert site.processes_of("overdue")() == []
 
 
-@pytest.mark.parametrize("key", ["polite", "stubborn", "hung"])
+@pytest.mark.parametrize("key", ["cooperative", "stubborn", "hung"])
 def test_cancel_ends_a_job_and_its_children(site, key):
     alive = site.processes_of(key)
     assert len(alive()) == 2
@@ -146,7 +146,7 @@ def test_cancel_ends_a_job_and_its_children(site, key):
     run = site.finished(key)
 
     assert run["state"] == "cancelled"
-    assert ("cleaned up" in (run["output"] or "")) == (key == "polite")
+    assert ("cleaned up" in (run["output"] or "")) == (key == "cooperative")
     assert ("killed" in run["error"]) == (key == "stubborn")
     assert alive() == []
 

@@ -42,9 +42,9 @@ def test_once_runs_what_is_due(site):
 @pytest.mark.parametrize("key", ["ctrl_c", "ctrl_break"] if IS_WINDOWS else ["ctrl_c"])
 @pytest.mark.parametrize("arguments", [[], ["--with", IDLE_SERVER]], ids=["alone", "with"])
 def test_a_stop_key_drains(site, arguments, key):
-    site.queue(polite={})
+    site.queue(cooperative={})
     node = site.start_node(*arguments)
-    alive = site.processes_of("polite")
+    alive = site.processes_of("cooperative")
 
     getattr(node, f"press_{key}")()
     site.wait_for(lambda: "draining" in node.output or node.poll() is not None)
@@ -52,7 +52,7 @@ def test_a_stop_key_drains(site, arguments, key):
     site.append("release")
 
     assert node.wait(TIMEOUT) == 0, node.output
-    assert site.finished("polite")["state"] == "succeeded"
+    assert site.finished("cooperative")["state"] == "succeeded"
 
 
 @pytest.mark.parametrize(
@@ -76,16 +76,16 @@ def test_a_second_ctrl_c_stops_at_once(site, arguments):
 
 
 def test_a_killed_node_ends_its_jobs_and_another_recovers_the_run(site):
-    site.queue(polite={"delivery": "at_least_once"})
+    site.queue(cooperative={"delivery": "at_least_once"})
     site.start_node()
-    alive = site.processes_of("polite")
+    alive = site.processes_of("cooperative")
 
     psutil.Process(site.query("SELECT pid FROM distcron_node")[0]["pid"]).kill()
     site.wait_for(lambda: not alive())
     site.append("release")
     site.start_node()
 
-    run = site.finished("polite")
+    run = site.finished("cooperative")
     assert (run["state"], run["attempt"]) == ("succeeded", 2)
 
 
@@ -145,9 +145,9 @@ def test_the_servers_exit_stops_the_node(site):
 
 
 def test_a_killed_parent_leaves_nothing(site):
-    site.queue(polite={})
+    site.queue(cooperative={})
     parent = site.start_node("--drain-seconds=1", "--with", IDLE_SERVER)
-    job, server = site.processes_of("polite"), site.processes_of("server")
+    job, server = site.processes_of("cooperative"), site.processes_of("server")
     assert len(job() + server()) == 4
 
     parent.kill()

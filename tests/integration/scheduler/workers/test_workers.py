@@ -242,7 +242,7 @@ def test_runs_waiting_behind_long_jobs_are_returned_unstarted(
     pool.submit([assignment(1)])
     outcome_of(pool, 1)
     assert pool.room(ahead=3) == 4
-    pool.submit([assignment(2, "tests.deaf", gate=str(gate)), assignment(3), assignment(4)])
+    pool.submit([assignment(2, "tests.stubborn", gate=str(gate)), assignment(3), assignment(4)])
     back: list[int] = []
     while not back:
         returned = [item for item in pool.poll(1) if isinstance(item, Returned)]
@@ -339,7 +339,7 @@ def test_frames_survive_any_split() -> None:
 
 
 def test_a_job_is_asked_to_stop_at_its_timeout(pool: ProcessPool) -> None:
-    pool.submit([limited(1, "tests.heed", timeout_seconds=0.2)])
+    pool.submit([limited(1, "tests.cooperative", timeout_seconds=0.2)])
     events = collect(pool, lambda seen: bool(ended(seen)))
     assert OverLimit(1, "it took too long") in events
     outcome = ended(events)[1].outcome
@@ -387,7 +387,7 @@ def test_an_async_job_that_swallows_its_cancel_is_treated_as_ignoring_it(
 
 def test_a_forced_stop_kills_a_shared_worker_after_its_other_runs(make_pool, tmp_path):
     pool = make_pool(processes=1, threads=3)
-    pool.submit([assignment(n, "tests.deaf", gate=str(tmp_path / str(n))) for n in (1, 2, 3)])
+    pool.submit([assignment(n, "tests.stubborn", gate=str(tmp_path / str(n))) for n in (1, 2, 3)])
     for run_id in (1, 2):
         pool.force_stop(run_id, "by ops: hung")
     pool.submit([assignment(4, "tests.own_pid")])
@@ -400,8 +400,8 @@ def test_a_forced_stop_kills_a_shared_worker_after_its_other_runs(make_pool, tmp
 
 def test_a_timeout_kills_a_blocked_job_and_spares_the_others(pool, tmp_path):
     gate = tmp_path / "gate"
-    pool.submit([assignment(number, "tests.deaf", gate=str(gate)) for number in (2, 3, 4)])
-    pool.submit([limited(1, "tests.fortify", timeout_seconds=0.2, kill_grace_seconds=0.2)])
+    pool.submit([assignment(number, "tests.stubborn", gate=str(gate)) for number in (2, 3, 4)])
+    pool.submit([limited(1, "tests.ignore_sigterm", timeout_seconds=0.2, kill_grace_seconds=0.2)])
     outcome = outcome_of(pool, 1)
     assert (outcome.state, outcome.reason, pool.room(0)) == ("failed", "timeout", 1)
     gate.touch()
@@ -417,7 +417,7 @@ def test_a_dedicated_worker_is_reused_until_a_job_is_stopped(pool):
 
     first = pid(1)
     assert pid(2) == first
-    pool.submit([limited(3, "tests.heed", timeout_seconds=0.1)])
+    pool.submit([limited(3, "tests.cooperative", timeout_seconds=0.1)])
     outcome_of(pool, 3)
     assert pid(4) != first
 
@@ -455,7 +455,7 @@ def own(run_id: int, job: str, **fields: Any) -> Assignment:
 def test_each_isolated_run_has_a_process_and_a_group_and_takes_one_slot(
     pool: ProcessPool,
 ) -> None:
-    pool.submit([own(1, "tests.heed"), own(2, "tests.heed")])
+    pool.submit([own(1, "tests.cooperative"), own(2, "tests.cooperative")])
     assert (pool.room(0), pool.taken_slots) == (2, 2)
     pool.cancel({1: "enough", 2: "enough"}, reason="cancelled")
     collect(pool, lambda seen: len(ended(seen)) == 2)
@@ -476,7 +476,9 @@ def test_the_children_of_an_isolated_job_end_with_it(pool: ProcessPool) -> None:
 
 
 @pytest.mark.tier("ci")
-def test_sigterm_lets_a_deaf_job_clean_up_at_its_limit(pool: ProcessPool, tmp_path: Path) -> None:
+def test_sigterm_lets_a_stubborn_job_clean_up_at_its_limit(
+    pool: ProcessPool, tmp_path: Path
+) -> None:
     trace = tmp_path / "trace"
     pool.submit([own(1, "tests.leave_trace", path=str(trace), timeout_seconds=HOUR)])
     collect(pool, lambda seen: any(isinstance(item, Progressed) for item in seen))
@@ -494,7 +496,7 @@ def test_a_job_that_ignores_sigterm_is_killed_with_its_children(
     pool: ProcessPool, reason: str, state: str
 ) -> None:
     timeout = HOUR if reason == "timeout" else None
-    pool.submit([own(1, "tests.fortify", timeout_seconds=timeout, kill_grace_seconds=1.0)])
+    pool.submit([own(1, "tests.ignore_sigterm", timeout_seconds=timeout, kill_grace_seconds=1.0)])
     pids = reported_pids(pool)
     if reason == "cancelled":
         pool.cancel({1: "it took too long"}, reason="cancelled")
@@ -548,7 +550,7 @@ def test_an_isolated_job_that_holds_the_gil_ends_at_its_timeout(
     pool: ProcessPool,
 ) -> None:
     pool.submit(
-        [own(1, "tests.hold_interpreter", letters=40, timeout_seconds=0.3, kill_grace_seconds=0.2)]
+        [own(1, "tests.hold_the_gil", letters=40, timeout_seconds=0.3, kill_grace_seconds=0.2)]
     )
     outcome = outcome_of(pool, 1)
     assert (outcome.state, outcome.reason) == ("failed", "timeout")
@@ -559,7 +561,7 @@ def test_lost_lease_cancels_a_separate_process_without_killing_it(
     pool: ProcessPool, tmp_path: Path
 ) -> None:
     gate = tmp_path / "gate"
-    pool.submit([own(1, "tests.deaf", gate=str(gate), kill_grace_seconds=0.0)])
+    pool.submit([own(1, "tests.stubborn", gate=str(gate), kill_grace_seconds=0.0)])
     collect(pool, lambda seen: any(isinstance(item, Progressed) for item in seen))
     pool.cancel({1: "the lease is lost"}, reason="lease_lost")
     assert pool.poll(0.3) == []
@@ -570,7 +572,9 @@ def test_lost_lease_cancels_a_separate_process_without_killing_it(
 @pytest.mark.tier("ci")
 def test_a_killed_separate_process_harms_no_other_run(pool: ProcessPool, tmp_path: Path) -> None:
     gate = tmp_path / "gate"
-    pool.submit([own(1, "tests.deaf", gate=str(gate)), assignment(2, "tests.deaf", gate=str(gate))])
+    pool.submit(
+        [own(1, "tests.stubborn", gate=str(gate)), assignment(2, "tests.stubborn", gate=str(gate))]
+    )
     pool.submit([own(7, "tests.kill_own_process")])
     events = collect(pool, lambda seen: any(isinstance(item, Died) for item in seen))
     (death,) = [item for item in events if isinstance(item, Died)]
@@ -609,7 +613,7 @@ def test_when_the_pool_is_killed_the_children_of_its_jobs_end_as_well(
     connections.close_all()
     pool = ProcessPool(processes=1, threads=1, output_limit_bytes=1000)
     pool.start()
-    pool.submit([own(1, "tests.fortify")])
+    pool.submit([own(1, "tests.ignore_sigterm")])
     pids = reported_pids(pool)
     pool.kill()
     for pid in pids:
@@ -620,7 +624,7 @@ def test_when_the_template_is_killed_the_children_of_its_jobs_end_as_well() -> N
     connections.close_all()
     pool = ProcessPool(processes=1, threads=1, output_limit_bytes=1000)
     pool.start()
-    pool.submit([own(1, "tests.fortify")])
+    pool.submit([own(1, "tests.ignore_sigterm")])
     pids = reported_pids(pool)
     os.kill(pool._server.pid, signal.SIGKILL)
     with pytest.raises(PoolBroken):
@@ -671,7 +675,7 @@ def test_a_worker_finishes_its_runs_while_it_is_replaced(
 ) -> None:
     pool = make_pool(processes=1, threads=2, max_runs=1)
     gate = tmp_path / "gate"
-    pool.submit([assignment(1, "tests.deaf", gate=str(gate))])
+    pool.submit([assignment(1, "tests.stubborn", gate=str(gate))])
     assert pool.room(0) == 1
     pool.submit([assignment(2, text="at once")])
     assert outcome_of(pool, 2).result == "at once"
@@ -817,7 +821,7 @@ def test_isolated_runs_beyond_the_slots_wait_for_one(
     make_pool: Callable[..., ProcessPool],
 ) -> None:
     pool = make_pool(processes=1, threads=2)
-    pool.submit(own(number, "tests.heed") for number in (1, 2, 3, 4))
+    pool.submit(own(number, "tests.cooperative") for number in (1, 2, 3, 4))
     collect(pool, lambda seen: sum(isinstance(item, Progressed) for item in seen) == 2)
     assert (pool.room(0), pool.taken_slots, pool.in_flight) == (0, 4, 4)
     pool.cancel({4: "enough"}, reason="cancelled")
@@ -837,7 +841,7 @@ def test_isolated_runs_beyond_the_slots_wait_for_one(
 @pytest.mark.parametrize("isolation", [{"own_process": True}, {"timeout_seconds": 600}])
 def test_runs_that_get_no_process_are_returned(make_pool, isolation):
     pool = make_pool(processes=1, threads=1)
-    pool.submit(limited(number, "tests.heed", **isolation) for number in (1, 2, 3))
+    pool.submit(limited(number, "tests.cooperative", **isolation) for number in (1, 2, 3))
     (returned,) = wait_for(
         lambda: [event for event in pool.poll(1) if isinstance(event, Returned)],
         timeout=60,

@@ -56,12 +56,12 @@ def pooled():
 
 
 @job
-def litter(ctx):
+def leave_children(ctx):
     family.start(ctx.schedule_key)
 
 
 @job
-def polite(ctx):
+def cooperative(ctx):
     family.start(ctx.schedule_key)
     try:
         while not Path("release").exists():

@@ -29,10 +29,10 @@ class Rule:
         minute, hour, self._day, month, self._weekday = expression.lower().split()
         self.wildcard = minute[0] == "*" or hour[0] == "*"
         self._both = self._day[0] == "*" or self._weekday[0] == "*"
-        self._months = plain(month, 1, 12)
-        self._days = plain(self._day, 1, 31)
-        self._weekdays = {number % 7 for number in plain(self._weekday, 0, 7)}
-        minutes, hours = plain(minute, 0, 59), plain(hour, 0, 23)
+        self._months = plain_values(month, 1, 12)
+        self._days = plain_values(self._day, 1, 31)
+        self._weekdays = {number % 7 for number in plain_values(self._weekday, 0, 7)}
+        minutes, hours = plain_values(minute, 0, 59), plain_values(hour, 0, 23)
         self._times = [h in hours and m in minutes for h in range(24) for m in range(60)]
         self._known: dict[int, bool] = {}
 
@@ -81,7 +81,7 @@ def _weekday_of(term: str) -> int:
     return int(NAMES.get(name, name)) % 7
 
 
-def plain(field: str, low: int, high: int) -> set[int]:
+def plain_values(field: str, low: int, high: int) -> set[int]:
     """Return the numbers of a field, without those that L and # stand for."""
     numbers: set[int] = set()
     for term in field.split(","):
@@ -129,10 +129,12 @@ def occurrences(
         return [index for index, wall in enumerate(walls) if rule.matches(wall)]
     if (gap, fold) == ("shift", "first"):
         return _debian(rule, walls)
-    return policed(rule, walls, gap=gap, fold=fold)
+    return indexes_under_dst_policies(rule, walls, gap=gap, fold=fold)
 
 
-def policed(rule: Rule | Every, walls: list[int], *, gap: str, fold: str) -> list[int]:
+def indexes_under_dst_policies(
+    rule: Rule | Every, walls: list[int], *, gap: str, fold: str
+) -> list[int]:
     """Return the indexes at which a fixed-time rule runs under its DST policies."""
     found, held_back = set(), set()
     for index in range(1, len(walls)):
@@ -181,7 +183,7 @@ def zone(name: str) -> ZoneInfo:
 
 
 @lru_cache(maxsize=256)
-def walls(name: str, first: int, count: int) -> list[int]:
+def wall_minutes(name: str, first: int, count: int) -> list[int]:
     """Return the wall minute of each of ``count`` UTC minutes from ``first`` on."""
     naive_epoch = EPOCH.replace(tzinfo=None)
     minute = timedelta(minutes=1)
@@ -209,22 +211,33 @@ def change_days(name: str, first_year: int, last_year: int) -> list[int]:
 
 def random_rule(pick: random.Random) -> str:
     """Return a valid rule, dense around the hours at which clocks change."""
-    minute = pick.choice(["*", f"*/{pick.randint(2, 31)}", _some(pick, 0, 59), _some(pick, 0, 59)])
-    few = [_some(pick, 0, 4), _some(pick, 0, 4), _some(pick, 0, 23), "23", "22,23,0", "1-3"]
+    minute = pick.choice(
+        ["*", f"*/{pick.randint(2, 31)}", _random_field(pick, 0, 59), _random_field(pick, 0, 59)]
+    )
+    few = [
+        _random_field(pick, 0, 4),
+        _random_field(pick, 0, 4),
+        _random_field(pick, 0, 23),
+        "23",
+        "22,23,0",
+        "1-3",
+    ]
     hour = pick.choice(["*", f"*/{pick.randint(2, 9)}", "0-23", *few])
-    day = pick.choice(["*"] * 6 + [f"*/{pick.randint(2, 9)}", _some(pick, 1, 31), "1-31", "L"])
+    day = pick.choice(
+        ["*"] * 6 + [f"*/{pick.randint(2, 9)}", _random_field(pick, 1, 31), "1-31", "L"]
+    )
     if day == "L":
         day = pick.choice(["L", f"L-{pick.randint(1, 27)}", f"9,L-{pick.randint(1, 30)},L"])
     weekday = pick.choice(
         ["*"] * 6
-        + [_some(pick, 0, 7), f"*/{pick.randint(2, 3)}", "1-7", "sat,sun"]
+        + [_random_field(pick, 0, 7), f"*/{pick.randint(2, 3)}", "1-7", "sat,sun"]
         + [f"{pick.randint(0, 7)}#{pick.randint(1, 5)}", f"L{pick.randint(0, 7)}"]
     )
-    month = pick.choice(["*"] * 6 + [_some(pick, 1, 12), "*/3", "mar,oct", "3-4,9-11"])
+    month = pick.choice(["*"] * 6 + [_random_field(pick, 1, 12), "*/3", "mar,oct", "3-4,9-11"])
     return f"{minute} {hour} {day} {month} {weekday}"
 
 
-def _some(pick: random.Random, low: int, high: int) -> str:
+def _random_field(pick: random.Random, low: int, high: int) -> str:
     one = pick.randint(low, high)
     if pick.random() < 0.4:
         return str(one)

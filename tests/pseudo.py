@@ -14,7 +14,7 @@ from django.utils.translation import trans_real
 
 from distcron_app import language
 
-__all__ = ["OTHER", "speak_pseudo"]
+__all__ = ["OTHER", "use_pseudo_language"]
 
 _PLAIN = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
 OTHER = "αвςđεƒɢнιʝкłмησρφяšтυνωχψžΑВСĐЕФҐНІЈКŁМΝОРΦЯЅТЦЏЩΧΥŽ"
@@ -22,30 +22,30 @@ OTHER = "αвςđεƒɢнιʝкłмησρφяšтυνωχψžΑВСĐЕФҐНІ�
 _KEPT = re.compile(r"%(?:\(\w+\))?[+0]?\d*(?:\.\d+)?[sdrgf]|\{\w*\}|<[^>]*>|&\w+;|https?://\S+")
 
 
-def _other(text: str) -> str:
+def _replace_letters(text: str) -> str:
     """Return the message with its letters replaced."""
     found, end = [], 0
     table = str.maketrans(_PLAIN, OTHER)
     for kept in _KEPT.finditer(text):
-        found += [_longer(text[end : kept.start()]).translate(table), kept[0]]
+        found += [_lengthen(text[end : kept.start()]).translate(table), kept[0]]
         end = kept.end()
-    return "".join([*found, _longer(text[end:]).translate(table)])
+    return "".join([*found, _lengthen(text[end:]).translate(table)])
 
 
-def _longer(text: str) -> str:
+def _lengthen(text: str) -> str:
     """Return the text with the end of each long word repeated, a third of the word.
 
-    >>> _longer("Run it now: schedules")
+    >>> _lengthen("Run it now: schedules")
     'Run it now: schedulesles'
     """
     return re.sub(r"[A-Za-z]{4,}", lambda word: word[0] + word[0][-(len(word[0]) // 3) :], text)
 
 
-def speak_pseudo(monkeypatch: pytest.MonkeyPatch) -> None:
+def use_pseudo_language(monkeypatch: pytest.MonkeyPatch) -> None:
     """Pseudo-localize every catalogue, making long words a third longer."""
 
     def message(_self: Any, text: str) -> str:
-        return _other(text.partition("\x04")[2] or text)
+        return _replace_letters(text.partition("\x04")[2] or text)
 
     def counted(self: Any, one: str, many: str, count: int) -> str:
         return message(self, one if count == 1 else many)

@@ -20,7 +20,7 @@ LONG_TIMEOUT_SECONDS = 600
 MARKER = "{test:lock}-born"
 
 
-def patient(caches: dict[str, Any]) -> dict[str, Any]:
+def with_long_timeouts(caches: dict[str, Any]) -> dict[str, Any]:
     """Return ``CACHES`` with timeouts that do not expire during a test.
 
     A busy machine can exceed the default of 0.5 s. The timeouts are in the URL, so that other tests
@@ -69,7 +69,7 @@ class Farm:
         """Point the aliases at these ports."""
         self._ports_in_use = ports
         caches = quorum_caches(ports)
-        self._settings.CACHES = patient(caches) if self._is_patient else caches
+        self._settings.CACHES = with_long_timeouts(caches) if self._is_patient else caches
         self._settings.DISTCRON = {
             "NAMESPACE": "test",
             "NODE_NAME": "node-a",

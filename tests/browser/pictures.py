@@ -31,23 +31,23 @@ def test_pictures_are_taken(sign_in: SignIn, rows: dict[str, Any]) -> None:
     schedule.runs.filter(state="succeeded", due_at__gt=rows["failed"].due_at).delete()
     wide = sign_in(viewport={"width": 1280, "height": 820}).new_page()
     # Short enough to share the README's first screen with the commands.
-    take(wide, "overview", "/cron/", clip={"x": 0, "y": 0, "width": 1280, "height": 732})
-    take(wide, "schedules", "/cron/schedules/")
-    take(wide, "schedule", schedule.get_absolute_url())
-    take(wide, "timeline", "/cron/timeline/?zoom=6h")
-    take(wide, "calendar", "/cron/calendar/")
-    take(wide, "forecast", "/cron/forecast/")
-    take(wide, "failures", "/cron/failures/")
-    take(wide, "notifications", "/cron/notifications/")
+    take_screenshot(wide, "overview", "/cron/", clip={"x": 0, "y": 0, "width": 1280, "height": 732})
+    take_screenshot(wide, "schedules", "/cron/schedules/")
+    take_screenshot(wide, "schedule", schedule.get_absolute_url())
+    take_screenshot(wide, "timeline", "/cron/timeline/?zoom=6h")
+    take_screenshot(wide, "calendar", "/cron/calendar/")
+    take_screenshot(wide, "forecast", "/cron/forecast/")
+    take_screenshot(wide, "failures", "/cron/failures/")
+    take_screenshot(wide, "notifications", "/cron/notifications/")
     with redis_locks() as namespace:
         hold(f"schedule:{running.schedule_id}", "a" * 32, holder="web-1", namespace=namespace)
         hold("name:monthly-export", "c" * 32, holder="web-2", namespace=namespace)
         hold("name:orphan", "d" * 32, holder="", namespace=namespace)
         remove_ttl("name:orphan", namespace)
-        take(wide, "locks", "/cron/locks/")
+        take_screenshot(wide, "locks", "/cron/locks/")
         low = sign_in(viewport={"width": 1280, "height": 320}).new_page()
         without_footer = {"x": 0, "y": 0, "width": 1280, "height": 1330}
-        take(low, "run", running.get_absolute_url(), full_page=True, clip=without_footer)
+        take_screenshot(low, "run", running.get_absolute_url(), full_page=True, clip=without_footer)
 
     form = sign_in(viewport={"width": 1280, "height": 1280}).new_page()
     form.goto("/admin/distcron/schedule/add/")
@@ -58,12 +58,12 @@ def test_pictures_are_taken(sign_in: SignIn, rows: dict[str, Any]) -> None:
     save(form, "form")
 
     indonesian = sign_in(viewport={"width": 1280, "height": 820}, locale="id").new_page()
-    take(indonesian, "indonesian", "/cron/nodes/")
+    take_screenshot(indonesian, "indonesian", "/cron/nodes/")
     narrow = {"viewport": {"width": 360, "height": 780}, "color_scheme": "dark"}
-    take(sign_in(**narrow).new_page(), "dark", "/cron/")
+    take_screenshot(sign_in(**narrow).new_page(), "dark", "/cron/")
 
 
-def take(page: Any, name: str, path: str, **options: Any) -> None:
+def take_screenshot(page: Any, name: str, path: str, **options: Any) -> None:
     # No node is running, so keep the sample data from becoming overdue.
     now = Clock().now()
     Node.objects.exclude(state="dead").update(heartbeat_at=now)

@@ -74,7 +74,7 @@ def seed(now: datetime | None = None) -> dict[str, Any]:
     )
     broken = _schedule("old-export", "Old export", "shop.export", "0 4 * * *", "Asia/Jakarta")
     Schedule.objects.filter(pk=broken.pk).mark_invalid("Job 'shop.export': not registered.")
-    _about(schedules["invoice-close"], now)
+    _long_history(schedules["invoice-close"], now)
     _history(schedules, nodes, now)
     notable = _notable(schedules, nodes, now)
     _deployments(now)
@@ -153,7 +153,7 @@ def _schedule(key: str, name: str, job: str, cron: str, zone: str) -> Schedule:
     )
 
 
-def _about(invoices: Schedule, now: datetime) -> None:
+def _long_history(invoices: Schedule, now: datetime) -> None:
     """Create three months of history and audit entries for one schedule."""
     invoices.cron = "30 * * * *"
     before = audit.snapshot(invoices)
@@ -244,7 +244,7 @@ def _notifications(failed: Run, now: datetime) -> None:
         )
 
 
-def pages_written(count: int) -> str:
+def report_output(count: int) -> str:
     """Return the report job's output after the given number of pages."""
     return "".join(f"page {number} of 80 written\n" for number in range(1, count + 1))
 
@@ -353,7 +353,7 @@ def _notable(schedules: dict[str, Schedule], nodes: list[Node], now: datetime) -
         progress_message="Page 46 of 80",
         checkpoint={"page": 45, "file": "report-2026-11.pdf"},
     )
-    RunOutput.objects.create(run=running, output=pages_written(46))
+    RunOutput.objects.create(run=running, output=report_output(46))
     run(digest, now - timedelta(seconds=8), "running", node=nodes[1])
     run(schedules["sync-orders"], now - timedelta(seconds=12), "running", node=nodes[2])
     skipped = run(

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.browser.conftest import SignIn, addresses
-from tests.pseudo import OTHER, speak_pseudo
+from tests.pseudo import OTHER, use_pseudo_language
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -30,7 +30,7 @@ CUT_OFF = """() => {
 def test_no_page_cuts_off_longer_words(
     sign_in: SignIn, rows: dict[str, Any], monkeypatch: pytest.MonkeyPatch, width: int
 ) -> None:
-    speak_pseudo(monkeypatch)
+    use_pseudo_language(monkeypatch)
     # Disable JavaScript, so that the layout is stable while it is measured.
     context = sign_in(java_script_enabled=False, viewport={"width": width, "height": 800})
     page = context.new_page()

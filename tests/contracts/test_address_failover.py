@@ -17,7 +17,7 @@ from distcron_app.scheduler.claiming.lock_gate import LockGate
 from distcron_app.scheduler.liveness.leases import Grant
 from tests.contracts.conftest import lock_backend
 from tests.contracts.lock_contract import LONG, take
-from tests.quorum import patient, quorum_caches
+from tests.quorum import quorum_caches, with_long_timeouts
 from tests.services import HOST, free_port, wait_for
 from tests.services.redis_failover import RedisPair
 
@@ -185,7 +185,9 @@ def test_masterdown_is_recognized_without_its_exception_class():
 
 def test_quorum_member_follows_its_address(pair, shared_redis, settings):
     # The third member is down, so the quorum needs this one.
-    settings.CACHES = patient(quorum_caches([pair.address.port, shared_redis.port, free_port()]))
+    settings.CACHES = with_long_timeouts(
+        quorum_caches([pair.address.port, shared_redis.port, free_port()])
+    )
     backend = RedlockBackend(["r1", "r2", "r3"], "moved", rejoin_ms=LONG)
     with contextlib.closing(backend):
         assert backend.held() == []

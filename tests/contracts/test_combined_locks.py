@@ -14,7 +14,7 @@ from distcron_app.locks.redis import RedisLockBackend
 from project.service_urls import cache_settings, database_settings
 from tests.contracts.conftest import LOCK_DATABASE
 from tests.contracts.lock_contract import LONG, LockContract, spawn_node, take
-from tests.quorum import patient
+from tests.quorum import with_long_timeouts
 from tests.services import wait_for
 
 pytestmark = pytest.mark.tier("ci")
@@ -25,7 +25,7 @@ _namespaces = (f"combined{number}" for number in itertools.count())
 class TestRedisAndDatabase(LockContract):
     @pytest.fixture
     def make(self, shared_redis, shared_postgres, use_caches, use_database, start, namespace):
-        use_caches(patient(cache_settings(shared_redis.url_of(LOCK_DATABASE))))
+        use_caches(with_long_timeouts(cache_settings(shared_redis.url_of(LOCK_DATABASE))))
         alias = use_database(shared_postgres.url)
 
         def make(note):
@@ -45,7 +45,7 @@ class TestRedisAndDatabase(LockContract):
     @pytest.fixture
     def node_settings(self, shared_redis, shared_postgres, namespace, tmp_path):
         return {
-            "CACHES": patient(cache_settings(shared_redis.url_of(LOCK_DATABASE))),
+            "CACHES": with_long_timeouts(cache_settings(shared_redis.url_of(LOCK_DATABASE))),
             "DATABASES": {"default": database_settings(shared_postgres.url, tmp_path)},
             "DISTCRON": {"NAMESPACE": namespace},
         }

@@ -24,7 +24,7 @@ from tests.contracts.lock_contract import (
     spawn_node,
     take,
 )
-from tests.quorum import Farm, patient, quorum_caches
+from tests.quorum import Farm, quorum_caches, with_long_timeouts
 from tests.services import wait_for
 from tests.services.redis import valkey_server
 
@@ -56,7 +56,7 @@ class RedisContract(LockContract):
 
     @pytest.fixture
     def node_settings(self, caches):
-        return {"CACHES": patient(caches), "DISTCRON": {"NAMESPACE": "test"}}
+        return {"CACHES": with_long_timeouts(caches), "DISTCRON": {"NAMESPACE": "test"}}
 
     def test_new_lock_shows_its_grant(self, backend):
         started = Clock().monotonic()
@@ -179,7 +179,7 @@ class QuorumContract(LockContract):
             "LOCK_TTL_SECONDS": 60,
             "HEARTBEAT_SECONDS": 5,
         }
-        return {"CACHES": patient(quorum_caches(farm.ports)), "DISTCRON": distcron}
+        return {"CACHES": with_long_timeouts(quorum_caches(farm.ports)), "DISTCRON": distcron}
 
     def test_released_locks_leave_nothing_behind(self, backend, farm):
         backend.release(take(backend, "schedule:1").values())

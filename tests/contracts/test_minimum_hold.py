@@ -12,7 +12,7 @@ from distcron_app.errors import LockNotAcquired
 from distcron_app.locks import get_level, lock
 from distcron_app.locks.file import FileLockBackend
 from project.service_urls import cache_settings
-from tests.quorum import patient
+from tests.quorum import with_long_timeouts
 from tests.services import wait_for
 
 HOUR = 3600
@@ -40,7 +40,7 @@ def backend(request, settings, use_database, tmp_path, django_db_blocker, redis_
         request.getfixturevalue("farm")
     if "database" in parts:
         config["LOCK_DATABASE"] = use_database(request.getfixturevalue("shared_postgres").url)
-    settings.CACHES = patient(copy.deepcopy(settings.CACHES))
+    settings.CACHES = with_long_timeouts(copy.deepcopy(settings.CACHES))
     settings.DISTCRON = {**settings.DISTCRON, "NAMESPACE": "test", "LOCK_TTL_SECONDS": 60, **config}
     with django_db_blocker.unblock():
         yield get_level("tested").backend

@@ -27,7 +27,7 @@ from tests.contracts.lock_contract import ROOT, elapsed_ms
 from tests.contracts.named_holder import NAME, TTL, count_in_threads, renew_past_the_ttl
 from tests.cost import hang_guard
 from tests.messages import assert_mentions
-from tests.quorum import patient
+from tests.quorum import with_long_timeouts
 from tests.services import wait_for
 from tests.services.proxy import tcp_proxy
 from tests.sizes import size
@@ -389,7 +389,7 @@ class TestRedis(SharedContract):
     @pytest.fixture
     def node_settings(self, url):
         return {
-            "CACHES": patient(cache_settings(url)),
+            "CACHES": with_long_timeouts(cache_settings(url)),
             "DISTCRON": {"LOCK_BACKEND": "redis", "NODE_NAME": "node-a"},
         }
 
@@ -435,7 +435,9 @@ class TestRedisFaults:
 
     @pytest.fixture(autouse=True)
     def locks(self, proxy, use_caches):
-        use_caches(patient(cache_settings(f"redis://127.0.0.1:{proxy.port}/{LOCK_DATABASE}")))
+        use_caches(
+            with_long_timeouts(cache_settings(f"redis://127.0.0.1:{proxy.port}/{LOCK_DATABASE}"))
+        )
 
     @pytest.fixture
     def key(self, own_redis):

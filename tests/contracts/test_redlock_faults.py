@@ -20,7 +20,13 @@ from distcron_app.locks.scripts import RELEASE
 from tests.clock import OffsetClock
 from tests.contracts.lock_contract import LONG, spawn_node, take
 from tests.cost import hang_guard
-from tests.quorum import LOCK_DATABASE, LONG_TIMEOUT_SECONDS, MARKER, patient, quorum_caches
+from tests.quorum import (
+    LOCK_DATABASE,
+    LONG_TIMEOUT_SECONDS,
+    MARKER,
+    quorum_caches,
+    with_long_timeouts,
+)
 from tests.quorum_fuzz import Fuzz
 from tests.services import wait_for
 from tests.services.redis import ClockedValkey
@@ -484,7 +490,7 @@ class TestVotes:
 
     def test_stopped_holder_loses_its_lock(self, farm, rival):
         settings = {
-            "CACHES": patient(quorum_caches(farm.ports)),
+            "CACHES": with_long_timeouts(quorum_caches(farm.ports)),
             "DISTCRON": {
                 "NAMESPACE": "test",
                 "QUORUM_ALIASES": farm.aliases,

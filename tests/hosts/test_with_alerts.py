@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from tests.hosts.with_server import documented, get, nodes, start
+from tests.hosts.with_server import documented_command, get, nodes, start
 from tests.receivers import mail_server
 
 FAILING_CHECK = """
@@ -49,7 +49,7 @@ def test_a_failed_check_alerts_without_tables_and_recovers_after_a_deploy(
     host = make_alerting_site(migrate=False)
     jobs = (host.path / "shop/jobs.py").read_text()
     host.append("shop/jobs.py", FAILING_CHECK)
-    command = [*documented("gunicorn", port), "--name=web"]
+    command = [*documented_command("gunicorn", port), "--name=web"]
     parent = start(host, port, *command)
     host.wait_for(lambda: webhook.posts, "the alert")
     assert get(port)
@@ -70,7 +70,7 @@ def test_a_failed_check_alerts_without_tables_and_recovers_after_a_deploy(
 
 def test_a_project_that_no_longer_loads_alerts(make_alerting_site, port, mail, webhook):
     host = make_alerting_site()
-    start(host, port, *documented("gunicorn", port))
+    start(host, port, *documented_command("gunicorn", port))
     assert get(port)
     (node,), settings = nodes(host), (host.path / "mysite/settings.py").read_text()
     host.add_settings("raise RuntimeError(f'cannot use {BANK_TOKEN}')")

@@ -22,7 +22,7 @@ from tests.hosts.with_server import (
     UWSGI,
     assert_exits,
     child,
-    documented,
+    documented_command,
     finish_job,
     get,
     nodes,
@@ -69,7 +69,7 @@ def assert_both_drain(host, port, stop):
     ],
 )
 def test_one_signal_drains_both(host, port, server, target, signum):
-    parent = start(host, port, *documented(server, port))
+    parent = start(host, port, *documented_command(server, port))
     assert_both_drain(host, port, lambda: send(host, parent.pid, target, signum))
     assert_exits(host, parent.popen, 0)
 
@@ -77,7 +77,7 @@ def test_one_signal_drains_both(host, port, server, target, signum):
 @pytest.mark.parametrize("server", ["gunicorn", "uvicorn", "uwsgi"])
 def test_the_site_serves_throughout_the_drain_of_a_restart(make_site, port, server):
     host = make_site(UWSGI if server == "uwsgi" else SERVERS)
-    command = [*documented(server, port), "--drain-seconds=1h"]
+    command = [*documented_command(server, port), "--drain-seconds=1h"]
     timing = {"kind": "interval", "interval_seconds": 5, "overlap": "allow", "misfire": "run_all"}
     host.create_schedules(tick={"job": "shop.tick", "catchup_window_seconds": 3600, **timing})
     parent = start(host, port, *command)
@@ -103,14 +103,14 @@ def test_the_site_serves_throughout_the_drain_of_a_restart(make_site, port, serv
 
 def test_uwsgi_stops_without_a_master_process(make_site, port):
     host = make_site(UWSGI)
-    *words, server = documented("uwsgi", port)
+    *words, server = documented_command("uwsgi", port)
     parent = start(host, port, *words, server.replace("--master", ""))
     assert get(port)
     assert parent.stop() == 0
 
 
 def test_the_server_stops_after_the_drain_period_even_if_the_node_hangs(host, port):
-    parent = start(host, port, *documented("gunicorn", port), "--drain-seconds=1")
+    parent = start(host, port, *documented_command("gunicorn", port), "--drain-seconds=1")
     (node,) = nodes(host)
     os.kill(node, signal.SIGSTOP)
     parent.popen.terminate()
@@ -130,7 +130,7 @@ def test_a_server_that_outlives_sigterm_is_reported_but_not_killed(host):
 
 
 def test_signals_that_the_server_does_not_handle_leave_it_running(host, port):
-    parent = start(host, port, *documented("uvicorn", port), "--log=json")
+    parent = start(host, port, *documented_command("uvicorn", port), "--log=json")
     worker = get(port)
     host.wait_for(lambda: parent.events("started"), "the node")
     for signum in (signal.SIGWINCH, signal.SIGTTIN, signal.SIGTTOU):
@@ -147,7 +147,7 @@ def test_the_health_view_of_the_guide_notices_a_drained_node(host, port):
     host.write("mysite/health.py", example(GUIDE, "mysite/health.py"))
     host.append("mysite/urls.py", "from mysite.health import health")
     host.append("mysite/urls.py", 'urlpatterns += [path("health", health)]')
-    start(host, port, *documented("gunicorn", port))
+    start(host, port, *documented_command("gunicorn", port))
     (node,), browser = nodes(host), Browser(f"http://{HOST}:{port}")
     assert browser.open("health").status == 200
     os.kill(node, signal.SIGTERM)
@@ -181,7 +181,7 @@ def test_a_server_behind_a_shell_drains(host, port, prefix):
 
 
 def test_the_exit_code_says_if_the_drain_killed_a_job(host, port):
-    parent = start(host, port, *documented("gunicorn", port), "--drain-seconds=0")
+    parent = start(host, port, *documented_command("gunicorn", port), "--drain-seconds=0")
     start_job(host, "shop.resist")
     assert parent.stop() == 3
 
@@ -197,7 +197,7 @@ def test_options_that_conflict_with_the_settings_start_nothing(make_site):
 
 
 def test_a_second_signal_stops_both_at_once(host, port):
-    parent = start(host, port, *documented("uvicorn", port), "--drain-seconds=1h")
+    parent = start(host, port, *documented_command("uvicorn", port), "--drain-seconds=1h")
     start_job(host)
     with requesting(port, "/slow"):
         host.wait_for((host.path / "requested").exists, "the request")
@@ -216,7 +216,7 @@ def test_a_second_signal_stops_both_at_once(host, port):
     ],
 )
 def test_sighup_reloads_the_server_and_costs_no_run(host, port, server, target, is_restarted):
-    parent = start(host, port, *documented(server, port))
+    parent = start(host, port, *documented_command(server, port))
     start_job(host)
     worker, node = get(port), nodes(host)
     send(host, parent.pid, target, signal.SIGHUP)
@@ -230,7 +230,7 @@ def test_sighup_reloads_the_server_and_costs_no_run(host, port, server, target, 
 
 @pytest.mark.parametrize("server", ["gunicorn", "uvicorn --workers 2", "runserver"])
 def test_nothing_outlives_a_killed_parent(host, port, server):
-    parent = start(host, port, *documented(server, port))
+    parent = start(host, port, *documented_command(server, port))
     get(port, "/orphan")
     node = nodes(host)
     os.killpg(parent.pid, signal.SIGKILL)
@@ -239,7 +239,7 @@ def test_nothing_outlives_a_killed_parent(host, port, server):
 
 
 def test_the_node_drains_if_the_server_dies(host, port):
-    parent = start(host, port, *documented("gunicorn", port))
+    parent = start(host, port, *documented_command("gunicorn", port))
     start_job(host)
     os.kill(child(parent.pid, "gunicorn"), signal.SIGKILL)
     nodes(host, "draining")
@@ -251,7 +251,7 @@ def test_the_site_stays_up_until_the_node_can_start(make_site, port):
     host = make_site(migrate=False)
     settings = (host.path / "mysite/settings.py").read_text()
     host.add_settings('DISTCRON["THREADS"] = 0')
-    parent = start(host, port, *documented("gunicorn", port), "--log=json")
+    parent = start(host, port, *documented_command("gunicorn", port), "--log=json")
     worker = get(port)
     host.wait_for(lambda: "THREADS" in parent.output, "the failed check")
     host.write("mysite/settings.py", settings)
@@ -264,7 +264,7 @@ def test_the_site_stays_up_until_the_node_can_start(make_site, port):
 
 def test_the_site_starts_without_its_database(make_site, port):
     host = make_site(database=f"postgres://shop@{HOST}:{free_port()}/shop", migrate=False)
-    parent = start(host, port, *documented("gunicorn", port))
+    parent = start(host, port, *documented_command("gunicorn", port))
     host.wait_for(lambda: "code 6; restarting it in 2 s" in parent.output, "two attempts")
     assert "refused" in parent.output
     assert get(port)
@@ -273,7 +273,7 @@ def test_the_site_starts_without_its_database(make_site, port):
 
 def test_a_drained_node_stays_stopped_even_if_it_killed_a_job(host, port):
     options = ["--name=web", "--drain-seconds=0", "--log=json"]
-    parent = start(host, port, *documented("gunicorn", port), *options)
+    parent = start(host, port, *documented_command("gunicorn", port), *options)
     start_job(host, "shop.resist")
     host.manage("schedulerctl", "drain", "web", "--reason=test", "--yes")
     (event,) = host.wait_for(lambda: parent.events("node_stopped"), "the drain")
@@ -286,7 +286,7 @@ def test_a_drained_node_stays_stopped_even_if_it_killed_a_job(host, port):
 @pytest.mark.parametrize("program", ["python -m django", "django-admin"])
 def test_the_server_gets_the_settings_of_the_node(host, port, program):
     host.write("mysite/live.py", "from mysite.settings import *")
-    command = [*program.split(), *documented("gunicorn", port)[2:]]
+    command = [*program.split(), *documented_command("gunicorn", port)[2:]]
     env = {"DJANGO_SETTINGS_MODULE": "mysite.settings"}
     parent = start(host, port, *command, "--settings=mysite.live", "--pythonpath=.", env=env)
     assert get(port, "/settings") == "mysite.live"
@@ -318,7 +318,7 @@ def test_both_follow_the_configuration_of_django_configurations(host, port):
     host.append("mysite/urls.py", f'urlpatterns += [path("which", {view})]')
     host.env["DJANGO_CONFIGURATION"] = "Dev"
     host.create_schedules(which="shop.which")
-    start(host, port, *documented("gunicorn", port), "--configuration=Live")
+    start(host, port, *documented_command("gunicorn", port), "--configuration=Live")
     (run,) = host.wait_for_runs("which")
     assert get(port, "/which") == run["output"].strip() == "mysite.classes.Live"
     assert "exit codes:\n" in host.manage("runscheduler", "--help").stdout
@@ -326,7 +326,7 @@ def test_both_follow_the_configuration_of_django_configurations(host, port):
 
 def test_debug_is_reported(host, port):
     host.add_settings("DEBUG = True")
-    parent = start(host, port, *documented("gunicorn", port), "--log=json")
+    parent = start(host, port, *documented_command("gunicorn", port), "--log=json")
     (ready,) = host.wait_for(lambda: parent.events("ready"), "the banner")
     (warning,) = parent.events("debug_enabled")
     assert ready["settings"] == warning["settings"] == "mysite.settings"
@@ -351,7 +351,9 @@ def test_a_typo_under_reload_is_reported_once_but_missing_migrations_are_retried
 def test_two_sites_run_each_occurrence_once_and_serve_while_a_node_restarts(make_site):
     host = make_site(database="postgresql")
     ports = [free_port(), free_port()]
-    parents = [start(host, port, *documented("gunicorn --workers 3", port)) for port in ports]
+    parents = [
+        start(host, port, *documented_command("gunicorn --workers 3", port)) for port in ports
+    ]
     victim, _other = nodes(host, count=2)
     timing = {"kind": "interval", "interval_seconds": 2, "overlap": "allow", "misfire": "run_all"}
     host.create_schedules(tick={"job": "shop.tick", **timing})
@@ -409,7 +411,7 @@ class Terminal:
 
 @pytest.fixture
 def terminal(host, port):
-    terminal = Terminal(host, documented("runserver", port))
+    terminal = Terminal(host, documented_command("runserver", port))
     with terminal.process, terminal.keyboard:
         try:
             host.wait_for(lambda: is_listening(port), "runserver")

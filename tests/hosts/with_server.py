@@ -69,7 +69,7 @@ URLS = """
 """
 
 
-def documented(server, port):
+def documented_command(server, port):
     """Return the manual's command, with a node that stays awake so that tests can signal it."""
     name, _space, options = server.partition(" ")
     page = "README.md" if name == "runserver" else GUIDE

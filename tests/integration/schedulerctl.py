@@ -88,16 +88,16 @@ def check_schema(document: Any) -> None:
 
 @functools.cache
 def _validator(verb: str) -> Draft202012Validator:
-    return Draft202012Validator(_closed(document_schemas()[verb]), format_checker=_FORMATS)
+    return Draft202012Validator(_strict_schema(document_schemas()[verb]), format_checker=_FORMATS)
 
 
-def _closed(schema: Any) -> Any:
+def _strict_schema(schema: Any) -> Any:
     """Return the schema with additional properties forbidden, to catch undocumented keys."""
     if isinstance(schema, list):
-        return [_closed(each) for each in schema]
+        return [_strict_schema(each) for each in schema]
     if not isinstance(schema, dict):
         return schema
-    closed = {name: _closed(each) for name, each in schema.items()}
+    closed = {name: _strict_schema(each) for name, each in schema.items()}
     return closed | ({"additionalProperties": False} if "required" in schema else {})
 
 

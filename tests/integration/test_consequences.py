@@ -14,7 +14,7 @@ from distcron_app.queries.scheduling.consequences import (
     describe_replaced_recipients,
 )
 from tests.factories import make_schedule, make_user
-from tests.integration.admin.schedule_pages import act, new, url
+from tests.integration.admin.schedule_pages import action_url, add_form_data, url
 from tests.integration.import_builders import import_file, report
 from tests.integration.schedulerctl import ctl
 
@@ -66,8 +66,8 @@ def test_the_form_and_its_preview_name_what_is_replaced(admin_client):
     assert "instead of ops" not in blank and LEFT_OUT not in blank
     for response in (
         admin_client.get(url(make_schedule(**values))),
-        admin_client.post(add, new(**values, _preview="1")),
-        admin_client.post(reverse("admin:distcron_schedule_preview"), new(**values)),
+        admin_client.post(add, add_form_data(**values, _preview="1")),
+        admin_client.post(reverse("admin:distcron_schedule_preview"), add_form_data(**values)),
     ):
         assert INSTEAD in response.text and LEFT_OUT in response.text
 
@@ -122,7 +122,7 @@ def test_the_cli_names_the_run_and_says_when_a_pause_is_kept(daily):
 
 @pytest.mark.parametrize("is_admin", [True, False])
 def test_the_pause_page_names_the_run_before_and_after(daily, admin_client, is_admin):
-    page = act("pause") if is_admin else reverse("distcron:pause", args=[daily.pk])
+    page = action_url("pause") if is_admin else reverse("distcron:pause", args=[daily.pk])
     query = {"ids": daily.pk, "pause_end": ""}
     assert SKIPPED in admin_client.get(page, query | UNTIL).text
     assert admin_client.get(page, query | {"until_date": "2001-01-01"}).text == ""

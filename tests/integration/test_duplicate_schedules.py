@@ -18,7 +18,7 @@ from distcron_app.conf import get_config
 from distcron_app.models import Schedule
 from distcron_app.queries.scheduling import duplicates
 from tests.factories import make_invoice_schedule, make_schedule, make_user
-from tests.integration.admin.schedule_pages import act, new
+from tests.integration.admin.schedule_pages import action_url, add_form_data
 from tests.integration.api_client import client_for
 from tests.integration.schedulerctl import FAR, ctl
 
@@ -254,14 +254,14 @@ def test_the_admin_names_a_schedule_that_it_shows(first, admin_client, monkeypat
     rows = Schedule.objects.with_last_run().exclude(key="" if is_visible else "first")
     model_admin = type(admin.site.get_model_admin(Schedule))
     monkeypatch.setattr(model_admin, "get_queryset", lambda self, request: rows.all())
-    data = new(**FIELDS | {"arguments": '{"batch": 5}', "key": "second"})
+    data = add_form_data(**FIELDS | {"arguments": '{"batch": 5}', "key": "second"})
     added = admin_client.post(reverse("admin:distcron_schedule_add"), data)
     assert (added.status_code, NAMED in shown(added)) == (302, is_visible)
 
     del admin_client.cookies["messages"]
     second = schedules.pause("second", reason="twice")
     data = {"ids": second.pk, "confirm": "yes", "idempotency_key": "12345678"}
-    resumed = admin_client.post(act("resume"), data)
+    resumed = admin_client.post(action_url("resume"), data)
     assert (schedules.get("second").state, NAMED in shown(resumed)) == ("active", is_visible)
 
 

@@ -42,7 +42,7 @@ from distcron_app.views.cache import clear_caches
 from tests.clock import ManualClock
 from tests.code import Code
 from tests.factories import make_node, make_past_run, make_run, make_schedule
-from tests.integration.notifications.scans import ended
+from tests.integration.notifications.scans import make_finished_run
 from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db
@@ -253,7 +253,7 @@ class TestStarts:
         assert lifecycle.dispatched_run(run.pk, run.owner_token) is not None
 
     def test_copied_failures_do_not_pause(self, limited, enter, clock):
-        ended(limited(auto_pause_after=1))
+        make_finished_run(limited(auto_pause_after=1))
         node = make_node().pk
         for name, paused in (("staging", ()), ("production", ("close",))):
             enter(name)
@@ -265,7 +265,7 @@ class TestAlerts:
     def test_a_scan_in_staging_does_not_hide_an_event(self, limited, enter, clock, mailoutbox):
         schedule = limited()
         scan(get_config())
-        ended(schedule)
+        make_finished_run(schedule)
         enter("staging")
         for _minute in range(3):
             clock.move_to(clock.now + 60 * SECOND)
@@ -307,7 +307,7 @@ class TestVerdicts:
         limited("invalid", job="gone")
         Schedule.objects.filter(pk=limited("renamed").pk).update(job="gone")
         clock.move_to(NINE + HOUR)
-        ended(schedule, "lost")
+        make_finished_run(schedule, "lost")
         make_past_run(schedule, "queued")
         make_node()
         assert not read_health(read_membership()).is_healthy

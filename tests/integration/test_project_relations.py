@@ -40,7 +40,7 @@ from distcron_app.scheduler.housekeeping import pruner
 from tests.clock import ManualClock, days_ago
 from tests.factories import make_node, make_run, make_schedule, make_user
 from tests.integration.api_client import client_for
-from tests.integration.lifecycle.history import fill
+from tests.integration.lifecycle.history import fill_history
 from tests.integration.partitioned import partition_as_if_earlier
 from tests.integration.schedulerctl import ctl
 from tests.integration.stored_schedules import schedule_keys
@@ -434,7 +434,7 @@ class TestKindsOfRelation:
 
 
 def expired(count, **limits):
-    fill([make_schedule(**limits)], count, days_ago(2 if limits else 400))
+    fill_history([make_schedule(**limits)], count, days_ago(2 if limits else 400))
     return list(Run.objects.order_by("pk"))
 
 

@@ -21,7 +21,7 @@ from distcron_app.models import Run, Schedule
 from tests.browser.seed import seed
 from tests.integration.schedulerctl import ctl
 from tests.integration.visible_text import DASHBOARD, Visible, rows_and_names
-from tests.pseudo import speak_pseudo
+from tests.pseudo import use_pseudo_language
 
 pytestmark = pytest.mark.django_db
 
@@ -45,7 +45,7 @@ NAMES_BY_VENDOR = {
 
 @pytest.fixture
 def pseudo(monkeypatch: pytest.MonkeyPatch) -> None:
-    speak_pseudo(monkeypatch)
+    use_pseudo_language(monkeypatch)
 
 
 def plain_words(text: str) -> set[str]:

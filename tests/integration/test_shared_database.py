@@ -16,7 +16,7 @@ from distcron_app.scheduler.tasks.task_tracker import _awaiting
 from distcron_app.testing import frozen_clock, run_due, run_until
 from tests.code import Code
 from tests.factories import make_node, make_past_run, make_schedule
-from tests.integration.notifications.scans import ended
+from tests.integration.notifications.scans import make_finished_run
 from tests.receivers import webhook_server
 
 pytestmark = [pytest.mark.django_db, pytest.mark.tier("ci")]
@@ -172,7 +172,7 @@ class TestAlerts:
         assert run_in("production", 4) == {"production": ["recovered"]}
 
     def test_a_manual_success_in_staging_resolves_nothing(self, enter, heard):
-        ended(daily("a", "production", kind="manual"), environment="production")
+        make_finished_run(daily("a", "production", kind="manual"), environment="production")
         assert heard() == {"production": ["failed"]}
         enter("staging")
         schedules.run_now("a")
@@ -182,7 +182,7 @@ class TestAlerts:
     def test_an_outage_in_staging_holds_back_nothing(self, enter, heard):
         enter("production", NOTIFY_GATHER_SECONDS=60)
         for name in BOTH:
-            ended(daily(name, "*", kind="manual"), environment=name)
+            make_finished_run(daily(name, "*", kind="manual"), environment=name)
             assert heard() == {name: ["failed"]}
 
     def test_each_environment_hears_of_a_stalled_or_paused_schedule(self, clock, heard):
@@ -209,12 +209,12 @@ class TestAlerts:
     def test_rows_of_an_earlier_release_are_reported_once(self, enter, clock, heard, name):
         schedule, other = daily("a", "", kind="manual"), daily("b", "", kind="manual")
         enter("")
-        ended(schedule)
+        make_finished_run(schedule)
         scan_until_now(get_config())
-        ended(other)
+        make_finished_run(other)
         clock.move_to(clock.now + HOUR)
         assert heard((name,)) == {name: ["failed", "failed"]}
-        ended(schedule, "succeeded", environment=name or None)
+        make_finished_run(schedule, "succeeded", environment=name or None)
         assert heard((name,)) == {name: ["recovered"]}
 
     @pytest.mark.parametrize(
@@ -222,10 +222,10 @@ class TestAlerts:
     )
     def test_only_a_label_is_taken_over(self, clock, heard, environments, expected):
         first, second = (daily(key, environments, kind="manual") for key in "ab")
-        ended(first, environment="blue")
+        make_finished_run(first, environment="blue")
         assert heard(("blue",)) == {"blue": ["failed"]}
-        ended(second, environment="blue")
-        ended(first, "succeeded", environment="green")
+        make_finished_run(second, environment="blue")
+        make_finished_run(first, "succeeded", environment="green")
         assert heard(("green",)) == {}
         clock.move_to(clock.now + 2 * HOUR)
         assert heard(("green",)) == {}
@@ -251,7 +251,7 @@ class TestPings:
     @pytest.mark.parametrize(("name", "count"), [("staging", 0), ("production", 1)])
     def test_only_its_environment_reports_a_lost_run_or_follows_a_task(self, enter, name, count):
         schedule = daily("a", "*")
-        lost = ended(schedule, "lost", environment="production")
+        lost = make_finished_run(schedule, "lost", environment="production")
         make_past_run(schedule, "running", node=None, environment="production")
         with webhook_server() as hook:
             enter(name, PING_SCHEDULES={"a": hook.url})

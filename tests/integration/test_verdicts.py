@@ -11,7 +11,7 @@ from distcron_app.notifications import scanner
 from distcron_app.testing import frozen_clock
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.api_client import client_for
-from tests.integration.notifications.incidents import check, invalid, repair, update
+from tests.integration.notifications.incidents import check, mark_invalid, repair, update
 from tests.integration.schedulerctl import ctl
 from tests.prometheus import samples_of
 
@@ -79,7 +79,7 @@ def alerted(_schedule):
 
 
 def undelivered(schedule):
-    invalid(schedule)
+    mark_invalid(schedule)
     check()
     repair(schedule)
     Notification.objects.update(sent_at=None, error="550 no such user")
@@ -109,7 +109,7 @@ TROUBLES = {
     "in turn with an open alert": ([late, alerted, moving], "overdue", EVERY),
     "starved": ([starved, moving], "overdue", EVERY),
     "maintenance": ([late, maintenance], "", {"scheduler-only"}),
-    "invalid": ([invalid], "invalid", OF_SCHEDULES),
+    "invalid": ([mark_invalid], "invalid", OF_SCHEDULES),
     "unserved queue": ([late, edit(queue="reports")], "blocked", EVERY),
     "run not started": ([run("queued", finished_at=None)], "blocked", OF_SCHEDULES),
     "lost parent": ([chained, parent_removed], "blocked", OF_SCHEDULES),

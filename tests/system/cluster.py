@@ -484,11 +484,11 @@ class Cluster:
         transitions = self.database.rows("SELECT * FROM system_transition ORDER BY id")
         return Evidence(
             planned=planned,
-            runs=tuple(_made(RunRow, row) for row in self.runs()),
+            runs=tuple(_from_row(RunRow, row) for row in self.runs()),
             marks=tuple(self.marks()),
-            transitions=tuple(_made(Transition, row) for row in transitions),
+            transitions=tuple(_from_row(Transition, row) for row in transitions),
             attempts=tuple(
-                _made(AttemptRow, row)
+                _from_row(AttemptRow, row)
                 for row in self.database.rows("SELECT * FROM distcron_attempt ORDER BY id")
             ),
             ledger=tuple(self.ledger()),
@@ -580,5 +580,5 @@ def _mark(line: str) -> Mark:
     )
 
 
-def _made(kind: type[Any], row: Mapping[str, Any]) -> Any:
+def _from_row(kind: type[Any], row: Mapping[str, Any]) -> Any:
     return kind(**{field.name: row[field.name] for field in dataclasses.fields(kind)})

@@ -14,7 +14,7 @@ def wait_until_gone(pids: list[int]) -> None:
         wait_for(lambda pid=pid: not is_running(pid), PATIENCE_SECONDS, f"the end of process {pid}")
 
 
-def numbers(cluster: Cluster, key: str) -> list[int]:
+def reported_pids(cluster: Cluster, key: str) -> list[int]:
     """Return the pids that a running job reported as progress."""
 
     def reported() -> list[dict[str, Any]]:

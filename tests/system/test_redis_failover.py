@@ -16,7 +16,7 @@ from tests.contracts.conftest import (
     sentinel_caches,
 )
 from tests.contracts.lock_contract import take
-from tests.quorum import patient
+from tests.quorum import with_long_timeouts
 from tests.services import HOST, free_port, wait_for
 from tests.services.redis_failover import RedisPair, is_in_sync, redis_cluster, sentinel_trio
 from tests.system.cluster import PATIENCE_SECONDS
@@ -102,7 +102,7 @@ def test_jobs_keep_their_locks_and_new_ones_start(make_cluster, stack, setup):
 @pytest.mark.parametrize("setup", [one_address, sentinel, sharded])
 def test_a_batch_and_a_listener_follow(stack, settings, setup):
     steps = setup(stack, "test")
-    settings.CACHES = patient(next(steps))
+    settings.CACHES = with_long_timeouts(next(steps))
     settings.DISTCRON = {"LOCK_BACKEND": "redis", "NAMESPACE": "test"}
     calls = []
     listener = wakeup.WakeupListener(lambda: calls.append(1))

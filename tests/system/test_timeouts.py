@@ -11,7 +11,7 @@ from tests.messages import assert_mentions
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS, Cluster, next_second
 from tests.system.conftest import MakeCluster
-from tests.system.job_processes import numbers, wait_until_gone
+from tests.system.job_processes import reported_pids, wait_until_gone
 from tests.system.schedulerctl import ctl
 
 
@@ -91,7 +91,7 @@ def test_an_isolated_job_that_ignores_sigterm_dies_with_its_children(
         kill_grace_seconds=2,
         **limit,
     )
-    pids = numbers(cluster, "ignore_sigterm")
+    pids = reported_pids(cluster, "ignore_sigterm")
     if why == "cancelled":
         (run,) = cluster.runs("ignore_sigterm")
         ctl(cluster, "cancel", str(run["id"]), "--reason", "enough")
@@ -140,7 +140,7 @@ def test_killing_a_separate_process_affects_only_its_run(
             delivery=delivery,
             arguments={"gate": str(gate)},
         )
-    victim, *others = [numbers(cluster, key)[0] for key in ("killed", "spared", "thread")]
+    victim, *others = [reported_pids(cluster, key)[0] for key in ("killed", "spared", "thread")]
     assert len({victim, *others}) == 3
     os.kill(victim, signal.SIGKILL)
     if state == "succeeded":
@@ -170,7 +170,7 @@ def test_an_externally_terminated_process_is_recovered_if_allowed(
         delivery="at_least_once",
         arguments={"gate": str(gate)},
     )
-    (pid,) = numbers(cluster, "stranger")
+    (pid,) = reported_pids(cluster, "stranger")
     os.kill(pid, signal.SIGTERM)
     wait_for(lambda: cluster.runs("stranger", attempt=2), PATIENCE_SECONDS, "the second attempt")
     gate.touch()
@@ -201,7 +201,7 @@ def test_a_killed_node_leaves_no_process_of_its_jobs_behind(cluster: Cluster) ->
     cluster.add(
         "ignore_sigterm", "ignore_sigterm", every=3600, first=next_second(), isolation="own"
     )
-    pids = numbers(cluster, "ignore_sigterm")
+    pids = reported_pids(cluster, "ignore_sigterm")
     node.kill9()
     wait_until_gone(pids)
 
@@ -211,7 +211,7 @@ def test_interrupted_drain_kills_separate_processes(cluster: Cluster) -> None:
     cluster.add(
         "ignore_sigterm", "ignore_sigterm", every=3600, first=next_second(), isolation="own"
     )
-    pids = numbers(cluster, "ignore_sigterm")
+    pids = reported_pids(cluster, "ignore_sigterm")
     assert node.terminate() == 3
     (run,) = cluster.runs("ignore_sigterm")
     assert (run["state"], run["reason"]) == ("lost", "shutdown")

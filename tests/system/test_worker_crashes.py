@@ -8,7 +8,7 @@ import pytest
 from tests.processes import is_running
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS
-from tests.system.job_processes import numbers, wait_until_gone
+from tests.system.job_processes import reported_pids, wait_until_gone
 
 
 def test_a_crashing_job_harms_its_neighbours_only_once(cluster):
@@ -32,7 +32,7 @@ def test_a_crashing_job_harms_its_neighbours_only_once(cluster):
 def test_a_program_dies_with_its_job(cluster, victim):
     node = cluster.start_node("--drain-seconds", "0")
     cluster.add("program", "wait_for_program", every=3600)
-    worker, program = numbers(cluster, "program")
+    worker, program = reported_pids(cluster, "program")
     if victim == "worker":
         os.kill(worker, signal.SIGKILL)
         cluster.wait_for_run("program", state="failed")

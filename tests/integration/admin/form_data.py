@@ -9,7 +9,7 @@ from typing import Any
 ADD = "admin:distcron_schedule_add"
 
 
-def new(**values: Any) -> dict[str, Any]:
+def new_schedule_data(**values: Any) -> dict[str, Any]:
     return {
         "name": "Morning report",
         "key": "",

@@ -11,7 +11,7 @@ from distcron_app.models import Schedule
 LIST = "admin:distcron_schedule_changelist"
 
 
-def new(**values: Any) -> dict[str, Any]:
+def add_form_data(**values: Any) -> dict[str, Any]:
     return {
         "name": "Report",
         "key": "report",
@@ -24,15 +24,17 @@ def new(**values: Any) -> dict[str, Any]:
     } | values
 
 
-def change(schedule: Schedule, **values: Any) -> dict[str, Any]:
-    return new(name=schedule.name, key=schedule.key, seen_version=schedule.version) | values
+def change_form_data(schedule: Schedule, **values: Any) -> dict[str, Any]:
+    return (
+        add_form_data(name=schedule.name, key=schedule.key, seen_version=schedule.version) | values
+    )
 
 
 def url(schedule: Schedule, view: str = "change") -> str:
     return reverse(f"admin:distcron_schedule_{view}", args=[schedule.pk])
 
 
-def typed(schedule: Schedule, **values: Any) -> dict[str, Any]:
+def submitted_data(schedule: Schedule, **values: Any) -> dict[str, Any]:
     """Return the data that a browser would submit for the page, with ``values`` entered."""
     schedule.refresh_from_db()
     return {
@@ -54,5 +56,5 @@ def typed(schedule: Schedule, **values: Any) -> dict[str, Any]:
     } | values
 
 
-def act(verb: str) -> str:
+def action_url(verb: str) -> str:
     return reverse("admin:distcron_schedule_act", args=[verb])

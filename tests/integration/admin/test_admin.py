@@ -13,7 +13,7 @@ from django.urls import reverse
 
 from distcron_app.models import Attempt, AuditEntry, Run, RunOutput, Schedule
 from tests.factories import make_node, make_run, make_schedule, make_user
-from tests.integration.admin.schedule_pages import LIST, change, new, url
+from tests.integration.admin.schedule_pages import LIST, add_form_data, change_form_data, url
 from tests.messages import Terms, has_terms
 
 pytestmark = pytest.mark.django_db
@@ -57,7 +57,7 @@ HOSTILE = "<script>alert('x')</script>"
 def test_an_error_is_on_the_field_that_is_wrong(
     admin: Client, values: dict[str, str], field: str, text: Terms
 ) -> None:
-    page = admin.post(reverse(ADD), new(**values))
+    page = admin.post(reverse(ADD), add_form_data(**values))
     assert page.status_code == 200
     errors = page.context["adminform"].form.errors
     assert list(errors) == [field]
@@ -67,7 +67,9 @@ def test_an_error_is_on_the_field_that_is_wrong(
 
 @pytest.mark.tier("ci")
 def test_nothing_that_was_typed_is_lost_by_an_error(admin: Client) -> None:
-    typed = new(cron="bad", job="gone.job", arguments='{"x": [1,', notes="mine", name="Nàme 🚀")
+    typed = add_form_data(
+        cron="bad", job="gone.job", arguments='{"x": [1,', notes="mine", name="Nàme 🚀"
+    )
     page = admin.post(reverse(ADD), typed).text
     assert "bad</textarea>" in page
     assert '<option value="gone.job" selected>gone.job (not registered)</option>' in page
@@ -90,7 +92,9 @@ def test_a_stored_job_that_is_not_registered_is_shown_and_kept(admin: Client) ->
 
 @pytest.mark.tier("ci")
 def test_scheduled_times_are_typed_in_the_zone_of_the_schedule(admin: Client) -> None:
-    sent = new(kind="once", cron="", run_at="2030-07-01T09:00:00", timezone="America/New_York")
+    sent = add_form_data(
+        kind="once", cron="", run_at="2030-07-01T09:00:00", timezone="America/New_York"
+    )
     assert admin.post(reverse(ADD), sent).status_code == 302
     schedule = Schedule.objects.get()
     assert schedule.run_at is not None
@@ -110,7 +114,7 @@ def test_a_secret_argument_is_masked_and_kept_when_it_is_left_alone(admin: Clien
     schedule = make_schedule(job="tests.call_api", arguments={"api_key": "s3cret", "batch": 1})
     page = admin.get(url(schedule)).text
     assert "s3cret" not in page and "••••" in page
-    sent = change(
+    sent = change_form_data(
         schedule, job="tests.call_api", arguments='{"api_key": "••••", "batch": 2}', notes="n"
     )
     assert admin.post(url(schedule), sent).status_code == 302
@@ -121,7 +125,7 @@ def test_a_secret_argument_is_masked_and_kept_when_it_is_left_alone(admin: Clien
 
 def test_a_secret_argument_can_be_replaced(admin: Client) -> None:
     schedule = make_schedule(job="tests.call_api", arguments={"api_key": "s3cret"})
-    sent = change(schedule, job="tests.call_api", arguments='{"api_key": "other"}')
+    sent = change_form_data(schedule, job="tests.call_api", arguments='{"api_key": "other"}')
     admin.post(url(schedule), sent)
     assert Schedule.objects.get().arguments == {"api_key": "other"}
     assert AuditEntry.objects.get().after == {"arguments": {"api_key": "••••"}}
@@ -132,7 +136,9 @@ def test_a_job_with_a_permission_is_neither_offered_nor_accepted_without_it() ->
     client = Client()
     client.force_login(make_user("distcron.view_schedule", "distcron.add_schedule"))
     assert "tests.call_api" not in client.get(reverse(ADD)).text
-    page = client.post(reverse(ADD), new(job="tests.call_api", arguments='{"api_key": "k"}'))
+    page = client.post(
+        reverse(ADD), add_form_data(job="tests.call_api", arguments='{"api_key": "k"}')
+    )
     assert "permission auth.view_group" in page.text
     assert Schedule.objects.count() == 0
 
@@ -140,7 +146,7 @@ def test_a_job_with_a_permission_is_neither_offered_nor_accepted_without_it() ->
 def test_saving_writes_no_column_of_the_scheduler(admin: Client) -> None:
     schedule = make_schedule()
     Schedule.objects.filter(pk=schedule.pk).update(fencing_token=7)
-    sent = change(schedule, cron="0 4 * * *", fencing_token="1", next_run_at="2020-01-01")
+    sent = change_form_data(schedule, cron="0 4 * * *", fencing_token="1", next_run_at="2020-01-01")
     admin.post(url(schedule), sent)
     stored = Schedule.objects.get()
     assert (stored.cron, stored.fencing_token) == ("0 4 * * *", 7)
@@ -150,7 +156,7 @@ def test_saving_writes_no_column_of_the_scheduler(admin: Client) -> None:
 
 
 def test_adding_is_audited_and_logged(admin: Client) -> None:
-    admin.post(reverse(ADD), new())
+    admin.post(reverse(ADD), add_form_data())
     entry, log = AuditEntry.objects.get(), LogEntry.objects.get()
     assert (entry.verb, entry.actor, entry.via) == ("add", "siti", "admin")
     assert entry.before is None and entry.after["cron"] == "30 2 * * *"
@@ -159,7 +165,7 @@ def test_adding_is_audited_and_logged(admin: Client) -> None:
 
 def test_a_change_is_audited_and_logged_with_the_fields_that_differ(admin: Client) -> None:
     schedule = make_schedule()
-    admin.post(url(schedule), change(schedule, cron="0 4 * * *"))
+    admin.post(url(schedule), change_form_data(schedule, cron="0 4 * * *"))
     entry, log = AuditEntry.objects.get(), LogEntry.objects.get()
     assert (entry.before, entry.after) == ({"cron": "30 2 * * *"}, {"cron": "0 4 * * *"})
     assert log.action_flag == CHANGE
@@ -169,7 +175,7 @@ def test_a_change_is_audited_and_logged_with_the_fields_that_differ(admin: Clien
 
 def test_saving_without_a_change_writes_nothing(admin: Client) -> None:
     schedule = make_schedule()
-    assert admin.post(url(schedule), change(schedule)).status_code == 302
+    assert admin.post(url(schedule), change_form_data(schedule)).status_code == 302
     assert Schedule.objects.get().version == 1
     assert AuditEntry.objects.count() == LogEntry.objects.count() == 0
 
@@ -327,7 +333,7 @@ def test_the_list_can_be_filtered_and_searched(admin: Client, query: str) -> Non
 @pytest.mark.parametrize("model", ["run", "node", "auditentry"])
 def test_history_is_read_only(admin: Client, model: str) -> None:
     make_run(node=make_node())
-    admin.post(reverse(ADD), new())
+    admin.post(reverse(ADD), add_form_data())
     rows = {
         "run": Run.objects.get(),
         "node": Run.objects.get().node,
@@ -385,7 +391,7 @@ def test_a_viewer_sees_a_schedule_with_its_arguments_masked() -> None:
     page = client.get(url(schedule))
     assert page.status_code == 200
     assert "s3cret-key" not in page.text and "••••" in page.text
-    assert client.post(url(schedule), change(schedule, name="x")).status_code == 403
+    assert client.post(url(schedule), change_form_data(schedule, name="x")).status_code == 403
 
 
 @pytest.mark.tier("ci")
@@ -429,7 +435,7 @@ def test_a_stale_refusal_shows_hostile_text_inert(admin: Client) -> None:
     row = Schedule.objects.get()
     row.name = HOSTILE
     row.save()
-    page = admin.post(url(schedule), change(schedule, name="<b>mine</b>")).text
+    page = admin.post(url(schedule), change_form_data(schedule, name="<b>mine</b>")).text
     assert "<script>alert(" not in page and "<b>mine" not in page
     assert "&lt;script&gt;" in page
 

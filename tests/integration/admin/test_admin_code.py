@@ -17,7 +17,7 @@ from distcron_app.transfer import sync
 from tests.code import Code
 from tests.factories import make_schedule, make_user
 from tests.integration.admin.form_data import inputs
-from tests.integration.admin.schedule_pages import LIST, change, url
+from tests.integration.admin.schedule_pages import LIST, change_form_data, url
 
 pytestmark = pytest.mark.django_db
 
@@ -176,7 +176,7 @@ def test_arguments_that_the_job_does_not_take_are_refused_on_their_field(
 @pytest.mark.parametrize("button", ["_save", "_continue", "_preview", "_saveasnew", "_addanother"])
 def test_a_posted_change_is_refused_and_says_why(code: Code, admin: Client, button: str) -> None:
     before = Schedule.objects.filter(key=KEY).values().get()
-    sent = change(row(), job="shop.close_books", cron="0 9 * * *", **{button: "1"})
+    sent = change_form_data(row(), job="shop.close_books", cron="0 9 * * *", **{button: "1"})
 
     answer = admin.post(url(row()), sent, follow=True)
 
@@ -190,19 +190,19 @@ def test_a_posted_change_is_refused_and_says_why(code: Code, admin: Client, butt
 def test_user_without_change_permission_gets_no_details(code: Code) -> None:
     client = Client()
     client.force_login(make_user("distcron.view_schedule"))
-    assert client.post(url(row()), change(row())).status_code == 403
+    assert client.post(url(row()), change_form_data(row())).status_code == 403
 
 
 def test_its_preview_is_refused_as_its_change_is(code: Code, admin: Client) -> None:
     address = reverse("admin:distcron_schedule_preview")
-    assert admin.post(f"{address}?schedule={row().pk}", change(row())).status_code == 403
+    assert admin.post(f"{address}?schedule={row().pk}", change_form_data(row())).status_code == 403
 
 
 def test_a_form_that_was_open_while_the_code_took_over_saves_nothing(
     admin: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     schedule = make_schedule(key=KEY)
-    sent = change(schedule, cron="0 9 * * *")
+    sent = change_form_data(schedule, cron="0 9 * * *")
     code = Code(monkeypatch)
     code.define(cron("0 2 * * *"))
     sync.sync(sync.SyncActor(actor="cli:deploy"), adopt=[KEY])
@@ -243,7 +243,7 @@ def test_editing_a_schedule_removed_from_code_makes_it_user_managed(
     assert "<code>shop.jobs:42</code>, removed on " in page.text
     assert 'name="cron"' in page.text
 
-    sent = change(row(), job="shop.close_books", cron="0 9 * * *")
+    sent = change_form_data(row(), job="shop.close_books", cron="0 9 * * *")
     assert admin.post(url(row()), sent).status_code == 302
 
     assert (row().cron, row().defined_in, row().left_code_at) == ("0 9 * * *", "", None)

@@ -20,7 +20,7 @@ from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.operations import batches
 from distcron_app.transfer import parse_document, read_document
 from tests.factories import make_run, make_schedule, make_user
-from tests.integration.admin.schedule_pages import act
+from tests.integration.admin.schedule_pages import action_url
 from tests.messages import has_terms
 
 pytestmark = pytest.mark.django_db
@@ -54,9 +54,11 @@ def test_the_button_of_a_row_only_asks_and_its_key_makes_a_second_click_harmless
     schedule = make_schedule()
     row = {"ids": schedule.pk, "idempotency_key": "key-of-the-list"}
     for _click in range(2):
-        page = admin.post(act("run"), row)
+        page = admin.post(action_url("run"), row)
         assert page.status_code == 200 and Run.objects.count() == _click
-        admin.post(act("run"), fields(page) | {"reason": "", "arguments": "", "nominal_at": ""})
+        admin.post(
+            action_url("run"), fields(page) | {"reason": "", "arguments": "", "nominal_at": ""}
+        )
     assert Run.objects.count() == AuditEntry.objects.count() == 1
 
 
@@ -72,7 +74,7 @@ def test_all_that_match_are_counted_and_changed_beyond_the_page(admin: Client) -
     }
     page = admin.post(f"{reverse(LIST)}?q=Wanted", chosen)
     assert "Pause: 53 schedules" in page.text
-    admin.post(act("pause"), fields(page) | {"reason": "release"})
+    admin.post(action_url("pause"), fields(page) | {"reason": "release"})
     assert list(Schedule.objects.filter(state="active")) == [other]
     assert LogEntry.objects.count() == 53
 
@@ -84,10 +86,12 @@ def test_any_number_is_changed_a_part_in_each_request(
     monkeypatch.setattr(batches, "_REQUEST_SECONDS", 0)
     zones = ("Asia/Jakarta", "Asia/Jakarta", "Europe/Riga", "Europe/Riga", "Europe/Riga")
     wanted = [make_schedule(name=f"Row {zone}", timezone=zone) for zone in zones]
-    page = admin.post(act("pause"), sent(*wanted, reason="move", until="2090-01-01T09:00:00"))
+    page = admin.post(
+        action_url("pause"), sent(*wanted, reason="move", until="2090-01-01T09:00:00")
+    )
     assert 'max="5" value="2"' in page.text
     Schedule.objects.filter(pk__in=[each.pk for each in wanted[2:4]]).delete()
-    answer = admin.post(act("pause"), fields(page))
+    answer = admin.post(action_url("pause"), fields(page))
     assert answer.status_code == 302
     paused = Schedule.objects.filter(state="paused")
     assert {each.pk for each in paused} == {each.pk for each in (*wanted[:2], wanted[4])}
@@ -101,7 +105,7 @@ def test_a_plan_for_more_than_can_be_agreed_to_at_once_is_refused(
 ) -> None:
     monkeypatch.setattr(ADMIN_ACTIONS["zone"], "preview_limit", 1)
     chosen = sent(make_schedule(), make_schedule(), timezone="Europe/Riga")
-    page = admin.post(act("zone"), chosen, follow=True)
+    page = admin.post(action_url("zone"), chosen, follow=True)
     assert has_terms(page.text, ("2 schedules", "maximum", " 1."))
     assert not Schedule.objects.filter(timezone="Europe/Riga").exists()
 
@@ -109,7 +113,7 @@ def test_a_plan_for_more_than_can_be_agreed_to_at_once_is_refused(
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize("verb", list(ADMIN_ACTIONS))
 def test_a_page_that_asks_has_no_inline_style_or_script(admin: Client, verb: str) -> None:
-    page = admin.get(act(verb), {"ids": make_schedule().pk}).text
+    page = admin.get(action_url(verb), {"ids": make_schedule().pk}).text
     ours = page[
         page.index('<div class="distcron-page">') : page.index("</form>", page.index("csrf"))
     ]
@@ -122,8 +126,8 @@ def test_a_page_that_asks_has_no_inline_style_or_script(admin: Client, verb: str
 def test_copy_is_paused_and_user_managed(admin: Client) -> None:
     schedule = make_schedule(key="report", name="Report", notes="Ask Ratna")
     for _click in range(2):
-        admin.post(act("duplicate"), sent(schedule, reason="for Riga"))
-    admin.post(act("duplicate"), sent(schedule, idempotency_key="another-key"))
+        admin.post(action_url("duplicate"), sent(schedule, reason="for Riga"))
+    admin.post(action_url("duplicate"), sent(schedule, idempotency_key="another-key"))
     first, second = Schedule.objects.exclude(pk=schedule.pk).order_by("pk")
     assert (first.key, first.name, first.notes) == ("report-copy", "Report (copy)", "Ask Ratna")
     assert (first.state, first.next_run_at) == ("paused", None)
@@ -134,12 +138,12 @@ def test_copy_is_paused_and_user_managed(admin: Client) -> None:
 
 def test_a_move_shows_the_next_run_in_both_zones_before_it_changes_any(admin: Client) -> None:
     schedule = make_schedule(cron="30 2 1 1 *", timezone="Asia/Jakarta")
-    page = admin.post(act("zone"), sent(schedule, timezone="Europe/Riga", reason="moved"))
+    page = admin.post(action_url("zone"), sent(schedule, timezone="Europe/Riga", reason="moved"))
     assert "02:30\N{NO-BREAK SPACE}WIB" in page.text
     assert "02:30\N{NO-BREAK SPACE}EET" in page.text
     assert Schedule.objects.get().timezone == "Asia/Jakarta"
 
-    admin.post(act("zone"), fields(page))
+    admin.post(action_url("zone"), fields(page))
 
     moved = Schedule.objects.get()
     assert moved.timezone == "Europe/Riga"
@@ -152,7 +156,7 @@ def test_a_move_shows_the_next_run_in_both_zones_before_it_changes_any(admin: Cl
 
 
 def test_a_zone_that_is_not_known_is_refused_with_a_similar_one(admin: Client) -> None:
-    page = admin.post(act("zone"), sent(make_schedule(), timezone="Jakrta"))
+    page = admin.post(action_url("zone"), sent(make_schedule(), timezone="Jakrta"))
     assert "Did you mean Asia/Jakarta?" in page.text
 
 
@@ -167,16 +171,16 @@ def test_a_backfill_of_several_is_counted_first_and_asked_again_when_that_has_ch
         "overlap": "one_by_one",
         "repeat": "none",
     }
-    page = admin.post(act("backfill"), sent(daily, hourly, **answers))
+    page = admin.post(action_url("backfill"), sent(daily, hourly, **answers))
     assert "This would queue 50 runs." in page.text and Run.objects.count() == 0
     assert re.search(r"Sun 0?1 Mar( 2026)? 00:00 WIB – Mon 0?2 Mar( 2026)? 23:59:59 WIB", page.text)
 
     make_run(schedule=daily, scheduled_at=datetime(2026, 3, 1, 21, tzinfo=UTC))
-    page = admin.post(act("backfill"), fields(page))
+    page = admin.post(action_url("backfill"), fields(page))
     assert page.context["is_outdated"]
     assert "This would queue 49 runs." in page.text
 
-    admin.post(act("backfill"), fields(page))
+    admin.post(action_url("backfill"), fields(page))
     assert Run.objects.filter(trigger="backfill").count() == 49
     assert AuditEntry.objects.filter(verb="backfill").count() == 2
 
@@ -194,10 +198,10 @@ def test_resume_can_override_the_missed_run_policy_once(
     operations.pause([schedule], reason="r", actor="a", via="cli")
     since = database_now() - timedelta(minutes=30)
     Schedule.objects.filter(pk=schedule.pk).update(planned_from=since)
-    asked = admin.get(act("resume"), {"ids": schedule.pk}).text
+    asked = admin.get(action_url("resume"), {"ids": schedule.pk}).text
     assert "30 missed runs: skipped" in asked
 
-    admin.post(act("resume"), sent(schedule, missed=missed))
+    admin.post(action_url("resume"), sent(schedule, missed=missed))
 
     resumed = Schedule.objects.get()
     assert resumed.next_run_at is not None

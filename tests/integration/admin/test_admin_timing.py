@@ -11,7 +11,7 @@ from django.urls import reverse
 
 from distcron_app.models import AuditEntry, Calendar, Schedule
 from tests.factories import make_schedule
-from tests.integration.admin.schedule_pages import new, url
+from tests.integration.admin.schedule_pages import add_form_data, url
 
 pytestmark = pytest.mark.django_db
 
@@ -19,7 +19,7 @@ ADD = "admin:distcron_schedule_add"
 
 
 def change(schedule: Schedule, **values: Any) -> dict[str, Any]:
-    kept = new(name=schedule.name, key=schedule.key, seen_version=schedule.version)
+    kept = add_form_data(name=schedule.name, key=schedule.key, seen_version=schedule.version)
     return kept | values
 
 
@@ -32,7 +32,7 @@ def month_ends(**values: Any) -> dict[str, Any]:
         "calendar_date": "2027-01-31",
         "calendar_time": "09:30",
     }
-    return new(**rule | values)
+    return add_form_data(**rule | values)
 
 
 def every_field(calendar: Calendar) -> dict[str, str]:
@@ -96,7 +96,7 @@ def test_days_and_times_are_in_the_audit_entry(admin: Client) -> None:
 
 @pytest.mark.tier("ci")
 def test_several_rules_are_typed_in_several_lines(admin: Client) -> None:
-    admin.post(reverse(ADD), new(cron=" 0 1 * * * \r\n\r\n0 2 * * mon\r\n"))
+    admin.post(reverse(ADD), add_form_data(cron=" 0 1 * * * \r\n\r\n0 2 * * mon\r\n"))
     schedule = Schedule.objects.get()
     assert schedule.cron == "0 1 * * *\n0 2 * * mon"
     assert "0 1 * * *\n0 2 * * mon</textarea>" in admin.get(url(schedule)).text
@@ -124,7 +124,7 @@ def test_several_rules_are_typed_in_several_lines(admin: Client) -> None:
 def test_an_error_is_on_the_field_that_is_wrong(
     admin: Client, values: dict[str, str], field: str
 ) -> None:
-    page = admin.post(reverse(ADD), new(**values))
+    page = admin.post(reverse(ADD), add_form_data(**values))
     assert list(page.context["adminform"].form.errors) == [field]
     assert Schedule.objects.count() == 0
 

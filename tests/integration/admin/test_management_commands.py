@@ -16,7 +16,7 @@ from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.jobs.commands.command_parser import command_error, describe_command
 from distcron_app.models import Schedule
 from tests.factories import make_schedule
-from tests.integration.admin.form_data import ADD, inputs, new
+from tests.integration.admin.form_data import ADD, inputs, new_schedule_data
 from tests.integration.admin.schedule_pages import url
 from tests.integration.schedulerctl import ctl
 
@@ -73,7 +73,9 @@ def _commands(settings, monkeypatch):
 
 
 def add(client, line, command="report"):
-    page = client.post(reverse(ADD), new(job=f"manage.py {command}", _preview="arguments"))
+    page = client.post(
+        reverse(ADD), new_schedule_data(job=f"manage.py {command}", _preview="arguments")
+    )
     return client.post(reverse(ADD), inputs(page.text) | {"argument.args": line})
 
 
@@ -122,7 +124,7 @@ def test_an_invalid_command_line_is_rejected_and_redisplayed(admin_client, line)
 
 @pytest.mark.tier("ci")
 def test_json_that_contradicts_the_picker_is_rejected(admin_client):
-    data = new(job="manage.py report", arguments='{"command": "clearsessions"}')
+    data = new_schedule_data(job="manage.py report", arguments='{"command": "clearsessions"}')
     response = admin_client.post(reverse(ADD), data)
     assert errors(response).as_data()["arguments"][0].code == "other_command"
 

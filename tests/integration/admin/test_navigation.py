@@ -8,7 +8,7 @@ from django.utils.http import urlencode
 
 from distcron_app.models import Schedule
 from tests.factories import make_schedule, make_user
-from tests.integration.admin.form_data import ADD, inputs, new
+from tests.integration.admin.form_data import ADD, inputs, new_schedule_data
 from tests.integration.admin.schedule_pages import url
 
 pytestmark = pytest.mark.django_db
@@ -38,7 +38,9 @@ def test_saving_returns_to_next_even_after_save_and_continue(admin_client):
     ids=lambda target: target[:12],
 )
 def test_an_unusable_next_is_ignored(admin_client, target):
-    assert admin_client.post(with_next(reverse(ADD), target), new()).url == reverse(LIST)
+    assert admin_client.post(with_next(reverse(ADD), target), new_schedule_data()).url == reverse(
+        LIST
+    )
 
 
 @pytest.mark.parametrize("namespace", ["distcron", "admin:distcron"])
@@ -46,12 +48,17 @@ def test_a_schedule_added_from_the_dashboard_opens_there_even_on_a_double_click(
     admin_client, namespace
 ):
     path = with_next(reverse(ADD), reverse(f"{namespace}:schedules"))
-    urls = {admin_client.post(path, new(idempotency_key="k")).url for _click in range(2)}
+    urls = {
+        admin_client.post(path, new_schedule_data(idempotency_key="k")).url for _click in range(2)
+    }
     assert urls == {reverse(f"{namespace}:schedule", args=[Schedule.objects.get().pk])}
 
 
 def test_a_schedule_added_from_another_page_returns_there(admin_client):
-    assert admin_client.post(with_next(reverse(ADD), "/billing/"), new()).url == "/billing/"
+    assert (
+        admin_client.post(with_next(reverse(ADD), "/billing/"), new_schedule_data()).url
+        == "/billing/"
+    )
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from distcron_app.forms.repeat import controls
 from distcron_app.models import POLICY_FIELDS, Calendar, ChainLink, Schedule
 from tests.compatibility.shop.forms import RELEASED_FIELDS, RuledForm
 from tests.factories import make_schedule
-from tests.integration.admin.form_data import inputs, new
+from tests.integration.admin.form_data import inputs, new_schedule_data
 
 pytestmark = [pytest.mark.django_db, pytest.mark.urls("tests.compatibility.shop.urls")]
 
@@ -32,7 +32,9 @@ def ruled(**rules):
 def submit(shown, **typed):
     """Post the "Ends" inputs of a displayed form."""
     ends = inputs(f'id="schedule_form" {shown["ends"]} {shown["ends_at"]} {shown["max_runs"]}')
-    return type(shown)(QueryDict(urlencode(new(timezone="UTC") | ends | typed, doseq=True)))
+    return type(shown)(
+        QueryDict(urlencode(new_schedule_data(timezone="UTC") | ends | typed, doseq=True))
+    )
 
 
 def refuse(value):
@@ -43,7 +45,7 @@ def test_a_rule_can_refuse_each_released_field():
     # Only the admin's form has "Runs after".
     for name in sorted(RELEASED_FIELDS - {"runs_after"}):
         choice = next((each for each in CHOICES if name in controls.controls_of(each)), {})
-        data = QueryDict(urlencode(new(ends="never", **choice), doseq=True))
+        data = QueryDict(urlencode(new_schedule_data(ends="never", **choice), doseq=True))
         assert ruled(rules={name: refuse})(data).errors.get(name) == ["Against our rules."], name
 
 
@@ -96,7 +98,7 @@ def test_never_clears_a_projects_widget_but_not_its_other_fields():
 def test_the_admin_saves_an_initial_limit(admin_client, monkeypatch):
     monkeypatch.setattr(RuledForm, "initials", {"max_runs": 30})
     page = "/Ruled/distcron/schedule/add/"
-    admin_client.post(page, inputs(admin_client.get(page).text) | new())
+    admin_client.post(page, inputs(admin_client.get(page).text) | new_schedule_data())
     assert Schedule.objects.get().max_runs == 30
 
 

@@ -19,7 +19,7 @@ from distcron_app.forms import TIMING_FIELDS, TimingForm, button_value
 from distcron_app.forms.repeat.controls import CONTROLS, controls_of
 from distcron_app.models import AuditEntry, Calendar, Schedule
 from tests.factories import make_node, make_schedule
-from tests.integration.admin.form_data import ADD, inputs, new
+from tests.integration.admin.form_data import ADD, inputs, new_schedule_data
 from tests.integration.admin.schedule_pages import url
 from tests.integration.schedulerctl import ctl
 
@@ -263,7 +263,7 @@ FORTNIGHTLY = {"kind": "weeks", "weeks_frequency": "few", "calendar_every": "2"}
     ],
 )
 def test_common_schedules_need_no_cron_syntax(admin_client, values, words):
-    assert admin_client.post(reverse(ADD), new(**values)).status_code == 302
+    assert admin_client.post(reverse(ADD), new_schedule_data(**values)).status_code == 302
     schedule = Schedule.objects.get()
     assert schedule.in_words() == words
     page = admin_client.get(url(schedule)).content.decode()
@@ -372,7 +372,7 @@ def test_working_day_follows_a_calendar_that_is_added_or_removed():
     ],
 )
 def test_working_day_with_a_calendar_is_described_as_it_was_chosen(values, words):
-    form = bind(new(**values, calendar=make_calendar().pk))
+    form = bind(new_schedule_data(**values, calendar=make_calendar().pk))
     assert form.is_valid() and form.instance.in_words() == f"At 09:00 on the {words}"
 
 
@@ -405,7 +405,7 @@ def test_moving_away_from_the_calendars_date_warns(admin_client):
 )
 def test_calendar_that_would_miss_the_working_day_is_refused(calendar, message):
     values = MONTHLY | {"plain_on": "last_working", "plain_at": "02:00"}
-    form = bind(new(**values, calendar=make_calendar(**calendar).pk))
+    form = bind(new_schedule_data(**values, calendar=make_calendar(**calendar).pk))
     assert list(form.errors) == ["calendar"] and message in form.errors["calendar"][0]
 
 
@@ -449,20 +449,22 @@ def test_calendar_that_would_miss_the_working_day_is_refused(calendar, message):
     ],
 )
 def test_error_is_on_the_control_that_caused_it(admin_client, values, field, message):
-    errors = bind(new(**values)).errors
+    errors = bind(new_schedule_data(**values)).errors
     assert list(errors) == [field] and message in errors[field][0]
-    preview = admin_client.post(reverse("admin:distcron_schedule_preview"), new(**values))
+    preview = admin_client.post(
+        reverse("admin:distcron_schedule_preview"), new_schedule_data(**values)
+    )
     assert message in preview.content.decode()
 
 
 def test_posted_only_on_restricts_the_day_of_the_month():
-    form = bind(new(plain_day="0"))
+    form = bind(new_schedule_data(plain_day="0"))
     assert form.is_valid() and form.instance.cron == "0 9 L * &mon-fri"
 
 
 def test_posting_stored_alternatives_back_as_daily_changes_nothing():
     schedule = make_schedule(cron="0 9 L * 1-5")
-    form = bind(new(plain_day="0"), schedule)
+    form = bind(new_schedule_data(plain_day="0"), schedule)
     assert form.is_valid() and form.instance.cron == "0 9 L * 1-5"
 
 
@@ -470,7 +472,7 @@ def test_posting_stored_alternatives_back_as_daily_changes_nothing():
 @pytest.mark.parametrize("kind", ["daily", "calendar"])
 def test_unlisted_choice_is_displayed_only_after_it_was_posted(admin_client, kind):
     assert f'name="kind" value="{kind}"' not in admin_client.get(reverse(ADD)).content.decode()
-    page = admin_client.post(reverse(ADD), new(kind=kind, name="")).content.decode()
+    page = admin_client.post(reverse(ADD), new_schedule_data(kind=kind, name="")).content.decode()
     assert inputs(page)["kind"] == [kind]
 
 
@@ -486,14 +488,14 @@ def test_button_overrides_every_control_that_it_depends_on(cron):
 
 def test_a_working_day_with_several_times_is_one_sentence():
     values = MONTHLY | {"plain_on": "last_working", "plain_also_at": "17:15"}
-    form = bind(new(**values, calendar=make_calendar().pk))
+    form = bind(new_schedule_data(**values, calendar=make_calendar().pk))
     assert form.is_valid()
     assert form.instance.in_words() == "At 09:00 and 17:15 on the last working day of the month"
 
 
 def test_times_that_a_template_omits_are_kept_but_a_program_replaces_them():
     page = reopened(make_schedule(cron="0 9,17 * * *")) | {"plain_also_at": []}
-    for posted, cron in ((page, "0 8,17 * * *"), (new(kind="days"), "0 8 * * *")):
+    for posted, cron in ((page, "0 8,17 * * *"), (new_schedule_data(kind="days"), "0 8 * * *")):
         form = bind(posted | {"plain_at": "08:00"}, Schedule.objects.get())
         assert form.is_valid() and form.instance.cron == cron
 
@@ -512,7 +514,7 @@ def test_times_that_a_template_omits_are_kept_but_a_program_replaces_them():
     ],
 )
 def test_the_end_is_described_and_model_field_names_always_apply(values, words):
-    form = bind(new(kind="days", **values))
+    form = bind(new_schedule_data(kind="days", **values))
     assert form.is_valid() and form.instance.in_words() == f"At 09:00 every day{words}"
 
 
@@ -527,7 +529,7 @@ def test_the_end_is_described_and_model_field_names_always_apply(values, words):
     ],
 )
 def test_an_incomplete_start_or_end_is_refused_and_shown_again(values, field):
-    form = bind(new(**values))
+    form = bind(new_schedule_data(**values))
     assert list(form.errors) == [field]
     shown = inputs(f'id="schedule_form" {form["ends"]} {form[field]}')
     assert [*values.values()] in shown.values()
@@ -537,7 +539,7 @@ def test_an_incomplete_start_or_end_is_refused_and_shown_again(values, field):
 def test_dates_with_and_without_a_time_are_in_the_schedules_zone(settings, use_tz):
     settings.USE_TZ = use_tz
     dates = {"starts_at_date": "2090-03-01", "ends_at_date": "2090-03-02", "ends_at_time": "10:00"}
-    form = bind(new(**dates, timezone="America/New_York"))
+    form = bind(new_schedule_data(**dates, timezone="America/New_York"))
     assert form.is_valid()
     assert form.instance.starts_at == datetime(2090, 3, 1, 5, tzinfo=UTC)
     assert form.instance.ends_at == datetime(2090, 3, 2, 15, tzinfo=UTC)
@@ -548,7 +550,7 @@ def test_dates_with_and_without_a_time_are_in_the_schedules_zone(settings, use_t
 def test_saving_warns_about_a_node_that_cannot_read_the_days(admin_client, version, warns):
     make_node("web-1", version=version)
     make_node("expired", version="0.2.0", heartbeat_age_seconds=3600)
-    values = new(**MONTHLY, plain_on="before_end", plain_before_end=3)
+    values = new_schedule_data(**MONTHLY, plain_on="before_end", plain_before_end=3)
     messages = get_messages(admin_client.post(reverse(ADD), values).wsgi_request)
     added = ctl("add", "other", values["job"], "0 9 L-3 * *")
     for text in (" ".join(map(str, messages)), added.error):

@@ -7,7 +7,7 @@ from distcron_app.admin.retry_preview import sentence
 from distcron_app.forms.repeat.layout import Layout
 from distcron_app.models import Schedule
 from tests.factories import make_schedule
-from tests.integration.admin.form_data import new
+from tests.integration.admin.form_data import new_schedule_data
 from tests.integration.admin.schedule_pages import url
 
 FIXED = {"max_attempts": 4, "backoff": "fixed", "backoff_delays": "300"}
@@ -58,5 +58,7 @@ def test_fields_that_the_page_lacks_count_as_stored():
 def test_each_page_with_the_delay_has_the_sentence(admin_client):
     schedule, in_code = make_schedule(**FIXED), make_schedule(**FIXED, defined_in="shop.jobs")
     pages = [*map(admin_client.get, (url(schedule), url(in_code), schedule.get_absolute_url()))]
-    pages.append(admin_client.post(reverse("admin:distcron_schedule_preview"), new(**FIXED)))
+    pages.append(
+        admin_client.post(reverse("admin:distcron_schedule_preview"), new_schedule_data(**FIXED))
+    )
     assert [page.text.count("after 0 to 5 min each time") for page in pages] == [1] * 4

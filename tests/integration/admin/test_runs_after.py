@@ -15,8 +15,8 @@ from distcron_app.forms import ScheduleForm
 from distcron_app.models import AuditEntry, ChainLink, Schedule
 from distcron_app.queries.chains.parents import load_parents
 from tests.factories import make_schedule, make_user
-from tests.integration.admin.form_data import ADD, inputs, new
-from tests.integration.admin.schedule_pages import LIST, typed, url
+from tests.integration.admin.form_data import ADD, inputs, new_schedule_data
+from tests.integration.admin.schedule_pages import LIST, submitted_data, url
 from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db
@@ -38,7 +38,7 @@ def links() -> set[tuple[str, str, str]]:
 
 
 def export(**values: Any) -> dict[str, Any]:
-    return new(name="Export", key="export", kind="manual") | values
+    return new_schedule_data(name="Export", key="export", kind="manual") | values
 
 
 def error(answer: Any) -> str:
@@ -87,7 +87,10 @@ class TestAdding:
 
     def test_the_input_is_ignored_while_its_row_is_hidden(self, admin_client):
         make_schedule("orders")
-        assert admin_client.post(reverse(ADD), new(runs_after="orders")).status_code == 302
+        assert (
+            admin_client.post(reverse(ADD), new_schedule_data(runs_after="orders")).status_code
+            == 302
+        )
         assert links() == set()
 
     @pytest.mark.tier("ci")
@@ -139,7 +142,9 @@ class TestChanging:
     def test_a_post_without_the_field_keeps_the_links(self, admin_client):
         follower = manual("export")
         link(make_schedule("a"), follower)
-        assert admin_client.post(url(follower), typed(follower, notes="x")).status_code == 302
+        assert (
+            admin_client.post(url(follower), submitted_data(follower, notes="x")).status_code == 302
+        )
         assert len(links()) == 1
 
     def test_a_reversed_chain_is_turned_around_in_one_save(self, admin_client):

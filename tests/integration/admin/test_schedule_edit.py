@@ -27,7 +27,7 @@ from distcron_app.scheduler.housekeeping import sweeper
 from distcron_app.scheduler.housekeeping.replanning import plan_unplanned
 from distcron_app.testing import frozen_clock
 from tests.factories import make_node, make_run, make_schedule, make_user
-from tests.integration.admin.schedule_pages import typed, url
+from tests.integration.admin.schedule_pages import submitted_data, url
 from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db
@@ -78,7 +78,7 @@ def test_a_new_time_does_not_rerun_the_day(editor: Client, set_clock: SetClock) 
     schedule = make_schedule(cron="33 16 * * *", timezone="UTC")
     make_run(schedule=schedule, scheduled_at=datetime(2026, 12, 1, 16, 33, tzinfo=UTC))
     set_clock("2026-12-01 16:34:08")
-    editor.post(url(schedule), typed(schedule, cron="34 16 * * *"))
+    editor.post(url(schedule), submitted_data(schedule, cron="34 16 * * *"))
     assert next_run(schedule) == "2026-12-02 16:34:00"
 
 
@@ -90,7 +90,7 @@ def test_an_edit_brings_no_scheduled_time_of_neither_rule(
     schedule = make_schedule(cron="0 21 * * tue,fri", timezone="UTC")
     make_run(schedule=schedule, scheduled_at=datetime(2026, 12, 1, 21, 0, tzinfo=UTC))
     set_clock("2026-12-04 02:10:00")
-    editor.post(url(schedule), typed(schedule, cron="0 23 * * wed,sun"))
+    editor.post(url(schedule), submitted_data(schedule, cron="0 23 * * wed,sun"))
     assert next_run(schedule) == "2026-12-06 23:00:00"
 
 
@@ -99,7 +99,7 @@ def test_a_new_zone_decides_alone_from_the_edit_on(editor: Client, set_clock: Se
     set_clock("2026-12-02 07:00:00")
     schedule = make_schedule(cron="0 9 * * *", timezone="Europe/Berlin")
     assert next_run(schedule) == "2026-12-02 08:00:00"
-    editor.post(url(schedule), typed(schedule, timezone="America/New_York"))
+    editor.post(url(schedule), submitted_data(schedule, timezone="America/New_York"))
     assert next_run(schedule) == "2026-12-02 14:00:00"
 
 
@@ -219,7 +219,7 @@ def test_the_same_claim_wins_without_an_edit() -> None:
 def test_a_new_schedule_has_the_project_s_zone(editor: Client) -> None:
     page = editor.get(reverse("admin:distcron_schedule_add")).text
     assert 'value="Asia/Shanghai"' in page
-    blank = typed(make_schedule(key="old"), key="new", timezone="Asia/Shanghai")
+    blank = submitted_data(make_schedule(key="old"), key="new", timezone="Asia/Shanghai")
     editor.post(reverse("admin:distcron_schedule_add"), blank)
     schedule = Schedule.objects.get(key="new")
     assert schedule.timezone == "Asia/Shanghai"
@@ -228,7 +228,7 @@ def test_a_new_schedule_has_the_project_s_zone(editor: Client) -> None:
 
 def test_an_edit_survives_a_tick_that_passes_meanwhile(editor: Client) -> None:
     schedule = make_schedule()
-    sent = typed(schedule, cron="0 4 * * *")
+    sent = submitted_data(schedule, cron="0 4 * * *")
     assert len(lifecycle.claim([decision(schedule)], make_node().pk).runs) == 1
     editor.post(url(schedule), sent)
     schedule.refresh_from_db()
@@ -238,7 +238,7 @@ def test_an_edit_survives_a_tick_that_passes_meanwhile(editor: Client) -> None:
 
 def test_a_tick_that_passes_meanwhile_survives_an_edit_of_the_notes(editor: Client) -> None:
     schedule = make_schedule()
-    sent = typed(schedule, notes="new")
+    sent = submitted_data(schedule, notes="new")
     planned = decision(schedule)
     lifecycle.claim([planned], make_node().pk)
     editor.post(url(schedule), sent)
@@ -250,7 +250,7 @@ def test_a_tick_that_passes_meanwhile_survives_an_edit_of_the_notes(editor: Clie
 @pytest.mark.tier("ci")
 def test_a_stale_form_is_refused_and_names_both_values(editor: Client) -> None:
     schedule = make_schedule(name="Report")
-    sent = typed(schedule, name="Mine", cron="0 7 * * *")
+    sent = submitted_data(schedule, name="Mine", cron="0 7 * * *")
     row = Schedule.objects.get()
     row.name = "Theirs"
     row.save()
@@ -266,7 +266,7 @@ def test_a_stale_form_is_refused_and_names_both_values(editor: Client) -> None:
 @pytest.mark.tier("ci")
 def test_a_stale_form_is_refused_again_until_the_user_decides(editor: Client) -> None:
     schedule = make_schedule(name="Report")
-    sent = typed(schedule, name="Mine")
+    sent = submitted_data(schedule, name="Mine")
     row = Schedule.objects.get()
     row.name = "Theirs"
     row.save()
@@ -280,7 +280,7 @@ def test_a_stale_form_is_refused_again_until_the_user_decides(editor: Client) ->
 @pytest.mark.tier("ci")
 def test_the_refused_page_offers_one_input_for_the_decision(editor: Client) -> None:
     schedule = make_schedule(name="Report")
-    sent = typed(schedule, name="Mine")
+    sent = submitted_data(schedule, name="Mine")
     Schedule.objects.update(name="Theirs")
     page = editor.post(url(schedule), sent).text
     assert re.findall(r'<input [^>]*name="overwrite"[^>]*>', page) == [
@@ -291,14 +291,14 @@ def test_the_refused_page_offers_one_input_for_the_decision(editor: Client) -> N
 @pytest.mark.tier("ci")
 def test_a_refused_page_previews_the_entered_schedule(editor: Client) -> None:
     schedule = make_schedule(cron="30 2 1 1 *")
-    page = editor.post(url(schedule), typed(schedule, name="", cron="30 4 1 1 *")).text
+    page = editor.post(url(schedule), submitted_data(schedule, name="", cron="30 4 1 1 *")).text
     assert "At 04:30 on the 1st of January" in page
 
 
 @pytest.mark.tier("ci")
 def test_consent_to_one_change_does_not_cover_a_later_one(editor: Client) -> None:
     schedule = make_schedule(name="Report")
-    sent = typed(schedule, name="Mine")
+    sent = submitted_data(schedule, name="Mine")
     for name in ("Theirs", "Later"):
         row = Schedule.objects.get()
         row.name = name
@@ -314,7 +314,7 @@ def test_after_a_reload_the_save_works(editor: Client) -> None:
     row = Schedule.objects.get()
     row.name = "Theirs"
     row.save()
-    reloaded = typed(schedule, name="Mine")
+    reloaded = submitted_data(schedule, name="Mine")
     assert editor.post(url(schedule), reloaded).status_code == 302
     schedule.refresh_from_db()
     assert schedule.name == "Mine"
@@ -337,7 +337,7 @@ def test_of_two_saves_at_the_same_moment_one_is_refused() -> None:
         finally:
             connection.close()
 
-    sent = typed(schedule)
+    sent = submitted_data(schedule)
     threads = [threading.Thread(target=save, args=(name, sent)) for name in ("one", "two")]
     for thread in threads:
         thread.start()
@@ -349,7 +349,7 @@ def test_of_two_saves_at_the_same_moment_one_is_refused() -> None:
 @pytest.mark.tier("ci")
 def test_a_form_without_a_version_is_refused(editor: Client) -> None:
     schedule = make_schedule(name="Report")
-    sent = typed(schedule, name="Mine", seen_version="")
+    sent = submitted_data(schedule, name="Mine", seen_version="")
     assert editor.post(url(schedule), sent).status_code == 200
     schedule.refresh_from_db()
     assert schedule.name == "Report"
@@ -382,7 +382,7 @@ def test_fixing_an_invalid_row_in_the_form_makes_it_active(editor: Client) -> No
     schedule = make_schedule()
     Schedule.objects.update(timezone="Mars/Phobos")
     adopt()
-    editor.post(url(schedule), typed(schedule, timezone="Asia/Jakarta"))
+    editor.post(url(schedule), submitted_data(schedule, timezone="Asia/Jakarta"))
     schedule.refresh_from_db()
     assert (schedule.state, schedule.state_reason) == ("active", "")
     assert schedule.next_run_at is not None
@@ -399,7 +399,7 @@ NAMES = ["🚀" * 200, "𝓔" * 100 + "é" * 100]
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize("name", NAMES)
 def test_astral_names_and_arguments_are_saved_shown_and_run(editor: Client, name: str) -> None:
-    sent = typed(
+    sent = submitted_data(
         make_schedule(key="old"),
         key="new",
         name=name,

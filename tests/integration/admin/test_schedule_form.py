@@ -19,7 +19,7 @@ from distcron_app.admin.preview import Note, Preview, build_preview
 from distcron_app.forms import ScheduleForm
 from distcron_app.models import AuditEntry, Run, Schedule
 from tests.factories import make_schedule, make_user
-from tests.integration.admin.form_data import ADD, inputs, new
+from tests.integration.admin.form_data import ADD, inputs, new_schedule_data
 from tests.integration.admin.schedule_pages import url
 from tests.messages import has_terms
 
@@ -54,7 +54,7 @@ def notes(found: Preview) -> dict[str, Note]:
 def test_a_time_with_weekdays_is_kept_as_cron_text_and_shown_as_it_was_typed(
     admin: Client,
 ) -> None:
-    assert admin.post(reverse(ADD), new()).status_code == 302
+    assert admin.post(reverse(ADD), new_schedule_data()).status_code == 302
     schedule = Schedule.objects.get()
     assert (schedule.kind, schedule.cron) == ("cron", "0 9 * * mon-fri")
     sent = inputs(admin.get(url(schedule)).text)
@@ -94,21 +94,21 @@ def test_the_page_sent_back_as_it_is_changes_nothing(
 
 @pytest.mark.tier("ci")
 def test_missing_time_is_a_field_error(admin: Client) -> None:
-    page = admin.post(reverse(ADD), new(plain_at=""))
+    page = admin.post(reverse(ADD), new_schedule_data(plain_at=""))
     assert list(page.context["adminform"].form.errors) == ["plain_at"]
 
 
 @pytest.mark.tier("ci")
 def test_duplicate_key_is_a_field_error(admin: Client) -> None:
     make_schedule(key="taken")
-    page = admin.post(reverse(ADD), new(key="taken"))
+    page = admin.post(reverse(ADD), new_schedule_data(key="taken"))
     form = page.context["adminform"].form
     assert list(form.errors) == ["key"] and form.has_error("key", "unique")
 
 
 @pytest.mark.tier("ci")
 def test_minutes_and_hours_are_typed_as_such(admin: Client) -> None:
-    sent = new(kind="interval", interval_seconds="90", interval_seconds_unit="60")
+    sent = new_schedule_data(kind="interval", interval_seconds="90", interval_seconds_unit="60")
     assert admin.post(reverse(ADD), sent).status_code == 302
     schedule = Schedule.objects.get()
     assert schedule.interval_seconds == 5400
@@ -120,7 +120,7 @@ def test_minutes_and_hours_are_typed_as_such(admin: Client) -> None:
 
 @pytest.mark.tier("ci")
 def test_a_button_fills_in_the_form_and_stores_nothing(admin: Client) -> None:
-    sent = new(kind="cron", cron="0 0 13 * fri", notes="mine", _preview="1")
+    sent = new_schedule_data(kind="cron", cron="0 0 13 * fri", notes="mine", _preview="1")
     page = admin.post(reverse(ADD), sent).text
     button = re.search(r'<button name="_set" value="([^"]*)"[^>]*>Require both to match', page)
     assert button is not None
@@ -156,7 +156,7 @@ def test_a_line_of_a_crontab_gives_its_rule_and_suggests_the_job(admin: Client) 
     assert found.words == "At 02:30, Monday to Friday"
     note = next(note for text, note in notes(found).items() if "slow_report --all <b>" in text)
     assert pressed(note.value)["job"] == "project.demo.slow_report"
-    admin.post(reverse(ADD), new(kind="cron", cron=line))
+    admin.post(reverse(ADD), new_schedule_data(kind="cron", cron=line))
     assert Schedule.objects.get().cron == "30 2 * * 1-5"
 
 
@@ -201,7 +201,7 @@ def test_collapsed_sections_summarize_non_default_values(admin: Client) -> None:
 
 
 def test_a_group_with_an_error_is_open(admin: Client) -> None:
-    page = admin.post(reverse(ADD), new(priority="101")).text
+    page = admin.post(reverse(ADD), new_schedule_data(priority="101")).text
     assert '<details class="dc-more" open>' in page
     group = page[: page.index('name="priority"')].rpartition("<fieldset")[2]
     assert "<details>" not in group
@@ -219,15 +219,15 @@ def test_a_job_says_how_many_schedules_use_it(admin: Client) -> None:
 
 def test_a_key_is_made_from_the_name_and_is_free(admin: Client) -> None:
     for _ in range(2):
-        admin.post(reverse(ADD), new())
-    admin.post(reverse(ADD), new(name="朝の報告"))
+        admin.post(reverse(ADD), new_schedule_data())
+    admin.post(reverse(ADD), new_schedule_data(name="朝の報告"))
     keys = Schedule.objects.order_by("pk").values_list("key", flat=True)
     assert list(keys) == ["morning-report", "morning-report-2", "heartbeat"]
 
 
 @pytest.mark.tier("ci")
 def test_a_double_click_saves_and_runs_once(admin: Client) -> None:
-    sent = inputs(admin.get(reverse(ADD)).text) | new(_runonce="1")
+    sent = inputs(admin.get(reverse(ADD)).text) | new_schedule_data(_runonce="1")
     answers = [admin.post(reverse(ADD), sent, follow=True) for _ in range(2)]
     schedule = Schedule.objects.get()
     assert Run.objects.get().trigger == "manual"
@@ -239,7 +239,7 @@ def test_a_double_click_saves_and_runs_once(admin: Client) -> None:
 @pytest.mark.tier("ci")
 def test_a_schedule_that_is_saved_paused_runs_when_a_user_resumes_it(admin: Client) -> None:
     assert 'name="_paused"' in admin.get(reverse(ADD)).text
-    admin.post(reverse(ADD), new(_paused="1"))
+    admin.post(reverse(ADD), new_schedule_data(_paused="1"))
     schedule = Schedule.objects.get()
     assert (schedule.state, schedule.state_by, schedule.next_run_at) == ("paused", "siti", None)
     assert 'name="_paused"' not in admin.get(url(schedule)).text
@@ -273,7 +273,7 @@ def test_save_and_run_requires_the_run_permission() -> None:
     client = Client()
     client.force_login(make_user("distcron.view_schedule", "distcron.add_schedule"))
     assert "_runonce" not in client.get(reverse(ADD)).text
-    client.post(reverse(ADD), new(_runonce="1"))
+    client.post(reverse(ADD), new_schedule_data(_runonce="1"))
     assert Schedule.objects.count() == 1 and Run.objects.count() == 0
 
 

@@ -10,7 +10,7 @@ from distcron_app import cron, operations, schedules
 from distcron_app.jobs.commands.command_names import join_args, shell_syntax, split_args
 from distcron_app.models import Run, Schedule
 from tests.factories import make_schedule
-from tests.integration.admin.form_data import ADD, inputs, new
+from tests.integration.admin.form_data import ADD, inputs, new_schedule_data
 from tests.integration.admin.schedule_pages import url
 from tests.integration.schedulerctl import ctl
 
@@ -99,7 +99,9 @@ def test_the_http_api_returns_it(client, admin_user):
 
 @pytest.mark.tier("ci")
 def test_the_schedule_form_warns_only_about_typed_options(admin_client):
-    page = admin_client.post(reverse(ADD), new(job="manage.py dumpdata", _preview="arguments"))
+    page = admin_client.post(
+        reverse(ADD), new_schedule_data(job="manage.py dumpdata", _preview="arguments")
+    )
     assert warnings(admin_client.post(reverse(ADD), inputs(page.text) | {"argument.args": OPTIONS}))
     schedule = Schedule.objects.get(arguments__args=ARGS)
     assert not warnings(

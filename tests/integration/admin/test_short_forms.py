@@ -17,7 +17,7 @@ from distcron_app.forms.calendars import CalendarForm
 from distcron_app.forms.tokens import TokenForm
 from distcron_app.models import Schedule
 from tests.factories import make_schedule, make_user
-from tests.integration.admin.form_data import ADD, new
+from tests.integration.admin.form_data import ADD, new_schedule_data
 from tests.integration.admin.schedule_pages import url
 
 pytestmark = pytest.mark.django_db
@@ -79,13 +79,17 @@ def test_retries_and_alerts_are_folded_without_values(
 
 
 def test_entered_values_and_errors_unfold_a_section(admin_client: Client) -> None:
-    page = admin_client.post(reverse(ADD), new(name="", notify="ops@example.org"))
+    page = admin_client.post(reverse(ADD), new_schedule_data(name="", notify="ops@example.org"))
     assert folded(page) == {"Retries and timeout"}
-    assert folded(admin_client.post(reverse(ADD), new(max_attempts="many"))) == {"Alerts"}
+    assert folded(admin_client.post(reverse(ADD), new_schedule_data(max_attempts="many"))) == {
+        "Alerts"
+    }
 
 
 def test_a_script_can_still_save_and_add_another(admin_client: Client) -> None:
-    assert admin_client.post(reverse(ADD), new(_addanother="1"))["Location"] == reverse(ADD)
+    assert admin_client.post(reverse(ADD), new_schedule_data(_addanother="1"))[
+        "Location"
+    ] == reverse(ADD)
     assert Schedule.objects.count() == 1
 
 

@@ -14,7 +14,7 @@ from distcron_app.models import Schedule
 from tests.factories import make_node, make_schedule
 from tests.integration.admin.schedule_pages import url
 from tests.integration.api_client import client_for
-from tests.integration.chains.graph import link, lost, manual, on
+from tests.integration.chains.graph import link, lost_parents, make_manual, on_success
 from tests.integration.notifications.incidents import check
 from tests.integration.schedulerctl import ctl
 
@@ -32,7 +32,7 @@ def _installation(settings, db):
 @pytest.fixture
 def parent():
     parent = make_schedule("fetch")
-    manual("report", notify="team@example.com")
+    make_manual("report", notify="team@example.com")
     link("fetch", "report")
     return parent
 
@@ -44,16 +44,16 @@ def test_renaming_a_parent_in_code_is_reported_until_it_is_undone(code, capsys, 
     code.define(cron("0 2 * * *", key="fetch"), *followers)
     ctl("sync")
     if not in_code:
-        manual("report"), link("fetch", "report")
+        make_manual("report"), link("fetch", "report")
     code.define(cron("0 2 * * *", key="fetch-all"), *followers)
-    assert (NAMED in ctl("sync", "--dry-run").error, lost()) == (True, {})
+    assert (NAMED in ctl("sync", "--dry-run").error, lost_parents()) == (True, {})
     emit_post_migrate_signal(0, False, "default", stdout=io.StringIO())
     assert NAMED in capsys.readouterr().err
-    assert (lost(), ctl("status").code) == ({"report": "fetch"}, 1)
+    assert (lost_parents(), ctl("status").code) == ({"report": "fetch"}, 1)
     assert ("Did you mean 'fetch-all'?" in ctl("sync").error) is in_code
     code.define(cron("0 2 * * *", key="fetch"), *followers)
     ctl("sync")
-    assert (lost(), ctl("status").code) == ({}, 0)
+    assert (lost_parents(), ctl("status").code) == ({}, 0)
 
 
 def test_renaming_a_users_parent_is_reported_once_the_sync_removes_the_link(code):
@@ -62,7 +62,7 @@ def test_renaming_a_users_parent_is_reported_once_the_sync_removes_the_link(code
     ctl("sync")
     Schedule.objects.filter(key="fetch").update(key="other")
     assert "That leaves report without a parent." in ctl("sync").error
-    assert lost() == {"report": "fetch"}
+    assert lost_parents() == {"report": "fetch"}
 
 
 @pytest.mark.tier("ci")
@@ -88,7 +88,7 @@ def test_every_list_and_check_says_so(parent, admin_client):
     "fix",
     [
         lambda: schedules.pause("report", reason="Not needed"),
-        lambda: schedules.update(make_schedule().key, starts=on("report")),
+        lambda: schedules.update(make_schedule().key, starts=on_success("report")),
         lambda: schedules.update("report", cron="0 3 * * *"),
     ],
     ids=["pause", "link", "times"],
@@ -103,7 +103,7 @@ def test_its_recipients_get_one_alert_which_a_fix_resolves(parent, fix):
     fix()
     assert check() == ["blocked", "recovered"]
     schedules.update("report", kind="manual")
-    assert lost() == {}
+    assert lost_parents() == {}
 
 
 @pytest.mark.tier("ci")
@@ -118,34 +118,34 @@ def test_a_deletion_names_the_followers(parent, admin_user, caplog, way):
         "apply": lambda: schedules.apply([], remove_others="fet") and caplog.text,
     }
     assert "report" in delete[way]()
-    assert lost() == {"report": "fetch"}
+    assert lost_parents() == {"report": "fetch"}
 
 
 @pytest.mark.tier("ci")
 @pytest.mark.urls("tests.compatibility.shop.urls")
 def test_the_confirmation_pages_name_the_visible_followers(parent, admin_client):
     assert NAMED in admin_client.get(reverse("distcron:delete_schedule", args=[parent.pk])).text
-    manual("secret", owner="rivals"), link("fetch", "secret")
+    make_manual("secret", owner="rivals"), link("fetch", "secret")
     assert NAMED in admin_client.get(f"/OneTeam/distcron/schedule/act/delete/?ids={parent.pk}").text
 
 
 @pytest.mark.every_database
 def test_only_the_loss_of_the_last_way_to_start_is_a_fault(parent):
-    make_schedule("second"), make_schedule("timed"), manual("staging", environments="staging")
+    make_schedule("second"), make_schedule("timed"), make_manual("staging", environments="staging")
     link("second", "report"), link("fetch", "timed"), link("fetch", "staging")
     schedules.pause("second", reason="Vendor outage")
     parent.delete()
-    assert (lost(), check()) == ({}, [])
+    assert (lost_parents(), check()) == ({}, [])
     Schedule.objects.filter(key="second").delete()
-    assert lost() == {"report": "second"}
+    assert lost_parents() == {"report": "second"}
 
 
 def test_a_removed_parent_that_a_user_has_resumed_counts_again(code):
     code.define(cron("0 2 * * *", key="fetch"))
-    ctl("sync"), manual("report"), link("fetch", "report")
+    ctl("sync"), make_manual("report"), link("fetch", "report")
     code.define()
     ctl("sync")
     schedules.resume("fetch")
-    assert lost() == {}
+    assert lost_parents() == {}
     schedules.pause("fetch", reason="Vendor outage")
-    assert lost() == {}
+    assert lost_parents() == {}

@@ -12,10 +12,10 @@ from distcron_app.models import AuditEntry, ChainLink
 from distcron_app.operations import actions
 from distcron_app.operations.actor import Actor
 from tests.factories import make_user
-from tests.integration.admin.form_data import ADD, new
+from tests.integration.admin.form_data import ADD, new_schedule_data
 from tests.integration.admin.schedule_pages import url
 from tests.integration.api_client import client_for
-from tests.integration.chains.graph import entry, link, links, manual, on
+from tests.integration.chains.graph import entry, link, links, make_manual, on_success
 from tests.integration.schedulerctl import ctl
 
 pytestmark = [pytest.mark.django_db, pytest.mark.tier("ci")]
@@ -37,11 +37,15 @@ WAYS = {
     "runs after: clear": lambda s: shown(s, runs_after=""),
     "runs after: new follower": lambda s: add(s, job="shop.follower", runs_after="parent"),
     "runs after: save as new": lambda s: shown(s, runs_after="parent", _saveasnew="1"),
-    "http: add": lambda s: http(s, "PATCH schedules/parent", {"starts": on("linked", "free")}),
+    "http: add": lambda s: http(
+        s, "PATCH schedules/parent", {"starts": on_success("linked", "free")}
+    ),
     "http: remove": lambda s: http(s, "PATCH schedules/parent", {"starts": []}),
     "http: put": lambda s: http(s, "PUT schedules/parent", FIELDS | {"starts": []}),
-    "http: new parent": lambda s: http(s, "POST schedules", NEW | {"starts": on("free")}),
-    "python: add": lambda s: schedules.update("parent", starts=on("linked", "free"), user=s.user),
+    "http: new parent": lambda s: http(s, "POST schedules", NEW | {"starts": on_success("free")}),
+    "python: add": lambda s: schedules.update(
+        "parent", starts=on_success("linked", "free"), user=s.user
+    ),
     "python: remove": lambda s: schedules.update("parent", starts=[], user=s.user),
     "key: admin": lambda s: add(s, key="awaited"),
     "key: from the name": lambda s: add(s, key="", name="Awaited"),
@@ -61,18 +65,23 @@ def _graph(code, db):
     waiting = after("awaited", key="waiting"), after("plain-copy", key="waiting-too")
     code.define(*waiting, name="shop.follower", permission=PERMISSIONS["follower"])
     ctl("sync")
-    manual("parent", job="shop.parent"), manual("plain")
-    manual("linked", job="shop.follower"), manual("free", job="shop.follower")
+    make_manual("parent", job="shop.parent"), make_manual("plain")
+    make_manual("linked", job="shop.follower"), make_manual("free", job="shop.follower")
     link("parent", "linked")
 
 
 def add(session, **values):
-    assert session.client.post(reverse(ADD), new(**NEW | values)).status_code in (200, 302)
+    assert session.client.post(reverse(ADD), new_schedule_data(**NEW | values)).status_code in (
+        200,
+        302,
+    )
 
 
 def edit(session, key, /, **values):
     row = schedules.get(key)
-    data = new(key=key, name=row.name, job=row.job, kind="manual", seen_version=row.version)
+    data = new_schedule_data(
+        key=key, name=row.name, job=row.job, kind="manual", seen_version=row.version
+    )
     assert session.client.post(url(row), data | values).status_code in (200, 302)
 
 

@@ -9,7 +9,7 @@ from django.core.exceptions import ValidationError
 
 from distcron_app import after, cron, schedules
 from distcron_app.models import AuditEntry, Schedule
-from tests.integration.chains.graph import entry, links, lost, on, reported
+from tests.integration.chains.graph import entry, link_outcomes, links, lost_parents, on_success
 from tests.integration.schedulerctl import ctl
 from tests.sizes import size
 
@@ -54,7 +54,9 @@ class Project:
                 assert links() >= {f"{each['key']}>{row['key']}" for each in row.get("after", ())}
                 assert links() >= {f"{row['key']}>{each['key']}" for each in row.get("starts", ())}
         starts, listed = {r["key"]: r.get("starts") for r in rows}, {r["key"] for r in rows}
-        removed = (name.split(">") for name, did in reported(answer).items() if did == "removed")
+        removed = (
+            name.split(">") for name, did in link_outcomes(answer).items() if did == "removed"
+        )
         meant = {key for p, key in removed if starts[p] == [] or (starts[p] and key in listed)}
         return meant | {row["key"] for row in rows if row.get("after") == []}
 
@@ -70,7 +72,7 @@ class Project:
     def edit(self):
         before, key = links(), self.random.choice(IN_FILE)
         with contextlib.suppress(ValidationError, Schedule.DoesNotExist):
-            schedules.update(key, starts=on(*self.keys()))
+            schedules.update(key, starts=on_success(*self.keys()))
         return {name.split(">")[1] for name in before - links()}
 
     def rename(self):
@@ -95,7 +97,7 @@ class Project:
         assert state() == result, "Repeating it changed something."
         changes = dict.fromkeys(result[0] - before[0], "added")
         changes |= dict.fromkeys(before[0] - result[0], "removed")
-        assert {k: did for k, did in reported(done).items() if did != "kept"} == changes
+        assert {k: did for k, did in link_outcomes(done).items() if did != "kept"} == changes
         return done
 
 
@@ -124,6 +126,6 @@ def test_changes_match_their_reports_and_no_follower_is_left_silently(seed, code
         followers -= set(Schedule.objects.filter(key__in=unlinked).values_list("pk", flat=True))
         followers = (followers | chained) - timed
         active = Schedule.objects.filter(state="active").values_list("key", flat=True)
-        listed = set(lost())
+        listed = set(lost_parents())
         assert listed >= set(active.filter(pk__in=followers - chained)), "A chain ended silently."
         assert not listed & set(active.filter(pk__in=chained | timed)), "A false report."

@@ -11,7 +11,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import Finished
 from distcron_app.models import AuditEntry, Run, RunOutput, Schedule
 from tests.integration.lifecycle.fixtures import due_schedule
-from tests.integration.scheduler.members import Counting, Member
+from tests.integration.scheduler.members import CountingBackend, Member
 from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db
@@ -25,7 +25,7 @@ def test_wide_text_is_kept_by_every_column_and_shown_on_every_page(admin_client:
     schedule = due_schedule(
         ago=1, name=name, job="tests.echo", arguments={"text": WIDE}, notes=WIDE
     )
-    member = Member(Counting())
+    member = Member(CountingBackend())
     (run,) = member.tick().claimed.runs
     lifecycle.start([run], member.row.pk)
     tokens = {run.run_id: (run.fencing_token, run.owner_token)}

@@ -37,7 +37,7 @@ def failed(run: ClaimedRun, **values: Any) -> Finished:
     return Finished(**defaults | values)
 
 
-def again(node: Node, run_id: int) -> ClaimedRun:
+def start_next_attempt(node: Node, run_id: int) -> ClaimedRun:
     """Claim and start the next attempt at once."""
     Run.objects.filter(pk=run_id).update(due_at=database_now() - timedelta(seconds=1))
     (run,) = lifecycle.claim_queued({run_id: new_owner_token()}, node.pk).runs

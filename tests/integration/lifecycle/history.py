@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 from distcron_app.models import Run, Schedule
 
 
-def fill(schedules: list[Schedule], count: int, at: datetime) -> None:
+def fill_history(schedules: list[Schedule], count: int, at: datetime) -> None:
     Run.objects.bulk_create(
         (
             Run(

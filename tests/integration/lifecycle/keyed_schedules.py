@@ -18,7 +18,7 @@ def bill(customer: str = "acme", token: str = "") -> str:
     return customer
 
 
-def due(customer: str = "acme", **values: Any) -> Schedule:
+def make_due_for(customer: str = "acme", **values: Any) -> Schedule:
     """Return a due schedule whose concurrency key is the customer's."""
     defaults = {"job": "tests.bill", "arguments": {"customer": customer}, "concurrency_key": KEY}
     return due_schedule(**defaults | values)

@@ -22,7 +22,7 @@ from distcron_app.models import Node, Run, Schedule, ScopeLock, scope_bucket
 from distcron_app.scheduler.claiming.dispatch import OVERLAP_GRACE_SECONDS
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import decide
-from tests.integration.lifecycle.keyed_schedules import KEY, claim, due, occupy, run_of
+from tests.integration.lifecycle.keyed_schedules import KEY, claim, make_due_for, occupy, run_of
 from tests.integration.scheduler.members import Member
 from tests.sizes import size
 
@@ -46,7 +46,7 @@ class TestOverlap:
         self, values: dict[str, Any], state: str
     ) -> None:
         active = occupy(make_schedule(job="tests.bill", concurrency_key="invoices-acme"))
-        schedule = due(**values)
+        schedule = make_due_for(**values)
         claim(make_node(), schedule)
         run = run_of(schedule)
         assert run.state == state
@@ -70,28 +70,30 @@ class TestOverlap:
     def test_waiting_runs_of_a_scope_share_one_queue(
         self, overlap: str, waiting: int, state: str
     ) -> None:
-        other = due(ago=-60)
+        other = make_due_for(ago=-60)
         occupy(other)
         earlier = [occupy(other, "queued", reason="overlap") for _ in range(waiting)]
-        schedule = due(overlap=overlap, max_queued=3)
+        schedule = make_due_for(overlap=overlap, max_queued=3)
         claim(make_node(), schedule)
         assert run_of(schedule).state == state
         states = {Run.objects.get(pk=run.pk).state for run in earlier}
         assert states == ({"skipped"} if overlap == "replace" else {"queued"})
 
     def test_other_arguments_run_concurrently(self) -> None:
-        first, second = due("acme"), due("globex")
+        first, second = make_due_for("acme"), make_due_for("globex")
         assert len(claim(make_node(), first, second).runs) == 2
 
     def test_a_key_that_differs_by_case_alone_is_another_one(self) -> None:
-        occupy(due("Acme"))
-        schedule = due("acme")
+        occupy(make_due_for("Acme"))
+        schedule = make_due_for("acme")
         assert len(claim(make_node(), schedule).runs) == 1
-        waiting = make_run(schedule=due("ACME"), state="queued", concurrency_key="invoices-ACME")
+        waiting = make_run(
+            schedule=make_due_for("ACME"), state="queued", concurrency_key="invoices-ACME"
+        )
         assert list(Run.objects.queued_due().startable()) == [waiting]
 
     def test_of_two_in_one_batch_the_first_is_decided(self) -> None:
-        first, second = due(), due(overlap="queue_one")
+        first, second = make_due_for(), make_due_for(overlap="queue_one")
         node = make_node()
         (run,) = claim(node, first, second).runs
         assert run.schedule_id == first.pk
@@ -100,22 +102,22 @@ class TestOverlap:
         assert run_of(second).details == {"blocked_by": run.run_id}
 
     def test_runs_from_before_the_schedule_had_a_key_count_and_those_of_others_do_not(self) -> None:
-        schedule, other = due(), due(concurrency_key="")
+        schedule, other = make_due_for(), make_due_for(concurrency_key="")
         make_run(schedule=schedule, state="running", attempt=1)
         make_run(schedule=other, state="running", attempt=1)
         (skipped,) = claim(make_node(), schedule).skipped
         assert skipped.reason == "overlap"
-        assert len(claim(make_node(), due("globex")).runs) == 1
+        assert len(claim(make_node(), make_due_for("globex")).runs) == 1
 
     def test_without_its_key_a_schedule_still_never_overlaps_itself(self) -> None:
-        schedule = due(concurrency_key="")
+        schedule = make_due_for(concurrency_key="")
         make_run(schedule=schedule, state="running", attempt=1, concurrency_key="invoices-acme")
         assert len(claim(make_node(), schedule).skipped) == 1
 
     def test_a_schedule_without_a_key_costs_no_statement_more(
         self, django_assert_num_queries: Any
     ) -> None:
-        plain, keyed, node = due(concurrency_key=""), due(), make_node()
+        plain, keyed, node = make_due_for(concurrency_key=""), make_due_for(), make_node()
         with django_assert_num_queries(_STATEMENTS[connection.vendor]):
             claim(node, plain)
         ScopeLock.objects.get_or_create(pk=scope_bucket(keyed.scope()))
@@ -140,7 +142,7 @@ def test_any_mix_of_schedules_keys_and_runs_is_decided_as_the_table_says() -> No
 
 def _play(dice: random.Random, node: Node) -> None:
     schedules = [
-        due(
+        make_due_for(
             dice.choice(["a", "b"]),
             concurrency_key=dice.choice(["", KEY, "invoices-a"]),
             overlap=dice.choice(Schedule.Overlap.values),
@@ -211,8 +213,8 @@ def _beside(schedule: Schedule, rows: list[Run]) -> OpenRuns:
 
 class TestQueued:
     def test_a_waiting_run_starts_when_the_other_schedules_run_has_ended(self) -> None:
-        active = occupy(due(ago=-60))
-        schedule, node = due(overlap="queue_one"), make_node()
+        active = occupy(make_due_for(ago=-60))
+        schedule, node = make_due_for(overlap="queue_one"), make_node()
         claim(node, schedule)
         waiting = run_of(schedule)
         token = {waiting.pk: new_owner_token()}
@@ -223,8 +225,8 @@ class TestQueued:
         assert len(lifecycle.claim_queued(token, node.pk).runs) == 1
 
     def test_of_several_in_one_batch_one_is_claimed(self) -> None:
-        runs = [occupy(due(ago=-60), "queued") for _ in range(3)]
-        other = occupy(due("globex", ago=-60), "queued")
+        runs = [occupy(make_due_for(ago=-60), "queued") for _ in range(3)]
+        other = occupy(make_due_for("globex", ago=-60), "queued")
         tokens = {run.pk: new_owner_token() for run in (*runs, other)}
         claimed = lifecycle.claim_queued(tokens, make_node().pk).runs
         assert {run.run_id for run in claimed} == {runs[0].pk, other.pk}
@@ -232,7 +234,7 @@ class TestQueued:
     def test_run_now_is_refused_by_the_run_of_another_schedule_and_names_it(self) -> None:
         blocking = make_schedule(name="Nightly", job="tests.bill", concurrency_key=KEY)
         run = occupy(blocking)
-        schedule = due(ago=-60)
+        schedule = make_due_for(ago=-60)
         with pytest.raises(ScheduleBusy, match=f"blocked by run {run.pk} of 'Nightly'") as caught:
             lifecycle.queue_manual(schedule, by="siti")
         assert caught.value.blocked_by == run.pk
@@ -240,7 +242,7 @@ class TestQueued:
         assert (queued.reason, queued.concurrency_key) == ("overlap", "invoices-acme")
 
     def test_run_now_with_other_arguments_is_another_scope(self) -> None:
-        schedule = due(ago=-60)
+        schedule = make_due_for(ago=-60)
         occupy(schedule)
         with pytest.raises(ScheduleBusy):
             lifecycle.queue_manual(schedule, by="siti")
@@ -251,7 +253,7 @@ class TestQueued:
         assert len(lifecycle.claim_queued({run.pk: new_owner_token()}, make_node().pk).runs) == 1
 
     def test_run_again_is_refused_while_the_scope_is_busy(self) -> None:
-        ended = occupy(due(ago=-60), "failed", attempt=1)
+        ended = occupy(make_due_for(ago=-60), "failed", attempt=1)
         occupy(make_schedule(name="Nightly", job="tests.bill", concurrency_key=KEY))
         with pytest.raises(ScheduleBusy, match="of 'Nightly'"):
             lifecycle.queue_retry(ended.pk)
@@ -262,7 +264,7 @@ class TestOneTick:
     def test_two_schedules_of_a_scope_run_sequentially(self) -> None:
         backend = MemoryLockBackend()
         member = Member(backend)
-        first, second = due(ago=2), due(ago=1)
+        first, second = make_due_for(ago=2), make_due_for(ago=1)
         tick = member.tick()
         (run,) = tick.claimed.runs
         assert (run.schedule_id, tick.wait_seconds) == (first.pk, 0)
@@ -277,9 +279,9 @@ class TestOneTick:
     def test_the_node_of_the_active_run_decides_about_the_others_without_any_slot(self) -> None:
         backend = MemoryLockBackend()
         member, stranger = Member(backend), Member(backend)
-        due(ago=2)
+        make_due_for(ago=2)
         (run,) = member.tick().claimed.runs
-        second = due(ago=1)
+        second = make_due_for(ago=1)
         assert stranger.tick().lost_races == (second.key,)
         later = timedelta(seconds=OVERLAP_GRACE_SECONDS + 1)
         holding = member.leases._entries[run.run_id]
@@ -290,11 +292,11 @@ class TestOneTick:
     def test_a_strict_scope_is_decided_beside_its_active_run_only(self) -> None:
         backend = MemoryLockBackend()
         member = Member(backend)
-        first = due(ago=2)
+        first = make_due_for(ago=2)
         (run,) = member.tick().claimed.runs
         member.dispatcher.gate._levels["standard"] = _strict(backend, "standard")
-        due(ago=-60, concurrency_key="")
-        second = due(ago=1)
+        make_due_for(ago=-60, concurrency_key="")
+        second = make_due_for(ago=1)
         member.leases._entries[run.run_id].since -= timedelta(seconds=9)
         # Finished, but its lease is not released yet.
         Run.objects.filter(pk=run.run_id).update(state="succeeded")
@@ -305,7 +307,7 @@ class TestOneTick:
 
     def test_queued_runs_of_a_scope_go_one_at_a_time(self) -> None:
         for _ in range(2):
-            lifecycle.queue_manual(due(ago=-60), by="siti", behind=True)
+            lifecycle.queue_manual(make_due_for(ago=-60), by="siti", behind=True)
         member = Member(MemoryLockBackend())
         assert len(member.dispatcher.claim_queued(member.row.pk, 5).runs) == 1
         assert member.dispatcher.claim_queued(member.row.pk, 5).runs == ()
@@ -327,7 +329,7 @@ class TestForm:
         ],
     )
     def test_a_key_that_cannot_work_is_refused_at_save(self, key: str, text: str) -> None:
-        schedule = due()
+        schedule = make_due_for()
         schedule.concurrency_key = key
         with pytest.raises(ValidationError, match=text) as caught:
             schedule.full_clean()
@@ -372,7 +374,7 @@ class TestConcurrentClaims:
         nodes = [make_node() for _ in range(4)]
         started = 0
         for _ in range(15):
-            schedules = [due(overlap="queue_all") for _ in nodes]
+            schedules = [make_due_for(overlap="queue_all") for _ in nodes]
             claims = [
                 lambda pair=pair: claim(pair[0], pair[1])
                 for pair in zip(nodes, schedules, strict=True)
@@ -390,9 +392,9 @@ class TestConcurrentClaims:
     ) -> None:
         node, other = make_node(), make_node()
         for _ in range(15):
-            schedule = due(overlap="queue_all")
-            waiting = occupy(due(ago=-60), "queued", due_at=_past())
-            third = due(ago=-60)
+            schedule = make_due_for(overlap="queue_all")
+            waiting = occupy(make_due_for(ago=-60), "queued", due_at=_past())
+            third = make_due_for(ago=-60)
             together(
                 lambda: claim(node, schedule),  # noqa: B023
                 lambda: lifecycle.claim_queued({waiting.pk: new_owner_token()}, other.pk),  # noqa: B023

@@ -14,15 +14,15 @@ from distcron_app.database.instants import database_now
 from distcron_app.models import Run, RunDay
 from distcron_app.queries.history.statistics import daily_counts
 from tests.factories import make_schedule
-from tests.integration.lifecycle.history import fill
+from tests.integration.lifecycle.history import fill_history
 from tests.integration.lifecycle.pruning_cases import (  # noqa: F401
     TestDeletedRuns,
     TestRetainedRuns,
     configured,
-    ended,
     find_expired,
-    left,
+    make_finished_run,
     prune_all,
+    remaining_run_ids,
     test_a_stale_planner_cannot_run_a_pruned_occurrence_again,
     thirty_and_ninety_days,
 )
@@ -35,14 +35,16 @@ class TestDays:
     def test_totals_are_the_same_before_and_after(self) -> None:
         schedule = make_schedule()
         for days, state in ((32, "succeeded"), (32, "skipped"), (33, "cancelled"), (91, "failed")):
-            ended(schedule, state, days=days)
-        ended(schedule, days=32, started_at=None)
-        ended(schedule, "failed", days=32)  # kept, although other runs of that day are deleted
-        ended(make_schedule(), days=32)
+            make_finished_run(schedule, state, days=days)
+        make_finished_run(schedule, days=32, started_at=None)
+        make_finished_run(
+            schedule, "failed", days=32
+        )  # kept, although other runs of that day are deleted
+        make_finished_run(make_schedule(), days=32)
         before = daily_counts(schedule.pk, days=100)
         assert prune_all() == 6
         assert daily_counts(schedule.pk, days=100) == before
-        ended(schedule, days=32)
+        make_finished_run(schedule, days=32)
         assert prune_all() == 1
         day = {each.day: each for each in daily_counts(schedule.pk, days=100)}[
             (database_now() - timedelta(days=32)).date()
@@ -62,7 +64,7 @@ class TestDays:
         midnight = database_now().replace(hour=0, minute=0, second=0, microsecond=0)
         two_ago = midnight - timedelta(days=2)
         for at in (two_ago - timedelta(microseconds=1), two_ago, two_ago + timedelta(hours=2)):
-            ended(schedule, days=0, finished_at=at, started_at=None)
+            make_finished_run(schedule, days=0, finished_at=at, started_at=None)
         wanted = [1, 2, 0, 0]
         assert [each.count for each in daily_counts(schedule.pk, days=4)] == wanted
         assert prune_all() == 3
@@ -71,7 +73,7 @@ class TestDays:
     def test_the_longest_of_two_batches_is_kept(self) -> None:
         schedule = make_schedule()
         for seconds in (4.0, 0.25):
-            run = ended(schedule, days=31)
+            run = make_finished_run(schedule, days=31)
             Run.objects.filter(pk=run.pk).update(
                 started_at=run.finished_at - timedelta(seconds=seconds)
             )
@@ -102,7 +104,7 @@ def test_the_form_names_the_limit_that_is_too_large(field: str, value: int, text
 def test_two_pruners_at_once_delete_each_run_once() -> None:
     schedules = [make_schedule() for _ in range(20)]
     at = database_now() - timedelta(days=40)
-    fill(schedules, 3000, at)
+    fill_history(schedules, 3000, at)
     counts: list[int] = []
     barrier = threading.Barrier(2)
 
@@ -130,12 +132,12 @@ def test_two_pruners_at_once_delete_each_run_once() -> None:
 @pytest.mark.django_db(transaction=True)  # in one transaction MariaDB can purge nothing
 def test_more_runs_than_a_batch_of_each_schedule_are_pruned_and_summed_up() -> None:
     schedules = [make_schedule() for _ in range(3)]
-    fill(schedules, 3_600, database_now() - timedelta(days=40))
-    kept = ended(schedules[0], days=1)
+    fill_history(schedules, 3_600, database_now() - timedelta(days=40))
+    kept = make_finished_run(schedules[0], days=1)
 
     assert lifecycle.count_prunable() == 3_600
     assert prune_all() == 3_600
 
-    assert left() == {kept.pk}
+    assert remaining_run_ids() == {kept.pk}
     assert sum(day.succeeded for day in RunDay.objects.all()) == 3_600
     assert sum(day.total_seconds for day in RunDay.objects.all()) == 1_800.0

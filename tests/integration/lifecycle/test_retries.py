@@ -13,7 +13,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.errors import ScheduleBusy
 from distcron_app.models import Attempt, Run, Schedule
 from tests.factories import make_node, make_schedule
-from tests.integration.lifecycle.attempts import again, failed, started
+from tests.integration.lifecycle.attempts import failed, start_next_attempt, started
 from tests.integration.lifecycle.fixtures import claim_next
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
@@ -42,7 +42,7 @@ def test_each_attempt_has_a_larger_fencing_token_and_the_same_scheduled_time() -
     node = make_node()
     first = started(node)
     lifecycle.finish([failed(first)])
-    second = again(node, first.run_id)
+    second = start_next_attempt(node, first.run_id)
     assert second.fencing_token > first.fencing_token
     assert (second.scheduled_at, second.attempt) == (first.scheduled_at, 1)
 
@@ -51,7 +51,7 @@ def test_after_the_last_attempt_the_run_has_failed() -> None:
     node = make_node()
     run = started(node, max_attempts=2)
     lifecycle.finish([failed(run)])
-    run = again(node, run.run_id)
+    run = start_next_attempt(node, run.run_id)
     assert run.attempts_left == 0
     assert lifecycle.finish([failed(run)]).accepted == {run.run_id}
     row = Run.objects.get()
@@ -62,7 +62,7 @@ def test_a_run_that_succeeds_in_the_second_attempt_has_succeeded() -> None:
     node = make_node()
     run = started(node)
     lifecycle.finish([failed(run)])
-    run = again(node, run.run_id)
+    run = start_next_attempt(node, run.run_id)
     success = failed(run, state="succeeded", reason="", error="", failure=None)
     assert lifecycle.finish([success]).accepted == {run.run_id}
     assert Run.objects.get().error == ""
@@ -86,7 +86,7 @@ def test_a_recovery_uses_up_no_attempt() -> None:
     node = make_node()
     run = started(node, max_attempts=2, delivery="at_least_once")
     lifecycle.recover_owned([run], reason="worker_died", final_state="failed", detail="")
-    run = again(node, run.run_id)
+    run = start_next_attempt(node, run.run_id)
     assert (run.recoveries, run.attempts_left) == (1, 1)
     assert set(lifecycle.finish([failed(run)]).retried) == {run.run_id}
 
@@ -130,7 +130,7 @@ class TestAgain:
         assert (queued.pk, queued.state, queued.reason) == (run.run_id, "queued", "again")
         attempt = Attempt.objects.get()
         assert (attempt.number, attempt.error) == (1, "boom")
-        second = again(node, run.run_id)
+        second = start_next_attempt(node, run.run_id)
         assert second.attempts_left < 1
         assert lifecycle.finish([failed(second, failure=None)]).accepted == {run.run_id}
         assert Run.objects.get().attempt == 2

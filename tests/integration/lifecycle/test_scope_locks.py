@@ -15,7 +15,7 @@ from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.queries import locks
 from distcron_app.queries.time_explanations import explain_time
 from tests.factories import make_node, make_run, make_schedule
-from tests.integration.lifecycle.keyed_schedules import claim, due, occupy, run_of
+from tests.integration.lifecycle.keyed_schedules import claim, make_due_for, occupy, run_of
 from tests.integration.lock_rows import redis_locks
 from tests.integration.schedulerctl import ctl
 from tests.messages import has_terms
@@ -39,7 +39,7 @@ def held(schedule: Schedule, **values: Any) -> Run:
 
 
 def test_the_lock_is_shown_with_its_key_its_schedule_and_its_run(admin_client: Client) -> None:
-    run = held(due(name="Invoices"))
+    run = held(make_due_for(name="Invoices"))
     (lock,) = locks.held_locks(database_now()).locks
     assert (lock.name, lock.run, lock.concurrency_key) == (NAME, run, "invoices-acme")
     assert (lock.verdict, lock.label) == ("healthy", "Invoices")
@@ -50,7 +50,7 @@ def test_the_lock_is_shown_with_its_key_its_schedule_and_its_run(admin_client: C
 
 
 def test_the_schedule_page_and_the_command_find_the_lock_by_its_key() -> None:
-    schedule, other = due(), due()
+    schedule, other = make_due_for(), make_due_for()
     run = held(schedule)
     for each in (schedule, other):
         (lock,) = locks.lock_for_schedule(each, database_now()).locks
@@ -59,8 +59,8 @@ def test_the_schedule_page_and_the_command_find_the_lock_by_its_key() -> None:
 
 
 def test_a_lock_without_an_active_run_is_named_by_the_schedules_of_its_key() -> None:
-    schedule = due()
-    due("globex")
+    schedule = make_due_for()
+    make_due_for("globex")
     get_backend().acquire({NAME: new_owner_token()}, 15_000)
     (lock,) = locks.held_locks(database_now()).locks
     assert (lock.schedule, lock.concurrency_key) == (schedule, "invoices-acme")
@@ -75,7 +75,7 @@ def test_an_unknown_scope_is_still_shown_by_its_name() -> None:
 
 
 def test_a_release_fences_the_run_with_the_key_and_no_other_of_its_schedule() -> None:
-    schedule = due(overlap="allow")
+    schedule = make_due_for(overlap="allow")
     run = held(schedule)
     beside = make_run(
         schedule=schedule, state="running", attempt=1, concurrency_key="invoices-globex"
@@ -107,8 +107,8 @@ def test_a_release_of_a_scope_without_runs_ends_the_lock_alone() -> None:
 def test_the_page_of_a_blocked_run_names_the_schedule_that_blocked_it(
     admin_client: Client,
 ) -> None:
-    blocking = occupy(due(name="Nightly invoices", ago=-60))
-    schedule = due()
+    blocking = occupy(make_due_for(name="Nightly invoices", ago=-60))
+    schedule = make_due_for()
     claim(make_node(), schedule)
     terms = ("“Nightly invoices”", "concurrency key", "invoices-acme")
     page = admin_client.get(run_of(schedule).get_absolute_url()).content.decode()
@@ -124,8 +124,8 @@ def test_the_page_of_a_blocked_run_names_the_schedule_that_blocked_it(
 
 
 def test_run_now_names_the_schedule_of_the_blocking_run(admin_client: Client) -> None:
-    occupy(due(name="Nightly invoices", ago=-60))
-    schedule = due(ago=-60)
+    occupy(make_due_for(name="Nightly invoices", ago=-60))
+    schedule = make_due_for(ago=-60)
     answer = ctl("run", schedule.key)
     assert (answer.code, "of 'Nightly invoices'" in answer.error) == (5, True)
     page = admin_client.post(
@@ -136,7 +136,7 @@ def test_run_now_names_the_schedule_of_the_blocking_run(admin_client: Client) ->
 
 
 def test_the_pages_and_the_form_show_the_key_with_its_arguments(admin_client: Client) -> None:
-    schedule = due()
+    schedule = make_due_for()
     page = admin_client.get(schedule.get_absolute_url()).content.decode()
     assert "<code>invoices-acme</code>" in page
     fields = {

@@ -11,7 +11,7 @@ from django.urls import reverse
 
 from distcron_app import operations
 from tests.factories import make_run, make_schedule
-from tests.integration.admin.schedule_pages import typed, url
+from tests.integration.admin.schedule_pages import submitted_data, url
 from tests.messages import has_terms
 
 pytestmark = pytest.mark.django_db
@@ -52,8 +52,8 @@ def test_a_key_that_cannot_be_stored_is_not_found(client, segment):
 @pytest.mark.tier("ci")
 def test_the_admin_accepts_a_stored_key_but_requires_a_new_one_to_be_a_slug(admin_client):
     schedule = make_schedule(key="digest:42")
-    assert admin_client.post(url(schedule), typed(schedule, name="New")).status_code == 302
-    response = admin_client.post(url(schedule), typed(schedule, key="digest:43"))
+    assert admin_client.post(url(schedule), submitted_data(schedule, name="New")).status_code == 302
+    response = admin_client.post(url(schedule), submitted_data(schedule, key="digest:43"))
     assert list(response.context["adminform"].form.errors) == ["key"]
 
 

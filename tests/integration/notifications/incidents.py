@@ -17,7 +17,7 @@ def update(schedule, **values):
     Schedule.objects.filter(pk=schedule.pk).update(**values)
 
 
-def invalid(schedule):
+def mark_invalid(schedule):
     Schedule.objects.filter(pk=schedule.pk).mark_invalid("Job 'gone': not registered.")
 
 

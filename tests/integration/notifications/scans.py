@@ -14,7 +14,9 @@ from tests.factories import make_run
 SECOND = timedelta(seconds=1)
 
 
-def ended(schedule: Schedule, state: str = "failed", ago: timedelta = SECOND, **values: Any) -> Run:
+def make_finished_run(
+    schedule: Schedule, state: str = "failed", ago: timedelta = SECOND, **values: Any
+) -> Run:
     """Return a scheduled run that ended the given time ago."""
     at = database_now() - ago
     defaults: dict[str, Any] = {

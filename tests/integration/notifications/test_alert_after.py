@@ -20,7 +20,7 @@ from distcron_app.notifications.messages import compose
 from distcron_app.testing import run_due
 from tests.factories import make_run, make_schedule, make_user
 from tests.integration.admin.form_data import inputs
-from tests.integration.notifications.scans import SECOND, ended
+from tests.integration.notifications.scans import SECOND, make_finished_run
 from tests.integration.schedulerctl import ctl
 
 pytestmark = [pytest.mark.django_db, pytest.mark.tier("ci")]
@@ -58,7 +58,7 @@ def play(settings, frozen_clock):
         for step in steps.split():
             frozen_clock.advance(2)
             if step in RUNS:
-                ended(schedule, **RUNS[step])
+                make_finished_run(schedule, **RUNS[step])
             else:
                 actions[step](schedule)
         frozen_clock.advance(5)
@@ -120,7 +120,7 @@ def test_recovery_does_not_call_the_alert_the_first_failure(play):
 def test_a_missed_one_off_alerts(play):
     at = database_now() + timedelta(hours=1)
     schedule = make_schedule(kind="once", cron="", run_at=at, alert_after=3)
-    ended(schedule, "skipped", reason="misfire")
+    make_finished_run(schedule, "skipped", reason="misfire")
     assert play(schedule) == "failed"
 
 
@@ -155,8 +155,8 @@ def test_schedules_are_counted_apart_and_read_together(play, monkeypatch):
     def add_and_search(prefix):
         for limit in (1, 2, 3):
             schedule = make_schedule(f"{prefix}{limit}", alert_after=limit)
-            ended(schedule, ago=2 * SECOND)
-            ended(schedule)
+            make_finished_run(schedule, ago=2 * SECOND)
+            make_finished_run(schedule)
         now = database_now()
         with CaptureQueriesContext(connection) as queries:
             find_events(get_config(), now - 9 * SECOND, now)

@@ -15,8 +15,8 @@ from distcron_app.models import Notification, NotificationLook, Schedule
 from distcron_app.notifications.pings import ping_fleet
 from tests.alert_services import Discord, PagerDuty, Teams, Telegram
 from tests.factories import make_schedule
-from tests.integration.notifications.incidents import check, invalid, repair
-from tests.integration.notifications.scans import SECOND, ended, scan_now
+from tests.integration.notifications.incidents import check, mark_invalid, repair
+from tests.integration.notifications.scans import SECOND, make_finished_run, scan_now
 from tests.integration.schedulerctl import ctl
 from tests.messages import has_terms
 from tests.receivers import WebhookServer, mail_server, webhook_server
@@ -61,12 +61,12 @@ def test_only_the_refused_address_is_retried(settings):
         for name, value in server.settings.items():
             setattr(settings, name, value)
         server.busy = {"oncall@example.com"}
-        ended(make_schedule(name="First"), ago=2 * SECOND)
+        make_finished_run(make_schedule(name="First"), ago=2 * SECOND)
         deliver()
         retry()
         assert Notification.objects.get().error == "oncall@example.com: 450 mailbox busy"
         server.busy = set()
-        ended(make_schedule(name="Second"))
+        make_finished_run(make_schedule(name="Second"))
         scan_now()
         retry()
     assert [(each["To"], each["Subject"].split()[1]) for each in server.messages] == [
@@ -80,7 +80,7 @@ def test_only_the_refused_address_is_retried(settings):
 
 def test_message_ids_differ_between_installations_and_after_a_restore(serve, settings):
     serve()
-    ended(make_schedule())
+    make_finished_run(make_schedule())
     scan_now()
     row = Notification.objects.get()
     ids = {notifications.compose([row], get_config()).id for _ in range(2)}
@@ -101,7 +101,7 @@ def test_message_ids_differ_between_installations_and_after_a_restore(serve, set
 def test_any_response_body_is_recorded(serve, body, status, state):
     server = serve()
     server.status, server.answer = status, body
-    ended(make_schedule())
+    make_finished_run(make_schedule())
     deliver()
     row = Notification.objects.get()
     assert row.state == state
@@ -123,7 +123,7 @@ def test_any_response_body_is_recorded(serve, body, status, state):
 def test_retry_after_sets_the_next_attempt(serve, header, body, seconds):
     server = serve()
     server.status, server.retry_after, server.answer = 429, header, body
-    ended(make_schedule())
+    make_finished_run(make_schedule())
     before = database_now()
     deliver()
     assert before <= Notification.objects.get().due_at - seconds * SECOND <= database_now()
@@ -134,7 +134,7 @@ def test_a_retry_after_date_also_holds_back_later_alerts(serve):
     until = database_now() + timedelta(hours=2)
     server.status, server.retry_after = 503, http_date(until.timestamp() + 2)
     for _ in range(2):
-        ended(make_schedule())
+        make_finished_run(make_schedule())
         deliver()
     assert len(server.posts) == 1
     assert Notification.objects.filter(due_at__gte=until).count() == 2
@@ -152,7 +152,7 @@ def test_a_retry_after_date_also_holds_back_later_alerts(serve):
 )
 def test_names_and_errors_stay_plain_text(serve, service, expected):
     server = serve(service)
-    ended(make_schedule(name="@all `<b>"), error="[a](b)\n& 5%")
+    make_finished_run(make_schedule(name="@all `<b>"), error="[a](b)\n& 5%")
     deliver()
     assert server.texts == [expected]
     assert ctl("test-notify", "ops").code == 0
@@ -170,7 +170,9 @@ def test_discord_confirms_delivery_and_disables_mentions(serve):
 def test_a_digest_fits_the_size_limit_and_counts_the_rest(serve, service):
     server = serve(service)
     for number in range(20):
-        ended(make_schedule(name="請" * 200), error="🔥" * 500, fingerprint=f"Error{number}")
+        make_finished_run(
+            make_schedule(name="請" * 200), error="🔥" * 500, fingerprint=f"Error{number}"
+        )
     deliver()
     *shown, last = server.texts[0].splitlines()
     assert last == f"And {20 - len(shown)} more."
@@ -180,13 +182,13 @@ class TestPagerDuty:
     def test_a_renamed_schedule_resolves_without_asking_for_recoveries(self, serve):
         server = serve(PagerDuty)
         schedule = make_schedule(notify_on="failed lost")
-        ended(schedule, ago=4 * SECOND)
-        ended(schedule, "lost", ago=3 * SECOND)
-        ended(make_schedule(key="other"))
+        make_finished_run(schedule, ago=4 * SECOND)
+        make_finished_run(schedule, "lost", ago=3 * SECOND)
+        make_finished_run(make_schedule(key="other"))
         deliver()
         assert len(server.open_alerts) == 2
         Schedule.objects.filter(pk=schedule.pk).update(key="renamed")
-        ended(schedule, "succeeded")
+        make_finished_run(schedule, "succeeded")
         deliver()
         assert [each["custom_details"]["key"] for each in server.open_alerts.values()] == ["other"]
 
@@ -194,9 +196,9 @@ class TestPagerDuty:
     def test_a_stall_resolves_separately_from_a_failure(self, serve):
         server = serve(PagerDuty)
         schedule = make_schedule(notify_on="failed")
-        ended(schedule)
+        make_finished_run(schedule)
         deliver()
-        invalid(schedule)
+        mark_invalid(schedule)
         check()
         assert [each["class"] for each in server.open_alerts.values()] == ["failed", "invalid"]
         repair(schedule)
@@ -206,21 +208,21 @@ class TestPagerDuty:
     def test_a_resolve_does_not_overtake_its_trigger(self, serve):
         server = serve(PagerDuty)
         server.status = 500
-        schedule = ended(make_schedule(), ago=3 * SECOND).schedule
+        schedule = make_finished_run(make_schedule(), ago=3 * SECOND).schedule
         deliver()
         server.status = 200
-        ended(schedule, "succeeded")
+        make_finished_run(schedule, "succeeded")
         deliver()
         retry()
         assert [each["event_action"] for each in server.posts] == ["trigger", "trigger", "resolve"]
 
     def test_an_alert_older_than_the_retention_period_still_resolves(self, serve):
         server = serve(PagerDuty)
-        schedule = ended(make_schedule(), ago=3 * SECOND).schedule
+        schedule = make_finished_run(make_schedule(), ago=3 * SECOND).schedule
         deliver()
         Notification.objects.update(planned_at=database_now() - timedelta(days=31))
         assert notifications.prune_notifications() == 0
-        ended(schedule, "succeeded")
+        make_finished_run(schedule, "succeeded")
         deliver()
         assert (server.open_alerts, notifications.prune_notifications()) == ({}, 1)
 
@@ -228,7 +230,7 @@ class TestPagerDuty:
     def test_a_rate_limited_backlog_is_delivered_in_full(self, serve):
         server = serve(PagerDuty)
         for _ in range(14):
-            ended(make_schedule())
+            make_finished_run(make_schedule())
         scan_now()
         for _ in range(14):
             server.quota = 1
@@ -329,7 +331,7 @@ class TestEmailOrder:
 
     @staticmethod
     def fail():
-        schedule = ended(make_schedule(name="Invoices"), ago=4 * SECOND).schedule
+        schedule = make_finished_run(make_schedule(name="Invoices"), ago=4 * SECOND).schedule
         deliver()
         return schedule
 
@@ -338,8 +340,8 @@ class TestEmailOrder:
         server.busy = {f"{name}@example.com" for name in busy}
         schedule = self.fail()
         server.busy = set()
-        ended(make_schedule(name="Other"), ago=4.5 * SECOND)
-        ended(schedule, "succeeded")
+        make_finished_run(make_schedule(name="Other"), ago=4.5 * SECOND)
+        make_finished_run(schedule, "succeeded")
         deliver()
         retry()
         assert self.events(server) == ["failed", "recovered"]
@@ -348,17 +350,17 @@ class TestEmailOrder:
     def test_a_retried_recovery_does_not_follow_the_next_failure(self, server):
         schedule = self.fail()
         server.refusal = "451 try again later"
-        ended(schedule, "succeeded", ago=3 * SECOND)
+        make_finished_run(schedule, "succeeded", ago=3 * SECOND)
         deliver()
         server.refusal = ""
-        ended(schedule)
+        make_finished_run(schedule)
         deliver()
         retry()
         assert self.events(server) == ["failed", "recovered", "failed"]
 
     def test_a_refused_address_delays_no_other_and_loses_no_try(self, server):
         server.busy = {"oncall@example.com"}
-        ended(self.fail(), "succeeded")
+        make_finished_run(self.fail(), "succeeded")
         deliver()
         assert self.events(server, "ops@example.com") == ["failed", "recovered"]
         assert [row.tries for row in Notification.objects.waiting()] == [1, 1]
@@ -368,7 +370,7 @@ class TestEmailOrder:
         schedule = self.fail()
         server.refusal = ""
         Notification.objects.update(token="reserved")
-        ended(schedule, "succeeded")
+        make_finished_run(schedule, "succeeded")
         deliver()
         assert server.messages == []
         retry()

@@ -8,7 +8,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.models import Notification
 from tests.factories import make_schedule
-from tests.integration.notifications.scans import ended, scan_now
+from tests.integration.notifications.scans import make_finished_run, scan_now
 from tests.receivers import mail_server, webhook_server
 from tests.services import wait_for
 
@@ -31,14 +31,14 @@ def require(condition):
 def test_a_row_that_cannot_be_stored_is_left_out(hook):
     require("facts ->> 'key' <> 'bad'")
     for key in ("bad", "good"):
-        ended(make_schedule(key))
+        make_finished_run(make_schedule(key))
     scan_now()
     assert [row.facts["key"] for row in Notification.objects.all()] == ["good", "good"]
 
 
 def test_a_scan_fails_if_the_table_accepts_no_row(hook):
     require("false")
-    ended(make_schedule())
+    make_finished_run(make_schedule())
     with pytest.raises(DatabaseError):
         scan_now()
 
@@ -47,7 +47,7 @@ def test_a_scan_fails_if_the_table_accepts_no_row(hook):
 def test_a_response_that_cannot_be_stored_is_escaped(hook, status, column):
     require(f"octet_length({column}) = length({column})")
     hook.status, hook.answer = status, "ok 🎉".encode()
-    ended(make_schedule())
+    make_finished_run(make_schedule())
     scan_now()
     notifications.deliver(get_config())
     stored = Notification.objects.values_list(column, flat=True)
@@ -61,7 +61,7 @@ def test_a_connection_dropped_during_a_delivery_repeats_no_message(settings):
             setattr(settings, name, value)
         settings.DISTCRON = {**settings.DISTCRON, "NOTIFY": ["ops@example.com"]}
         smtp.greets.clear()
-        ended(make_schedule())
+        make_finished_run(make_schedule())
         scan_now()
         notifier = notifications.Notifier(config=get_config(), clock=Clock())
         notifier.poll()

@@ -33,7 +33,7 @@ from distcron_app.operations.pruning import prune_one_offs
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests.factories import make_run, make_schedule
 from tests.integration.notifications import incidents
-from tests.integration.notifications.scans import SECOND, ended
+from tests.integration.notifications.scans import SECOND, make_finished_run
 from tests.receivers import webhook_server
 
 pytestmark = [pytest.mark.django_db, pytest.mark.tier("ci")]
@@ -82,12 +82,12 @@ class TestRecipients:
         with webhook_server() as server:
             configure(NOTIFY_CHANNELS={"hook": {"webhook": server.url}}, NOTIFY=[OPS, "hook"])
             schedule = make_schedule("close")
-            ended(schedule)
+            make_finished_run(schedule)
             scanner.scan(get_config())
             silences.silence_job_error(ERROR, until=database_now() + HOUR, reason="x", **AUTHOR)
             assert mails() == []
             wait(HOUR)
-            ended(schedule)
+            make_finished_run(schedule)
             assert mails() == [(OPS, "Close failed")]
         assert len(server.posts) == 1
 
@@ -96,25 +96,25 @@ class TestRecipients:
     )
     def test_one_added_during_an_alert_hears_of_the_next_run(self, mails, wait, state, reason):
         schedule = make_schedule(notify_on="failed lost late")
-        ended(schedule, state, reason=reason)
+        make_finished_run(schedule, state, reason=reason)
         ((_address, subject),) = mails()
         wait(HOUR)
         Schedule.objects.update(notify=f"{OPS} {SITI}")
-        ended(schedule, state, reason=reason)
+        make_finished_run(schedule, state, reason=reason)
         assert (mails(), mails()) == ([(SITI, subject)], [])
 
     def test_one_added_just_before_the_recovery_hears_of_both(self, mails):
         schedule = make_schedule("close")
-        ended(schedule)
+        make_finished_run(schedule)
         mails()
         Schedule.objects.update(notify=f"{OPS} {SITI}")
-        ended(schedule, ago=2 * SECOND)
-        ended(schedule, "succeeded")
+        make_finished_run(schedule, ago=2 * SECOND)
+        make_finished_run(schedule, "succeeded")
         assert mails() == [(OPS, "Close recovered"), (SITI, "Close failed; Close recovered")]
         assert not Notification.objects.filter(ended_at=None).exists()
 
     def test_one_added_during_a_stall_hears_of_it(self, configure):
-        incidents.invalid(make_schedule())
+        incidents.mark_invalid(make_schedule())
         assert incidents.check() == ["invalid"]
         alerted_at = Incident.objects.get().alerted_at
         configure(NOTIFY=[OPS, SITI])
@@ -139,7 +139,7 @@ class TestRecipients:
         mails()
         silence(ERROR.fingerprint)
         wait(HOUR / 2)
-        ended(schedule)
+        make_finished_run(schedule)
         wait(HOUR)
         silence(next_error)
         wait(2 * HOUR)
@@ -149,17 +149,17 @@ class TestRecipients:
 class TestLongBreak:
     @pytest.mark.parametrize("days", [3, 400])
     def test_a_failure_before_it_is_reported_once(self, mails, wait, days):
-        ended(make_schedule("reported"), ago=3 * SECOND)
+        make_finished_run(make_schedule("reported"), ago=3 * SECOND)
         mails()
-        ended(Schedule.objects.get(), "succeeded")
+        make_finished_run(Schedule.objects.get(), "succeeded")
         mails()
-        ended(make_schedule("close"))
+        make_finished_run(make_schedule("close"))
         wait(days * DAY)
         assert (mails(), mails()) == ([(OPS, "Close failed")], [])
 
     def test_the_first_node_need_not_live_until_its_first_scan(self, mails, wait):
         notifications.Notifier(config=get_config(), clock=Clock()).start()
-        ended(make_schedule("close"))
+        make_finished_run(make_schedule("close"))
         wait(3 * DAY)
         assert mails() == [(OPS, "Close failed")]
 
@@ -167,9 +167,9 @@ class TestLongBreak:
         configure(KEEP_DAYS=1, KEEP_FAILED_DAYS=1, KEEP_ONE_OFF_DAYS=1, KEEP_FAILED=1)
         mails()
         chained = make_schedule("chained")
-        ended(chained, trigger="chain", scheduled_at=None)
-        ended(chained, trigger="manual", scheduled_at=None)
-        ended(one_off("once"), "skipped", reason="misfire")
+        make_finished_run(chained, trigger="chain", scheduled_at=None)
+        make_finished_run(chained, trigger="manual", scheduled_at=None)
+        make_finished_run(one_off("once"), "skipped", reason="misfire")
         Schedule.objects.filter(key="once").update(state="exhausted", next_run_at=None)
         wait(3 * DAY)
 
@@ -187,19 +187,19 @@ class TestLongBreak:
         wait(2 * DAY)
         scanner.clean_up(get_config())
         assert NotificationLook.objects.unscanned_since() is None
-        ended(make_schedule(), ago=HOUR)
+        make_finished_run(make_schedule(), ago=HOUR)
         configure(NOTIFY=[OPS])
         assert mails() == []
-        ended(make_schedule("close"))
+        make_finished_run(make_schedule("close"))
         assert mails() == [(OPS, "Close failed")]
 
     @pytest.mark.parametrize("kept_running", [False, True])
     def test_the_upgrade_tells_a_break_from_alerts_that_were_off(self, mails, wait, kept_running):
         mails()
-        ended(make_schedule("close"))
+        make_finished_run(make_schedule("close"))
         wait(3 * DAY)
         if kept_running:
-            ended(make_schedule(), "succeeded")
+            make_finished_run(make_schedule(), "succeeded")
         migration = importlib.import_module("distcron_app.migrations.0025_deleted_schedules")
         migration.stop_abandoned_cursors(apps, SimpleNamespace(connection=connection))
         assert mails() == ([] if kept_running else [(OPS, "Close failed")])
@@ -208,18 +208,18 @@ class TestLongBreak:
         with webhook_server() as server:
             configure(PING_URL=server.url)
             ping_fleet(get_config())
-        ended(make_schedule())
+        make_finished_run(make_schedule())
         wait(HOUR)
         assert mails() == []
 
     def test_switching_cursors_neither_repeats_nor_loses_events(self, configure, mails, wait):
         configure(ENVIRONMENT="production")
         mails()
-        ended(make_schedule("close"))
+        make_finished_run(make_schedule("close"))
         wait(3 * DAY)
         limited = make_schedule(environments="staging")
         assert mails() == [(OPS, "Close failed")]
-        ended(make_schedule("quiet", notify="nobody"))
+        make_finished_run(make_schedule("quiet", notify="nobody"))
         wait(3 * DAY)
         mails()
         Schedule.objects.filter(key="quiet").update(notify="")
@@ -262,7 +262,7 @@ class TestPausedOneOff:
 class TestSkippedWhileCatchingUp:
     def skip(self, schedule, **values):
         marked = {"details": {Run.CATCHING_UP: True}, "trigger": "chain", "scheduled_at": None}
-        return ended(schedule, "skipped", reason="overlap", **marked | values)
+        return make_finished_run(schedule, "skipped", reason="overlap", **marked | values)
 
     def test_it_alerts_once_in_a_reminder_period_by_default(self, mails, wait):
         schedule, expected = make_schedule("child"), [(OPS, "Child was skipped or ran late")]
@@ -324,12 +324,12 @@ class TestDeletedSchedule:
         assert not DeletedSchedule.objects.exists()
 
     def test_its_settings_and_silences_still_apply(self, mails):
-        ended(make_schedule(notify="nobody"))
-        ended(make_schedule(notify_on="lost"))
+        make_finished_run(make_schedule(notify="nobody"))
+        make_finished_run(make_schedule(notify_on="lost"))
         silenced, until = make_schedule(), database_now() + HOUR
         silences.silence_failure(silenced, ERROR.fingerprint, until=until, reason="x", **AUTHOR)
-        ended(silenced)
-        ended(one_off("once"), "skipped", reason="expired")
+        make_finished_run(silenced)
+        make_finished_run(one_off("once"), "skipped", reason="expired")
         Schedule.objects.all().delete()
         assert mails() == [(OPS, "Once failed")]
 
@@ -337,7 +337,7 @@ class TestDeletedSchedule:
     def test_only_its_environment_finds_and_sends_the_alert(self, configure, mails, default):
         configure(ENVIRONMENT="production", DEFAULT_ENVIRONMENTS=default)
         schedule = make_schedule("close", environments="staging")
-        ended(schedule)
+        make_finished_run(schedule)
         schedule.delete()
         assert mails() == []
         configure(ENVIRONMENT="staging")
@@ -349,9 +349,9 @@ class TestDeletedSchedule:
 
     def test_its_recovery_has_the_key_of_its_alert(self, mails):
         schedule = make_schedule("close")
-        ended(schedule)
+        make_finished_run(schedule)
         mails()
-        ended(schedule, "succeeded")
+        make_finished_run(schedule, "succeeded")
         schedule.delete()
         assert mails() == [(OPS, "Close recovered")]
         assert len({row.facts["alert"] for row in Notification.objects.all()}) == 1
@@ -361,7 +361,7 @@ class TestDeletedSchedule:
         pk = schedule.pk
         schedule.delete()
         restored = make_schedule("close", pk=pk, notify=SITI)
-        ended(restored)
+        make_finished_run(restored)
         assert mails() == [(SITI, "Close failed")]
         restored.delete()
         assert DeletedSchedule.objects.get().notify == SITI

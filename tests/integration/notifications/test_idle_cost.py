@@ -14,8 +14,8 @@ from distcron_app.notifications.incidents import check_incidents
 from distcron_app.notifications.scanner import scan
 from tests.cost import at_most_calls
 from tests.factories import make_node, make_run, make_schedule
-from tests.integration.notifications.incidents import HOUR, MINUTE, invalid, repair, update
-from tests.integration.notifications.scans import ended
+from tests.integration.notifications.incidents import HOUR, MINUTE, mark_invalid, repair, update
+from tests.integration.notifications.scans import make_finished_run
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 
@@ -54,7 +54,7 @@ def look():
 def test_a_quiet_look_builds_no_search(schedule, frozen_clock, has_succeeded):
     frozen_clock.advance(10)
     if has_succeeded:
-        ended(schedule, "succeeded")
+        make_finished_run(schedule, "succeeded")
     with CaptureQueriesContext(connection) as statements, at_most_calls(10_000):
         look()
     on_tables = [each["sql"].split()[0] for each in statements if "distcron_" in each["sql"]]
@@ -69,7 +69,7 @@ def test_a_quiet_look_advances_the_cursor(schedule, after):
 
 
 def start_late(schedule):
-    ended(schedule, "succeeded", NOW, due_at=database_now() - HOUR)
+    make_finished_run(schedule, "succeeded", NOW, due_at=database_now() - HOUR)
 
 
 def pause_automatically(schedule):
@@ -78,8 +78,8 @@ def pause_automatically(schedule):
 
 
 def finish_before_the_failure_limit(schedule):
-    ended(schedule, "failed", HOUR)
-    ended(schedule, "cancelled", NOW)
+    make_finished_run(schedule, "failed", HOUR)
+    make_finished_run(schedule, "cancelled", NOW)
     update(schedule, alert_after=2, state="exhausted", next_run_at=None)
 
 
@@ -91,9 +91,9 @@ def start_late_and_be_deleted(schedule):
 @pytest.mark.parametrize(
     ("happen", "kind"),
     [
-        (lambda schedule: ended(schedule, "failed", NOW), "failed"),
-        (lambda schedule: ended(schedule, "lost", NOW), "lost"),
-        (lambda schedule: ended(schedule, "skipped", NOW, reason="misfire"), "late"),
+        (lambda schedule: make_finished_run(schedule, "failed", NOW), "failed"),
+        (lambda schedule: make_finished_run(schedule, "lost", NOW), "lost"),
+        (lambda schedule: make_finished_run(schedule, "skipped", NOW, reason="misfire"), "late"),
         (start_late, "late"),
         (start_late_and_be_deleted, "late"),
         (pause_automatically, "paused"),
@@ -110,9 +110,9 @@ def test_an_event_that_another_process_stores_is_found_by_the_next_scan(
 
 def test_a_recovery_after_a_quiet_time_is_found_by_the_next_scan(schedule, after):
     update(schedule, notify_on="")
-    ended(schedule, "failed", NOW)
+    make_finished_run(schedule, "failed", NOW)
     assert after(4) == after(120) == after(120) == ["failed"]
-    ended(schedule, "succeeded", NOW)
+    make_finished_run(schedule, "succeeded", NOW)
     assert after(4) == ["failed", "recovered"]
 
 
@@ -137,7 +137,7 @@ def have_only_a_draining_node_for_the_queue(schedule):
 @pytest.mark.parametrize(
     "happen",
     [
-        invalid,
+        mark_invalid,
         be_overdue,
         wait_for_a_claim,
         lose_the_queue,

@@ -6,7 +6,7 @@ from distcron_app.conf import get_config
 from distcron_app.models import Notification
 from distcron_app.notifications import scanner
 from tests.factories import make_schedule
-from tests.integration.notifications.scans import ended
+from tests.integration.notifications.scans import make_finished_run
 
 
 @pytest.mark.django_db
@@ -17,7 +17,7 @@ def test_failure_and_recovery_alert(settings, frozen_clock):
     scanner.open_cursor()
     for state in ("failed", "succeeded"):
         frozen_clock.advance(2)
-        ended(schedule, state=state)
+        make_finished_run(schedule, state=state)
         frozen_clock.advance(5)
         scanner.scan(get_config())
 

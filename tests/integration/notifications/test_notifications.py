@@ -27,7 +27,7 @@ from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.views.cache import clear_caches
 from tests.factories import make_node, make_schedule
 from tests.integration.concurrency import at_once
-from tests.integration.notifications.scans import SECOND, ended, scan_now
+from tests.integration.notifications.scans import SECOND, make_finished_run, scan_now
 from tests.integration.queries.plans import plan_of
 from tests.integration.schedulerctl import ctl
 from tests.messages import has_terms
@@ -64,24 +64,24 @@ def notified() -> list[tuple[str, str]]:
 class TestEventDetection:
     def test_a_failure_is_reported_once_and_so_is_the_next_success(self) -> None:
         schedule = make_schedule()
-        ended(schedule, ago=3 * SECOND)
+        make_finished_run(schedule, ago=3 * SECOND)
         scan_now()
         scan_now()
         assert notified() == [("failed", "ops")]
-        ended(schedule, "succeeded", ago=2 * SECOND)
+        make_finished_run(schedule, "succeeded", ago=2 * SECOND)
         scan_now()
         scan_now()
         assert notified() == [("failed", "ops"), ("recovered", "ops")]
 
     def test_a_continuing_failure_sends_a_reminder(self) -> None:
         schedule = make_schedule()
-        first = ended(schedule, ago=10 * SECOND)
+        first = make_finished_run(schedule, ago=10 * SECOND)
         scan_now()
-        ended(schedule, ago=5 * SECOND)
+        make_finished_run(schedule, ago=5 * SECOND)
         scan_now()
         assert len(notified()) == 1
         Notification.objects.update(at=database_now() - 13 * HOUR)
-        ended(schedule)
+        make_finished_run(schedule)
         scan_now()
         assert notified() == [("failed", "ops")] * 2
         since = Notification.objects.order_by("-pk")[0].facts["since"]
@@ -89,10 +89,10 @@ class TestEventDetection:
 
     def test_a_failure_in_the_middle_of_a_trouble_is_not_reported_after_its_end(self) -> None:
         schedule = make_schedule()
-        ended(schedule, ago=10 * SECOND)
+        make_finished_run(schedule, ago=10 * SECOND)
         scan_now()
-        ended(schedule, ago=8 * SECOND)
-        ended(schedule, "succeeded", ago=6 * SECOND)
+        make_finished_run(schedule, ago=8 * SECOND)
+        make_finished_run(schedule, "succeeded", ago=6 * SECOND)
         scan_now()
         scan_now()
         assert notified() == [("failed", "ops"), ("recovered", "ops")]
@@ -101,28 +101,28 @@ class TestEventDetection:
     def test_a_flapping_schedule_does_not_flood(self) -> None:
         schedule = make_schedule()
         for step in range(20, 0, -1):
-            ended(schedule, "failed" if step % 2 else "succeeded", ago=step * SECOND)
+            make_finished_run(schedule, "failed" if step % 2 else "succeeded", ago=step * SECOND)
             scan_now()
         events = [event for event, _recipient in notified()]
         assert events == ["failed", "recovered"] * 2 + ["failed"]
 
     def test_a_lost_run_is_reported_although_the_schedule_fails_already(self) -> None:
         schedule = make_schedule()
-        ended(schedule, ago=3 * SECOND)
+        make_finished_run(schedule, ago=3 * SECOND)
         scan_now()
-        ended(schedule, "lost", reason="node_died")
+        make_finished_run(schedule, "lost", reason="node_died")
         scan_now()
         assert [event for event, _recipient in notified()] == ["failed", "lost"]
 
     def test_an_attempt_that_is_followed_by_another_is_not_reported(self) -> None:
-        run = ended(make_schedule(), "queued", reason="retry", finished_at=None)
+        run = make_finished_run(make_schedule(), "queued", reason="retry", finished_at=None)
         scan_now()
         assert notified() == []
         assert run.attempt == 1
 
     @pytest.mark.parametrize("trigger", ["manual", "backfill"])
     def test_manual_runs_do_not_alert(self, trigger: str) -> None:
-        ended(make_schedule(), trigger=trigger)
+        make_finished_run(make_schedule(), trigger=trigger)
         scan_now()
         assert notified() == []
 
@@ -136,17 +136,17 @@ class TestEventDetection:
             actor="siti",
             via="cli",
         )
-        ended(schedule, ago=5 * SECOND)
+        make_finished_run(schedule, ago=5 * SECOND)
         scan_now()
         assert notified() == []
-        ended(schedule, fingerprint="ValueError in shop.send", ago=2 * SECOND)
-        ended(schedule)
+        make_finished_run(schedule, fingerprint="ValueError in shop.send", ago=2 * SECOND)
+        make_finished_run(schedule)
         scan_now()
         assert notified() == [("failed", "ops")]
 
     def test_a_pause_after_failures_is_reported_and_one_by_a_user_is_not(self) -> None:
         schedule = make_schedule(auto_pause_after=1, notify_on="paused")
-        ended(schedule)
+        make_finished_run(schedule)
         sweeper = Sweeper(config=get_config(), clock=Clock())
         assert sweeper.sweep(uuid.uuid4(), (), 0.0).paused == (schedule.key,)
         operations.pause([make_schedule()], reason="move", actor="siti", via="cli")
@@ -156,54 +156,54 @@ class TestEventDetection:
         assert "no route to host" in Notification.objects.get().facts["error"]
 
     def test_skipped_and_late_runs_are_reported_if_subscribed(self) -> None:
-        ended(make_schedule(), "skipped", reason="misfire")
+        make_finished_run(make_schedule(), "skipped", reason="misfire")
         asks = make_schedule(notify_on="late")
-        ended(asks, "skipped", reason="overlap")
-        ended(asks, "skipped", reason="paused", ago=2 * SECOND)
+        make_finished_run(asks, "skipped", reason="overlap")
+        make_finished_run(asks, "skipped", reason="paused", ago=2 * SECOND)
         slow = make_schedule(notify_on="failed late")
-        ended(slow, "succeeded", due_at=database_now() - 2 * HOUR)
-        ended(make_schedule(notify_on="late"), "succeeded")
+        make_finished_run(slow, "succeeded", due_at=database_now() - 2 * HOUR)
+        make_finished_run(make_schedule(notify_on="late"), "succeeded")
         scan_now()
-        ended(asks, "skipped", reason="overlap", ago=SECOND / 2)
+        make_finished_run(asks, "skipped", reason="overlap", ago=SECOND / 2)
         scan_now()
         rows = Notification.objects.order_by("schedule").values_list("schedule", "event")
         assert list(rows) == [(asks.pk, "late"), (slow.pk, "late")]
 
     def test_events_before_recipients_were_set_do_not_alert(self) -> None:
-        ended(make_schedule(), ago=HOUR)
+        make_finished_run(make_schedule(), ago=HOUR)
         scan(get_config())
         assert notified() == []
 
     def test_a_failure_while_no_node_ran_for_hours_is_reported_when_one_does(self) -> None:
         scan(get_config())
         NotificationLook.objects.update(until=database_now() - 8 * HOUR)
-        ended(make_schedule(), ago=8 * HOUR - SECOND)
+        make_finished_run(make_schedule(), ago=8 * HOUR - SECOND)
         scan(get_config())
         assert notified() == [("failed", "ops")]
 
 
 class TestRecipients:
     def test_a_schedule_names_its_own(self) -> None:
-        ended(make_schedule(notify="siti@example.com, budi@example.com"))
-        ended(make_schedule(notify="nobody"))
+        make_finished_run(make_schedule(notify="siti@example.com, budi@example.com"))
+        make_finished_run(make_schedule(notify="nobody"))
         scan_now()
         assert notified() == [("failed", "siti@example.com"), ("failed", "budi@example.com")]
 
     def test_an_address_that_a_channel_reaches_is_reported_once(self) -> None:
-        ended(make_schedule(notify="ops ops@example.com"))
+        make_finished_run(make_schedule(notify="ops ops@example.com"))
         scan_now()
         assert notified() == [("failed", "ops")]
 
     def test_addresses_work_without_any_setting(self, notify: Any) -> None:
         notify(NOTIFY_CHANNELS={}, NOTIFY=[])
-        ended(make_schedule())
-        ended(make_schedule(notify="siti@example.com"))
+        make_finished_run(make_schedule())
+        make_finished_run(make_schedule(notify="siti@example.com"))
         scan_now()
         assert notified() == [("failed", "siti@example.com")]
 
     def test_a_schedule_selects_its_events(self) -> None:
-        ended(make_schedule(notify_on="lost"))
-        ended(make_schedule(notify_on="lost"), "lost")
+        make_finished_run(make_schedule(notify_on="lost"))
+        make_finished_run(make_schedule(notify_on="lost"), "lost")
         scan_now()
         assert notified() == [("lost", "ops")]
 
@@ -218,7 +218,7 @@ class TestMessage:
         schedule = make_schedule(
             name="Invoices", owner="finance", runbook_url="https://wiki.example.com/invoices"
         )
-        run = ended(
+        run = make_finished_run(
             schedule,
             scheduled_at=datetime(2026, 3, 1, 19, 0, tzinfo=UTC),
             attempt=3,
@@ -244,26 +244,26 @@ class TestMessage:
 
     def test_it_is_in_the_language_of_the_settings(self, settings: Any) -> None:
         settings.LANGUAGE_CODE = "id"
-        ended(make_schedule(name="Faktur"))
+        make_finished_run(make_schedule(name="Faktur"))
         scan_now()
         assert self.message().subject == "[distcron] Faktur gagal"
 
     def test_a_name_with_line_ends_cannot_write_a_header(self) -> None:
-        ended(make_schedule(name="Invoices\nBcc: all@example.com"))
+        make_finished_run(make_schedule(name="Invoices\nBcc: all@example.com"))
         scan_now()
         assert self.message().subject == "[distcron] Invoices Bcc: all@example.com failed"
 
     def test_the_environment_stands_in_front(self, notify: Any) -> None:
         notify(ENVIRONMENT="PROD")
-        ended(make_schedule(name="Invoices"))
+        make_finished_run(make_schedule(name="Invoices"))
         scan_now()
         assert self.message().subject == "[PROD] Invoices failed"
 
     @pytest.mark.tier("ci")
     def test_many_failures_at_once_are_one_message_for_each_recipient(self) -> None:
         for number in range(60):
-            ended(make_schedule(name=f"Job {number}"), fingerprint=f"Error{number}")
-        ended(make_schedule(name="Import"), "lost")
+            make_finished_run(make_schedule(name=f"Job {number}"), fingerprint=f"Error{number}")
+        make_finished_run(make_schedule(name="Import"), "lost")
         scan_now()
         message = self.message()
         assert message.subject == "[distcron] 60 schedules failed, 1 lost a run"
@@ -271,16 +271,16 @@ class TestMessage:
 
     def test_a_few_are_named_in_the_subject(self) -> None:
         for name in ("Invoices", "Import"):
-            ended(make_schedule(name=name))
+            make_finished_run(make_schedule(name=name))
         scan_now()
         assert self.message().subject == "[distcron] Invoices failed; Import failed"
 
     def test_events_soon_after_a_message_are_batched(self, notify: Any) -> None:
         notify(NOTIFY_GATHER_SECONDS=60)
-        ended(make_schedule())
+        make_finished_run(make_schedule())
         scan_now()
         for _ in range(3):
-            ended(make_schedule())
+            make_finished_run(make_schedule())
             scan_now()
         first, *others = Notification.objects.order_by("pk")
         assert {each.due_at for each in others} == {first.due_at + 60 * SECOND}
@@ -312,7 +312,7 @@ def deliver_now() -> Notification:
 
 class TestMail:
     def test_it_arrives(self, smtp: MailServer) -> None:
-        ended(make_schedule(name="Invoices"))
+        make_finished_run(make_schedule(name="Invoices"))
         scan_now()
         row = deliver_now()
         assert (row.due_at, row.error, row.tries) == (None, "", 1)
@@ -327,7 +327,7 @@ class TestMail:
         self, smtp: MailServer, caplog: pytest.LogCaptureFixture
     ) -> None:
         smtp.refusal = "450 mailbox busy"
-        ended(make_schedule())
+        make_finished_run(make_schedule())
         scan_now()
         pauses = []
         for _ in range(12):
@@ -340,7 +340,7 @@ class TestMail:
         assert Notification.objects.given_up().count() == 1
 
     def test_a_second_try_has_the_id_of_the_first(self, smtp: MailServer) -> None:
-        ended(make_schedule())
+        make_finished_run(make_schedule())
         scan_now()
         deliver_now()
         Notification.objects.update(sent_at=None, due_at=database_now() - SECOND)
@@ -351,7 +351,7 @@ class TestMail:
 
 class TestWebhook:
     def test_it_gets_the_text_and_the_facts(self, hook: WebhookServer) -> None:
-        run = ended(make_schedule(name="Invoices", key="invoices"))
+        run = make_finished_run(make_schedule(name="Invoices", key="invoices"))
         scan_now()
         deliver_now()
         (post,) = hook.posts
@@ -363,7 +363,9 @@ class TestWebhook:
 
     def test_a_chat_gets_plain_text_without_markup(self, hook: WebhookServer, notify: Any) -> None:
         notify(NOTIFY_CHANNELS={"chat": {"webhook": hook.url, "format": "chat"}})
-        ended(make_schedule(name="<!channel> A&B"), error="`@all` <https://evil.example|click>")
+        make_finished_run(
+            make_schedule(name="<!channel> A&B"), error="`@all` <https://evil.example|click>"
+        )
         scan_now()
         deliver_now()
         (post,) = hook.posts
@@ -374,7 +376,7 @@ class TestWebhook:
 
     def test_it_is_signed_if_a_secret_is_set(self, hook: WebhookServer, notify: Any) -> None:
         notify(NOTIFY_CHANNELS={"chat": {"webhook": hook.url, "secret": "s3cret"}})
-        ended(make_schedule())
+        make_finished_run(make_schedule())
         scan_now()
         deliver_now()
         at, given = hook.headers[0]["X-Distcron-Signature"].split(",")
@@ -383,19 +385,19 @@ class TestWebhook:
 
     def test_the_response_is_stored_without_the_url(self, hook: WebhookServer) -> None:
         hook.answer = b"queued for hooks/T0P53CRET"
-        ended(make_schedule())
+        make_finished_run(make_schedule())
         scan_now()
         assert deliver_now().answer == "HTTP 200: queued for …"
 
     def test_a_refusal_reports_the_cause_without_the_url(self, hook: WebhookServer) -> None:
         hook.status, hook.answer = 404, b"no such hook: hooks/T0P53CRET"
-        ended(make_schedule())
+        make_finished_run(make_schedule())
         scan_now()
         assert deliver_now().error == "HTTP 404: no such hook: …"
 
     def test_a_redirect_is_not_a_delivery(self, hook: WebhookServer) -> None:
         hook.status, hook.location = 302, hook.url
-        ended(make_schedule())
+        make_finished_run(make_schedule())
         scan_now()
         row = deliver_now()
         assert row.sent_at is None
@@ -406,7 +408,7 @@ class TestWebhook:
             NOTIFY_CHANNELS={"chat": {"webhook": "http://127.0.0.1:9/hooks/T0P53CRET"}},
             NOTIFY=["chat"],
         )
-        ended(make_schedule())
+        make_finished_run(make_schedule())
         scan_now()
         error = deliver_now().error
         assert "refused" in error
@@ -425,7 +427,7 @@ def test_without_recipients_there_is_one_query_per_minute(notify: Any) -> None:
 
 @pytest.mark.tier("ci")
 def test_recent_failures_are_found_by_index() -> None:
-    old = ended(make_schedule(), ago=1000 * HOUR, scheduled_at=None)
+    old = make_finished_run(make_schedule(), ago=1000 * HOUR, scheduled_at=None)
     copies = [copy.copy(old) for _ in range(2000)]
     for each in copies:
         each.pk = None
@@ -456,7 +458,7 @@ class TestNodes:
     @pytest.mark.tier("ci")
     def test_many_that_sweep_at_once_send_one_message(self, smtp: MailServer) -> None:
         for _ in range(3):
-            ended(make_schedule())
+            make_finished_run(make_schedule())
 
         def act() -> None:
             notifier = self.notifier()
@@ -471,13 +473,13 @@ class TestNodes:
     @pytest.mark.tier("ci")
     def test_a_hung_mail_server_does_not_block_scans(self, smtp: MailServer) -> None:
         smtp.greets.clear()
-        ended(make_schedule())
+        make_finished_run(make_schedule())
         scan(get_config())
         notifier = self.notifier()
         notifier.poll()
         wait_for(lambda: smtp.callers, what="the thread to call the mail server")
         NotificationLook.objects.update(until=database_now() - 5 * SECOND)
-        ended(make_schedule())
+        make_finished_run(make_schedule())
         notifier.poll()
         wait_for(lambda: Notification.objects.count() == 2, what="the second failure to be seen")
         assert smtp.messages == []
@@ -488,7 +490,7 @@ class TestNodes:
     def test_notifications_claimed_by_a_dead_node_are_sent_by_another(
         self, smtp: MailServer
     ) -> None:
-        ended(make_schedule())
+        make_finished_run(make_schedule())
         scan(get_config())
         Notification.objects.update(token="dead", due_at=database_now() + HOUR, tries=1)
         notifications.deliver(get_config())
@@ -498,7 +500,7 @@ class TestNodes:
         assert len(smtp.messages) == 1
 
     def test_a_node_that_has_just_started_reports_failures(self) -> None:
-        ended(make_schedule())
+        make_finished_run(make_schedule())
         sweeper = Sweeper(config=get_config(), clock=Clock())
         sweeper.sweep(uuid.uuid4(), (), 1.0)
         sweeper.notifier.wait(30)
@@ -587,7 +589,7 @@ class TestCommand:
         self, hook: WebhookServer, notify: Any
     ) -> None:
         hook.status = 500
-        ended(make_schedule())
+        make_finished_run(make_schedule())
         scan_now()
         deliver_now()
         make_schedule(key="invoices", notify="gone")
@@ -614,10 +616,10 @@ class TestCommand:
         make_node()
         hook.status = 500
         schedule = make_schedule()
-        ended(schedule, ago=2 * SECOND)
+        make_finished_run(schedule, ago=2 * SECOND)
         scan_now()
         deliver_now()
-        ended(schedule, "succeeded")
+        make_finished_run(schedule, "succeeded")
         Run.objects.filter(state="failed").delete()
         html = overview()
         assert "dc-health--bad" in html

@@ -12,8 +12,8 @@ from distcron_app.models import FailureKey, Notification
 from distcron_app.operations import actions
 from tests.alert_services import Discord, PagerDuty
 from tests.factories import make_schedule
-from tests.integration.notifications.incidents import check, invalid, repair
-from tests.integration.notifications.scans import ended, scan_now
+from tests.integration.notifications.incidents import check, mark_invalid, repair
+from tests.integration.notifications.scans import make_finished_run, scan_now
 from tests.receivers import webhook_server
 
 pytestmark = pytest.mark.django_db
@@ -48,7 +48,7 @@ def fail(count, **values):
     """Return new schedules, each with a failed run."""
     schedules = [make_schedule(**values) for _ in range(count)]
     for schedule in schedules:
-        ended(schedule)
+        make_finished_run(schedule)
     return schedules
 
 
@@ -59,7 +59,7 @@ def use_channel(settings, channel):
 def test_an_email_has_the_count_and_examples(after):
     for seconds, name in enumerate("EDCBA", 1):
         values = {"name": name, "owner": "billing", "runbook_url": f"https://example.com/{name}"}
-        ended(make_schedule(**values), ago=timedelta(seconds=seconds))
+        make_finished_run(make_schedule(**values), ago=timedelta(seconds=seconds))
 
     assert after() == [f"{JOB}: 5 schedules failed"]
     assert mail.outbox[0].body.splitlines()[:-2] == [
@@ -82,7 +82,7 @@ def test_other_errors_and_commands_are_not_merged(after, settings):
     settings.DISTCRON = settings.DISTCRON | {"MANAGEMENT_COMMANDS": ["check", "clearsessions"]}
     for command in ("check", "clearsessions"):
         fail(4, job="distcron.management_command", arguments={"command": command})
-    ended(make_schedule(name="Other"), fingerprint="KeyError in shop.read")
+    make_finished_run(make_schedule(name="Other"), fingerprint="KeyError in shop.read")
 
     (subject,) = after()
 
@@ -113,14 +113,14 @@ def test_another_error_is_not_held_and_takes_the_held_alerts_along(after):
     after(2)
     fail(4)
     assert after(2) == []
-    ended(make_schedule(name="Other"), fingerprint="KeyError in shop.read")
+    make_finished_run(make_schedule(name="Other"), fingerprint="KeyError in shop.read")
     assert after() == [f"{JOB}: 4 schedules failed; Other failed"]
 
 
 def test_a_failure_after_the_all_clear_is_not_held(after):
     (first,) = fail(1, name="First")
     after(2)
-    ended(first, "succeeded")
+    make_finished_run(first, "succeeded")
     assert after(2) == ["First recovered"]
     fail(1, name="Second")
     assert after() == ["Second failed"]
@@ -159,16 +159,16 @@ def test_recoveries_are_one_message_when_the_last_schedule_recovers(after):
     schedules = fail(4)
     after(2)
     for schedule in schedules[:3]:
-        ended(schedule, "succeeded")
+        make_finished_run(schedule, "succeeded")
         assert after(2) == []
-    ended(schedules[3], "succeeded")
+    make_finished_run(schedules[3], "succeeded")
     assert after() == [f"{JOB}: 4 schedules recovered"]
 
 
 def test_a_schedule_that_keeps_failing_delays_recoveries_by_ten_minutes(after):
     first, _second = fail(2, name="First")
     after(2)
-    ended(first, "succeeded")
+    make_finished_run(first, "succeeded")
     assert after(9) == []
     assert after(1) == ["First recovered"]
 
@@ -177,11 +177,11 @@ def test_a_schedule_that_keeps_failing_delays_recoveries_by_ten_minutes(after):
 def test_stalls_and_their_ends_are_summarized(frozen_clock):
     schedules = [make_schedule() for _ in range(8)]
     for schedule in schedules[:4]:
-        invalid(schedule)
+        mark_invalid(schedule)
     check()
     frozen_clock.advance(120)
     for schedule in schedules[4:]:
-        invalid(schedule)
+        mark_invalid(schedule)
     check()
     assert [each.subject for each in mail.outbox] == [f"[distcron] {JOB}: 4 schedules are invalid"]
     frozen_clock.advance(120)
@@ -214,7 +214,7 @@ def test_a_chat_gets_one_line_that_fits_with_names_as_plain_text(after, settings
     with webhook_server(Discord) as server:
         use_channel(settings, server.channel)
         for _ in range(4):
-            ended(make_schedule(name="@all" + "🔥" * 150), error="🔥" * 500)
+            make_finished_run(make_schedule(name="@all" + "🔥" * 150), error="🔥" * 500)
         after()
     (line,) = server.texts[0].splitlines()
     assert line.startswith(f"`{JOB}`: 4 schedules failed")

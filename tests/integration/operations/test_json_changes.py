@@ -9,7 +9,7 @@ from distcron_app.models import AuditEntry, Schedule
 from distcron_app.transfer import sync
 from tests.code import Code
 from tests.factories import make_schedule
-from tests.integration.admin.schedule_pages import typed, url
+from tests.integration.admin.schedule_pages import submitted_data, url
 from tests.integration.schedulerctl import ctl
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
@@ -36,7 +36,9 @@ def in_a_shell(row, given, client):
 
 
 def in_the_admin(row, given, client):
-    assert client.post(url(row), typed(row, arguments=json.dumps(given))).status_code == 302
+    assert (
+        client.post(url(row), submitted_data(row, arguments=json.dumps(given))).status_code == 302
+    )
 
 
 def define(value):

@@ -17,7 +17,7 @@ from distcron_app.checks.doctor import diagnose
 from distcron_app.models import AuditEntry, RunOutput, Schedule
 from distcron_app.operations import roles
 from tests.factories import make_run, make_schedule, make_user
-from tests.integration.admin.schedule_pages import act
+from tests.integration.admin.schedule_pages import action_url
 
 pytestmark = pytest.mark.django_db
 
@@ -70,10 +70,10 @@ def test_a_hidden_button_is_refused_when_it_is_posted_all_the_same(role: str, ve
     listed = client.get(reverse(LIST)).text
     before = Schedule.objects.values().get()
 
-    answer = client.post(act(verb), answers(schedule))
+    answer = client.post(action_url(verb), answers(schedule))
 
     is_allowed = verb in MAY[role]
-    assert (f'formaction="{act(verb)}"' in listed) is is_allowed
+    assert (f'formaction="{action_url(verb)}"' in listed) is is_allowed
     assert answer.status_code in ((200, 302) if is_allowed else (403,))
     if not is_allowed:
         assert Schedule.objects.values().get() == before

@@ -14,7 +14,7 @@ from distcron_app.models import Run, Schedule
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests.factories import make_run, make_schedule
 from tests.integration.lifecycle.fixtures import due_schedule
-from tests.integration.scheduler.members import CONFIG, Counting, Member
+from tests.integration.scheduler.members import CONFIG, CountingBackend, Member
 from tests.integration.schedulerctl import ctl
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("frozen_clock")]
@@ -30,7 +30,7 @@ def by_command(schedule: Schedule) -> None:
 
 def by_its_end(schedule: Schedule) -> None:
     Schedule.objects.filter(pk=schedule.pk).update(paused_until=database_now())
-    sweep(Member(Counting()))
+    sweep(Member(CountingBackend()))
 
 
 def sweep(member: Member) -> None:
@@ -50,7 +50,7 @@ def test_after_days_of_pause_the_next_scheduled_time_runs_and_none_before_it(
 
     resume(schedule)
     resumed_at = database_now()
-    member = Member(Counting())
+    member = Member(CountingBackend())
     frozen_clock.advance(1)
     (run,) = member.tick().claimed.runs
 
@@ -68,13 +68,13 @@ def test_after_days_of_pause_the_next_scheduled_time_runs_and_none_before_it(
 
 def test_a_new_schedule_runs_no_past_time_within_the_grace_period() -> None:
     """It ran on time 29 minutes ago, and its grace period is an hour."""
-    member = Member(Counting())
+    member = Member(CountingBackend())
     done = due_schedule(ago=1740, interval_seconds=3600, misfire_grace_seconds=3600)
     (run,) = member.tick().claimed.runs
     member.finish(run)
 
     added = due_schedule(ago=1)
-    for seen in (member, Member(Counting())):
+    for seen in (member, Member(CountingBackend())):
         sweep(seen)
         assert {each.schedule_id for each in seen.tick().claimed.runs} <= {added.pk}
 
@@ -92,7 +92,7 @@ def test_a_node_that_starts_runs_nothing_that_is_past() -> None:
     Schedule.objects.filter(pk=changed.pk).update(next_run_at=None)
 
     for _ in range(3):
-        member = Member(Counting())
+        member = Member(CountingBackend())
         sweep(member)
         assert member.tick().claimed.runs == ()
         assert member.dispatcher.claim_queued(member.row.pk, 100).runs == ()

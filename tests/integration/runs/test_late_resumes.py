@@ -7,7 +7,7 @@ from distcron_app.lifecycle.chains import queue_followers
 from distcron_app.models import AuditEntry, Notification, Run, Schedule
 from distcron_app.queries.scheduling.dropped_work import count_dropped_one_offs
 from distcron_app.testing import run_due, run_until
-from tests.integration.notifications.scans import ended, scan_now
+from tests.integration.notifications.scans import make_finished_run, scan_now
 from tests.integration.runs.public_jobs import DAY, HOUR, MINUTE, NINE, SECOND, link, recording
 from tests.integration.schedulerctl import ctl
 
@@ -126,7 +126,7 @@ def test_a_chained_run_after_the_end_is_not_skipped(clock):
     link("parent", "follower")
     schedules.pause("follower", reason="audit", until=END)
     clock.move_to(END + MINUTE)
-    queue_followers([ended(schedules.get("parent"), "succeeded").pk])
+    queue_followers([make_finished_run(schedules.get("parent"), "succeeded").pk])
     run_due()
     assert len(seen) == 1
 
@@ -145,7 +145,7 @@ def test_a_pause_lasts_while_the_schedule_is_removed_from_the_code(clock):
 def test_an_automatic_pause_counts_from_the_failure(clock, back_at, expected):
     seen = recording("sync", HOURLY, auto_pause_after=1, auto_pause_minutes=90, **RUN_ALL)
     clock.move_to(NINE)
-    ended(schedules.get("sync"), ago=0 * SECOND)
+    make_finished_run(schedules.get("sync"), ago=0 * SECOND)
     clock.move_to(NINE + back_at)
     run_due()
     schedule = schedules.get("sync")
@@ -169,7 +169,7 @@ def test_a_silence_covers_the_failures_before_its_end(clock, failed_at, count):
     schedule = schedules.get("sync")
     operations.silence_failure(schedule, "OSError in shop.send", until=END, **AUTHOR)
     clock.move_to(END + 2 * SECOND)
-    ended(schedule, ago=clock.now - failed_at)
+    make_finished_run(schedule, ago=clock.now - failed_at)
     scan_now()
     assert Notification.objects.count() == count
 

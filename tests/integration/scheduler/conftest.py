@@ -11,7 +11,7 @@ from django.db import connections
 
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.scheduler.workers import ProcessPool
-from tests.integration.scheduler.members import Counting, Member
+from tests.integration.scheduler.members import CountingBackend, Member
 
 
 @pytest.fixture(scope="module")
@@ -56,5 +56,5 @@ def member() -> Member:
 
 
 @pytest.fixture
-def backend() -> Counting:
-    return Counting()
+def backend() -> CountingBackend:
+    return CountingBackend()

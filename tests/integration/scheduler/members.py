@@ -21,7 +21,7 @@ from tests.factories import make_node
 CONFIG = Config(lock_backend="memory", lock_ttl_seconds=15, misfire_grace_seconds=30)
 
 
-class Counting(MemoryLockBackend):
+class CountingBackend(MemoryLockBackend):
     """The memory backend, with a call counter and a simulated outage."""
 
     def __init__(self) -> None:

@@ -30,7 +30,7 @@ def assignment(run_id: int, job: str = "tests.echo", **arguments: object) -> Ass
     )
 
 
-def limited(run_id: int, job: str, **fields: Any) -> Assignment:
+def limited_assignment(run_id: int, job: str, **fields: Any) -> Assignment:
     """Return an assignment with limits. Keywords that are not fields become job arguments."""
     known = set(Assignment._fields)
     arguments = {name: value for name, value in fields.items() if name not in known}

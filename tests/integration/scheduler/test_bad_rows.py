@@ -16,7 +16,7 @@ from distcron_app.lifecycle import Failure, Finished
 from distcron_app.models import Run, Schedule
 from distcron_app.scheduler.housekeeping.replanning import plan_unplanned
 from tests.integration.lifecycle.fixtures import due_schedule
-from tests.integration.scheduler.members import Counting, Member
+from tests.integration.scheduler.members import CountingBackend, Member
 
 pytestmark = pytest.mark.django_db
 
@@ -146,14 +146,14 @@ def test_rows_that_went_bad_after_they_were_planned_stop_no_tick() -> None:
     good = due_schedule(ago=1, **settings)
     for values in BAD:
         plain.filter(pk=due_schedule(ago=1, **settings).pk).update(**values)
-    member = Member(Counting())
+    member = Member(CountingBackend())
 
     runs = {run.schedule_id: run for run in member.tick().claimed.runs}
     assert good.pk in runs
     started = lifecycle.start(list(runs.values()), member.row.pk)
     again_due = database_now() - timedelta(seconds=1)
     plain.filter(state="active").update(next_run_at=again_due)
-    Member(Counting()).tick()
+    Member(CountingBackend()).tick()
     assert Run.objects.filter(schedule=good).count() == 2
     retried = lifecycle.finish([failed(run) for run in runs.values() if run.run_id in started])
     assert runs[good.pk].run_id in retried.retried

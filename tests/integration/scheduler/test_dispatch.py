@@ -26,7 +26,7 @@ from distcron_app.scheduler.due import MIN_READ_ROWS
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import due_schedule, whole_second
-from tests.integration.scheduler.members import CONFIG, Counting, Member
+from tests.integration.scheduler.members import CONFIG, CountingBackend, Member
 from tests.messages import has_terms
 
 pytestmark = [
@@ -47,7 +47,9 @@ def coming(member: Member, count: int, clock) -> set[int]:
 
 
 class TestOneTick:
-    def test_a_due_schedule_is_claimed_and_its_next_run_planned(self, backend: Counting) -> None:
+    def test_a_due_schedule_is_claimed_and_its_next_run_planned(
+        self, backend: CountingBackend
+    ) -> None:
         schedule = due_schedule(ago=1)
         at = schedule.next_run_at
         tick = Member(backend).tick()
@@ -57,7 +59,7 @@ class TestOneTick:
         assert schedule.next_run_at == at + timedelta(seconds=60)
 
     def test_nothing_due_costs_one_query_and_no_lock(
-        self, backend: Counting, django_assert_num_queries: Any
+        self, backend: CountingBackend, django_assert_num_queries: Any
     ) -> None:
         member = Member(backend)
         make_schedule()
@@ -66,26 +68,26 @@ class TestOneTick:
         assert (tick.claimed.runs, tick.wait_seconds) == ((), 1.0)
         assert backend.calls == []
 
-    def test_the_wait_ends_at_the_next_scheduled_time(self, backend: Counting) -> None:
+    def test_the_wait_ends_at_the_next_scheduled_time(self, backend: CountingBackend) -> None:
         schedule = due_schedule(ago=1, interval_seconds=3600)
         soon = database_now() + timedelta(seconds=0.6)
         Schedule.objects.filter(pk=schedule.pk).update(next_run_at=soon)
         assert Member(backend).tick().wait_seconds == pytest.approx(0.6, abs=0.002)
 
     @pytest.mark.tier("ci")
-    def test_a_hundred_due_schedules_cost_one_lock_call(self, backend: Counting) -> None:
+    def test_a_hundred_due_schedules_cost_one_lock_call(self, backend: CountingBackend) -> None:
         for _ in range(100):
             due_schedule(ago=1)
         tick = Member(backend).tick(capacity=100)
         assert len(tick.claimed.runs) == 100
         assert backend.calls == ["acquire"]
 
-    def test_no_more_is_claimed_than_can_start(self, backend: Counting) -> None:
+    def test_no_more_is_claimed_than_can_start(self, backend: CountingBackend) -> None:
         for _ in range(10):
             due_schedule(ago=1)
         assert len(Member(backend).tick(capacity=3).claimed.runs) == 3
 
-    def test_two_nodes_share_the_due_schedules(self, backend: Counting) -> None:
+    def test_two_nodes_share_the_due_schedules(self, backend: CountingBackend) -> None:
         schedules = {due_schedule(ago=1).pk for _ in range(10)}
         first, second = Member(backend), Member(backend)
         mine = first.tick(capacity=6).claimed.runs
@@ -93,7 +95,9 @@ class TestOneTick:
         assert {run.schedule_id for run in mine + theirs} == schedules
         assert len(mine) + len(theirs) == 10
 
-    def test_each_node_claims_its_own_share_of_a_burst_first(self, backend: Counting) -> None:
+    def test_each_node_claims_its_own_share_of_a_burst_first(
+        self, backend: CountingBackend
+    ) -> None:
         herd = {due_schedule(ago=1).pk for _ in range(CONFIG.slots + 2)}
         members = [(Member(backend), Shard(number, 2)) for number in range(2)]
         ticks = [member.dispatcher.tick(member.row.pk, 100, shard=at) for member, at in members]
@@ -102,7 +106,7 @@ class TestOneTick:
         assert parts[0] | parts[1] == herd
 
     def test_another_nodes_unclaimed_share_is_claimed_in_the_next_tick(
-        self, backend: Counting
+        self, backend: CountingBackend
     ) -> None:
         herd = {due_schedule(ago=1).pk for _ in range(CONFIG.slots + 2)}
         member, claimed = Member(backend), set()
@@ -114,7 +118,7 @@ class TestOneTick:
     @pytest.mark.tier("ci")
     @pytest.mark.parametrize("number", [0, 1])
     def test_high_priority_schedules_do_not_wait_for_a_specific_node(
-        self, backend: Counting, number: int
+        self, backend: CountingBackend, number: int
     ) -> None:
         urgent = due_schedule(ago=1, priority=5)
         for _ in range(2 * CONFIG.slots):
@@ -125,7 +129,7 @@ class TestOneTick:
 
     @pytest.mark.tier("ci")
     def test_an_upcoming_burst_is_read_before_it_is_due(
-        self, backend: Counting, django_assert_num_queries: Any
+        self, backend: CountingBackend, django_assert_num_queries: Any
     ) -> None:
         count = MIN_READ_ROWS + 1
         for _ in range(count):
@@ -144,7 +148,7 @@ class TestOneTick:
     @pytest.mark.databases("postgresql")
     @pytest.mark.parametrize("is_late", [False, True])
     def test_a_prefetched_schedule_is_claimed_on_time_without_another_poll(
-        self, backend: Counting, is_late: bool, frozen_clock
+        self, backend: CountingBackend, is_late: bool, frozen_clock
     ) -> None:
         """A node that wakes late reads again, because the occurrence may have finished."""
         schedule = due_schedule(ago=1, interval_seconds=3600)
@@ -167,7 +171,7 @@ class TestOneTick:
 
     @pytest.mark.databases("postgresql")
     def test_prefetched_schedules_without_a_slot_are_claimed_without_another_poll(
-        self, backend: Counting, django_assert_num_queries: Any, frozen_clock
+        self, backend: CountingBackend, django_assert_num_queries: Any, frozen_clock
     ) -> None:
         member = Member(backend)
         herd = coming(member, CONFIG.slots + 3, frozen_clock)
@@ -182,7 +186,7 @@ class TestOneTick:
 
     @pytest.mark.databases("postgresql")
     def test_other_nodes_get_time_to_claim_their_share_of_a_burst(
-        self, backend: Counting, django_assert_num_queries: Any, frozen_clock
+        self, backend: CountingBackend, django_assert_num_queries: Any, frozen_clock
     ) -> None:
         member, shard = Member(backend), Shard(0, 2)
         herd = coming(member, 2 * CONFIG.slots + 2, frozen_clock)
@@ -197,7 +201,7 @@ class TestOneTick:
         assert {run.schedule_id for run in own + theirs} == herd
 
     def test_a_schedule_changed_after_the_prefetch_is_not_claimed(
-        self, backend: Counting, frozen_clock
+        self, backend: CountingBackend, frozen_clock
     ) -> None:
         schedule = due_schedule(ago=1, interval_seconds=3600)
         models.QuerySet(Schedule).update(next_run_at=database_now() + timedelta(seconds=0.3))
@@ -212,7 +216,7 @@ class TestOneTick:
 
 class TestLocks:
     def test_a_loser_at_the_lock_asks_the_database_nothing_more(
-        self, backend: Counting, django_assert_num_queries: Any
+        self, backend: CountingBackend, django_assert_num_queries: Any
     ) -> None:
         schedule = due_schedule(ago=1)
         backend.acquire({schedule_lock_name(schedule.pk): new_owner_token()}, 15_000)
@@ -222,7 +226,7 @@ class TestLocks:
         assert tick.lost_races == (schedule.key,)
         assert not Run.objects.exists()
 
-    def test_a_loser_does_not_ask_again_at_once(self, backend: Counting) -> None:
+    def test_a_loser_does_not_ask_again_at_once(self, backend: CountingBackend) -> None:
         schedule = due_schedule(ago=1)
         backend.acquire({schedule_lock_name(schedule.pk): new_owner_token()}, 15_000)
         member = Member(backend)
@@ -234,7 +238,7 @@ class TestLocks:
         assert backend.calls.count("acquire") == 3
 
     def test_the_lease_is_held_while_the_run_lives_and_released_after(
-        self, backend: Counting
+        self, backend: CountingBackend
     ) -> None:
         schedule = due_schedule(ago=1)
         member = Member(backend)
@@ -245,7 +249,7 @@ class TestLocks:
         assert backend.inspect([name]) == {}
 
     def test_a_lock_won_for_a_claim_that_was_lost_is_released(
-        self, backend: Counting, monkeypatch: pytest.MonkeyPatch
+        self, backend: CountingBackend, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         schedule = due_schedule(ago=1)
         member = Member(backend)
@@ -257,7 +261,7 @@ class TestLocks:
         assert member.tick().claimed.runs == ()
         assert backend.inspect([schedule_lock_name(schedule.pk)]) == {}
 
-    def test_without_the_backend_the_database_decides_alone(self, backend: Counting) -> None:
+    def test_without_the_backend_the_database_decides_alone(self, backend: CountingBackend) -> None:
         due_schedule(ago=1)
         backend.is_unavailable = True
         first, second = Member(backend), Member(backend)
@@ -267,7 +271,7 @@ class TestLocks:
         assert Run.objects.count() == 1
 
     def test_a_run_without_a_lease_gets_one_when_the_backend_is_back(
-        self, backend: Counting
+        self, backend: CountingBackend
     ) -> None:
         schedule = due_schedule(ago=1)
         backend.is_unavailable = True
@@ -278,7 +282,7 @@ class TestLocks:
         name = schedule_lock_name(schedule.pk)
         assert backend.inspect([name])[name].owner_token == run.owner_token
 
-    def test_a_stuck_lock_delays_a_job_and_never_blocks_it(self, backend: Counting) -> None:
+    def test_a_stuck_lock_delays_a_job_and_never_blocks_it(self, backend: CountingBackend) -> None:
         recent, stuck = (
             due_schedule(ago=10, interval_seconds=3600),
             due_schedule(ago=18, interval_seconds=3600),
@@ -289,7 +293,7 @@ class TestLocks:
         assert [run.schedule_id for run in tick.claimed.runs] == [stuck.pk]
         assert tick.lost_races == (recent.key,)
 
-    def test_a_wiped_backend_loses_no_run(self, backend: Counting) -> None:
+    def test_a_wiped_backend_loses_no_run(self, backend: CountingBackend) -> None:
         schedule = due_schedule(ago=1)
         member = Member(backend)
         (run,) = member.tick().claimed.runs
@@ -298,7 +302,9 @@ class TestLocks:
         assert member.leases.renew() == {}
         assert backend.inspect([name])[name].owner_token == run.owner_token
 
-    def test_a_lease_with_another_holder_is_lost_and_reported_once(self, backend: Counting) -> None:
+    def test_a_lease_with_another_holder_is_lost_and_reported_once(
+        self, backend: CountingBackend
+    ) -> None:
         schedule = due_schedule(ago=1)
         member = Member(backend)
         (run,) = member.tick().claimed.runs
@@ -308,7 +314,9 @@ class TestLocks:
         assert set(member.leases.renew()) == {run.run_id}
         assert member.leases.renew() == {}
 
-    def test_a_backend_that_is_down_at_a_renewal_loses_nothing(self, backend: Counting) -> None:
+    def test_a_backend_that_is_down_at_a_renewal_loses_nothing(
+        self, backend: CountingBackend
+    ) -> None:
         due_schedule(ago=1)
         member = Member(backend)
         member.tick()
@@ -320,7 +328,7 @@ class TestLocks:
 
 class TestOverlap:
     def test_the_holder_decides_about_the_next_occurrence_of_its_schedule(
-        self, backend: Counting, frozen_clock
+        self, backend: CountingBackend, frozen_clock
     ) -> None:
         schedule = due_schedule(ago=2, interval_seconds=1)
         member = Member(backend)
@@ -332,7 +340,7 @@ class TestOverlap:
         assert (skipped.reason, skipped.details) == ("overlap", {"blocked_by": run.run_id})
 
     def test_an_occurrence_that_was_due_before_the_run_began_waits_its_turn(
-        self, backend: Counting
+        self, backend: CountingBackend
     ) -> None:
         due_schedule(ago=3, interval_seconds=1)
         member = Member(backend)
@@ -346,7 +354,7 @@ class TestOverlap:
         assert not Run.objects.filter(state="skipped").exists()
 
     def test_a_long_run_overlaps_the_times_waiting_behind_it(
-        self, backend: Counting, frozen_clock
+        self, backend: CountingBackend, frozen_clock
     ) -> None:
         schedule = due_schedule(ago=3, interval_seconds=1)
         member = Member(backend)
@@ -361,7 +369,7 @@ class TestOverlap:
 
 class TestMisfire:
     def test_after_an_outage_the_newest_runs_and_one_row_stands_for_the_rest(
-        self, backend: Counting
+        self, backend: CountingBackend
     ) -> None:
         schedule = due_schedule(ago=200, interval_seconds=60)
         first = schedule.next_run_at
@@ -379,7 +387,9 @@ class TestMisfire:
         schedule.refresh_from_db()
         assert schedule.next_run_at == first + timedelta(seconds=240)
 
-    def test_a_time_older_than_the_catch_up_window_is_a_misfire(self, backend: Counting) -> None:
+    def test_a_time_older_than_the_catch_up_window_is_a_misfire(
+        self, backend: CountingBackend
+    ) -> None:
         schedule = due_schedule(ago=1000, interval_seconds=60)
         tick = Member(backend).tick()
         assert len(tick.claimed.runs) == 1
@@ -389,14 +399,14 @@ class TestMisfire:
             "coalesced": 4,
         }
 
-    def test_within_the_grace_a_late_occurrence_just_runs(self, backend: Counting) -> None:
+    def test_within_the_grace_a_late_occurrence_just_runs(self, backend: CountingBackend) -> None:
         due_schedule(ago=25, interval_seconds=3600)
         tick = Member(backend).tick()
         assert (len(tick.claimed.runs), tick.claimed.skipped) == (1, ())
 
 
 class TestBadRows:
-    def test_a_broken_rule_is_marked_and_the_others_run(self, backend: Counting) -> None:
+    def test_a_broken_rule_is_marked_and_the_others_run(self, backend: CountingBackend) -> None:
         good = [due_schedule(ago=1) for _ in range(10)]
         broken = [due_schedule(ago=1), due_schedule(ago=1), due_schedule(ago=1)]
         changes = [{"timezone": "Mars/Phobos"}, {"kind": "cron", "cron": "0 0 31 2 *"}, {"job": ""}]
@@ -411,7 +421,7 @@ class TestBadRows:
             assert schedule.state_reason
 
     def test_a_job_that_this_node_does_not_know_is_left_to_others_for_the_grace(
-        self, backend: Counting
+        self, backend: CountingBackend
     ) -> None:
         schedule = due_schedule(ago=5)
         Schedule.objects.filter(pk=schedule.pk).update(job="billing.new", version=2)
@@ -436,7 +446,9 @@ class TestBadRows:
         for schedule in Schedule.objects.filter(state="invalid"):
             assert schedule.state_reason
 
-    def test_a_finished_row_at_the_head_does_not_block_later_rows(self, backend: Counting) -> None:
+    def test_a_finished_row_at_the_head_does_not_block_later_rows(
+        self, backend: CountingBackend
+    ) -> None:
         once = make_schedule(kind="once", cron="", run_at=whole_second(3600))
         Schedule.objects.filter(pk=once.pk).update(
             run_at=whole_second(-3), next_run_at=whole_second(-3)
@@ -458,7 +470,7 @@ class TestBadRows:
 
 class TestQueued:
     def test_a_manual_run_is_claimed_under_the_lock_of_its_schedule(
-        self, backend: Counting
+        self, backend: CountingBackend
     ) -> None:
         schedule = make_schedule()
         lifecycle.queue_manual(schedule, by="operator")
@@ -467,7 +479,9 @@ class TestQueued:
         name = schedule_lock_name(schedule.pk)
         assert backend.inspect([name])[name].owner_token == run.owner_token
 
-    def test_a_lock_held_briefly_by_another_node_is_retried_soon(self, backend: Counting) -> None:
+    def test_a_lock_held_briefly_by_another_node_is_retried_soon(
+        self, backend: CountingBackend
+    ) -> None:
         """Otherwise nodes that wake for each scheduled time would never claim its queued runs."""
         schedule = make_schedule(next_run_at=None)
         lifecycle.queue_manual(schedule, by="ada")
@@ -480,7 +494,7 @@ class TestQueued:
         assert member.dispatcher.claim_queued(member.row.pk, 5).runs
 
     def test_a_node_that_loses_the_first_runs_to_another_claims_the_next(
-        self, backend: Counting
+        self, backend: CountingBackend
     ) -> None:
         runs = [make_run(state="queued", due_at=whole_second(-ago)) for ago in (9, 7, 5, 3, 1)]
         names = [schedule_lock_name(run.schedule_id) for run in runs[:2]]
@@ -511,7 +525,7 @@ class TestQueued:
         assert read() == []
 
     def test_a_run_whose_earlier_attempt_is_still_here_is_left_to_others(
-        self, backend: Counting
+        self, backend: CountingBackend
     ) -> None:
         taken = make_run(schedule=make_schedule(), state="queued", due_at=whole_second(-2))
         other = make_run(schedule=make_schedule(), state="queued", due_at=whole_second(-1))
@@ -523,7 +537,7 @@ class TestQueued:
         assert run.run_id == taken.pk
 
     def test_runs_behind_a_busy_schedule_do_not_keep_others_waiting(
-        self, backend: Counting
+        self, backend: CountingBackend
     ) -> None:
         busy, free = make_schedule(), make_schedule()
         make_run(schedule=busy, state="running", node=make_node())
@@ -537,7 +551,7 @@ class TestQueued:
 
     @pytest.mark.parametrize("policy", ["queue_one", "queue_all", "replace"])
     def test_a_due_attempt_precedes_the_runs_waiting_for_it(
-        self, backend: Counting, policy: str
+        self, backend: CountingBackend, policy: str
     ) -> None:
         schedule = make_schedule(overlap=policy)
         between = make_run(
@@ -553,7 +567,9 @@ class TestQueued:
         (run,) = member.dispatcher.claim_queued(member.row.pk, 5).runs
         assert run.run_id == behind.pk
 
-    def test_runs_waiting_behind_a_retry_do_not_block_others(self, backend: Counting) -> None:
+    def test_runs_waiting_behind_a_retry_do_not_block_others(
+        self, backend: CountingBackend
+    ) -> None:
         busy = make_schedule(overlap="queue_all")
         make_run(schedule=busy, state="queued", attempt=1, due_at=whole_second(3600))
         for _ in range(MIN_READ_ROWS):
@@ -563,7 +579,9 @@ class TestQueued:
         runs = member.dispatcher.claim_queued(member.row.pk, 2).runs
         assert [run.run_id for run in runs] == [wanted.pk]
 
-    def test_two_runs_between_attempts_do_not_wait_for_each_other(self, backend: Counting) -> None:
+    def test_two_runs_between_attempts_do_not_wait_for_each_other(
+        self, backend: CountingBackend
+    ) -> None:
         # As if they had run concurrently and the limit was lowered afterwards.
         schedule = make_schedule(overlap="skip")
         for _ in range(2):
@@ -575,7 +593,7 @@ class TestQueued:
         assert len(member.dispatcher.claim_queued(member.row.pk, 5).runs) == 1
 
     def test_without_capacity_nothing_is_read(
-        self, backend: Counting, django_assert_num_queries: Any
+        self, backend: CountingBackend, django_assert_num_queries: Any
     ) -> None:
         member = Member(backend)
         lifecycle.queue_manual(make_schedule(), by="operator")
@@ -585,7 +603,7 @@ class TestQueued:
 
 class TestUnknownCommit:
     def test_a_claim_whose_response_was_lost_is_found_by_its_token(
-        self, backend: Counting, monkeypatch: pytest.MonkeyPatch
+        self, backend: CountingBackend, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         from django.db import OperationalError
 
@@ -607,7 +625,7 @@ class TestUnknownCommit:
         assert member.dispatcher.reconcile_claims(member.row.pk) == []
 
     def test_a_claim_that_was_not_committed_is_dropped_and_its_lock_released(
-        self, backend: Counting, monkeypatch: pytest.MonkeyPatch
+        self, backend: CountingBackend, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         from django.db import OperationalError
 
@@ -648,7 +666,7 @@ class TestSweep:
 class Members(Member):
     """A node whose schedules may use a standard, strict or undefined lock level."""
 
-    def __init__(self, gate: Counting, strict: Counting) -> None:
+    def __init__(self, gate: CountingBackend, strict: CountingBackend) -> None:
         super().__init__(gate)
         backends = {"standard": (("redis",), gate), "quorum": (("redlock",), strict)}
 
@@ -665,11 +683,11 @@ class Members(Member):
 
 class TestLevels:
     @pytest.fixture
-    def strict(self) -> Counting:
-        return Counting()
+    def strict(self) -> CountingBackend:
+        return CountingBackend()
 
     @pytest.fixture
-    def member(self, backend: Counting, strict: Counting) -> Members:
+    def member(self, backend: CountingBackend, strict: CountingBackend) -> Members:
         return Members(backend, strict)
 
     def at(self, level: str, ago: float = 1, **values: Any) -> Schedule:
@@ -681,7 +699,7 @@ class TestLevels:
         return schedule
 
     def test_each_level_of_a_batch_is_asked_once(
-        self, member: Members, backend: Counting, strict: Counting
+        self, member: Members, backend: CountingBackend, strict: CountingBackend
     ) -> None:
         schedules = {self.at(level).pk for level in ("standard", "quorum") for _ in range(3)}
         assert {run.schedule_id for run in member.tick().claimed.runs} == schedules
@@ -689,7 +707,7 @@ class TestLevels:
         assert len(strict.held()) == len(backend.held()) == 3
 
     def test_a_strict_level_that_is_down_claims_nothing_and_the_others_continue(
-        self, member: Members, strict: Counting
+        self, member: Members, strict: CountingBackend
     ) -> None:
         waiting, other = self.at("quorum"), self.at("standard")
         strict.is_unavailable = True
@@ -701,7 +719,7 @@ class TestLevels:
 
     @pytest.mark.tier("ci")
     def test_schedules_waiting_for_a_strict_level_do_not_starve_others(
-        self, member: Members, strict: Counting
+        self, member: Members, strict: CountingBackend
     ) -> None:
         for _ in range(MIN_READ_ROWS + 6):
             self.at("quorum", ago=5)
@@ -712,7 +730,7 @@ class TestLevels:
         assert run.schedule_id == other.pk
 
     def test_waiting_schedules_are_claimed_when_their_strict_level_recovers(
-        self, member: Members, strict: Counting
+        self, member: Members, strict: CountingBackend
     ) -> None:
         schedule = self.at("quorum")
         strict.is_unavailable, strict.state = True, "open"
@@ -724,7 +742,7 @@ class TestLevels:
         assert member.dispatcher.gate.unavailable == {}
 
     def test_a_restored_level_with_nothing_due_is_not_shown_as_unavailable(
-        self, member: Members, strict: Counting
+        self, member: Members, strict: CountingBackend
     ) -> None:
         schedule = self.at("quorum")
         strict.is_unavailable, strict.state = True, "open"
@@ -736,7 +754,7 @@ class TestLevels:
         assert member.dispatcher.gate.unavailable == {}
 
     def test_a_strict_lock_is_never_ignored_however_late(
-        self, member: Members, backend: Counting, strict: Counting
+        self, member: Members, backend: CountingBackend, strict: CountingBackend
     ) -> None:
         gate, guarded = (self.at(level, ago=25) for level in ("standard", "quorum"))
         for where, schedule in ((backend, gate), (strict, guarded)):
@@ -754,7 +772,7 @@ class TestLevels:
         assert (bad.state, "money" in bad.state_reason) == ("invalid", True)
 
     def test_a_queued_run_waits_for_its_strict_level(
-        self, member: Members, strict: Counting
+        self, member: Members, strict: CountingBackend
     ) -> None:
         schedule = self.at("quorum", interval_seconds=3600)
         Schedule.objects.filter(pk=schedule.pk).update(state="paused")
@@ -767,7 +785,7 @@ class TestLevels:
         assert strict.inspect([name])[name].owner_token == run.owner_token
 
     def test_a_strict_lease_that_was_gone_for_a_moment_is_lost(
-        self, member: Members, strict: Counting
+        self, member: Members, strict: CountingBackend
     ) -> None:
         schedule = self.at("quorum")
         (run,) = member.tick().claimed.runs
@@ -779,7 +797,7 @@ class TestLevels:
         assert strict.inspect([name]) == {}
 
     def test_a_strict_lease_is_lost_before_it_ends_unrenewed_and_a_gate_is_not(
-        self, member: Members, backend: Counting, strict: Counting
+        self, member: Members, backend: CountingBackend, strict: CountingBackend
     ) -> None:
         self.at("standard")
         guarded = self.at("quorum")
@@ -792,7 +810,7 @@ class TestLevels:
         assert member.leases.renew() == {}
 
     def test_without_its_strict_lock_a_node_decides_only_overlaps(
-        self, member: Members, strict: Counting, frozen_clock
+        self, member: Members, strict: CountingBackend, frozen_clock
     ) -> None:
         schedule = self.at("quorum", interval_seconds=1, ago=2)
         (run,) = member.tick().claimed.runs
@@ -810,7 +828,7 @@ class TestLevels:
         assert skipped.reason == "overlap"
 
     def test_a_strict_lease_whose_renewals_hang_is_lost_before_it_ends(
-        self, member: Members, strict: Counting, monkeypatch: pytest.MonkeyPatch
+        self, member: Members, strict: CountingBackend, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         guarded = self.at("quorum")
         (run,) = member.tick().claimed.runs
@@ -841,12 +859,16 @@ class TestMissedRuns:
             if run.scheduled_at is not None
         ]
 
-    def test_run_latest_folds_the_older_ones_into_the_newest(self, backend: Counting) -> None:
+    def test_run_latest_folds_the_older_ones_into_the_newest(
+        self, backend: CountingBackend
+    ) -> None:
         schedule = self.late(catchup_window_seconds=3600)
         Member(backend).tick()
         assert self.rows(schedule) == [(0, "skipped", "coalesced"), (5, "claimed", "")]
 
-    def test_run_all_claims_the_oldest_and_queues_the_others(self, backend: Counting) -> None:
+    def test_run_all_claims_the_oldest_and_queues_the_others(
+        self, backend: CountingBackend
+    ) -> None:
         schedule = self.late(misfire="run_all", catchup_window_seconds=3600)
         Member(backend).tick()
         assert self.rows(schedule) == [
@@ -859,7 +881,7 @@ class TestMissedRuns:
             schedule.next_run_at + timedelta(minutes=6),  # type: ignore[operator]
         )
 
-    def test_run_all_runs_sequentially(self, backend: Counting) -> None:
+    def test_run_all_runs_sequentially(self, backend: CountingBackend) -> None:
         self.late(misfire="run_all", catchup_window_seconds=3600)
         member = Member(backend)
         (run,) = member.tick().claimed.runs
@@ -872,7 +894,7 @@ class TestMissedRuns:
         assert order == sorted(order)
         assert len(set(order)) == 6
 
-    def test_run_all_is_paced(self, backend: Counting) -> None:
+    def test_run_all_is_paced(self, backend: CountingBackend) -> None:
         self.late(misfire="run_all", catchup_window_seconds=3600, catchup_per_minute=4)
         Member(backend).tick()
         dues = [run.due_at for run in Run.objects.filter(state="queued").order_by("scheduled_at")]
@@ -880,7 +902,7 @@ class TestMissedRuns:
             15.0
         ] * 4
 
-    def test_skip_leaves_one_row_for_the_span(self, backend: Counting) -> None:
+    def test_skip_leaves_one_row_for_the_span(self, backend: CountingBackend) -> None:
         schedule = self.late(misfire="skip", misfire_grace_seconds=10)
         Member(backend).tick()
         assert self.rows(schedule) == [(0, "skipped", "misfire")]
@@ -888,7 +910,7 @@ class TestMissedRuns:
         assert isinstance(row.details, dict)
         assert row.details["count"] == 6
 
-    def test_the_schedule_s_own_grace_counts(self, backend: Counting) -> None:
+    def test_the_schedule_s_own_grace_counts(self, backend: CountingBackend) -> None:
         patient = due_schedule(
             ago=45, interval_seconds=3600, misfire="skip", misfire_grace_seconds=60
         )
@@ -899,7 +921,9 @@ class TestMissedRuns:
             ("skipped", "misfire"),
         ]
 
-    def test_a_run_past_its_start_deadline_is_skipped_as_expired(self, backend: Counting) -> None:
+    def test_a_run_past_its_start_deadline_is_skipped_as_expired(
+        self, backend: CountingBackend
+    ) -> None:
         schedule = due_schedule(ago=25, interval_seconds=3600, start_deadline_seconds=10)
         Member(backend).tick()
         assert self.rows(schedule) == [(0, "skipped", "expired")]

@@ -7,7 +7,7 @@ from distcron_app.lifecycle import node_pauses
 from distcron_app.locks import Level
 from distcron_app.models import Node, Run
 from tests.integration.lifecycle.fixtures import due_schedule
-from tests.integration.scheduler.members import Counting, Member
+from tests.integration.scheduler.members import CountingBackend, Member
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 
@@ -16,7 +16,7 @@ JITTER = {"spread_seconds": 20, "spread_key": "reports"}
 
 @pytest.fixture
 def member(frozen_clock):
-    member = Member(Counting())
+    member = Member(CountingBackend())
     Node.objects.update(expires_at="2090-01-01T00:00Z")
     return member
 
@@ -82,7 +82,7 @@ def test_another_node_decides_the_overlaps_of_a_retired_or_paused_one(
     due_schedule(ago=0, overlap=overlap, **options)
     (run,) = minute()
     # The lock has expired in that minute, because nothing renews it here.
-    backend = Counting()
+    backend = CountingBackend()
     assert backend.acquire(dict.fromkeys(member.leases.names(), run.owner_token), 3_600_000)
     successor = Member(backend)
     Node.objects.update(expires_at="2090-01-01T00:00Z")

@@ -11,7 +11,7 @@ import pytest
 from distcron_app import job
 from distcron_app.jobs import builtin, registry
 from distcron_app.scheduler.workers import Died
-from tests.integration.scheduler.pools import collect, limited, outcome_of
+from tests.integration.scheduler.pools import collect, limited_assignment, outcome_of
 from tests.processes import is_running, state_of
 from tests.services import wait_for
 
@@ -81,12 +81,14 @@ def leave(pool, tmp_path):
         script = script.format(pid=pid_file)
         if lane == "shell":
             argv = ["/bin/sh", "-c", script]
-            pool.submit([limited(run_id, "distcron.shell_command", argv=argv, **LANES["reused"])])
+            pool.submit(
+                [limited_assignment(run_id, "distcron.shell_command", argv=argv, **LANES["reused"])]
+            )
         else:
             name = "leftovers.on_loop" if lane == "loop" else "leftovers.start"
             values = {"script": script, "pid_file": pid_file, "options": options, "end": end}
             submit = pool.submit_to_loops if lane == "loop" else pool.submit
-            submit([limited(run_id, name, **values, **LANES[lane])])
+            submit([limited_assignment(run_id, name, **values, **LANES[lane])])
         if end == "crash":
             result = collect(pool, lambda seen: any(isinstance(each, Died) for each in seen))[-1]
         else:
@@ -180,7 +182,7 @@ def test_attached_process_of_a_shell_command_is_killed_with_a_note(leave):
 
 @pytest.mark.tier("ci")
 def test_helpers_of_multiprocessing_get_no_note(pool):
-    pool.submit([limited(1, "leftovers.semaphore", own_process=True)])
+    pool.submit([limited_assignment(1, "leftovers.semaphore", own_process=True)])
     outcome = outcome_of(pool, 1)
     assert outcome.state == "succeeded"
     assert NOTE not in outcome.output

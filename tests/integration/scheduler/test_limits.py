@@ -17,7 +17,7 @@ from distcron_app.lifecycle import ClaimedRun, Failure
 from distcron_app.locks import new_owner_token
 from distcron_app.models import Node, Run, Schedule
 from tests.factories import make_node, make_past_run, make_schedule, make_user
-from tests.integration.lifecycle.attempts import again, failed, started
+from tests.integration.lifecycle.attempts import failed, start_next_attempt, started
 from tests.integration.lifecycle.fixtures import claim_next, due_schedule
 from tests.integration.schedulerctl import ctl
 from tests.messages import Terms, has_terms
@@ -66,13 +66,13 @@ def test_first_start_is_kept_until_a_manual_retry(
     started_at = Run.objects.get().started_at
     assert Run.objects.get().first_started_at == started_at
     lifecycle.finish([failed(first, reason="timeout", failure=TIMED_OUT)])
-    second = again(node, first.run_id)
+    second = start_next_attempt(node, first.run_id)
     row = Run.objects.get()
     assert (second.first_started_at, row.first_started_at) == (started_at, started_at)
     assert row.started_at > started_at
     lifecycle.finish([failed(second, reason="timeout", failure=None)])
     lifecycle.queue_retry(first.run_id)
-    assert again(node, first.run_id).first_started_at is None
+    assert start_next_attempt(node, first.run_id).first_started_at is None
     assert Run.objects.get().first_started_at > started_at
 
 
@@ -86,7 +86,7 @@ def test_a_run_over_its_limit_says_since_when_until_its_next_start() -> None:
     lifecycle.finish([failed(run, reason="timeout", failure=TIMED_OUT)])
     row.refresh_from_db()
     assert (row.over_limit_at is not None, row.is_over_limit) == (True, False)
-    again(node, run.run_id)
+    start_next_attempt(node, run.run_id)
     row.refresh_from_db()
     assert row.over_limit_at is None
 

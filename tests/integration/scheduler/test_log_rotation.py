@@ -6,7 +6,7 @@ from logging.handlers import RotatingFileHandler
 
 from distcron_app import job
 from tests.code import Code
-from tests.integration.scheduler.pools import limited, outcome_of
+from tests.integration.scheduler.pools import limited_assignment, outcome_of
 
 
 def test_workers_do_not_rotate_the_log_again(make_pool, monkeypatch, tmp_path):
@@ -18,6 +18,6 @@ def test_workers_do_not_rotate_the_log_again(make_pool, monkeypatch, tmp_path):
         monkeypatch.setattr(logger, "handlers", [handler])
         pool = make_pool(processes=1)
         for run_id, own_process in enumerate([True, True, False]):
-            pool.submit([limited(run_id, "shop.log", own_process=own_process)])
+            pool.submit([limited_assignment(run_id, "shop.log", own_process=own_process)])
             assert outcome_of(pool, run_id).state == "succeeded"
     assert (path.read_text(), (tmp_path / "log.1").read_text()) == ("run\n" * 3, "x" * 100)

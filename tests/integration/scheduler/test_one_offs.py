@@ -11,7 +11,7 @@ from distcron_app.models import Notification, Run, Schedule
 from distcron_app.transfer.sync import SyncActor, sync
 from tests.code import Code
 from tests.factories import make_run, make_schedule
-from tests.integration.notifications.scans import ended, scan_now
+from tests.integration.notifications.scans import make_finished_run, scan_now
 from tests.integration.scheduler.members import Member
 
 pytestmark = [
@@ -125,6 +125,6 @@ def test_dropped_one_off_alerts_by_default(alerts, frozen_clock, options, hours,
 )
 def test_only_unwanted_skips_of_one_offs_alert(alerts, kind, reason, expected):
     schedule = make_schedule(kind=kind, run_at=database_now() + timedelta(days=1))
-    ended(schedule, "skipped", reason=reason, attempt=0)
+    make_finished_run(schedule, "skipped", reason=reason, attempt=0)
 
     assert alerts() == expected

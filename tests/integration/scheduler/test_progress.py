@@ -19,7 +19,7 @@ from distcron_app.scheduler.runs.progress_buffer import ProgressBuffer
 from distcron_app.scheduler.workers import Checkpointed, Printed, Progressed
 from tests.clock import ManualClock
 from tests.factories import make_node, make_schedule
-from tests.integration.lifecycle.attempts import again, failed, started
+from tests.integration.lifecycle.attempts import failed, start_next_attempt, started
 from tests.integration.lifecycle.fixtures import kill_node, report, started_run
 
 pytestmark = pytest.mark.django_db
@@ -145,7 +145,7 @@ class TestLaterAttempts:
         run = started(node)
         lifecycle.store_checkpoints({run.run_id: [7]}, tokens(run))
         lifecycle.finish([failed(run)])
-        context = build_assignment(again(node, run.run_id)).context()
+        context = build_assignment(start_next_attempt(node, run.run_id)).context()
         assert (context.last_checkpoint, context.recovered_from) == ([7], None)
         assert (context.attempt, context.is_recovery) == (2, False)
 
@@ -153,10 +153,10 @@ class TestLaterAttempts:
         node = make_node()
         run = started(node, delivery="at_least_once")
         lifecycle.recover_owned([run], reason="worker_died", final_state="failed", detail="")
-        second = again(node, run.run_id)
+        second = start_next_attempt(node, run.run_id)
         assert build_assignment(second).context().is_recovery is True
         lifecycle.finish([failed(second)])
-        context = build_assignment(again(node, run.run_id)).context()
+        context = build_assignment(start_next_attempt(node, run.run_id)).context()
         assert (context.attempt, context.is_recovery) == (3, False)
 
     def test_a_run_that_a_user_starts_again_gets_the_checkpoint(self) -> None:
@@ -307,7 +307,7 @@ class TestProgressBuffer:
         buffer.discard(run.run_id, keep_checkpoint=True)
         buffer.write(lambda _ids: tokens(run), now={run.run_id})
         lifecycle.finish([failed(run)])
-        assert again(node, run.run_id).checkpoint == "late"
+        assert start_next_attempt(node, run.run_id).checkpoint == "late"
 
 
 def test_the_progress_of_an_ended_attempt_is_kept_with_it() -> None:

@@ -19,7 +19,7 @@ from distcron_app.scheduler.housekeeping import pruner
 from distcron_app.scheduler.housekeeping.pruner import PAUSE_SECONDS, Pruner, PruningPass
 from tests.clock import ManualClock
 from tests.factories import make_schedule
-from tests.integration.lifecycle.history import fill
+from tests.integration.lifecycle.history import fill_history
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 
@@ -48,7 +48,7 @@ def make_pruner(log: Any = None, shard: Shard = SINGLE_SHARD) -> Pruner:
 
 def history(schedule_count: int, runs_each: int, **limits: int) -> list[Schedule]:
     schedules = [make_schedule(**limits) for _ in range(schedule_count)]
-    fill(schedules, schedule_count * runs_each, database_now() - timedelta(days=2))
+    fill_history(schedules, schedule_count * runs_each, database_now() - timedelta(days=2))
     return schedules
 
 

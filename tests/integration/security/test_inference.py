@@ -22,7 +22,7 @@ from distcron_app.views.cache import clear_caches
 from tests.factories import make_node, make_past_run, make_schedule, make_user
 from tests.integration.lock_rows import hold, redis_locks
 from tests.integration.schedulerctl import ctl
-from tests.integration.views.backfills import begin
+from tests.integration.views.backfills import start_backfill
 
 pytestmark = pytest.mark.django_db
 
@@ -90,7 +90,7 @@ def test_pages_and_commands_are_the_same_for_two_secrets(client, frozen_clock, m
     running = make_past_run(schedule, "running", node=make_node("web-2"))
     skipped = make_past_run(other, "skipped", reason="overlap", details={"blocked_by": running.pk})
     failed = make_past_run(schedule, "failed", reason="exception", fingerprint="OSError in a.b")
-    backfill = begin(schedule)
+    backfill = start_backfill(schedule)
     entry = audit.record(actor="siti", via="cli", verb="change", target=schedule)
     urls = [
         *(f"/cron/{page}" for page in ("", "schedules/", "runs/", "queue/", "locks/", "audit/")),
@@ -192,7 +192,7 @@ def test_a_default_value_without_a_json_form_does_not_break_the_key():
 
 def test_a_declared_secret_stays_masked_beside_a_removed_parameter(client):
     schedule = make_schedule(job="tests.copy_ledger")
-    backfill = begin(schedule)
+    backfill = start_backfill(schedule)
     stale = {"card": "hunter22", "removed_from_copy_ledger": 1}
     Backfill.objects.update(arguments=stale)
     Schedule.objects.update(defined_in="tests.jobs", overridden={"arguments": stale})

@@ -10,11 +10,11 @@ from distcron_app.models import Backfill, Schedule
 from tests.factories import make_schedule
 
 
-def own(**given: Any) -> Schedule:
+def make_daily(**given: Any) -> Schedule:
     return make_schedule("close", **{"cron": "0 2 * * *", "timezone": "Asia/Jakarta"} | given)
 
 
-def begin(of: Schedule) -> Backfill:
+def start_backfill(of: Schedule) -> Backfill:
     asked = operations.BackfillRequest(
         first_at=datetime(2026, 5, 31, tzinfo=UTC), last_at=datetime(2026, 6, 3, tzinfo=UTC)
     )

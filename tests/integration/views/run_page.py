@@ -7,7 +7,7 @@ from django.test import Client
 from distcron_app.models import Run
 
 
-def page(client: Client, of: Run) -> str:
+def run_page_html(client: Client, of: Run) -> str:
     html = client.get(of.get_absolute_url()).text
     return " ".join(html.split())
 

@@ -14,7 +14,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Backfill, Run, Schedule
 from distcron_app.queries.time_explanations import explain_time
 from tests.factories import VIEWS, make_past_run, make_user
-from tests.integration.views.backfills import begin, own
+from tests.integration.views.backfills import make_daily, start_backfill
 from tests.messages import Terms, has_terms
 
 pytestmark = pytest.mark.django_db
@@ -35,7 +35,7 @@ def path(of: Schedule, name: str = "backfill_schedule") -> str:
 
 
 def test_the_first_step_counts_and_queues_nothing(admin_client: Client) -> None:
-    of = own()
+    of = make_daily()
     assert "Step 1 of 2" in admin_client.get(path(of)).text
     answer = admin_client.post(path(of), ASKED)
     assert answer.status_code == 200
@@ -46,7 +46,7 @@ def test_the_first_step_counts_and_queues_nothing(admin_client: Client) -> None:
 
 
 def test_the_second_step_queues_the_counted_runs(admin_client: Client) -> None:
-    of = own()
+    of = make_daily()
     counted = admin_client.post(path(of), ASKED).text
     hidden = dict(re.findall(r'<input type="hidden" name="(\w+)" value="([^"]*)"', counted))
     hidden.pop("csrfmiddlewaretoken", None)
@@ -61,14 +61,14 @@ def test_the_second_step_queues_the_counted_runs(admin_client: Client) -> None:
 
 
 def test_a_form_sent_twice_begins_one_backfill(admin_client: Client) -> None:
-    of = own()
+    of = make_daily()
     first, second = (admin_client.post(path(of), ASKED | {"expected": "3"}) for _ in range(2))
     assert first["Location"] == second["Location"]
     assert (Backfill.objects.count(), Run.objects.count()) == (1, 3)
 
 
 def test_another_count_by_now_is_shown_and_asked_again(admin_client: Client) -> None:
-    of = own()
+    of = make_daily()
     answer = admin_client.post(path(of), ASKED | {"expected": "7"})
     assert answer.status_code == 409
     assert "3 runs instead of 7" in answer.text
@@ -77,7 +77,7 @@ def test_another_count_by_now_is_shown_and_asked_again(admin_client: Client) -> 
 
 
 def test_change_returns_to_the_form_with_its_input(admin_client: Client) -> None:
-    answer = admin_client.post(path(own()), ASKED | {"change": "yes", "per_minute": "6"})
+    answer = admin_client.post(path(make_daily()), ASKED | {"change": "yes", "per_minute": "6"})
     assert "Step 1 of 2" in answer.text
     assert 'value="2026-06-03"' in answer.text
     assert 'name="per_minute" value="6"' in answer.text
@@ -100,7 +100,7 @@ def test_change_returns_to_the_form_with_its_input(admin_client: Client) -> None
 def test_invalid_input_is_reported_and_kept(
     admin_client: Client, given: dict[str, str], text: Terms
 ) -> None:
-    answer = admin_client.post(path(own()), ASKED | given)
+    answer = admin_client.post(path(make_daily()), ASKED | given)
     assert answer.status_code == 400
     assert has_terms(answer.text, text)
     assert "after the outage" in answer.text
@@ -108,8 +108,8 @@ def test_invalid_input_is_reported_and_kept(
 
 
 def test_empty_backfill_offers_no_button(admin_client: Client) -> None:
-    of = own()
-    begin(of)
+    of = make_daily()
+    start_backfill(of)
     html = admin_client.post(path(of), ASKED).text
     assert "nothing to run" in html
     assert "Excluded: 3 scheduled" in html
@@ -119,8 +119,8 @@ def test_empty_backfill_offers_no_button(admin_client: Client) -> None:
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize("name", ["backfill_schedule", "cancel_backfill"])
 def test_post_without_the_permission_changes_nothing(client: Client, name: str) -> None:
-    of = own()
-    found = begin(of)
+    of = make_daily()
+    found = start_backfill(of)
     client.force_login(make_user(*VIEWS, "run_schedule", username="siti", is_staff=False))
     address = (
         path(of) if name == "backfill_schedule" else reverse(f"distcron:{name}", args=[found.pk])
@@ -132,7 +132,7 @@ def test_post_without_the_permission_changes_nothing(client: Client, name: str) 
 
 
 def test_the_permission_of_the_job_is_needed_as_well(client: Client) -> None:
-    of = own(job="tests.call_api", arguments={"api_key": "s3cr3t"})
+    of = make_daily(job="tests.call_api", arguments={"api_key": "s3cr3t"})
     client.force_login(make_user("distcron.backfill_schedule", "distcron.view_schedule"))
     answer = client.post(path(of), ASKED | {"expected": "3"})
     assert answer.status_code == 403
@@ -142,12 +142,12 @@ def test_the_permission_of_the_job_is_needed_as_well(client: Client) -> None:
 def test_the_token_of_the_form_is_needed() -> None:
     client = Client(enforce_csrf_checks=True)
     client.force_login(make_user("backfill_schedule", username="siti", is_staff=False))
-    assert client.post(path(own()), ASKED | {"expected": "3"}).status_code == 403
+    assert client.post(path(make_daily()), ASKED | {"expected": "3"}).status_code == 403
     assert not Run.objects.exists()
 
 
 def test_the_empty_list_shows_how_to_start_a_backfill(admin_client: Client, client: Client) -> None:
-    of = own()
+    of = make_daily()
     html = admin_client.get(path(of, "backfills")).text
     assert "No backfills yet." in html
     assert path(of) in html
@@ -156,8 +156,8 @@ def test_the_empty_list_shows_how_to_start_a_backfill(admin_client: Client, clie
 
 
 def test_the_list_and_the_page_show_how_far_it_is(admin_client: Client) -> None:
-    of = own()
-    found = begin(of)
+    of = make_daily()
+    found = start_backfill(of)
     first = found.runs.order_by("due_at").first()
     Run.objects.filter(pk=first.pk).update(state="succeeded", finished_at=database_now())
     listed = admin_client.get(path(of, "backfills")).text
@@ -172,16 +172,16 @@ def test_the_list_and_the_page_show_how_far_it_is(admin_client: Client) -> None:
 
 
 def test_its_page_stays_when_the_schedule_is_gone(admin_client: Client) -> None:
-    of = own()
-    found = begin(of)
+    of = make_daily()
+    found = start_backfill(of)
     of.delete()
     assert admin_client.get(found.get_absolute_url()).status_code == 200
     assert admin_client.get(reverse("distcron:backfill", args=[999])).status_code == 404
 
 
 def test_runs_are_filtered_by_backfill(admin_client: Client) -> None:
-    of = own()
-    found, other = begin(of), make_past_run(of)
+    of = make_daily()
+    found, other = start_backfill(of), make_past_run(of)
     html = admin_client.get(reverse("distcron:runs") + f"?backfill={found.pk}").text
     assert f"#{found.runs.first().pk} " in html
     assert other.get_absolute_url() not in html
@@ -189,7 +189,7 @@ def test_runs_are_filtered_by_backfill(admin_client: Client) -> None:
 
 
 def test_the_page_of_its_run_leads_to_it(admin_client: Client) -> None:
-    found = begin(own())
+    found = start_backfill(make_daily())
     html = admin_client.get(found.runs.first().get_absolute_url()).text
     assert f'href="{found.get_absolute_url()}"' in html
     assert f"line in backfill {found.pk}" in html
@@ -197,7 +197,7 @@ def test_the_page_of_its_run_leads_to_it(admin_client: Client) -> None:
 
 
 def test_cancel_asks_first_needs_a_reason_and_acts_once(admin_client: Client) -> None:
-    found = begin(own())
+    found = start_backfill(make_daily())
     address = reverse("distcron:cancel_backfill", args=[found.pk])
     assert "3 queued runs" in admin_client.get(address).text
     assert admin_client.post(address, {"idempotency_key": KEY}).status_code == 400
@@ -217,8 +217,8 @@ def test_cancel_asks_first_needs_a_reason_and_acts_once(admin_client: Client) ->
 
 
 def test_names_and_reasons_are_escaped(admin_client: Client) -> None:
-    of = own(name="<script>alert(1)</script>")
-    found = begin(of)
+    of = make_daily(name="<script>alert(1)</script>")
+    found = start_backfill(of)
     Backfill.objects.update(state="cancelled", state_by="x", state_reason="<img src=x>")
     for address in (found.get_absolute_url(), path(of, "backfills"), path(of)):
         html = admin_client.get(address).text
@@ -234,7 +234,7 @@ def run_now(client: Client, of: Schedule, **given: str) -> Any:
 
 
 def test_run_now_with_custom_arguments_and_scheduled_time(admin_client: Client) -> None:
-    of = own(job="project.demo.invoice_close", arguments={"batch": 5})
+    of = make_daily(job="project.demo.invoice_close", arguments={"batch": 5})
     assert "&quot;batch&quot;: 5" in admin_client.get(path(of, "run_now")).text
     run_now(admin_client, of, arguments='{"batch": 7}', nominal_at="2026-06-01T02:30")
     queued = Run.objects.get()
@@ -245,7 +245,7 @@ def test_run_now_with_custom_arguments_and_scheduled_time(admin_client: Client) 
 
 
 def test_run_now_keeps_the_input_and_names_the_parameter(admin_client: Client) -> None:
-    of = own(job="project.demo.invoice_close", arguments={"batch": 5})
+    of = make_daily(job="project.demo.invoice_close", arguments={"batch": 5})
     answer = run_now(admin_client, of, arguments='{"batch": "x"}', nominal_at="2026-06-01T02:30")
     assert answer.status_code == 400
     assert "batch: " in answer.text
@@ -255,21 +255,21 @@ def test_run_now_keeps_the_input_and_names_the_parameter(admin_client: Client) -
 
 
 def test_run_now_leaves_a_masked_secret_as_it_is(admin_client: Client) -> None:
-    of = own(job="tests.call_api", arguments={"api_key": "s3cr3t", "batch": 1})
+    of = make_daily(job="tests.call_api", arguments={"api_key": "s3cr3t", "batch": 1})
     assert "s3cr3t" not in admin_client.get(path(of, "run_now")).text
     run_now(admin_client, of, arguments='{"api_key": "••••", "batch": 2}')
     assert Run.objects.get().arguments == {"api_key": "s3cr3t", "batch": 2}
 
 
 def test_run_now_for_a_time_that_dst_skips_is_refused(admin_client: Client) -> None:
-    of = own(timezone="Europe/Riga")
+    of = make_daily(timezone="Europe/Riga")
     answer = run_now(admin_client, of, nominal_at="2026-03-29T03:30")
     assert answer.status_code == 400
     assert "does not exist in Europe/Riga" in answer.text
 
 
 def test_the_admin_offers_both_for_one_schedule(admin_client: Client) -> None:
-    first, second = own(), own(key="other")
+    first, second = make_daily(), make_daily(key="other")
     address = reverse("admin:distcron_schedule_act", args=["run"])
     one = admin_client.get(f"{address}?ids={first.pk}").text
     both = admin_client.get(f"{address}?ids={first.pk},{second.pk}").text
@@ -286,8 +286,8 @@ def test_the_admin_offers_both_for_one_schedule(admin_client: Client) -> None:
 
 
 def test_explain_says_which_backfill_ran_a_scheduled_time() -> None:
-    of = own()
-    found = begin(of)
+    of = make_daily()
+    found = start_backfill(of)
     first = found.runs.order_by("due_at").first()
     Run.objects.filter(pk=first.pk).update(state="succeeded", started_at=database_now())
     answer = explain_time(of, first.instant, now=database_now())
@@ -297,10 +297,10 @@ def test_explain_says_which_backfill_ran_a_scheduled_time() -> None:
 
 
 def test_explain_puts_a_run_on_request_before_a_skipped_occurrence() -> None:
-    of = own()
+    of = make_daily()
     at = datetime(2026, 6, 1, 19, tzinfo=UTC)
     make_past_run(of, "skipped", reason="misfire", scheduled_at=at)
-    found = begin(of)
+    found = start_backfill(of)
     answer = explain_time(of, at, now=database_now())
     assert answer.code == "queued"
     facts = {fact.code: fact.value for fact in answer.facts}

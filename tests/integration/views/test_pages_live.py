@@ -19,7 +19,7 @@ from distcron_app.locks import get_backend
 from distcron_app.models import Attempt, Run, RunOutput
 from distcron_app.views.charting.run_line import run_line
 from tests.factories import VIEWS, make_node, make_past_run, make_schedule, make_user
-from tests.integration.views.run_page import page
+from tests.integration.views.run_page import run_page_html
 from tests.messages import Terms, has_terms
 
 pytestmark = pytest.mark.django_db
@@ -72,7 +72,7 @@ def test_a_run_starts_with_the_arguments_of_another(admin_client: Client) -> Non
     )
     other = make_past_run(own, "failed", arguments={"name": "board", "language": "en"})
     path = f"{reverse('distcron:run_now', args=[own.pk])}?like={other.pk}"
-    assert path in page(admin_client, other)
+    assert path in run_page_html(admin_client, other)
     shown = unescape(admin_client.get(path).text)
     arguments = re.search(r"<textarea[^>]*>([^<]+)", shown)
     assert arguments
@@ -85,7 +85,7 @@ def test_the_output_so_far_needs_its_permission(client: Client) -> None:
     own = make_past_run(make_schedule("close"), "running", node=make_node("web-1"))
     RunOutput.objects.create(run=own, output="page 1\n")
     client.force_login(make_user(*VIEWS, username="siti", is_staff=False))
-    assert "page 1" not in page(client, own)
+    assert "page 1" not in run_page_html(client, own)
     for name in ("run_output", "run_log"):
         assert client.get(reverse(f"distcron:{name}", args=[own.pk])).status_code == 403
 
@@ -103,7 +103,7 @@ def test_the_output_has_a_caption(
 ) -> None:
     own = make_past_run(make_schedule("close"), state, **{"started_at": database_now(), **values})
     RunOutput.objects.create(run=own, output="page 1\n")
-    html = page(admin_client, own)
+    html = run_page_html(admin_client, own)
     assert "page 1" in html
     assert caption in html
 
@@ -121,7 +121,7 @@ def test_a_checkpoint_and_how_far_an_attempt_had_come_are_shown(admin_client: Cl
         progress_percent=41.5,
         progress_message="Page <3>",
     )
-    html = page(admin_client, own)
+    html = run_page_html(admin_client, own)
     assert "its next attempt" in html
     assert "&quot;page&quot;: &quot;&lt;3&gt;&quot;" in html
     assert "Last progress: 41.5 %." in html
@@ -129,7 +129,9 @@ def test_a_checkpoint_and_how_far_an_attempt_had_come_are_shown(admin_client: Cl
 
 
 def test_a_run_without_a_checkpoint_shows_none(admin_client: Client) -> None:
-    assert "Checkpoint" not in page(admin_client, make_past_run(make_schedule("close"), "failed"))
+    assert "Checkpoint" not in run_page_html(
+        admin_client, make_past_run(make_schedule("close"), "failed")
+    )
 
 
 @pytest.mark.tier("ci")
@@ -168,12 +170,12 @@ def test_a_delivery_is_explained(
     admin_client: Client, state: str, values: dict[str, Any], terms: Terms
 ) -> None:
     assert has_terms(
-        page(admin_client, make_past_run(make_schedule("close"), state, **values)), terms
+        run_page_html(admin_client, make_past_run(make_schedule("close"), state, **values)), terms
     )
 
 
 def test_nothing_is_undone_of_other_deliveries(admin_client: Client) -> None:
-    assert "undone" not in page(
+    assert "undone" not in run_page_html(
         admin_client, make_past_run(make_schedule("close"), "failed", reason="error")
     )
 
@@ -212,13 +214,15 @@ def test_no_list_reads_the_checkpoints(admin_client: Client) -> None:
 def test_the_lock_of_a_running_run_is_shown(admin_client: Client, settings: Any) -> None:
     settings.DISTCRON = {"LOCK_BACKEND": "memory", "NODE_NAME": "web-1"}
     own = make_past_run(make_schedule("close"), "running", node=make_node("web-1"))
-    assert "missing, although" in page(admin_client, own).partition('id="more-settings"')[0]
-    assert "The lock is missing.</span></summary>" in page(admin_client, own)
+    assert (
+        "missing, although" in run_page_html(admin_client, own).partition('id="more-settings"')[0]
+    )
+    assert "The lock is missing.</span></summary>" in run_page_html(admin_client, own)
     get_backend().acquire({f"schedule:{own.schedule_id}": own.owner_token}, 90_000)
-    html = page(admin_client, own)
+    html = run_page_html(admin_client, own)
     assert ("held by this run" in html, "90 s" in html) == (True, True)
     Run.objects.filter(pk=own.pk).update(state="succeeded")
-    assert "held by this run" not in page(admin_client, own)
+    assert "held by this run" not in run_page_html(admin_client, own)
 
 
 def test_a_run_is_drawn_to_scale_with_its_attempts() -> None:

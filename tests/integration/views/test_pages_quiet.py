@@ -10,7 +10,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.models import Attempt, RunOutput, Schedule
 from distcron_app.views import schedules as schedule_views
 from tests.factories import VIEWS, make_past_run, make_schedule, make_user
-from tests.integration.views.run_page import page
+from tests.integration.views.run_page import run_page_html
 
 pytestmark = pytest.mark.django_db
 
@@ -105,7 +105,7 @@ def test_a_failed_run_shows_its_error_once_and_its_claim_last(admin_client):
         run=run, number=1, fencing_token=4711, reason="error", error=ERROR, ended_at=run.due_at
     )
 
-    html = page(admin_client, run)
+    html = run_page_html(admin_client, run)
     unfolded = strip_tags(re.sub(r"<details.*?</details>", "", html))
 
     assert unfolded.count(ERROR) == 1
@@ -120,14 +120,14 @@ def test_a_failed_run_shows_its_error_once_and_its_claim_last(admin_client):
 
 def test_a_run_that_waits_for_a_retry_shows_its_error_once(admin_client):
     run = make_past_run(make_schedule(), "queued", reason="retry", error=ERROR, attempt=1)
-    assert page(admin_client, run).count(ERROR) == 1
+    assert run_page_html(admin_client, run).count(ERROR) == 1
 
 
 def test_a_transactional_failure_still_mentions_the_rollback(admin_client):
     run = make_past_run(
         make_schedule(), "failed", reason="error", error=ERROR, delivery="transactional"
     )
-    assert "were rolled back" in page(admin_client, run)
+    assert "were rolled back" in run_page_html(admin_client, run)
 
 
 @pytest.mark.parametrize(
@@ -137,4 +137,4 @@ def test_a_transactional_failure_still_mentions_the_rollback(admin_client):
 def test_the_output_card_is_left_out_if_it_stays_empty(admin_client, state, output, has_card):
     run = make_past_run(make_schedule(), state)
     RunOutput.objects.create(run=run, output=output)
-    assert ('id="log"' in page(admin_client, run)) is has_card
+    assert ('id="log"' in run_page_html(admin_client, run)) is has_card

@@ -15,7 +15,7 @@ from distcron_app.jobs import registry
 from distcron_app.lifecycle.policies.overlap import REPLACE_CAUSE
 from distcron_app.models import Attempt, AuditEntry, Run, Schedule
 from tests.factories import VIEWS, make_node, make_past_run, make_schedule, make_user
-from tests.integration.views.run_page import page
+from tests.integration.views.run_page import run_page_html
 from tests.messages import Terms, has_terms
 
 pytestmark = [
@@ -45,7 +45,7 @@ def test_cancel_ends_a_run_that_has_not_started(admin_client: Client, state: str
     assert answer["Location"] == own.get_absolute_url()
     entry = AuditEntry.objects.get()
     assert (entry.via, entry.verb, entry.reason) == ("dashboard", "cancel", "wrong data")
-    html = page(admin_client, own)
+    html = run_page_html(admin_client, own)
     assert "admin: “wrong data”" in html and "had not started" in html
     assert "dc-pre--error" not in html
 
@@ -53,11 +53,11 @@ def test_cancel_ends_a_run_that_has_not_started(admin_client: Client, state: str
 def test_cancel_asks_a_running_job_and_the_page_says_so(admin_client: Client) -> None:
     own = make_past_run(make_schedule("close"), "running", node=make_node("web-1"))
     assert "asked to stop" in admin_client.get(path("cancel_run", own)).text
-    assert "Cancellation requested" not in page(admin_client, own)
+    assert "Cancellation requested" not in run_page_html(admin_client, own)
     post(admin_client, "cancel_run", own, reason="wrong data")
     own.refresh_from_db()
     assert own.state == "running"
-    html = page(admin_client, own)
+    html = run_page_html(admin_client, own)
     assert has_terms(html, ("requested by admin", "“wrong data”"))
     assert "<dt>Cancellation requested</dt>" in html
     again = admin_client.get(path("cancel_run", own)).text
@@ -97,7 +97,7 @@ def test_run_again_queues_the_same_run(admin_client: Client, state: str) -> None
     stored = Run.objects.get()
     assert (stored.pk, stored.state, stored.reason) == (own.pk, "queued", "again")
     assert answer["Location"] == own.get_absolute_url()
-    assert "Retried manually." in page(admin_client, own)
+    assert "Retried manually." in run_page_html(admin_client, own)
 
 
 def test_run_again_sent_twice_acts_once(admin_client: Client) -> None:
@@ -258,7 +258,7 @@ def test_a_cancel_is_explained(admin_client: Client, values: dict[str, Any], ter
     own = make_past_run(
         make_schedule("close"), given.pop("state"), node=make_node("web-1"), **given
     )
-    assert has_terms(page(admin_client, own), terms)
+    assert has_terms(run_page_html(admin_client, own), terms)
 
 
 def test_attempts_show_their_error(admin_client: Client) -> None:
@@ -271,7 +271,7 @@ def test_attempts_show_their_error(admin_client: Client) -> None:
         reason="error",
         error="SMTPTimeout: <b>no answer</b>",
     )
-    html = page(admin_client, own)
+    html = run_page_html(admin_client, own)
     assert "SMTPTimeout: &lt;b&gt;no answer&lt;/b&gt;" in html
 
 
@@ -285,7 +285,7 @@ def test_run_now_of_a_busy_schedule_may_queue_behind_it(admin_client: Client) ->
     queued = Run.objects.get(state="queued")
     assert (queued.reason, queued.details) == ("overlap", {"blocked_by": active.pk})
     assert answer["Location"] == queued.get_absolute_url()
-    assert "for an earlier run" in page(admin_client, queued)
+    assert "for an earlier run" in run_page_html(admin_client, queued)
 
 
 def test_run_now_offers_to_queue_only_when_asked(admin_client: Client) -> None:
@@ -295,5 +295,5 @@ def test_run_now_offers_to_queue_only_when_asked(admin_client: Client) -> None:
 
 
 def shown(client: Client, of: Run) -> set[str]:
-    html = page(client, of)
+    html = run_page_html(client, of)
     return {name for name in ("cancel_run", "run_again") if f'href="{path(name, of)}"' in html}

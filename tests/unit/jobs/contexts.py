@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from distcron_app import JobContext
 
 
-def build(**changes) -> JobContext:
+def make_context(**changes) -> JobContext:
     facts = {
         "run_id": 7,
         "schedule_id": 3,

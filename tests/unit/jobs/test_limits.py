@@ -17,8 +17,8 @@ from distcron_app.lifecycle import ClaimedRun
 from distcron_app.scheduler.workers.node_side.timeouts import Deadlines
 from tests.clock import ManualClock
 from tests.unit.jobs.assignments import assignment
-from tests.unit.jobs.contexts import build
-from tests.unit.lifecycle.retry_decisions import ERROR, NOW, POLICY, verdict
+from tests.unit.jobs.contexts import make_context
+from tests.unit.lifecycle.retry_decisions import ERROR, NOW, POLICY, retry_decision
 
 pytestmark = pytest.mark.usefixtures("own_registry")
 
@@ -107,16 +107,16 @@ def test_attempt_is_limited_by_its_timeout_and_the_remaining_total(
 
 def test_timeout_is_retried_only_if_enabled() -> None:
     wanted = dataclasses.replace(POLICY, on_timeout=True)
-    assert verdict(timed_out=True).why == "timeout"
-    assert verdict(policy=wanted, timed_out=True).due_at == NOW + timedelta(seconds=10)
+    assert retry_decision(timed_out=True).why == "timeout"
+    assert retry_decision(policy=wanted, timed_out=True).due_at == NOW + timedelta(seconds=10)
     # The error filters do not apply to timeouts.
     filtered = dataclasses.replace(wanted, give_up_on=frozenset(ERROR))
-    assert verdict(policy=filtered, timed_out=True).due_at is not None
+    assert retry_decision(policy=filtered, timed_out=True).due_at is not None
 
 
 def test_no_attempt_starts_after_the_total_timeout() -> None:
-    assert verdict(stop_at=NOW + timedelta(seconds=10)).why == "total_timeout"
-    assert verdict(stop_at=NOW + timedelta(seconds=11)).due_at is not None
+    assert retry_decision(stop_at=NOW + timedelta(seconds=10)).why == "total_timeout"
+    assert retry_decision(stop_at=NOW + timedelta(seconds=11)).due_at is not None
 
 
 # --- cancellation and outcomes -----------------------------------------------------------
@@ -125,7 +125,7 @@ def test_no_attempt_starts_after_the_total_timeout() -> None:
 def outcome_of(function: object, *, cause: str = "", after_seconds: float = 0.0) -> Outcome:
     """Run ``function`` as a job, and ask it to stop for ``cause`` once it has started."""
     clock = ManualClock()
-    context = build(clock=clock)
+    context = make_context(clock=clock)
 
     def reported(**given: object) -> object:
         if cause:
@@ -169,7 +169,7 @@ def test_an_async_job_that_is_cancelled_before_it_awaits_stops_at_its_first_awai
 
 
 def test_an_interrupt_that_comes_after_the_block_does_nothing() -> None:
-    context = build()
+    context = make_context()
     calls: list[str] = []
     with context.interrupted_by(lambda: calls.append("interrupt")):
         pass
@@ -178,7 +178,7 @@ def test_an_interrupt_that_comes_after_the_block_does_nothing() -> None:
 
 
 def test_an_interrupt_is_called_once_from_the_thread_that_cancels() -> None:
-    context = build()
+    context = make_context()
     calls: list[str] = []
     with context.interrupted_by(lambda: calls.append(threading.current_thread().name)):
         for name in ("first", "second"):
@@ -192,7 +192,7 @@ def test_an_interrupt_is_called_once_from_the_thread_that_cancels() -> None:
 
 
 def test_terminate_raises_in_the_job_only() -> None:
-    context = build()
+    context = make_context()
     context.cancel(TOO_LONG, reason="timeout")
     context.terminate("SIGTERM")
     with (

@@ -20,7 +20,9 @@ POLICY = RetryPolicy(
 ERROR = ("builtins.TimeoutError", "builtins.OSError", "builtins.Exception")
 
 
-def verdict(attempt: int = 1, policy: RetryPolicy = POLICY, **given: object) -> RetryDecision:
+def retry_decision(
+    attempt: int = 1, policy: RetryPolicy = POLICY, **given: object
+) -> RetryDecision:
     facts: dict[str, object] = {
         "exceptions": ERROR,
         "wanted_delay": None,

@@ -66,7 +66,7 @@ def test_next_previous_and_match_agree_with_a_minute_scan_around_clock_changes(z
     for _ in range(max(1, TRIPLES // len(ZONES) // STARTS_PER_RULE)):
         text, first = oracle.random_rule(pick), pick.choice(first_minutes)
         gap, fold = pick.choice(POLICIES)
-        walls = oracle.walls(zone, first, WINDOW)
+        walls = oracle.wall_minutes(zone, first, WINDOW)
         indexes = oracle.occurrences(oracle.Rule(text), walls, gap=gap, fold=fold)
         rule = timetable.Cron(expression=text, timezone=zone, gap=gap, fold=fold)
         compare(rule, [at(first + index) for index in indexes], first, pick)
@@ -79,7 +79,7 @@ def test_calendar_interval_agrees_with_a_minute_scan_around_clock_changes(zone: 
     first_minutes = windows(zone, pick)
     for _ in range(max(1, TRIPLES // len(ZONES) // 200)):
         first = pick.choice(first_minutes)
-        walls = oracle.walls(zone, first, WINDOW)
+        walls = oracle.wall_minutes(zone, first, WINDOW)
         unit, every = pick.choice(timetable.UNITS), pick.randint(1, 3)
         day = pick.choice(walls) // oracle.DAY - pick.choice([0, 0, 0, 7, 14, 28, 31, 59, 61, 365])
         start = day * oracle.DAY + pick.choice(walls) % oracle.DAY
@@ -128,7 +128,7 @@ def test_count_between_and_latest_agree_with_a_minute_scan(zone: str) -> None:
     for _ in range(max(1, TRIPLES // len(ZONES) // 50)):
         text, first = oracle.random_rule(pick), pick.choice(first_minutes)
         gap, fold = pick.choice(POLICIES)
-        walls = oracle.walls(zone, first, WINDOW)
+        walls = oracle.wall_minutes(zone, first, WINDOW)
         indexes = oracle.occurrences(oracle.Rule(text), walls, gap=gap, fold=fold)
         runs = [at(first + index) for index in indexes]
         start, end = sorted(at(first + pick.randrange(WINDOW)) for _ in range(2))
@@ -146,11 +146,11 @@ def test_count_between_and_latest_agree_with_a_minute_scan(zone: str) -> None:
 def test_two_implementations_of_debian_cron_agree(zone: str) -> None:
     pick = random.Random(f"readings {zone}")
     for first in windows(zone, pick)[:3]:
-        walls = oracle.walls(zone, first, WINDOW)
+        walls = oracle.wall_minutes(zone, first, WINDOW)
         for _ in range(10):
             rule = oracle.Rule(oracle.random_rule(pick))
             if not rule.wildcard:
-                marked = oracle.policed(rule, walls, gap="shift", fold="first")
+                marked = oracle.indexes_under_dst_policies(rule, walls, gap="shift", fold="first")
                 assert marked == oracle.occurrences(rule, walls)
 
 
@@ -185,6 +185,6 @@ def test_utc_agrees_with_croniter_where_one_day_field_is_free() -> None:
 
 def test_oracle_itself_sees_both_sides_of_a_gap() -> None:
     first = int(datetime(2026, 3, 8, 6, tzinfo=UTC).timestamp()) // 60
-    walls = oracle.walls("America/New_York", first, 120)
+    walls = oracle.wall_minutes("America/New_York", first, 120)
     assert oracle.occurrences(oracle.Rule("30 2 * * *"), walls) == [60]
     assert oracle.occurrences(oracle.Rule("*/30 2 * * *"), walls) == []

@@ -14,7 +14,7 @@ from distcron_app.queries.monitoring.badges import badge
 from distcron_app.queries.monitoring.health import failing_runs
 from distcron_app.views.cache import clear_caches
 from tests.factories import make_node, make_schedule
-from tests.integration.notifications.scans import SECOND, ended, scan_now
+from tests.integration.notifications.scans import SECOND, make_finished_run, scan_now
 from tests.integration.schedulerctl import ctl
 from tests.prometheus import samples_of
 
@@ -72,7 +72,7 @@ def take_step(schedule, step, ago):
     match step:
         case "many-skips":
             for _ in range(45):
-                ended(schedule, "skipped", ago, scheduled_at=None, reason="calendar")
+                make_finished_run(schedule, "skipped", ago, scheduled_at=None, reason="calendar")
         case "retry-first":
             first = Run.objects.filter(pk=schedule.runs.order_by("pk")[0].pk)
             first.update(state="succeeded", attempt=2, finished_at=database_now() - ago)
@@ -85,15 +85,15 @@ def take_step(schedule, step, ago):
             fingerprint = schedule.runs.get().fingerprint
             operations.silence_failure(schedule, fingerprint, until=database_now() + DAY, **AUTHOR)
         case "old-failure":
-            ended(schedule, "failed", 50 * DAY)
+            make_finished_run(schedule, "failed", 50 * DAY)
         case "pruned-success":
-            ended(schedule, "succeeded", 40 * DAY, trigger="manual", scheduled_at=None)
+            make_finished_run(schedule, "succeeded", 40 * DAY, trigger="manual", scheduled_at=None)
             lifecycle.prune(limits=lifecycle.PruneOptions(schedule_id=schedule.pk))
             assert not schedule.runs.filter(state="succeeded").exists()
         case _:
             state, _, trigger = step.partition(":")
             manual = {"trigger": trigger, "scheduled_at": None} if trigger else {}
-            ended(schedule, state, ago, **manual)
+            make_finished_run(schedule, state, ago, **manual)
 
 
 def live_through(history):

@@ -13,7 +13,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.models import Schedule
 from distcron_app.queries.monitoring.backlog import QueueDepth, backlog
 from tests.factories import make_node, make_past_run, make_run, make_schedule
-from tests.integration.views.backfills import begin, own
+from tests.integration.views.backfills import make_daily, start_backfill
 
 pytestmark = pytest.mark.django_db
 
@@ -29,7 +29,7 @@ def test_waiting_runs_are_counted_by_queue_and_priority_in_four_queries() -> Non
         close, "queued", queue="billing", reason="retry", attempt=1, due_at=now + timedelta(hours=1)
     )
     make_past_run(close, "running")
-    found = begin(own())
+    found = start_backfill(make_daily())
     Schedule.objects.filter(pk=close.pk).update(next_run_at=now - timedelta(seconds=3))
     with CaptureQueriesContext(connection) as queries:
         waits = backlog(now)

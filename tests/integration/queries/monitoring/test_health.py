@@ -28,11 +28,11 @@ from tests.integration.notifications.incidents import (
     MINUTE,
     check,
     check_once,
-    invalid,
+    mark_invalid,
     repair,
     update,
 )
-from tests.integration.notifications.scans import ended, scan_now
+from tests.integration.notifications.scans import make_finished_run, scan_now
 from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db
@@ -118,7 +118,7 @@ def no_celery_worker(schedule):
 
 
 def ran_in_future(schedule):
-    ended(schedule, "succeeded", ago=-2 * HOUR)
+    make_finished_run(schedule, "succeeded", ago=-2 * HOUR)
     update(schedule, next_run_at=database_now() + 3 * HOUR)
 
 
@@ -127,11 +127,11 @@ def saved_in_future(schedule):
 
 
 def failed_last_week(schedule):
-    ended(schedule, ago=7 * DAY)
+    make_finished_run(schedule, ago=7 * DAY)
 
 
 STALLS = [
-    (invalid, "invalid", "not registered"),
+    (mark_invalid, "invalid", "not registered"),
     (overdue, "overdue", "No node has claimed"),
     (unserved, "blocked", "serves the queue reports"),
     (over_timeout, "blocked", "exceeded its timeout"),
@@ -194,15 +194,15 @@ def test_a_stalled_schedule_alerts_once_and_resolves(schedule, cause, problem, t
 @pytest.mark.every_database
 class TestHealthyCases:
     def test_a_failure_followed_by_a_success(self, schedule):
-        ended(schedule, "lost", ago=HOUR)
+        make_finished_run(schedule, "lost", ago=HOUR)
         assert problems() == {"failing": 1}
-        ended(schedule, "succeeded")
+        make_finished_run(schedule, "succeeded")
         assert problems() == {}
 
     def test_an_acknowledged_failure(self, schedule):
-        run = ended(schedule)
+        run = make_finished_run(schedule)
         operations.silence_failure(schedule, run.fingerprint, until=database_now() + DAY, **AUTHOR)
-        operations.pause([ended(make_schedule()).schedule], **AUTHOR)
+        operations.pause([make_finished_run(make_schedule()).schedule], **AUTHOR)
         assert problems() == {}
 
     @pytest.mark.parametrize(("count", "age"), [(2, HOUR), (10, timedelta())])
@@ -234,7 +234,7 @@ class TestHealthyCases:
         assert problems() == {}
 
     def test_future_runs_that_delay_nothing(self, schedule):
-        ended(schedule, "succeeded", ago=-DAY)
+        make_finished_run(schedule, "succeeded", ago=-DAY)
         assert problems() == {}
 
 
@@ -258,8 +258,8 @@ def test_a_queue_that_is_unserved_during_a_restart_does_not_alert(schedule):
 @pytest.mark.tier("ci")
 def test_a_schedule_that_chose_its_events_still_alerts(schedule):
     update(schedule, notify_on="failed")
-    invalid(schedule)
-    invalid(make_schedule(notify="nobody"))
+    mark_invalid(schedule)
+    mark_invalid(make_schedule(notify="nobody"))
     check()
     repair(schedule)
     assert check() == ["invalid"]
@@ -267,7 +267,7 @@ def test_a_schedule_that_chose_its_events_still_alerts(schedule):
 
 @pytest.mark.tier("ci")
 def test_an_open_incident_is_repeated_after_the_reminder_interval(schedule):
-    invalid(schedule)
+    mark_invalid(schedule)
     check()
     Incident.objects.update(alerted_at=database_now() - 13 * HOUR)
     assert check() == ["invalid", "invalid"]
@@ -287,7 +287,7 @@ def test_a_flapping_schedule_resolves_after_a_stable_hour(schedule):
 
 @pytest.mark.tier("ci")
 def test_deleting_the_schedule_closes_its_alert(schedule):
-    invalid(schedule)
+    mark_invalid(schedule)
     check()
     schedule.delete()
     check()
@@ -297,7 +297,7 @@ def test_deleting_the_schedule_closes_its_alert(schedule):
 
 @pytest.mark.tier("ci")
 def test_incident_rows_are_compatible_with_the_first_release(schedule):
-    invalid(schedule)
+    mark_invalid(schedule)
     check()
     repair(schedule)
     check()
@@ -309,14 +309,14 @@ def test_incident_rows_are_compatible_with_the_first_release(schedule):
 
 
 def test_failures_are_reported_after_the_clock_was_set_back(schedule):
-    ended(schedule, "succeeded", ago=-2 * HOUR)
-    ended(make_schedule(name="Earlier"))
+    make_finished_run(schedule, "succeeded", ago=-2 * HOUR)
+    make_finished_run(make_schedule(name="Earlier"))
     scan_now()
     future = database_now() + 2 * HOUR
     Notification.objects.update(at=future, planned_at=future, due_at=future)
     NotificationLook.objects.update(until=future)
     scan(get_config())
-    ended(schedule)
+    make_finished_run(schedule)
     scan_now()
     scan_now()
     notifications.deliver(get_config())
@@ -325,7 +325,7 @@ def test_failures_are_reported_after_the_clock_was_set_back(schedule):
 
 def test_a_failure_that_is_stored_late_is_reported(schedule):
     scan_now()
-    notifications.rescan_from(ended(schedule, ago=HOUR).finished_at, database_now())
+    notifications.rescan_from(make_finished_run(schedule, ago=HOUR).finished_at, database_now())
     scan(get_config())
     assert Notification.objects.get().kind == "failed"
 
@@ -341,7 +341,7 @@ def test_the_checks_are_not_jit_compiled():
 
 @pytest.mark.tier("ci")
 def test_an_undeliverable_alert_is_a_problem_for_a_day(schedule):
-    invalid(schedule)
+    mark_invalid(schedule)
     check()
     repair(schedule)
     Notification.objects.update(sent_at=None, error="550 no such user")
@@ -353,7 +353,7 @@ def test_an_undeliverable_alert_is_a_problem_for_a_day(schedule):
 @pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
 def test_concurrent_checks_raise_one_alert(schedule):
-    invalid(schedule)
+    mark_invalid(schedule)
     check_once()
     NotificationLook.objects.update(checked_at=database_now() - MINUTE)
     at_once([lambda: check_incidents(get_config())] * 4)
@@ -361,8 +361,8 @@ def test_concurrent_checks_raise_one_alert(schedule):
 
 
 def lost_and_recovered(schedule):
-    ended(schedule, "lost", ago=HOUR)
-    ended(schedule, "succeeded")
+    make_finished_run(schedule, "lost", ago=HOUR)
+    make_finished_run(schedule, "succeeded")
 
 
 def no_nodes(_schedule):
@@ -374,7 +374,7 @@ def no_nodes(_schedule):
     ("cause", "is_healthy", "is_scheduler_healthy"),
     [
         (failed_last_week, False, True),
-        (invalid, False, True),
+        (mark_invalid, False, True),
         (lost_and_recovered, True, False),
         (overdue, False, False),
         (no_nodes, False, False),

@@ -17,7 +17,7 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.execution import kept_frames, tracebacks
 from distcron_app.jobs.output import capture
 from distcron_app.scheduler.celery.jobs import CeleryJobs
-from tests.integration.scheduler.pools import limited, outcome_of
+from tests.integration.scheduler.pools import limited_assignment, outcome_of
 from tests.system.app import ending_jobs
 from tests.system.app.ending_jobs import ASYNC_ENDINGS, PREFIX, SYNC_ENDINGS
 
@@ -78,7 +78,9 @@ class VariableReader(logging.Handler):
 def attempts(job, **fields):
     endings = SYNC_ENDINGS if job == "sync" else ASYNC_ENDINGS
     for number, ending in enumerate(endings):
-        yield limited(number, PREFIX + job, ending=ending, fail_on_logged_error=True, **fields)
+        yield limited_assignment(
+            number, PREFIX + job, ending=ending, fail_on_logged_error=True, **fields
+        )
 
 
 def on_celery(assignment):
@@ -111,7 +113,7 @@ def test_a_worker_keeps_nothing_for_the_next_run(make_pool, use_handler, middlew
         submit([assignment])
         outcome = outcome_of(pool, assignment.run_id)
         assert (outcome.state == "succeeded") == (ending in SUCCEEDING), outcome
-        submit([limited(100, PREFIX + "survivors", **fields)])
+        submit([limited_assignment(100, PREFIX + "survivors", **fields)])
         assert outcome_of(pool, 100).result == []
 
 
@@ -131,10 +133,10 @@ def test_a_celery_process_keeps_nothing(use_handler, middleware, job, delivery):
 def test_a_collection_that_was_put_off_precedes_a_later_run(use_handler, frozen_clock):
     use_handler(logging.NullHandler())
     kept_frames._allowed_at[PREFIX + "sync"] = frozen_clock.monotonic() + 10
-    on_celery(limited(1, PREFIX + "sync", ending="caught_integrity_error"))
+    on_celery(limited_assignment(1, PREFIX + "sync", ending="caught_integrity_error"))
     assert survivors() == ["caught_integrity_error"]
     frozen_clock.advance(10)
-    on_celery(limited(2, PREFIX + "sync", ending="success"))
+    on_celery(limited_assignment(2, PREFIX + "sync", ending="success"))
     assert survivors() == []
 
 
@@ -145,7 +147,7 @@ def test_a_handler_that_formats_later_gets_the_causes_and_their_variables(use_ha
 
     records = []
     use_handler(CopyingHandler())
-    on_celery(limited(1, PREFIX + "sync", ending="cause"))
+    on_celery(limited_assignment(1, PREFIX + "sync", ending="cause"))
 
     report = traceback.TracebackException(*records[0].exc_info, capture_locals=True)
     assert [frame.name for frame in report.__cause__.stack] == ["_caught", "error"]
@@ -161,7 +163,7 @@ def test_an_exception_that_is_kept_has_its_lines_but_no_variables(use_handler):
 
     kept = []
     use_handler(KeepingHandler())
-    on_celery(limited(1, PREFIX + "sync", ending="cause"))
+    on_celery(limited_assignment(1, PREFIX + "sync", ending="cause"))
 
     assert 'raise ValueError("bad row")' in "".join(traceback.format_exception(kept[0]))
     assert survivors() == []
@@ -183,7 +185,7 @@ def test_a_generator_that_has_passed_on_an_error_is_not_closed():
 def test_an_email_to_the_admins_has_the_variables_and_keeps_none(use_handler, settings):
     settings.ADMINS = [("Ops", "ops@example.com")] if django.VERSION < (6,) else ["ops@example.com"]
     use_handler(AdminEmailHandler(include_html=True))
-    on_celery(limited(1, PREFIX + "sync", ending="cause"))
+    on_celery(limited_assignment(1, PREFIX + "sync", ending="cause"))
     assert "Local object" in mail.outbox[0].alternatives[0].content
     assert survivors() == []
 
@@ -202,7 +204,7 @@ def test_sentry_gets_the_variables_and_keeps_none(use_handler, settings, paths):
     )
     sentry_sdk.get_global_scope().set_client(client)
     try:
-        on_celery(limited(1, PREFIX + "sync", ending="cause"))
+        on_celery(limited_assignment(1, PREFIX + "sync", ending="cause"))
     finally:
         sentry_sdk.get_global_scope().set_client(None)
         client.close()

@@ -22,7 +22,7 @@ from distcron_app.scheduler.workers import Died, ProcessPool, Progressed, Stuck
 from distcron_app.scheduler.workers.events import OverLimit
 from distcron_app.scheduler.workers.node_side import loop_handle, timeouts
 from tests.factories import make_run, make_schedule
-from tests.integration.scheduler.pools import collect, ended, limited, outcome_of
+from tests.integration.scheduler.pools import collect, ended, limited_assignment, outcome_of
 from tests.services import wait_for
 from tests.system.app import loop_jobs
 
@@ -48,7 +48,7 @@ def start(make_pool: Start, settings: Any) -> Start:
 
 
 def call(run_id: int, name: str, **fields: Any) -> Assignment:
-    return limited(run_id, loop_jobs.PREFIX + name, **fields)
+    return limited_assignment(run_id, loop_jobs.PREFIX + name, **fields)
 
 
 def run_all(pool: ProcessPool, *assignments: Assignment) -> list[Outcome]:

@@ -52,7 +52,7 @@ from tests.integration.scheduler.pools import (
     assignment,
     collect,
     ended,
-    limited,
+    limited_assignment,
     outcome_of,
     skip,
     time_out,
@@ -81,7 +81,7 @@ def test_tasks_and_schedules_never_share_a_worker(make_pool, own_registry, optio
     registry.add_task_job(dataclasses.replace(entry, name=task_job, after_attempt=lambda *_: None))
     pool, pids = make_pool(processes=1), collections.defaultdict(set)
     for run_id, job in enumerate(["tests.own_pid", task_job] * 2):
-        pool.submit([limited(run_id, job, **options)])
+        pool.submit([limited_assignment(run_id, job, **options)])
         pids[job].add(int(outcome_of(pool, run_id).result))
     assert pids[task_job].isdisjoint(pids["tests.own_pid"])
 
@@ -138,7 +138,7 @@ def test_the_job_receives_the_runs_trigger(pool: ProcessPool, own_process: bool)
         reason="",
         scheduled_at=datetime(2026, 11, 29, 11, tzinfo=UTC),
     )
-    pool.submit([limited(1, "tests.parent", parent=parent, own_process=own_process)])
+    pool.submit([limited_assignment(1, "tests.parent", parent=parent, own_process=own_process)])
     assert outcome_of(pool, 1).result == 41
 
 
@@ -339,7 +339,7 @@ def test_frames_survive_any_split() -> None:
 
 
 def test_a_job_is_asked_to_stop_at_its_timeout(pool: ProcessPool) -> None:
-    pool.submit([limited(1, "tests.cooperative", timeout_seconds=0.2)])
+    pool.submit([limited_assignment(1, "tests.cooperative", timeout_seconds=0.2)])
     events = collect(pool, lambda seen: bool(ended(seen)))
     assert OverLimit(1, "it took too long") in events
     outcome = ended(events)[1].outcome
@@ -348,13 +348,13 @@ def test_a_job_is_asked_to_stop_at_its_timeout(pool: ProcessPool) -> None:
 
 
 def test_a_job_that_ends_in_time_is_left_alone(pool: ProcessPool) -> None:
-    pool.submit([limited(1, "tests.echo", text="quick", timeout_seconds=60)])
+    pool.submit([limited_assignment(1, "tests.echo", text="quick", timeout_seconds=60)])
     assert outcome_of(pool, 1).state == "succeeded"
     assert pool._timeouts._deadlines.take(float("inf")) == []
 
 
 def test_an_async_job_is_cancelled_at_its_limit(pool: ProcessPool) -> None:
-    pool.submit([limited(1, "tests.await", timeout_seconds=0.2)])
+    pool.submit([limited_assignment(1, "tests.await", timeout_seconds=0.2)])
     outcome = outcome_of(pool, 1)
     assert (outcome.state, outcome.reason) == ("failed", "timeout")
 
@@ -376,7 +376,7 @@ def test_an_async_job_that_swallows_its_cancel_is_treated_as_ignoring_it(
     pool.cancel({1: "by siti: wrong data"}, reason="cancelled")
     outcome = outcome_of(pool, 1)
     assert (outcome.state, outcome.result) == ("succeeded", "ignored it")
-    pool.submit([limited(2, "tests.await", stubborn=True, timeout_seconds=HOUR)])
+    pool.submit([limited_assignment(2, "tests.await", stubborn=True, timeout_seconds=HOUR)])
     collect(pool, lambda seen: any(isinstance(item, Progressed) for item in seen))
     time_out(pool)
     outcome = outcome_of(pool, 2)
@@ -401,7 +401,9 @@ def test_a_forced_stop_kills_a_shared_worker_after_its_other_runs(make_pool, tmp
 def test_a_timeout_kills_a_blocked_job_and_spares_the_others(pool, tmp_path):
     gate = tmp_path / "gate"
     pool.submit([assignment(number, "tests.stubborn", gate=str(gate)) for number in (2, 3, 4)])
-    pool.submit([limited(1, "tests.ignore_sigterm", timeout_seconds=0.2, kill_grace_seconds=0.2)])
+    pool.submit(
+        [limited_assignment(1, "tests.ignore_sigterm", timeout_seconds=0.2, kill_grace_seconds=0.2)]
+    )
     outcome = outcome_of(pool, 1)
     assert (outcome.state, outcome.reason, pool.room(0)) == ("failed", "timeout", 1)
     gate.touch()
@@ -412,19 +414,19 @@ def test_a_timeout_kills_a_blocked_job_and_spares_the_others(pool, tmp_path):
 @pytest.mark.tier("ci")
 def test_a_dedicated_worker_is_reused_until_a_job_is_stopped(pool):
     def pid(run_id):
-        pool.submit([limited(run_id, "tests.own_pid", timeout_seconds=60)])
+        pool.submit([limited_assignment(run_id, "tests.own_pid", timeout_seconds=60)])
         return outcome_of(pool, run_id).result
 
     first = pid(1)
     assert pid(2) == first
-    pool.submit([limited(3, "tests.cooperative", timeout_seconds=0.1)])
+    pool.submit([limited_assignment(3, "tests.cooperative", timeout_seconds=0.1)])
     outcome_of(pool, 3)
     assert pid(4) != first
 
 
 def test_output_through_a_replaced_stream_stays_with_its_run(pool):
     for run_id in (1, 2):
-        pool.submit([limited(run_id, "tests.rewrap_stdout", dedicated_process=True)])
+        pool.submit([limited_assignment(run_id, "tests.rewrap_stdout", dedicated_process=True)])
         assert outcome_of(pool, run_id).output == "rewrapped\n"
 
 
@@ -437,7 +439,9 @@ if sys.version_info < (3, 14):
         pool = make_pool()
         outcomes = []
         for run_id, unset in enumerate([False, True, False]):
-            job = limited(run_id, "tests.use_default_loop", unset=unset, dedicated_process=True)
+            job = limited_assignment(
+                run_id, "tests.use_default_loop", unset=unset, dedicated_process=True
+            )
             pool.submit([job])
             outcomes.append(outcome_of(pool, run_id))
         assert [each.error for each in outcomes] == ["", "", ""]
@@ -448,7 +452,7 @@ if sys.version_info < (3, 14):
 
 
 def own(run_id: int, job: str, **fields: Any) -> Assignment:
-    return limited(run_id, job, own_process=True, **fields)
+    return limited_assignment(run_id, job, own_process=True, **fields)
 
 
 @pytest.mark.tier("ci")
@@ -747,7 +751,9 @@ def test_a_worker_reuses_its_session_until_idle(make_pool, settings, monkeypatch
 
     def is_reused():
         run_id = len(sessions)
-        pool.submit([limited(run_id, "tests.database_session", dedicated_process=is_dedicated)])
+        pool.submit(
+            [limited_assignment(run_id, "tests.database_session", dedicated_process=is_dedicated)]
+        )
         sessions.append(int(outcome_of(pool, run_id).result))
         return sessions[-1] in sessions[:-1]
 
@@ -768,7 +774,7 @@ def test_stopping_a_job_cancels_its_statement(pool, in_thread):
         return count_running(f"AS {alias}$") > 0
 
     alias = f"blocked_{uuid.uuid4().hex}"
-    job = limited(1, "tests.slow_statement", alias=alias, in_thread=in_thread)
+    job = limited_assignment(1, "tests.slow_statement", alias=alias, in_thread=in_thread)
     pool.submit([job._replace(dedicated_process=True)])
     collect(pool, lambda seen: is_running())
     pool.cancel({1: "enough"}, reason="cancelled")
@@ -784,7 +790,9 @@ def test_stopping_a_job_cancels_its_statement(pool, in_thread):
 def test_killing_a_shared_worker_ends_its_statements(pool, how):
     alias = f"blocked_{uuid.uuid4().hex}"
     if how == "on_loop":
-        job = limited(1, "tests.repeat_slow_statement_on_loop", alias=alias, kill_grace_seconds=0)
+        job = limited_assignment(
+            1, "tests.repeat_slow_statement_on_loop", alias=alias, kill_grace_seconds=0
+        )
         pool.submit_to_loops([job])
     else:
         pool.submit([assignment(1, "tests.repeat_slow_statement", alias=alias)])
@@ -841,7 +849,9 @@ def test_isolated_runs_beyond_the_slots_wait_for_one(
 @pytest.mark.parametrize("isolation", [{"own_process": True}, {"timeout_seconds": 600}])
 def test_runs_that_get_no_process_are_returned(make_pool, isolation):
     pool = make_pool(processes=1, threads=1)
-    pool.submit(limited(number, "tests.cooperative", **isolation) for number in (1, 2, 3))
+    pool.submit(
+        limited_assignment(number, "tests.cooperative", **isolation) for number in (1, 2, 3)
+    )
     (returned,) = wait_for(
         lambda: [event for event in pool.poll(1) if isinstance(event, Returned)],
         timeout=60,
@@ -854,7 +864,9 @@ def test_runs_that_get_no_process_are_returned(make_pool, isolation):
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize("isolation", [{"own_process": True}, {"timeout_seconds": 600}])
 def test_each_outcome_of_a_burst_includes_the_time_in_its_process(pool, isolation):
-    pool.submit(limited(number, "tests.echo", text="a", **isolation) for number in range(12))
+    pool.submit(
+        limited_assignment(number, "tests.echo", text="a", **isolation) for number in range(12)
+    )
     events = collect(pool, lambda seen: len(ended(seen)) == 12)
     outcomes = [event for event in events if isinstance(event, Ended)]
     assert [event.outcome.state for event in outcomes] == ["succeeded"] * 12
@@ -865,7 +877,7 @@ def test_each_outcome_of_a_burst_includes_the_time_in_its_process(pool, isolatio
 @pytest.mark.django_db(transaction=True)
 def test_interrupting_a_job_in_a_celery_process_cancels_its_statement():
     alias = f"blocked_{uuid.uuid4().hex}"
-    job = limited(1, "tests.slow_statement", alias=alias, in_thread=False)
+    job = limited_assignment(1, "tests.slow_statement", alias=alias, in_thread=False)
     jobs = CeleryJobs(clock=Clock(), output_limit_bytes=100, is_prefork=False, before_kill=print)
 
     def interrupt():

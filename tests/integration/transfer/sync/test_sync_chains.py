@@ -18,7 +18,7 @@ from distcron_app.testing import frozen_clock, run_due
 from distcron_app.transfer import sync
 from distcron_app.transfer.from_code.deploy_problems import code_problems
 from tests.factories import make_run, make_schedule
-from tests.integration.admin.form_data import ADD, inputs, new
+from tests.integration.admin.form_data import ADD, inputs, new_schedule_data
 from tests.integration.admin.schedule_pages import url
 from tests.integration.schedulerctl import ctl
 
@@ -141,7 +141,7 @@ def test_the_link_appears_when_the_parent_is_created(code, admin_client, way):
     code.define(after("invoices", key="close"))
     assert synced().problems
     create = {
-        "admin": lambda: admin_client.post(reverse(ADD), new(key="invoices")),
+        "admin": lambda: admin_client.post(reverse(ADD), new_schedule_data(key="invoices")),
         "cli": lambda: ctl("add", "invoices", JOB, "0 2 * * *"),
         "python": lambda: schedules.create_or_update("invoices", JOB, DAILY),
         "apply": lambda: schedules.apply([schedules.Entry("invoices", JOB, DAILY)]),

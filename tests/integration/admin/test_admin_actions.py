@@ -35,7 +35,9 @@ def client_of(role: str) -> Client:
     return client
 
 
-def sent(*schedules: Schedule, key: str = "key-of-the-form", reason: str = "why") -> dict[str, str]:
+def action_data(
+    *schedules: Schedule, key: str = "key-of-the-form", reason: str = "why"
+) -> dict[str, str]:
     ids = ",".join(str(schedule.pk) for schedule in schedules)
     return {"ids": ids, "idempotency_key": key, "reason": reason, "confirm": "yes"}
 
@@ -57,7 +59,7 @@ def test_page_and_action_need_their_permission(role: str, verb: str) -> None:
     page = client.get(action_url(verb), {"ids": schedule.pk})
     assert page.status_code == (200 if (role, verb) in MAY else 403)
     assert rows() == before
-    done = client.post(action_url(verb), sent(schedule))
+    done = client.post(action_url(verb), action_data(schedule))
     assert done.status_code == (302 if (role, verb) in MAY else 403)
     assert (AuditEntry.objects.count() == 1) is ((role, verb) in MAY)
 
@@ -86,8 +88,8 @@ def test_only_applicable_actions_are_offered(admin: Client) -> None:
 def test_a_get_changes_no_row_whatever_it_carries(admin: Client, verb: str) -> None:
     schedule = make_schedule()
     before = rows()
-    assert admin.get(action_url(verb), sent(schedule)).status_code == 200
-    assert admin.head(action_url(verb), sent(schedule)).status_code == 200
+    assert admin.get(action_url(verb), action_data(schedule)).status_code == 200
+    assert admin.head(action_url(verb), action_data(schedule)).status_code == 200
     assert rows() == before
 
 
@@ -127,8 +129,8 @@ def test_confirmed_list_action_applies_to_all_selected_schedules(admin: Client) 
 @pytest.mark.tier("ci")
 def test_a_double_click_creates_one_run_with_the_same_response(admin: Client) -> None:
     schedule = make_schedule()
-    first = admin.post(action_url("run"), sent(schedule), follow=True).text
-    second = admin.post(action_url("run"), sent(schedule), follow=True).text
+    first = admin.post(action_url("run"), action_data(schedule), follow=True).text
+    second = admin.post(action_url("run"), action_data(schedule), follow=True).text
     run = Run.objects.get()
     link = reverse("admin:distcron_run_change", args=[run.pk])
     for page in (first, second):
@@ -147,7 +149,7 @@ def test_each_page_carries_its_own_key(admin: Client) -> None:
 def test_a_busy_schedule_names_the_run_that_blocks(admin: Client) -> None:
     schedule = make_schedule(name="Report")
     active = make_run(schedule=schedule, state="running")
-    page = admin.post(action_url("run"), sent(schedule), follow=True).text
+    page = admin.post(action_url("run"), action_data(schedule), follow=True).text
     assert "Report: busy, blocked by" in page and f">run {active.pk}</a>" in page
     assert Run.objects.count() == 1
 
@@ -155,19 +157,21 @@ def test_a_busy_schedule_names_the_run_that_blocks(admin: Client) -> None:
 def test_one_busy_schedule_does_not_stop_the_others(admin: Client) -> None:
     busy, free = make_schedule(), make_schedule()
     make_run(schedule=busy, state="queued")
-    admin.post(action_url("run"), sent(busy, free))
+    admin.post(action_url("run"), action_data(busy, free))
     assert Run.objects.filter(schedule=free).count() == 1
 
 
 def test_a_job_with_a_permission_is_not_run_without_it() -> None:
     schedule = make_schedule(job="tests.call_api", arguments={"api_key": "k"})
-    page = client_of("runner").post(action_url("run"), sent(schedule), follow=True).text
+    page = client_of("runner").post(action_url("run"), action_data(schedule), follow=True).text
     assert "permission auth.view_group" in page
     assert Run.objects.count() == 0
 
 
 def test_run_link_requires_permission_to_view_runs() -> None:
-    page = client_of("runner").post(action_url("run"), sent(make_schedule()), follow=True).text
+    page = (
+        client_of("runner").post(action_url("run"), action_data(make_schedule()), follow=True).text
+    )
     run = Run.objects.get()
     assert f"run {run.pk} is queued" in page
     assert reverse("admin:distcron_run_change", args=[run.pk]) not in page
@@ -175,22 +179,22 @@ def test_run_link_requires_permission_to_view_runs() -> None:
 
 def test_a_pause_without_a_reason_asks_again_and_keeps_the_key(admin: Client) -> None:
     schedule = make_schedule()
-    page = admin.post(action_url("pause"), sent(schedule, key="my-own-key", reason=""))
+    page = admin.post(action_url("pause"), action_data(schedule, key="my-own-key", reason=""))
     assert page.status_code == 200
     assert page.context["form"].has_error("reason") and 'value="my-own-key"' in page.text
     assert Schedule.objects.get().state == "active"
 
 
 def test_a_reason_that_is_too_long_is_refused(admin: Client) -> None:
-    page = admin.post(action_url("pause"), sent(make_schedule(), reason="x" * 501))
+    page = admin.post(action_url("pause"), action_data(make_schedule(), reason="x" * 501))
     assert page.status_code == 200
     assert Schedule.objects.get().state == "active"
 
 
 def test_pause_and_resume_are_audited_and_logged(admin: Client) -> None:
     schedule = make_schedule()
-    admin.post(action_url("pause"), sent(schedule, key="first-key", reason="release"))
-    admin.post(action_url("resume"), sent(schedule, key="second-key", reason=""))
+    admin.post(action_url("pause"), action_data(schedule, key="first-key", reason="release"))
+    admin.post(action_url("resume"), action_data(schedule, key="second-key", reason=""))
     assert list(
         AuditEntry.objects.order_by("pk").values_list("verb", "actor", "via", "reason")
     ) == [
@@ -204,14 +208,14 @@ def test_pause_and_resume_are_audited_and_logged(admin: Client) -> None:
 @pytest.mark.tier("ci")
 def test_pausing_a_paused_schedule_is_reported(admin: Client) -> None:
     schedule = make_schedule(state="paused")
-    page = admin.post(action_url("pause"), sent(schedule), follow=True).text
+    page = admin.post(action_url("pause"), action_data(schedule), follow=True).text
     assert "already paused" in page
 
 
 def test_a_hostile_reason_is_shown_inert(admin: Client) -> None:
     schedule = make_schedule()
     reason = "<script>alert('x')</script>"
-    admin.post(action_url("pause"), sent(schedule, reason=reason))
+    admin.post(action_url("pause"), action_data(schedule, reason=reason))
     for address in (
         reverse(LIST),
         reverse("admin:distcron_schedule_history", args=[schedule.pk]),
@@ -238,7 +242,7 @@ def test_a_post_without_the_csrf_token_is_refused(verb: str) -> None:
     client.force_login(make_user(is_superuser=True))
     schedule = make_schedule()
     before = rows()
-    assert client.post(action_url(verb), sent(schedule)).status_code == 403
+    assert client.post(action_url(verb), action_data(schedule)).status_code == 403
     assert rows() == before
 
 
@@ -249,11 +253,13 @@ def test_a_post_with_the_token_of_the_page_is_accepted() -> None:
     page = client.get(action_url("run"), {"ids": schedule.pk}).text
     token = re.search(r'name="csrfmiddlewaretoken" value="(\w+)"', page)
     assert token is not None
-    answer = client.post(action_url("run"), sent(schedule) | {"csrfmiddlewaretoken": token[1]})
+    answer = client.post(
+        action_url("run"), action_data(schedule) | {"csrfmiddlewaretoken": token[1]}
+    )
     assert answer.status_code == 302 and Run.objects.count() == 1
 
 
 def test_login_is_required() -> None:
-    answer = Client().post(action_url("run"), sent(make_schedule()))
+    answer = Client().post(action_url("run"), action_data(make_schedule()))
     assert answer.status_code == 302 and "/login/" in answer.headers["Location"]
     assert Run.objects.count() == 0

@@ -45,7 +45,7 @@ def text_of(page: Any) -> list[str]:
     return [str(message) for message in page.context["messages"]]
 
 
-def typed(**values: str) -> dict[str, Any]:
+def code_form_data(**values: str) -> dict[str, Any]:
     """Return the form data of a schedule defined in code."""
     return {"seen_version": row().version, "_save": "Save", **values}
 
@@ -99,13 +99,13 @@ def test_view_only_user_gets_no_editable_fields(code: Code) -> None:
     page = client.get(url(row())).text
     assert "Ask &lt;b&gt;Ratna&lt;/b&gt;." in page
     assert 'name="notes"' not in page and 'name="_save"' not in page
-    assert client.post(url(row()), typed(notes="mine")).status_code == 403
+    assert client.post(url(row()), code_form_data(notes="mine")).status_code == 403
 
 
 def test_arguments_and_notes_are_changed_here_and_a_sync_leaves_them(
     code: Code, admin: Client
 ) -> None:
-    sent = typed(notes="Ask Budi.", arguments="{}", arguments_shown="{}")
+    sent = code_form_data(notes="Ask Budi.", arguments="{}", arguments_shown="{}")
     sent |= {"arguments_of": "shop.close_books", "argument.batch": "7"}
     assert admin.post(url(row()), sent).status_code == 302
 
@@ -135,12 +135,12 @@ def test_page_shows_code_values_with_secrets_masked(code: Code, admin: Client) -
 
 
 def test_a_checkbox_reverts_an_override(code: Code, admin: Client) -> None:
-    admin.post(url(row()), typed(notes="Ask Budi.", arguments='{"batch": 7}'))
+    admin.post(url(row()), code_form_data(notes="Ask Budi.", arguments='{"batch": 7}'))
     page = admin.get(url(row())).text
     assert "in code: Ask &lt;b&gt;Ratna&lt;/b&gt;." in page
 
     # The field's value is then ignored, even if it is invalid.
-    sent = typed(notes="Ask Budi.", arguments="{", as_in_code_arguments="on")
+    sent = code_form_data(notes="Ask Budi.", arguments="{", as_in_code_arguments="on")
     assert admin.post(url(row()), sent).status_code == 302
 
     assert (row().arguments, row().notes) == ({}, "Ask Budi.")
@@ -148,7 +148,7 @@ def test_a_checkbox_reverts_an_override(code: Code, admin: Client) -> None:
 
 
 def test_a_change_made_here_is_reverted_as_any_other(code: Code, admin: Client) -> None:
-    admin.post(url(row()), typed(notes="Ask Budi."))
+    admin.post(url(row()), code_form_data(notes="Ask Budi."))
     entry = AuditEntry.objects.latest("id")
     sent = {"idempotency_key": "a-key-of-it", "seen_version": row().version, "reason": ""}
     answer = admin.post(reverse("distcron:revert", args=[row().pk, entry.pk]), sent)
@@ -157,8 +157,8 @@ def test_a_change_made_here_is_reverted_as_any_other(code: Code, admin: Client) 
 
 
 def test_concurrent_changes_are_not_lost(code: Code, admin: Client) -> None:
-    sent = typed(notes="mine")
-    admin.post(url(row()), typed(notes="theirs"))
+    sent = code_form_data(notes="mine")
+    admin.post(url(row()), code_form_data(notes="theirs"))
     page = admin.post(url(row()), sent)
     assert "“theirs”, you entered “mine”" in page.text
     assert row().notes == "theirs"
@@ -167,7 +167,7 @@ def test_concurrent_changes_are_not_lost(code: Code, admin: Client) -> None:
 def test_arguments_that_the_job_does_not_take_are_refused_on_their_field(
     code: Code, admin: Client
 ) -> None:
-    page = admin.post(url(row()), typed(arguments='{"size": 1}'))
+    page = admin.post(url(row()), code_form_data(arguments='{"size": 1}'))
     assert [*page.context["adminform"].form.errors] == ["arguments"]
     assert row().arguments == {}
 

@@ -24,7 +24,7 @@ def page(client: Client, model: str, view: str, *args: Any) -> str:
     return client.get(reverse(f"admin:distcron_{model}_{view}", args=args)).text
 
 
-def words(html: str) -> str:
+def visible_text(html: str) -> str:
     """Return the page's visible text."""
     return " ".join(re.sub("<[^>]+>", " ", html).split())
 
@@ -109,7 +109,7 @@ def test_audit_entry_uses_field_labels(admin: Client) -> None:
         page(admin, "auditentry", "change", entry.pk),
         page(admin, "auditentry", "changelist"),
     ):
-        assert "Status aktif → dijeda" in words(shown)
+        assert "Status aktif → dijeda" in visible_text(shown)
 
 
 def test_a_node_that_is_gone_shows_nothing_of_its_last_load(admin: Client) -> None:
@@ -117,23 +117,23 @@ def test_a_node_that_is_gone_shows_nothing_of_its_last_load(admin: Client) -> No
     vitals = {"running": 3, "slots": 8, "tick_lag_ms": 4711, "alert": "host clock is off"}
     make_node(name="web-1", **vitals)
     lapsed = make_node(name="web-2", expires_at=now - timedelta(seconds=1), **vitals)
-    text = words(page(admin, "node", "changelist"))
+    text = visible_text(page(admin, "node", "changelist"))
     assert "alive web-1" in text and "dead web-2" in text
     assert text.count("3 of 8") == text.count("4711") == text.count("host clock is off") == 1
-    assert "Loop lag" not in words(page(admin, "node", "change", lapsed.pk))
+    assert "Loop lag" not in visible_text(page(admin, "node", "change", lapsed.pk))
 
 
 def test_the_admin_says_how_long_ago_as_the_dashboard_does(admin: Client) -> None:
     beat = database_now() - timedelta(hours=2, minutes=59, seconds=30)
     make_node(heartbeat_at=beat)
-    assert "2 h 59 min ago" in words(page(admin, "node", "changelist"))
-    assert "2 h 59 min ago" in words(admin.get("/cron/nodes/").text)
+    assert "2 h 59 min ago" in visible_text(page(admin, "node", "changelist"))
+    assert "2 h 59 min ago" in visible_text(admin.get("/cron/nodes/").text)
 
 
 def test_node_history_shows_the_drain_and_its_actor(admin: Client) -> None:
     node = make_node()
     operations.drain_node(node, reason="New kernel", actor="ratna", via="cli")
-    assert "ratna command line drain node New kernel" in words(
+    assert "ratna command line drain node New kernel" in visible_text(
         page(admin, "node", "history", node.pk)
     )
 
@@ -163,7 +163,7 @@ def test_a_token_says_until_when_it_is_valid(admin: Client) -> None:
         token, _text = operations.create_token(
             siti, name, expires_at=expires_at, actor="budi", via="cli"
         )
-    assert "endless budi" in words(page(admin, "apitoken", "changelist"))
+    assert "endless budi" in visible_text(page(admin, "apitoken", "changelist"))
     assert ">expired<" not in page(admin, "apitoken", "changelist")
     type(token).objects.filter(name="short").update(expires_at=now - timedelta(days=1))
     assert page(admin, "apitoken", "changelist").count(">expired<") == 1

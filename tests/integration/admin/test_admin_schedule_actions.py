@@ -28,7 +28,7 @@ pytestmark = pytest.mark.django_db
 LIST = "admin:distcron_schedule_changelist"
 
 
-def sent(*schedules: Schedule, **answers: Any) -> dict[str, Any]:
+def action_data(*schedules: Schedule, **answers: Any) -> dict[str, Any]:
     ids = ",".join(str(schedule.pk) for schedule in schedules)
     return {"ids": ids, "idempotency_key": "key-of-the-form", "confirm": "yes"} | answers
 
@@ -87,7 +87,7 @@ def test_any_number_is_changed_a_part_in_each_request(
     zones = ("Asia/Jakarta", "Asia/Jakarta", "Europe/Riga", "Europe/Riga", "Europe/Riga")
     wanted = [make_schedule(name=f"Row {zone}", timezone=zone) for zone in zones]
     page = admin.post(
-        action_url("pause"), sent(*wanted, reason="move", until="2090-01-01T09:00:00")
+        action_url("pause"), action_data(*wanted, reason="move", until="2090-01-01T09:00:00")
     )
     assert 'max="5" value="2"' in page.text
     Schedule.objects.filter(pk__in=[each.pk for each in wanted[2:4]]).delete()
@@ -104,7 +104,7 @@ def test_a_plan_for_more_than_can_be_agreed_to_at_once_is_refused(
     admin: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ADMIN_ACTIONS["zone"], "preview_limit", 1)
-    chosen = sent(make_schedule(), make_schedule(), timezone="Europe/Riga")
+    chosen = action_data(make_schedule(), make_schedule(), timezone="Europe/Riga")
     page = admin.post(action_url("zone"), chosen, follow=True)
     assert has_terms(page.text, ("2 schedules", "maximum", " 1."))
     assert not Schedule.objects.filter(timezone="Europe/Riga").exists()
@@ -126,8 +126,8 @@ def test_a_page_that_asks_has_no_inline_style_or_script(admin: Client, verb: str
 def test_copy_is_paused_and_user_managed(admin: Client) -> None:
     schedule = make_schedule(key="report", name="Report", notes="Ask Ratna")
     for _click in range(2):
-        admin.post(action_url("duplicate"), sent(schedule, reason="for Riga"))
-    admin.post(action_url("duplicate"), sent(schedule, idempotency_key="another-key"))
+        admin.post(action_url("duplicate"), action_data(schedule, reason="for Riga"))
+    admin.post(action_url("duplicate"), action_data(schedule, idempotency_key="another-key"))
     first, second = Schedule.objects.exclude(pk=schedule.pk).order_by("pk")
     assert (first.key, first.name, first.notes) == ("report-copy", "Report (copy)", "Ask Ratna")
     assert (first.state, first.next_run_at) == ("paused", None)
@@ -138,7 +138,9 @@ def test_copy_is_paused_and_user_managed(admin: Client) -> None:
 
 def test_a_move_shows_the_next_run_in_both_zones_before_it_changes_any(admin: Client) -> None:
     schedule = make_schedule(cron="30 2 1 1 *", timezone="Asia/Jakarta")
-    page = admin.post(action_url("zone"), sent(schedule, timezone="Europe/Riga", reason="moved"))
+    page = admin.post(
+        action_url("zone"), action_data(schedule, timezone="Europe/Riga", reason="moved")
+    )
     assert "02:30\N{NO-BREAK SPACE}WIB" in page.text
     assert "02:30\N{NO-BREAK SPACE}EET" in page.text
     assert Schedule.objects.get().timezone == "Asia/Jakarta"
@@ -156,7 +158,7 @@ def test_a_move_shows_the_next_run_in_both_zones_before_it_changes_any(admin: Cl
 
 
 def test_a_zone_that_is_not_known_is_refused_with_a_similar_one(admin: Client) -> None:
-    page = admin.post(action_url("zone"), sent(make_schedule(), timezone="Jakrta"))
+    page = admin.post(action_url("zone"), action_data(make_schedule(), timezone="Jakrta"))
     assert "Did you mean Asia/Jakarta?" in page.text
 
 
@@ -171,7 +173,7 @@ def test_a_backfill_of_several_is_counted_first_and_asked_again_when_that_has_ch
         "overlap": "one_by_one",
         "repeat": "none",
     }
-    page = admin.post(action_url("backfill"), sent(daily, hourly, **answers))
+    page = admin.post(action_url("backfill"), action_data(daily, hourly, **answers))
     assert "This would queue 50 runs." in page.text and Run.objects.count() == 0
     assert re.search(r"Sun 0?1 Mar( 2026)? 00:00 WIB – Mon 0?2 Mar( 2026)? 23:59:59 WIB", page.text)
 
@@ -201,7 +203,7 @@ def test_resume_can_override_the_missed_run_policy_once(
     asked = admin.get(action_url("resume"), {"ids": schedule.pk}).text
     assert "30 missed runs: skipped" in asked
 
-    admin.post(action_url("resume"), sent(schedule, missed=missed))
+    admin.post(action_url("resume"), action_data(schedule, missed=missed))
 
     resumed = Schedule.objects.get()
     assert resumed.next_run_at is not None

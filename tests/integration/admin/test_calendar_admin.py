@@ -37,7 +37,7 @@ def make_calendar(*days: str, **values: Any) -> Calendar:
     return calendar
 
 
-def sent(*days: tuple[str, str, str], **values: Any) -> dict[str, Any]:
+def add_form_data(*days: tuple[str, str, str], **values: Any) -> dict[str, Any]:
     """Return a form of new entries, each as (first, last, summary)."""
     form: dict[str, Any] = {
         "name": "Holidays",
@@ -52,10 +52,10 @@ def sent(*days: tuple[str, str, str], **values: Any) -> dict[str, Any]:
     return form | values
 
 
-def changed(calendar: Calendar, **values: Any) -> dict[str, Any]:
+def change_form_data(calendar: Calendar, **values: Any) -> dict[str, Any]:
     """Return the form of a stored calendar as its page shows it."""
     entries = list(calendar.entries.all())
-    form = sent(
+    form = add_form_data(
         *((str(each.first), str(each.last), each.summary) for each in entries),
         name=calendar.name,
         timezone=calendar.timezone,
@@ -85,7 +85,7 @@ def errors(page: Any) -> dict[str, list[str]]:
 
 def test_a_calendar_is_added_with_its_days_and_audited_once(admin: Client) -> None:
     days = ("2027-01-01", "2027-01-01", "New Year"), ("2027-12-24", "2027-12-26", "")
-    assert admin.post(reverse(ADD), sent(*days, weekdays="6,7")).status_code == 302
+    assert admin.post(reverse(ADD), add_form_data(*days, weekdays="6,7")).status_code == 302
     assert stored() == list(days)
     entry = AuditEntry.objects.get()
     assert (entry.actor, entry.verb, entry.object_type) == ("siti", "add", "calendar")
@@ -111,21 +111,23 @@ def test_a_calendar_is_added_with_its_days_and_audited_once(admin: Client) -> No
 def test_an_error_is_on_the_field_that_is_wrong(
     admin: Client, values: dict[str, str], field: str, text: str
 ) -> None:
-    found = errors(admin.post(reverse(ADD), sent(**values)))
+    found = errors(admin.post(reverse(ADD), add_form_data(**values)))
     assert list(found) == [field]
     assert text in found[field][0]
     assert Calendar.objects.count() == 0
 
 
 def test_a_range_that_runs_backwards_is_refused_in_its_row(admin: Client) -> None:
-    page = admin.post(reverse(ADD), sent(("2027-01-02", "2027-01-01", "x")))
+    page = admin.post(reverse(ADD), add_form_data(("2027-01-02", "2027-01-01", "x")))
     assert "before the first day" in page.text
     assert Calendar.objects.count() == 0
 
 
 def test_a_change_is_audited_with_the_days_that_went_and_came(admin: Client) -> None:
     calendar = make_calendar("2027-01-01", "2027-05-01")
-    form = changed(calendar, **{"entries-0-DELETE": "on", "entries-1-summary": "Labour Day"})
+    form = change_form_data(
+        calendar, **{"entries-0-DELETE": "on", "entries-1-summary": "Labour Day"}
+    )
     assert admin.post(url(calendar), form).status_code == 302
     entry = AuditEntry.objects.get()
     assert entry.before == {"entries": ["2027-01-01", "2027-05-01"]}
@@ -135,7 +137,7 @@ def test_a_change_is_audited_with_the_days_that_went_and_came(admin: Client) -> 
 def test_saving_without_a_change_writes_nothing_and_plans_nothing(admin: Client) -> None:
     calendar = make_calendar("2027-01-01")
     schedule = make_schedule(calendar=calendar)
-    assert admin.post(url(calendar), changed(calendar)).status_code == 302
+    assert admin.post(url(calendar), change_form_data(calendar)).status_code == 302
     assert AuditEntry.objects.count() == 0
     assert Schedule.objects.get().next_run_at == schedule.next_run_at is not None
 
@@ -144,18 +146,18 @@ def test_new_day_replans_the_calendars_schedules(admin: Client) -> None:
     calendar = make_calendar()
     make_schedule(calendar=calendar)
     other = make_schedule()
-    form = changed(calendar) | sent(("2027-01-01", "2027-01-01", ""))
+    form = change_form_data(calendar) | add_form_data(("2027-01-01", "2027-01-01", ""))
     admin.post(url(calendar), form)
     assert Schedule.objects.get(calendar=calendar).next_run_at is None
     assert Schedule.objects.get(pk=other.pk).next_run_at is not None
 
 
 def test_a_single_day_is_typed_once_and_can_be_moved(admin):
-    admin.post(reverse(ADD), sent(("2027-01-05", "", "")))
+    admin.post(reverse(ADD), add_form_data(("2027-01-05", "", "")))
     calendar = Calendar.objects.get()
     assert admin.get(url(calendar)).text.count('value="2027-01-05"') == 1
     moved = {"entries-0-first": "2027-01-02", "entries-0-last": ""}
-    admin.post(url(calendar), changed(calendar, **moved))
+    admin.post(url(calendar), change_form_data(calendar, **moved))
     assert stored() == [("2027-01-02", "2027-01-02", "")]
 
 
@@ -170,7 +172,7 @@ def test_a_large_calendar_opens_at_today_and_stays_editable(admin):
     assert f'value="{days[0]}"' in admin.get(url(calendar), {"days": 0}).text
     first = page.context["inline_admin_formsets"][0].formset.forms[0].instance
     assert first.first == days[500]
-    form = sent((days[500], "", "Day"), (today, "", "Election"))
+    form = add_form_data((days[500], "", "Day"), (today, "", "Election"))
     form |= {"entries-INITIAL_FORMS": 1, "entries-0-id": first.pk, "entries-0-DELETE": "on"}
     assert admin.post(url(calendar), form).status_code == 302
     assert set(calendar.entries.values_list("first", flat=True)) == {*days, today} - {days[500]}
@@ -207,7 +209,7 @@ def names():
 
 def test_import_is_previewed_keeps_typed_days_and_leaves_out_observances(admin):
     file = ical(("20270817", HOSTILE), ("20271231", "Malam Tahun Baru\r\nDESCRIPTION:Perayaan"))
-    preview = admin.post(reverse(ADD), sent(("2027-01-04", "", "Typed"), ical=file))
+    preview = admin.post(reverse(ADD), add_form_data(("2027-01-04", "", "Typed"), ical=file))
     assert "Malam Tahun Baru" in preview.text
     assert HOSTILE not in preview.text
     assert names() == ["Typed"]
@@ -221,7 +223,9 @@ def test_import_is_previewed_keeps_typed_days_and_leaves_out_observances(admin):
 def test_import_adds_once_and_replaces_on_request(admin):
     calendar = make_calendar("2047-08-17")
     make_schedule(calendar=calendar)
-    preview = admin.post(url(calendar), changed(calendar, dates="1 Mei 2047 A\n2047-06-01 B"))
+    preview = admin.post(
+        url(calendar), change_form_data(calendar, dates="1 Mei 2047 A\n2047-06-01 B")
+    )
     confirm(admin, preview)
     assert Schedule.objects.get().excluded(datetime(2047, 5, 1, tzinfo=UTC))
     assert "Already in the calendar: 2." in confirm(admin, preview).text
@@ -232,7 +236,7 @@ def test_import_adds_once_and_replaces_on_request(admin):
 
 
 def test_import_of_a_country_in_a_popup(admin):
-    preview = admin.post(reverse(ADD), sent(country="indonesia", years="2", _popup="1"))
+    preview = admin.post(reverse(ADD), add_form_data(country="indonesia", years="2", _popup="1"))
     assert "popup_response" in confirm(admin, preview, _popup="1").text
     assert CalendarEntry.objects.filter(first__month=8, summary="Independence Day").count() == 2
 
@@ -240,7 +244,7 @@ def test_import_of_a_country_in_a_popup(admin):
 @pytest.mark.tier("ci")
 def test_import_with_more_names_than_form_fields(admin):
     lines = [f"{date(2010, 1, 1) + timedelta(days=n)} Day {n}" for n in range(1500)]
-    preview = admin.post(reverse(ADD), sent(dates="\n".join(lines)))
+    preview = admin.post(reverse(ADD), add_form_data(dates="\n".join(lines)))
     assert "in the past" in preview.text
     confirm(admin, preview)
     assert CalendarEntry.objects.count() == 1500
@@ -248,12 +252,12 @@ def test_import_with_more_names_than_form_fields(admin):
 
 def test_confirmation_needs_the_permission_and_the_users_own_preview(admin, client):
     calendar = make_calendar()
-    preview = admin.post(url(calendar), changed(calendar, dates="2027-01-01"))
+    preview = admin.post(url(calendar), change_form_data(calendar, dates="2027-01-01"))
     client.force_login(make_user("distcron.view_calendar", username="viewer"))
     assert confirm(client, preview).status_code == 403
     client.force_login(make_user("distcron.add_calendar", username="adder"))
     assert "nothing was imported" in confirm(client, preview).text
-    confirm(client, client.post(reverse(ADD), sent(name="Own", dates="2027-01-02")))
+    confirm(client, client.post(reverse(ADD), add_form_data(name="Own", dates="2027-01-02")))
     assert CalendarEntry.objects.get().calendar.name == "Own"
 
 
@@ -272,7 +276,7 @@ def test_confirmation_needs_the_permission_and_the_users_own_preview(admin, clie
     ],
 )
 def test_a_refused_source_saves_nothing(admin, values, text):
-    assert text in errors(admin.post(reverse(ADD), sent(**values)))[next(iter(values))][0]
+    assert text in errors(admin.post(reverse(ADD), add_form_data(**values)))[next(iter(values))][0]
     assert not Calendar.objects.exists()
 
 
@@ -280,7 +284,7 @@ def test_a_refused_source_saves_nothing(admin, values, text):
 
 
 def test_weekdays_are_checkboxes_shown_by_name(admin: Client) -> None:
-    assert admin.post(reverse(ADD), sent(weekdays=["6", "7"])).status_code == 302
+    assert admin.post(reverse(ADD), add_form_data(weekdays=["6", "7"])).status_code == 302
     calendar = Calendar.objects.get()
     assert calendar.weekdays == "6,7"
     page = admin.get(url(calendar)).text
@@ -340,7 +344,7 @@ def test_calendar_change_permission_covers_its_days() -> None:
     calendar = make_calendar("2027-01-01")
     client = Client()
     client.force_login(make_user("distcron.change_calendar"))
-    form = changed(calendar, **{"entries-0-DELETE": "on"})
+    form = change_form_data(calendar, **{"entries-0-DELETE": "on"})
     assert client.post(url(calendar), form).status_code == 302
     assert stored() == []
 
@@ -351,8 +355,8 @@ def test_a_viewer_sees_the_days_and_changes_nothing() -> None:
     client.force_login(make_user("distcron.view_calendar"))
     page = client.get(url(calendar)).text
     assert "6,7" in page and "Jan. 1, 2027" in page and 'type="file"' not in page
-    assert client.post(url(calendar), changed(calendar, name="x")).status_code == 403
-    assert client.post(reverse(ADD), sent()).status_code == 403
+    assert client.post(url(calendar), change_form_data(calendar, name="x")).status_code == 403
+    assert client.post(reverse(ADD), add_form_data()).status_code == 403
 
 
 def test_hostile_names_are_inert(admin: Client) -> None:

@@ -33,19 +33,19 @@ HOSTILE = "<script>alert('x')</script>"
 NOW = "2027-01-15T12:00:00+00:00"
 
 
-def typed(**values: Any) -> dict[str, Any]:
+def form_values(**values: Any) -> dict[str, Any]:
     return {"kind": "cron", "cron": "30 2 * * *", "timezone": "Asia/Jakarta"} | values
 
 
-def shown(instance: Schedule | None = None, **values: Any) -> Preview:
+def preview_of(instance: Schedule | None = None, **values: Any) -> Preview:
     """Return the preview for the given input, as of mid-January 2027."""
     with time_machine.travel(NOW, tick=False), translation.override("en"):
-        return build_preview(posted(**values), instance)
+        return build_preview(post_data(**values), instance)
 
 
-def posted(**values: Any) -> QueryDict:
+def post_data(**values: Any) -> QueryDict:
     data = QueryDict(mutable=True)
-    data.update(typed(**values))
+    data.update(form_values(**values))
     return data
 
 
@@ -61,7 +61,7 @@ def utc(found: Preview) -> list[str]:
 
 
 def test_the_next_ten_scheduled_times_are_shown_in_the_zone_in_utc_and_how_soon() -> None:
-    found = shown()
+    found = preview_of()
     assert found.words == "At 02:30 every day"
     assert len(found.rows) == 10
     first = found.rows[0]
@@ -71,12 +71,12 @@ def test_the_next_ten_scheduled_times_are_shown_in_the_zone_in_utc_and_how_soon(
 
 
 def test_several_rules_run_at_the_scheduled_times_of_all_of_them() -> None:
-    found = shown(cron="0 1 * * *\r\n0 2 * * *\r\n\r\n", timezone="UTC")
+    found = preview_of(cron="0 1 * * *\r\n0 2 * * *\r\n\r\n", timezone="UTC")
     assert utc(found)[:3] == ["2027-01-16T01:00", "2027-01-16T02:00", "2027-01-17T01:00"]
 
 
 def test_a_rule_of_months_is_clamped_and_says_so() -> None:
-    found = shown(
+    found = preview_of(
         kind="calendar", cron="", calendar_every="1", calendar_unit="months",
         calendar_date="2027-01-31", calendar_time="09:00", timezone="UTC",
     )  # fmt: skip
@@ -85,7 +85,7 @@ def test_a_rule_of_months_is_clamped_and_says_so() -> None:
 
 
 def test_a_scheduled_time_moved_out_of_a_gap_says_so() -> None:
-    found = shown(timezone="America/New_York", starts_at="2027-03-13T12:00:00")
+    found = preview_of(timezone="America/New_York", starts_at="2027-03-13T12:00:00")
     assert found.rows[0].local == "Sun 14 Mar 03:00 EDT"
     (note,) = texts(found.rows[0].notes)
     assert "02:30" in note and "14 March 2027" in note and "03:00" in note
@@ -93,18 +93,20 @@ def test_a_scheduled_time_moved_out_of_a_gap_says_so() -> None:
 
 
 def test_a_gap_that_is_skipped_is_not_among_the_scheduled_times() -> None:
-    found = shown(timezone="America/New_York", starts_at="2027-03-13T12:00:00", gap="skip")
+    found = preview_of(timezone="America/New_York", starts_at="2027-03-13T12:00:00", gap="skip")
     assert found.rows[0].local == "Mon 15 Mar 02:30 EDT"
 
 
 def test_a_scheduled_time_that_dst_repeats_says_which_one_runs() -> None:
-    found = shown(cron="30 1 * * *", timezone="America/New_York", starts_at="2027-11-06T12:00:00")
+    found = preview_of(
+        cron="30 1 * * *", timezone="America/New_York", starts_at="2027-11-06T12:00:00"
+    )
     assert found.rows[0].local == "Sun 7 Nov 01:30 EDT"
     assert "happens twice" in found.rows[0].notes[0].text
 
 
 def test_both_passes_of_a_fold_are_shown_with_their_abbreviations() -> None:
-    found = shown(
+    found = preview_of(
         cron="30 1 * * *", timezone="America/New_York", starts_at="2027-11-06T12:00:00",
         fold="both",
     )  # fmt: skip
@@ -123,21 +125,21 @@ def test_screen_readers_hear_the_next_run_that_is_not_skipped() -> None:
     calendar, client = holidays(date(2027, 1, 16)), Client()
     with time_machine.travel(NOW, tick=False):
         client.force_login(make_user(is_superuser=True))
-        page = client.post(reverse(PREVIEW), typed(calendar=calendar.pk)).text
-    skipped, following, *_later = shown(calendar=calendar.pk).rows
+        page = client.post(reverse(PREVIEW), form_values(calendar=calendar.pk)).text
+    skipped, following, *_later = preview_of(calendar=calendar.pk).rows
     assert skipped.skipped
     assert f"Next run: {following.local}</span>" in page
 
 
 def test_an_excluded_day_is_struck_and_says_why() -> None:
     calendar = holidays(date(2027, 1, 17))
-    found = shown(calendar=calendar.pk)
+    found = preview_of(calendar=calendar.pk)
     assert [bool(row.skipped) for row in found.rows[:3]] == [False, True, False]
     assert found.rows[1].skipped == f"2027-01-17 is excluded: {HOSTILE}"
     client = Client()
     with time_machine.travel(NOW, tick=False):
         client.force_login(make_user(is_superuser=True))
-        page = client.post(reverse(PREVIEW), typed(calendar=calendar.pk)).text
+        page = client.post(reverse(PREVIEW), form_values(calendar=calendar.pk)).text
     assert page.count("<del>") == 1
     assert "Skipped: 2027-01-17 is excluded: &lt;script&gt;" in page
     assert "<script" not in page
@@ -145,7 +147,7 @@ def test_an_excluded_day_is_struck_and_says_why() -> None:
 
 def test_a_scheduled_time_moved_from_an_excluded_day_says_so() -> None:
     calendar = holidays(date(2027, 1, 17))
-    found = shown(cron="30 2 17 * *", calendar=calendar.pk, calendar_action="next")
+    found = preview_of(cron="30 2 17 * *", calendar=calendar.pk, calendar_action="next")
     assert found.rows[0].local == "Mon 18 Jan 02:30 WIB"
     (note,) = texts(found.rows[0].notes)
     assert "excluded day" in note
@@ -161,25 +163,25 @@ def test_a_scheduled_time_moved_from_an_excluded_day_says_so() -> None:
     ],
 )
 def test_schedule_wide_notes_are_shown_first(cron: str, text: Terms) -> None:
-    assert any(has_terms(note.text, text) for note in shown(cron=cron).notes)
+    assert any(has_terms(note.text, text) for note in preview_of(cron=cron).notes)
 
 
 def test_no_more_scheduled_times_are_shown_than_the_limit_leaves() -> None:
-    assert len(shown(max_runs="3").rows) == 3
+    assert len(preview_of(max_runs="3").rows) == 3
 
 
 def test_a_skipped_scheduled_time_does_not_count_against_the_limit() -> None:
-    found = shown(max_runs="2", calendar=holidays(date(2027, 1, 17)).pk)
+    found = preview_of(max_runs="2", calendar=holidays(date(2027, 1, 17)).pk)
     assert [bool(row.skipped) for row in found.rows] == [False, True, False]
 
 
 def test_nothing_is_left_after_the_end() -> None:
-    found = shown(ends_at="2027-01-15T20:00:00")
+    found = preview_of(ends_at="2027-01-15T20:00:00")
     assert (found.rows, texts(found.notes)) == ([], ["No scheduled times remain."])
 
 
 def test_new_schedule_shows_its_maximum_jitter() -> None:
-    (note,) = texts(shown(spread_seconds="600").notes)
+    (note,) = texts(preview_of(spread_seconds="600").notes)
     assert "600 s later" in note
 
 
@@ -187,14 +189,14 @@ def test_the_delay_of_a_stored_schedule_is_the_one_that_the_scheduler_takes() ->
     schedule = make_schedule(spread_seconds=600)
     at = datetime(2027, 1, 15, 19, 30, tzinfo=UTC)
     delay = int((schedule.spread(at) - at).total_seconds())
-    found = shown(Schedule.objects.get(), spread_seconds="600")
+    found = preview_of(Schedule.objects.get(), spread_seconds="600")
     assert found.rows[0].at == "2027-01-15T19:30:00+00:00"
     assert texts(found.notes) == [f"Each run starts {delay} s later."]
 
 
 def test_random_delays_are_shown_for_each_scheduled_time() -> None:
     schedule = make_schedule(spread_seconds=600, spread_by="random", spread_key="tenant-7")
-    found = shown(spread_seconds="600", spread_by="random", spread_key="tenant-7")
+    found = preview_of(spread_seconds="600", spread_by="random", spread_key="tenant-7")
     planned = [datetime.fromisoformat(row.at) for row in found.rows]
     delays = [int((schedule.spread(at) - at).total_seconds()) for at in planned]
     assert [texts(row.notes) for row in found.rows] == [
@@ -204,12 +206,12 @@ def test_random_delays_are_shown_for_each_scheduled_time() -> None:
 
 
 def test_simultaneous_schedules_are_counted_in_one_query() -> None:
-    at = shown().rows[0].at
+    at = preview_of().rows[0].at
     for _ in range(21):
         make_schedule()
     Schedule.objects.update(next_run_at=at)
     with CaptureQueriesContext(connection) as captured:
-        found = shown()
+        found = preview_of()
     (note,) = texts(found.rows[0].notes)
     assert "21 other schedules" in note
     assert found.rows[1].notes == []
@@ -217,18 +219,18 @@ def test_simultaneous_schedules_are_counted_in_one_query() -> None:
 
 
 def test_simultaneous_count_excludes_the_schedule_itself_and_paused_ones() -> None:
-    at = shown().rows[0].at
+    at = preview_of().rows[0].at
     for _ in range(20):
         make_schedule()
     Schedule.objects.update(next_run_at=at)
-    assert shown(Schedule.objects.first()).rows[0].notes == []
+    assert preview_of(Schedule.objects.first()).rows[0].notes == []
     Schedule.objects.update(state="paused", next_run_at=at)
-    assert shown().rows[0].notes == []
+    assert preview_of().rows[0].notes == []
 
 
 def test_the_preview_shows_the_scheduled_times_that_are_planned() -> None:
     schedule = make_schedule(cron="*/20 8-10 * * mon-fri\n15 3 1 * *", timezone="Europe/London")
-    data = posted(cron=schedule.cron, timezone=schedule.timezone)
+    data = post_data(cron=schedule.cron, timezone=schedule.timezone)
     planned = [at.isoformat() for at in schedule.upcoming(10)]
     assert [row.at for row in build_preview(data, None, database_now()).rows] == planned
 
@@ -252,14 +254,14 @@ def test_the_preview_shows_the_scheduled_times_that_are_planned() -> None:
     ],
 )
 def test_errors_name_their_field(values: dict[str, str], label: str, text: str) -> None:
-    found = shown(**values)
+    found = preview_of(**values)
     assert [name for name, _message in found.errors] == [label]
     assert text in found.errors[0][1]
     assert found.rows == []
 
 
 def test_an_empty_form_is_not_an_error(admin: Client) -> None:
-    page = admin.post(reverse(PREVIEW), typed(cron="")).text
+    page = admin.post(reverse(PREVIEW), form_values(cron="")).text
     assert "Enter a schedule" in page and "errorlist" not in page
 
 
@@ -285,9 +287,9 @@ HOSTILE_RULES = [
 def test_a_hostile_text_takes_little_work(rule: str) -> None:
     place = "America/St_Johns"
     build_preview(
-        posted(cron="0 1 29 2 mon#5", timezone=place), None
+        post_data(cron="0 1 29 2 mon#5", timezone=place), None
     )  # fills the caches of zone data
-    data = posted(cron=rule, timezone=place)
+    data = post_data(cron=rule, timezone=place)
     with at_most_calls(100_000):
         build_preview(data, None)
 
@@ -295,14 +297,14 @@ def test_a_hostile_text_takes_little_work(rule: str) -> None:
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize("rule", HOSTILE_RULES)
 def test_a_hostile_rule_gets_an_inert_response(admin: Client, rule: str) -> None:
-    answer = admin.post(reverse(PREVIEW), typed(cron=rule))
+    answer = admin.post(reverse(PREVIEW), form_values(cron=rule))
     assert answer.status_code == 200
     assert "<script" not in answer.text
 
 
 def test_a_response_takes_little_work(admin: Client) -> None:
     calendar = holidays(date(2027, 1, 17))
-    sent = typed(cron="*/20 8-10 * * mon-fri\n15 3 1 * *", calendar=calendar.pk)
+    sent = form_values(cron="*/20 8-10 * * mon-fri\n15 3 1 * *", calendar=calendar.pk)
     admin.post(reverse(PREVIEW), sent)
     with at_most_calls(100_000):
         admin.post(reverse(PREVIEW), sent)
@@ -310,7 +312,7 @@ def test_a_response_takes_little_work(admin: Client) -> None:
 
 @pytest.mark.parametrize("field", ["kind", "timezone", "starts_at", "calendar", "spread_key"])
 def test_hostile_text_is_inert_in_every_field(admin: Client, field: str) -> None:
-    page = admin.post(reverse(PREVIEW), typed(**{field: HOSTILE}))
+    page = admin.post(reverse(PREVIEW), form_values(**{field: HOSTILE}))
     assert page.status_code == 200
     assert "<script" not in page.text
 
@@ -341,7 +343,7 @@ def test_rate_limit_allows_continuous_typing_and_rejects_faster_requests(
     settings.CACHES = {**settings.CACHES, "default": own}
     monkeypatch.setattr("distcron_app.admin.preview.MAX_PER_MINUTE", 2)
     with time_machine.travel(database_now(), tick=False) as now:
-        answers = [admin.post(reverse(PREVIEW), typed()) for _request in range(3)]
+        answers = [admin.post(reverse(PREVIEW), form_values()) for _request in range(3)]
         assert [answer.status_code for answer in answers] == [200, 200, 429]
         assert "2 previews" in answers[2].text
         # The script reads these parts of each response. The job's inputs are unchanged.
@@ -349,9 +351,9 @@ def test_rate_limit_allows_continuous_typing_and_rejects_faster_requests(
         assert 'data-part="arguments"' not in answers[2].text
         other = Client()
         other.force_login(make_user(is_superuser=True))
-        assert other.post(reverse(PREVIEW), typed()).status_code == 200
+        assert other.post(reverse(PREVIEW), form_values()).status_code == 200
         now.shift(60)
-        assert admin.post(reverse(PREVIEW), typed()).status_code == 200
+        assert admin.post(reverse(PREVIEW), form_values()).status_code == 200
 
 
 @pytest.mark.parametrize("backend", ["dummy.DummyCache", "redis.RedisCache"])
@@ -361,17 +363,17 @@ def test_a_cache_that_does_not_count_allows_every_request(
     monkeypatch.setattr("distcron_app.admin.preview.MAX_PER_MINUTE", 0)
     away = {"BACKEND": f"django.core.cache.backends.{backend}", "LOCATION": "redis://127.0.0.1:1"}
     settings.CACHES = {**settings.CACHES, "default": away}
-    assert admin.post(reverse(PREVIEW), typed()).status_code == 200
+    assert admin.post(reverse(PREVIEW), form_values()).status_code == 200
 
 
 def test_a_post_without_the_token_is_refused() -> None:
     client = Client(enforce_csrf_checks=True)
     client.force_login(make_user(is_superuser=True))
-    assert client.post(reverse(PREVIEW), typed()).status_code == 403
+    assert client.post(reverse(PREVIEW), form_values()).status_code == 403
 
 
 def test_an_anonymous_user_is_sent_to_sign_in() -> None:
-    answer = Client().post(reverse(PREVIEW), typed())
+    answer = Client().post(reverse(PREVIEW), form_values())
     assert answer.status_code == 302 and "login" in answer.headers["Location"]
 
 
@@ -387,14 +389,14 @@ def test_preview_requires_permission_to_save(
     client = Client()
     client.force_login(make_user(f"distcron.{permission}_schedule"))
     address = reverse(PREVIEW)
-    assert client.post(address, typed()).status_code == for_new
-    answer = client.post(f"{address}?schedule={schedule.pk}", typed())
+    assert client.post(address, form_values()).status_code == for_new
+    answer = client.post(f"{address}?schedule={schedule.pk}", form_values())
     assert answer.status_code == for_stored
 
 
 @pytest.mark.parametrize("number", ["0", "x", "999999999999999999999", "1'--"])
 def test_a_schedule_that_is_not_there_is_previewed_as_a_new_one(admin: Client, number: str) -> None:
-    assert admin.post(f"{reverse(PREVIEW)}?schedule={number}", typed()).status_code == 200
+    assert admin.post(f"{reverse(PREVIEW)}?schedule={number}", form_values()).status_code == 200
 
 
 def rows() -> list[Any]:
@@ -406,7 +408,7 @@ def test_nothing_is_written(admin: Client) -> None:
     schedule = make_schedule(calendar=holidays(date(2027, 1, 17)))
     before = rows()
     with CaptureQueriesContext(connection) as captured:
-        admin.post(f"{reverse(PREVIEW)}?schedule={schedule.pk}", typed(cron="0 4 * * *"))
+        admin.post(f"{reverse(PREVIEW)}?schedule={schedule.pk}", form_values(cron="0 4 * * *"))
     assert rows() == before
     written = ("INSERT", "UPDATE", "DELETE")
     assert not [q for q in captured.captured_queries if q["sql"].startswith(written)]
@@ -415,9 +417,9 @@ def test_nothing_is_written(admin: Client) -> None:
 def test_it_takes_few_queries_whatever_there_is(admin: Client) -> None:
     for _ in range(20):
         make_schedule()
-    admin.post(reverse(PREVIEW), typed())
+    admin.post(reverse(PREVIEW), form_values())
     with CaptureQueriesContext(connection) as captured:
-        admin.post(reverse(PREVIEW), typed())
+        admin.post(reverse(PREVIEW), form_values())
     # Session, user, the constraint of the kind in its savepoint, others at the same second.
     assert len(captured.captured_queries) <= 6
 
@@ -426,7 +428,7 @@ def test_it_takes_few_queries_whatever_there_is(admin: Client) -> None:
 
 
 def complete(**values: Any) -> dict[str, Any]:
-    return typed(
+    return form_values(
         name="Report",
         key="report",
         job="project.demo.heartbeat",
@@ -489,12 +491,12 @@ def test_the_script_is_small_and_not_inline(admin: Client) -> None:
 
 def test_the_preview_is_in_the_users_language(admin: Client) -> None:
     admin.cookies["django_language"] = "id"
-    page = admin.post(reverse(PREVIEW), typed(cron="0 4 * * mon")).text
+    page = admin.post(reverse(PREVIEW), form_values(cron="0 4 * * mon")).text
     assert "Senin" in page
 
 
 def test_the_first_scheduled_time_is_later_than_now() -> None:
-    first = shown(kind="interval", cron="", interval_seconds="60").rows[0]
+    first = preview_of(kind="interval", cron="", interval_seconds="60").rows[0]
     assert first.at == "2027-01-15T12:01:00+00:00"
 
 
@@ -508,6 +510,6 @@ def test_warns_if_runs_take_longer_than_the_period() -> None:
             finished_at=start + timedelta(minutes=3),
             scheduled_at=start + timedelta(minutes=number),
         )
-    found = shown(schedule, kind="interval", cron="", interval_seconds="60")
+    found = preview_of(schedule, kind="interval", cron="", interval_seconds="60")
     (note,) = texts(found.notes)
     assert "180 s" in note and "60 s" in note

@@ -25,7 +25,7 @@ CHOICES = [
 ]
 
 
-def ruled(**rules):
+def form_with_rules(**rules):
     return type("Form", (RuledForm,), rules)
 
 
@@ -46,14 +46,18 @@ def test_a_rule_can_refuse_each_released_field():
     for name in sorted(RELEASED_FIELDS - {"runs_after"}):
         choice = next((each for each in CHOICES if name in controls.controls_of(each)), {})
         data = QueryDict(urlencode(new_schedule_data(ends="never", **choice), doseq=True))
-        assert ruled(rules={name: refuse})(data).errors.get(name) == ["Against our rules."], name
+        assert form_with_rules(rules={name: refuse})(data).errors.get(name) == [
+            "Against our rules."
+        ], name
 
 
 def test_the_value_that_a_rule_returns_is_saved():
     numbers = [name for name in POLICY_FIELDS if Schedule._meta.get_field(name).null]
     values = dict.fromkeys([*numbers, "max_runs", "max_attempts"], 100)
     values |= {"ends_at": END, "starts_at": END.replace(year=2080), "isolation": "own"}
-    form = ruled(rules={name: lambda _old, new=value: new for name, value in values.items()})
+    form = form_with_rules(
+        rules={name: lambda _old, new=value: new for name, value in values.items()}
+    )
     saved = submit(form()).save()
     assert {name: getattr(saved, name) for name in values} == values
 
@@ -70,27 +74,29 @@ def test_an_end_that_the_project_demands_is_asked_for_and_then_saved(name, rule)
         "field": {"rules": {name: lambda value: value or refuse(value)}},
         "form": {"rules": {"form": check}},
     }
-    refused = submit(ruled(**rules[rule])())
+    refused = submit(form_with_rules(**rules[rule])())
     assert list(refused.errors) == [name]
     saved = submit(refused, ends_at_date="2090-03-01", max_runs_count="5").save()
     assert [each for each in ("ends_at", "max_runs") if getattr(saved, each)] == [name]
 
 
 def test_never_is_not_offered_if_an_end_is_required():
-    form = ruled(required=["ends_at"])()
+    form = form_with_rules(required=["ends_at"])()
     assert list(dict(form.fields["ends"].choices)) == ["date", "either"]
     assert not submit(form, ends="never", ends_at_date="2090-03-01").is_valid()
 
 
 def test_an_initial_end_is_selected_and_can_be_removed():
-    form = ruled(initials={"max_runs": 30, "ends_at": END.replace(tzinfo=None)})()
+    form = form_with_rules(initials={"max_runs": 30, "ends_at": END.replace(tzinfo=None)})()
     kept, removed = submit(form).save(), submit(form, ends="never").save()
     assert (kept.ends_at, kept.max_runs, removed.ends_at, removed.max_runs) == (END, 30, None, None)
 
 
 def test_never_clears_a_projects_widget_but_not_its_other_fields():
     fields = {"ends_at": forms.SplitDateTimeField(required=False), "ends_at_why": forms.CharField()}
-    form = submit(ruled(**fields)(), ends_at_0="2090-03-01", ends_at_1="09:00", ends_at_why="None")
+    form = submit(
+        form_with_rules(**fields)(), ends_at_0="2090-03-01", ends_at_1="09:00", ends_at_why="None"
+    )
     assert (form.save().ends_at, form.cleaned_data["ends_at_why"]) == (None, "None")
 
 

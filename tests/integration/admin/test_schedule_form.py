@@ -30,7 +30,7 @@ ANCHOR = datetime(2027, 1, 1, 5, 30, tzinfo=UTC)
 NOW = "2027-01-15T12:00:00+00:00"
 
 
-def pressed(value: str, **typed: Any) -> QueryDict:
+def data_after_click(value: str, **typed: Any) -> QueryDict:
     """Return the form data after clicking the button with that value."""
     data = QueryDict(mutable=True)
     for name, each in ({"timezone": "UTC"} | typed | {"_set": value}).items():
@@ -38,7 +38,7 @@ def pressed(value: str, **typed: Any) -> QueryDict:
     return ScheduleForm.normalize_data(data)
 
 
-def shown(data: QueryDict, instance: Schedule | None = None) -> Preview:
+def preview_of(data: QueryDict, instance: Schedule | None = None) -> Preview:
     with time_machine.travel(NOW, tick=False), translation.override("en"):
         return build_preview(data, instance)
 
@@ -132,50 +132,50 @@ def test_a_button_fills_in_the_form_and_stores_nothing(admin: Client) -> None:
 
 
 def test_start_jitter_is_offered_for_a_burst(admin: Client) -> None:
-    data = pressed("", kind="cron", cron="0 4 * * *")
+    data = data_after_click("", kind="cron", cron="0 4 * * *")
     for _ in range(20):
         make_schedule()
-    Schedule.objects.update(next_run_at=shown(data).rows[0].at)
-    (note,) = shown(data).rows[0].notes
+    Schedule.objects.update(next_run_at=preview_of(data).rows[0].at)
+    (note,) = preview_of(data).rows[0].notes
     assert has_terms(note.label, ("60 s", "jitter"))
-    spread = shown(pressed(note.value, kind="cron", cron="0 4 * * *"))
+    spread = preview_of(data_after_click(note.value, kind="cron", cron="0 4 * * *"))
     assert any("60 s later" in note for note in notes(spread))
 
 
 def test_seconds_and_an_unknown_zone_are_fixed_by_a_button() -> None:
-    found = shown(pressed("", kind="cron", cron="0 30 2 * * *"))
+    found = preview_of(data_after_click("", kind="cron", cron="0 30 2 * * *"))
     assert found.errors and found.fix is not None
-    assert shown(pressed(found.fix.value)).words == "At 02:30 every day"
-    found = shown(pressed("", kind="cron", cron="30 2 * * *", timezone="Bali"))
+    assert preview_of(data_after_click(found.fix.value)).words == "At 02:30 every day"
+    found = preview_of(data_after_click("", kind="cron", cron="30 2 * * *", timezone="Bali"))
     assert found.fix is not None and found.fix.label == "Asia/Makassar"
 
 
 def test_a_line_of_a_crontab_gives_its_rule_and_suggests_the_job(admin: Client) -> None:
     line = "30 2 * * 1-5 cd /srv && ./manage.py slow_report --all <b>"
-    found = shown(pressed("", kind="cron", cron=line))
+    found = preview_of(data_after_click("", kind="cron", cron=line))
     assert found.words == "At 02:30, Monday to Friday"
     note = next(note for text, note in notes(found).items() if "slow_report --all <b>" in text)
-    assert pressed(note.value)["job"] == "project.demo.slow_report"
+    assert data_after_click(note.value)["job"] == "project.demo.slow_report"
     admin.post(reverse(ADD), new_schedule_data(kind="cron", cron=line))
     assert Schedule.objects.get().cron == "30 2 * * 1-5"
 
 
 def test_midnight_is_another_day_elsewhere() -> None:
-    data = pressed("", kind="cron", cron="0 0 * * *", timezone="Asia/Jakarta")
-    assert any("17:00 UTC the day before" in note for note in notes(shown(data)))
+    data = data_after_click("", kind="cron", cron="0 0 * * *", timezone="Asia/Jakarta")
+    assert any("17:00 UTC the day before" in note for note in notes(preview_of(data)))
 
 
 def test_second_column_uses_the_viewers_time_zone() -> None:
-    data = pressed("", kind="cron", cron="30 2 * * *", timezone="Asia/Jakarta")
+    data = data_after_click("", kind="cron", cron="30 2 * * *", timezone="Asia/Jakarta")
     data["_viewer_zone"] = "Asia/Tokyo"
-    assert shown(data).rows[0].other == "Sat 16 Jan 04:30 JST"
+    assert preview_of(data).rows[0].other == "Sat 16 Jan 04:30 JST"
     data["_viewer_zone"] = "<script>"
-    assert shown(data).rows[0].other == "Fri 15 Jan 19:30 UTC"
+    assert preview_of(data).rows[0].other == "Fri 15 Jan 19:30 UTC"
 
 
 def test_a_paused_schedule_says_that_nothing_runs() -> None:
     schedule = make_schedule(state="paused")
-    found = shown(pressed("", kind="cron", cron="30 2 * * *"), schedule)
+    found = preview_of(data_after_click("", kind="cron", cron="30 2 * * *"), schedule)
     assert any("paused" in note for note in notes(found))
     assert found.moved is None
 
@@ -183,11 +183,11 @@ def test_a_paused_schedule_says_that_nothing_runs() -> None:
 def test_a_change_says_which_next_run_it_moves() -> None:
     with time_machine.travel(NOW, tick=False):
         schedule = make_schedule()
-    same = pressed("", kind="cron", cron="30 2 * * *", timezone="Asia/Jakarta")
-    assert shown(same, Schedule.objects.get()).moved is None
-    later = pressed("", kind="cron", cron="30 4 * * *", timezone="Asia/Jakarta")
+    same = data_after_click("", kind="cron", cron="30 2 * * *", timezone="Asia/Jakarta")
+    assert preview_of(same, Schedule.objects.get()).moved is None
+    later = data_after_click("", kind="cron", cron="30 4 * * *", timezone="Asia/Jakarta")
     moved = ("Sat 16 Jan 02:30 WIB", "Sat 16 Jan 04:30 WIB")
-    assert shown(later, Schedule.objects.get(pk=schedule.pk)).moved == moved
+    assert preview_of(later, Schedule.objects.get(pk=schedule.pk)).moved == moved
 
 
 # --- collapsed sections --------------------------------------------------------------------

@@ -30,7 +30,7 @@ REQUIRED = {
 }
 
 
-def wordy(form: forms.BaseForm) -> dict[str, str]:
+def long_help_texts(form: forms.BaseForm) -> dict[str, str]:
     texts = {name: strip_tags(str(field.help_text)) for name, field in form.fields.items()}
     return {
         name: text
@@ -39,7 +39,7 @@ def wordy(form: forms.BaseForm) -> dict[str, str]:
     }
 
 
-def folded(page: Any) -> set[str]:
+def collapsed_sections(page: Any) -> set[str]:
     sections = page.context["adminform"]
     return {x.name for x in sections if x.is_collapsible and "advanced" not in x.classes}
 
@@ -47,19 +47,21 @@ def folded(page: Any) -> set[str]:
 @pytest.mark.parametrize("form_class", [ActionForm, *ActionForm.__subclasses__()])
 def test_action_forms_have_one_short_sentence_per_field(form_class: type[ActionForm]) -> None:
     options = REQUIRED.get(form_class.__name__, {})
-    assert wordy(form_class(schedules=[make_schedule()], user=make_user(), **options)) == {}
+    assert (
+        long_help_texts(form_class(schedules=[make_schedule()], user=make_user(), **options)) == {}
+    )
 
 
 @pytest.mark.parametrize("form_class", [CalendarForm, TokenForm])
 def test_admin_forms_have_one_short_sentence_per_field(form_class: type[forms.BaseForm]) -> None:
-    assert wordy(form_class()) == {}
+    assert long_help_texts(form_class()) == {}
 
 
 def test_schedule_form_has_one_short_sentence_per_everyday_field(admin_client: Client) -> None:
     sections = admin_client.get(reverse(ADD)).context["adminform"]
     everyday = {name for x in sections if "advanced" not in x.classes for name in flatten(x.fields)}
     # The job picker shows its text only if a search finds nothing.
-    assert wordy(sections.form).keys() & everyday == {"job"}
+    assert long_help_texts(sections.form).keys() & everyday == {"job"}
 
 
 @pytest.mark.parametrize(
@@ -75,15 +77,15 @@ def test_schedule_form_has_one_short_sentence_per_everyday_field(admin_client: C
 def test_retries_and_alerts_are_folded_without_values(
     admin_client: Client, values: dict[str, Any], expected: set[str]
 ) -> None:
-    assert folded(admin_client.get(url(make_schedule(**values)))) == expected
+    assert collapsed_sections(admin_client.get(url(make_schedule(**values)))) == expected
 
 
 def test_entered_values_and_errors_unfold_a_section(admin_client: Client) -> None:
     page = admin_client.post(reverse(ADD), new_schedule_data(name="", notify="ops@example.org"))
-    assert folded(page) == {"Retries and timeout"}
-    assert folded(admin_client.post(reverse(ADD), new_schedule_data(max_attempts="many"))) == {
-        "Alerts"
-    }
+    assert collapsed_sections(page) == {"Retries and timeout"}
+    assert collapsed_sections(
+        admin_client.post(reverse(ADD), new_schedule_data(max_attempts="many"))
+    ) == {"Alerts"}
 
 
 def test_a_script_can_still_save_and_add_another(admin_client: Client) -> None:

@@ -21,7 +21,7 @@ ADD = "admin:distcron_apitoken_add"
 LIST = "admin:distcron_apitoken_changelist"
 
 
-def made(client: Client, **given: Any) -> str:
+def create_through_form(client: Client, **given: Any) -> str:
     """Create a token through the form and return the response text."""
     answer = client.post(reverse(ADD), {"name": "deploy script", "days": 90} | given)
     assert answer.status_code == 200
@@ -34,7 +34,7 @@ def made(client: Client, **given: Any) -> str:
 def test_a_new_token_is_shown_once_and_works(client: Client) -> None:
     siti = make_user(*MAY, "distcron.view_schedule", username="siti")
     client.force_login(siti)
-    text = made(client)
+    text = create_through_form(client)
     answer = Client().get("/cron/api/schedules", headers={"Authorization": f"Bearer {text}"})
     assert answer.status_code == 200
     token = ApiToken.objects.get()
@@ -53,7 +53,7 @@ def test_user_cannot_get_another_users_token(client: Client) -> None:
     operations.create_token(root, "of the superuser", actor="root", via="cli")
     client.force_login(siti)
     assert 'name="user"' not in client.get(reverse(ADD)).text
-    made(client, user=root.pk)
+    create_through_form(client, user=root.pk)
     assert ApiToken.objects.latest("pk").user == siti
     assert "of the superuser" not in client.get(reverse(LIST)).text
 
@@ -61,7 +61,7 @@ def test_user_cannot_get_another_users_token(client: Client) -> None:
 def test_a_superuser_creates_one_for_a_service_account(client: Client) -> None:
     robot = make_user(username="robot", is_staff=False)
     client.force_login(User.objects.create_superuser("root"))
-    made(client, user=robot.pk, days="")
+    create_through_form(client, user=robot.pk, days="")
     token = ApiToken.objects.get()
     assert (token.user, token.expires_at) == (robot, None)
 
@@ -76,7 +76,7 @@ def test_an_unknown_user_is_reported_with_a_hint(client: Client) -> None:
 def test_to_delete_a_token_is_to_revoke_it(client: Client) -> None:
     siti = make_user(*MAY, username="siti")
     client.force_login(siti)
-    made(client)
+    create_through_form(client)
     token = ApiToken.objects.get()
     client.post(reverse("admin:distcron_apitoken_delete", args=[token.pk]), {"post": "yes"})
     assert not ApiToken.objects.exists()

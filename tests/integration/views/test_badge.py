@@ -30,7 +30,7 @@ def url_of(own: Schedule, name: str = "badge") -> str:
     return found[1]
 
 
-def words(client: Client, address: str) -> list[str]:
+def svg_text(client: Client, address: str) -> list[str]:
     """Parse the SVG and return its text."""
     answer = client.get(address)
     assert answer.status_code == 200, answer.text
@@ -62,7 +62,7 @@ def test_it_says_the_one_thing_that_matters(
         Schedule.objects.filter(pk=own.pk).update(**values)
     for state in states:
         make_past_run(own, state)
-    assert words(client, url_of(own)) == ["Close", said]
+    assert svg_text(client, url_of(own)) == ["Close", said]
 
 
 def test_an_unclaimed_schedule_is_overdue(client: Client) -> None:
@@ -70,15 +70,15 @@ def test_an_unclaimed_schedule_is_overdue(client: Client) -> None:
     make_past_run(own)
     late = database_now() - timedelta(hours=1)
     Schedule.objects.filter(pk=own.pk).update(next_run_at=late)
-    assert words(client, url_of(own)) == ["Close", "overdue"]
+    assert svg_text(client, url_of(own)) == ["Close", "overdue"]
 
 
 @pytest.mark.tier("ci")
 def test_uses_only_the_requested_language(client: Client) -> None:
     address = url_of(make_schedule("close", state="paused"))
-    assert words(client, f"{address}&lang=id") == ["Close", "dijeda"]
+    assert svg_text(client, f"{address}&lang=id") == ["Close", "dijeda"]
     client.cookies["django_language"] = "id"
-    assert words(client, address) == ["Close", "paused"]
+    assert svg_text(client, address) == ["Close", "paused"]
     refused = client.get(f"{address}&lang=fr")
     assert refused.status_code == 400
     assert "en, id" in refused.text
@@ -86,7 +86,7 @@ def test_uses_only_the_requested_language(client: Client) -> None:
 
 def test_a_name_is_text_and_not_a_part_of_the_picture(client: Client) -> None:
     name = "</text><script>alert(1)</script>"
-    assert words(client, url_of(make_schedule("close", name=name)))[0] == name
+    assert svg_text(client, url_of(make_schedule("close", name=name)))[0] == name
 
 
 def test_a_url_opens_only_its_own_badge(client: Client) -> None:
@@ -101,7 +101,7 @@ def test_a_url_opens_only_its_own_badge(client: Client) -> None:
 def test_a_url_stays_valid_while_the_key_is_changed(client: Client, settings: Any) -> None:
     address = url_of(make_schedule("close"))
     settings.SECRET_KEY, settings.SECRET_KEY_FALLBACKS = "newer", [settings.SECRET_KEY]
-    assert words(client, address) == ["Close", "never ran"]
+    assert svg_text(client, address) == ["Close", "never ran"]
     settings.SECRET_KEY_FALLBACKS = []
     assert client.get(address).status_code == 404
 
@@ -135,4 +135,4 @@ def test_a_badge_url_does_not_open_the_calendar(client: Client) -> None:
 @pytest.mark.parametrize(("language", "state"), [("en-us", "paused"), ("id-ID", "dijeda")])
 def test_badge_accepts_a_regional_language_code(client, language, state):
     address = url_of(make_schedule("close", state="paused"))
-    assert words(client, f"{address}&lang={language}") == ["Close", state]
+    assert svg_text(client, f"{address}&lang={language}") == ["Close", state]

@@ -37,13 +37,13 @@ def _token(settings: Any) -> None:
     settings.DISTCRON = {"LOCK_BACKEND": "memory", "METRICS_TOKEN": TOKEN}
 
 
-def ask(client: Client, token: str = TOKEN, **extra: Any) -> Any:
+def scrape(client: Client, token: str = TOKEN, **extra: Any) -> Any:
     clear_caches()
     return client.get("/metrics", headers={"Authorization": f"Bearer {token}"}, **extra)
 
 
 def read(client: Client) -> Samples:
-    answer = ask(client)
+    answer = scrape(client)
     assert answer.status_code == 200
     return samples_of(answer.text)
 
@@ -91,7 +91,7 @@ def fill() -> Schedule:
 @pytest.mark.skipif(PROMTOOL is None, reason="promtool is not installed")
 def test_promtool_finds_nothing_to_complain_about(client: Client) -> None:
     fill()
-    assert promtool("check", "metrics", text=ask(client).text) == ""
+    assert promtool("check", "metrics", text=scrape(client).text) == ""
 
 
 @pytest.mark.usefixtures("frozen_clock")
@@ -113,7 +113,7 @@ def test_the_document_lists_the_exported_metrics(
     fill()
     sample_tasks.add.enqueue(1)
     settings.DISTCRON = {"LOCK_BACKEND": "redis", "METRICS_TOKEN": TOKEN}
-    text = ask(client).text
+    text = scrape(client).text
     page = (Path(settings.BASE_DIR) / "docs/reference/metrics.md").read_text()
     documented = re.findall(r"^\| `(distcron_\w+)` \| (\w+) \|([^|]*)\|", page, re.MULTILINE)
     exported = re.findall(r"^# TYPE (\w+) (\w+)$", text, re.MULTILINE)
@@ -399,7 +399,7 @@ def test_without_the_database_it_says_so(client: Client) -> None:
 
 @pytest.mark.parametrize("token", ["", "wrong", TOKEN + "x", "é"])
 def test_another_token_is_refused_with_an_authentication_hint(client: Client, token: str) -> None:
-    answer = ask(client, token.encode().decode("latin-1"))
+    answer = scrape(client, token.encode().decode("latin-1"))
     assert answer.status_code == 401
     assert answer["WWW-Authenticate"].startswith("Bearer")
     assert "METRICS_TOKEN" in answer.text
@@ -408,7 +408,7 @@ def test_another_token_is_refused_with_an_authentication_hint(client: Client, to
 
 def test_without_settings_access_is_denied(client: Client, settings: Any) -> None:
     settings.DISTCRON = {}
-    answer = ask(client, "")
+    answer = scrape(client, "")
     assert answer.status_code == 403
     assert "Set METRICS_TOKEN" in answer.text
 

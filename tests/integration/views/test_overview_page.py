@@ -21,7 +21,7 @@ def node():
     return make_node("web-1")
 
 
-def part(html, name):
+def card_text(html, name):
     """Return the text of the card or note with this id, or None."""
     found = re.search(rf'(?s)<(section|p) [^>]*id="{name}">(.*?)</\1>', html)
     return found and " ".join(strip_tags(found[2]).split())
@@ -109,20 +109,20 @@ def test_the_headline_names_what_the_rows_show(admin_client, arrange, reason):
     html = admin_client.get("/cron/").text
 
     assert headline(html).startswith(f"Needs attention {reason}")
-    assert "Backup" in part(html, "attention")
-    assert part(html, "paused") is None
+    assert "Backup" in card_text(html, "attention")
+    assert card_text(html, "paused") is None
 
 
 def test_deliberate_pauses_take_one_line(admin_client):
     for name in "ABC":
         pause(make_schedule(name=name))
-    assert part(admin_client.get("/cron/").text, "paused") == "Paused: A, B, C"
+    assert card_text(admin_client.get("/cron/").text, "paused") == "Paused: A, B, C"
 
     admin_client.post(
         f"/cron/schedules/{make_schedule().pk}/pause/",
         {"reason": "Not today", "idempotency_key": "k" * 16, "confirm": "yes"},
     )
-    assert part(admin_client.get("/cron/").text, "paused") == "4 schedules are paused"
+    assert card_text(admin_client.get("/cron/").text, "paused") == "4 schedules are paused"
 
 
 @pytest.mark.parametrize("searched", [200, 3])
@@ -136,7 +136,7 @@ def test_each_schedule_that_works_is_listed_once(admin_client, monkeypatch, sear
         make_past_run(frequent)
     make_past_run(broken, "failed")
 
-    text = part(admin_client.get("/cron/").text, "succeeded")
+    text = card_text(admin_client.get("/cron/").text, "succeeded")
 
     # Of many schedules, only those with one of the newest runs are searched.
     assert re.findall("Backup|Poll|Export|New", text) == ["Poll", "Backup"][: 1 + (searched > 3)]
@@ -157,7 +157,7 @@ def test_many_running_jobs_leave_room_for_the_upcoming_runs(admin_client, node):
     for _ in range(6):
         make_past_run(make_schedule(name="Digest"), "running", node=node)
 
-    text = part(admin_client.get("/cron/").text, "running")
+    text = card_text(admin_client.get("/cron/").text, "running")
 
     assert (text.count("Digest"), "All 6" in text) == (4, True)
 
@@ -179,4 +179,4 @@ def test_latencies_are_under_system_and_not_on_the_overview(admin_client, node):
 
 def test_a_cancelled_job_that_still_runs_says_so(admin_client, node):
     make_past_run(make_schedule(), "running", node=node, cancel_requested_at=database_now())
-    assert "Waiting for the job to stop" in part(admin_client.get("/cron/").text, "running")
+    assert "Waiting for the job to stop" in card_text(admin_client.get("/cron/").text, "running")

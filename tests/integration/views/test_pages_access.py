@@ -74,7 +74,7 @@ def rows(settings: Any) -> dict[str, Any]:
     return {"schedule": own, "run": finished, "lock": "name:export", "node": member}
 
 
-def address(name: str, of: str | None, rows: dict[str, Any]) -> str:
+def page_url(name: str, of: str | None, rows: dict[str, Any]) -> str:
     if of == "lock":
         return f"{reverse(f'distcron:{name}')}?name=name%3Aexport"
     return reverse(f"distcron:{name}", args=[rows[of].pk] if of else [])
@@ -92,7 +92,7 @@ def assert_strict_headers(response: Any) -> None:
 def test_page_needs_a_login_and_exactly_its_own_permission(
     client: Client, rows: dict[str, Any], name: str, of: str | None, permission: str
 ) -> None:
-    path = address(name, of, rows)
+    path = page_url(name, of, rows)
     anonymous = client.get(path)
     assert (anonymous.status_code, anonymous["Location"]) == (302, f"/login/?next={quote(path)}")
 
@@ -119,8 +119,8 @@ def test_page_changes_no_row_and_keeps_to_the_strict_policy(
         return [list(model.objects.order_by("pk").values()) for model in models]
 
     before = stored()
-    page = admin_client.get(address(name, of, rows))
-    admin_client.get(address(name, of, rows), {"fragment": "live"})
+    page = admin_client.get(page_url(name, of, rows))
+    admin_client.get(page_url(name, of, rows), {"fragment": "live"})
 
     assert stored() == before
     assert_strict_headers(page)

@@ -27,7 +27,9 @@ pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("frozen_clock")]
 HOUR, MINUTE = timedelta(hours=1), timedelta(minutes=1)
 
 
-def ran(of: Schedule, start: str, end: str | None, state: str = "succeeded", **given: Any) -> Run:
+def make_run_between(
+    of: Schedule, start: str, end: str | None, state: str = "succeeded", **given: Any
+) -> Run:
     """Insert a run that was due when it started, on a day in 2026."""
     began = utc(f"2026-03-05 {start}")
     ended = utc(f"2026-03-05 {end}") if end else None
@@ -90,13 +92,13 @@ def test_an_old_day_is_found_by_an_index() -> None:
 
 def test_timeline_shows_only_runs_in_the_range() -> None:
     own, holder = make_schedule("close"), make_node("web-1")
-    ran(own, "10:00", "11:00", node=holder)
+    make_run_between(own, "10:00", "11:00", node=holder)
     wanted = [
-        ran(own, "08:00", "11:01", node=holder),
-        ran(own, "11:30", None, "running", node=holder),
-        ran(own, "11:59", "12:30", node=holder),
+        make_run_between(own, "08:00", "11:01", node=holder),
+        make_run_between(own, "11:30", None, "running", node=holder),
+        make_run_between(own, "11:59", "12:30", node=holder),
     ]
-    ran(own, "12:00", "12:01", node=holder)
+    make_run_between(own, "12:00", "12:01", node=holder)
     make_past_run(own, "skipped", due_at=utc("2026-03-05 11:10"))
     (row,) = timeline.node_timeline(NOON).rows
     assert [bar.run_id for bar in row.bars] == [each.pk for each in wanted]
@@ -109,10 +111,10 @@ def test_runs_at_the_same_time_lie_above_each_other_and_only_those_of_one_schedu
 ):
     holder = make_node("web-1")
     slow, other = make_schedule("slow"), make_schedule("other")
-    ran(slow, "11:00:01", "11:20", node=holder)
-    ran(other, "11:05", "11:06", node=holder)
-    ran(slow, "11:10", "11:15", node=holder)
-    ran(other, "11:30", "11:31", node=holder)
+    make_run_between(slow, "11:00:01", "11:20", node=holder)
+    make_run_between(other, "11:05", "11:06", node=holder)
+    make_run_between(slow, "11:10", "11:15", node=holder)
+    make_run_between(other, "11:30", "11:31", node=holder)
     (row,) = timeline.node_timeline(NOON).rows
     assert [(bar.lane, bar.overlaps) for bar in row.bars] == [
         (0, False),
@@ -126,8 +128,8 @@ def test_nodes_of_one_name_share_a_row_and_an_idle_one_has_an_empty_one() -> Non
     own = make_schedule("close")
     before, after = make_node("web-1", state="left"), make_node("web-1")
     make_node("web-2")
-    ran(own, "11:00:01", "11:01", node=before)
-    ran(own, "11:30", "11:31", node=after)
+    make_run_between(own, "11:00:01", "11:01", node=before)
+    make_run_between(own, "11:30", "11:31", node=after)
     rows = timeline.node_timeline(NOON).rows
     assert [(row.name, len(row.bars)) for row in rows] == [("web-1", 2), ("web-2", 0)]
 
@@ -137,7 +139,9 @@ def test_more_runs_than_fit_are_counted(by: str, monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(timeline, "MAX_BARS", 3)
     own, holder = make_schedule("close"), make_node("web-1")
     for second in range(4):
-        ran(own, "11:10", f"11:10:0{second}", "failed" if second == 2 else "succeeded", node=holder)
+        make_run_between(
+            own, "11:10", f"11:10:0{second}", "failed" if second == 2 else "succeeded", node=holder
+        )
     RunTotal.objects.create(
         node=holder, period="minute", start=utc("2026-03-05 11:10"), succeeded=3, failed=1
     )
@@ -151,8 +155,8 @@ def test_more_runs_than_fit_are_counted(by: str, monkeypatch: pytest.MonkeyPatch
 def test_table_matches_the_chart(admin_client: Client) -> None:
     holder = make_node("web-1")
     own = make_schedule("alpha", name="<b>Alpha</b>")
-    ran(own, "11:05", "11:06", "failed", node=holder)
-    ran(own, "11:05:30", "11:40", "lost", node=holder)
+    make_run_between(own, "11:05", "11:06", "failed", node=holder)
+    make_run_between(own, "11:05:30", "11:40", "lost", node=holder)
     html = admin_client.get("/cron/timeline/?until=2026-03-05T12:00Z").text
     chart, table = html.split('<svg class="dc-timeline"', 1)[1].split("<table", 1)
     bars = re.findall(r'<a href="([^"]+)"[^>]*><title>(.+?)</title>', chart)

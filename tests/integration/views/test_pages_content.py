@@ -26,7 +26,7 @@ ALL_PAGES = [
 ]
 
 
-def shown(client: Client, target: Run | Schedule) -> str:
+def page_html(client: Client, target: Run | Schedule) -> str:
     answer = client.get(target.get_absolute_url())
     assert answer.status_code == 200
     return str(answer.text)
@@ -124,7 +124,7 @@ def test_run_of_every_state_has_a_page_and_a_row(admin_client: Client, state: st
         state,
         node=holder if state in ("claimed", "running", "lost") else None,
     )
-    assert f"dc-state--{state}" in shown(admin_client, own)
+    assert f"dc-state--{state}" in page_html(admin_client, own)
     assert f"dc-state--{state}" in admin_client.get("/cron/runs/").text
 
 
@@ -136,12 +136,12 @@ def test_every_reason_has_an_explanation(admin_client: Client, reason: str) -> N
     )
     Run.objects.filter(pk=own.pk).update(reason=reason)
     assert str(Run.Reason(reason).label) in admin_client.get("/cron/runs/").text
-    assert shown(admin_client, own)
+    assert page_html(admin_client, own)
 
 
 def test_lost_run_shows_its_cause_and_advice(admin_client: Client) -> None:
     own = make_schedule("close")
-    html = shown(
+    html = page_html(
         admin_client, make_past_run(own, "lost", reason="node_died", node=make_node("web-4"))
     )
     assert "web-4 stopped" in html
@@ -156,14 +156,14 @@ def test_lost_run_that_was_repeated_once_says_so(admin_client: Client) -> None:
     lost = make_past_run(
         make_schedule("close"), "lost", reason="node_died", delivery="at_least_once", recoveries=1
     )
-    assert "already been recovered" in shown(admin_client, lost)
+    assert "already been recovered" in page_html(admin_client, lost)
 
 
 def test_run_skipped_for_overlap_links_the_blocking_run(admin_client: Client) -> None:
     own = make_schedule("close")
     active = make_past_run(own, "running", node=make_node("web-1"))
     skipped = make_past_run(own, "skipped", reason="overlap", details={"blocked_by": active.pk})
-    html = shown(admin_client, skipped)
+    html = page_html(admin_client, skipped)
     assert "Skipped: the previous run" in html
     assert f'<a href="{active.get_absolute_url()}">Blocked by run #{active.pk}</a>' in html
 
@@ -180,7 +180,7 @@ def test_coalesced_row_says_how_many_occurrences_it_stands_for(admin_client: Cli
         reason="coalesced",
         details=details,
     )
-    html = shown(admin_client, own)
+    html = page_html(admin_client, own)
     assert "12 scheduled times" in html
     assert 'datetime="2026-11-29T07:00:00.000Z" title="2026-11-29 07:00:00 UTC">' in html
     assert "14:00 WIB" in html
@@ -190,7 +190,7 @@ def test_coalesced_row_says_how_many_occurrences_it_stands_for(admin_client: Cli
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize("details", [None, [], "x", {"count": "many"}, {"first_at": "soon"}])
 def test_run_with_odd_details_still_has_a_page(admin_client: Client, details: Any) -> None:
-    assert shown(
+    assert page_html(
         admin_client,
         make_past_run(make_schedule("close"), "skipped", reason="misfire", details=details),
     )
@@ -200,11 +200,11 @@ def test_running_run_of_a_silent_node_shows_the_next_step(admin_client: Client) 
     own = make_past_run(
         make_schedule("close"), "running", node=make_node("web-9", lease_seconds=-1)
     )
-    assert "web-9 is not responding" in shown(admin_client, own)
+    assert "web-9 is not responding" in page_html(admin_client, own)
 
 
 def test_late_report_is_marked(admin_client: Client) -> None:
-    html = shown(admin_client, make_past_run(make_schedule("close"), "succeeded", late=True))
+    html = page_html(admin_client, make_past_run(make_schedule("close"), "succeeded", late=True))
     assert "reported late" in html
     assert "was marked lost" in html
 
@@ -221,7 +221,7 @@ def test_refused_late_report_of_an_earlier_attempt_is_shown(admin_client: Client
         late_state="failed",
         late_at=database_now(),
     )
-    html = shown(admin_client, own)
+    html = page_html(admin_client, own)
     assert "web-3" in html
     assert has_terms(html, ("late “failed”", "ignored"))
 
@@ -241,7 +241,7 @@ def test_times_of_a_run_have_offsets_from_due(admin_client: Client) -> None:
         started_at=due + timedelta(milliseconds=104),
         finished_at=due + timedelta(seconds=76, milliseconds=104),
     )
-    html = shown(admin_client, own)
+    html = page_html(admin_client, own)
     assert '<b class="dc-offset">+61 ms</b>' in html
     assert '<b class="dc-offset">+104 ms</b>' in html
     assert "<dd>1 min 16 s</dd>" in html
@@ -264,7 +264,7 @@ def test_traceback_shows_the_frames_of_the_app_first(admin_client: Client) -> No
             "MailError: busy\n"
         ),
     )
-    html = shown(admin_client, failed)
+    html = page_html(admin_client, failed)
     first, rest = html.split("Full traceback")
     assert "/srv/shop/jobs.py" in first
     assert "site-packages" not in first
@@ -275,7 +275,7 @@ def test_secret_arguments_are_masked(admin_client: Client) -> None:
     own = make_past_run(
         make_schedule("close"), arguments={"batch": 5, "auth": {"apiToken": "s3cr3t-value"}}
     )
-    html = shown(admin_client, own)
+    html = page_html(admin_client, own)
     assert "s3cr3t-value" not in html
     # PostgreSQL reorders the keys of a JSON object.
     assert "auth=&#x27;••••&#x27;" in html
@@ -288,7 +288,7 @@ def test_runs_of_a_deleted_schedule_are_still_shown(admin_client: Client) -> Non
     deleted_id = own.pk
     own.delete()
     assert "Old export" in admin_client.get("/cron/runs/").text
-    assert "(deleted)" in shown(admin_client, kept)
+    assert "(deleted)" in page_html(admin_client, kept)
     found = admin_client.get("/cron/runs/", {"schedule": deleted_id}).text
     assert f'href="{kept.get_absolute_url()}"' in found
 
@@ -299,7 +299,7 @@ def test_run_of_a_forgotten_node_shows_its_id(admin_client: Client) -> None:
     short_id = str(holder.pk)[:8]
     holder_id = holder.pk
     holder.delete()
-    assert short_id in shown(admin_client, own)
+    assert short_id in page_html(admin_client, own)
     found = admin_client.get("/cron/runs/", {"node": str(holder_id)}).text
     assert f'href="{own.get_absolute_url()}"' in found
 
@@ -308,12 +308,12 @@ def test_invalid_schedule_shows_its_error(admin_client: Client) -> None:
     own = make_schedule("close")
     Schedule.objects.filter(pk=own.pk).mark_invalid("Job 'shop.export': not registered.")
     own.refresh_from_db()
-    assert "Job &#x27;shop.export&#x27;: not registered." in shown(admin_client, own)
+    assert "Job &#x27;shop.export&#x27;: not registered." in page_html(admin_client, own)
     assert "Old" not in admin_client.get("/cron/schedules/", {"state": "active"}).text
 
 
 def test_schedule_shows_its_rule_in_words_and_three_upcoming_runs(admin_client: Client) -> None:
-    html = shown(
+    html = page_html(
         admin_client, make_schedule("close", cron="30 2 * * *", timezone="America/New_York")
     )
     assert "At 02:30 every day" in html
@@ -329,14 +329,14 @@ def test_schedule_with_a_broken_rule_still_has_a_page(admin_client: Client) -> N
         cron="99 * * * *", timezone="Mars/Base", next_run_at=database_now()
     )
     own.refresh_from_db()
-    assert "99 * * * *" in shown(admin_client, own)
+    assert "99 * * * *" in page_html(admin_client, own)
     assert admin_client.get("/cron/").status_code == 200
 
 
 def test_history_of_a_schedule_has_the_skipped_occurrences(admin_client: Client) -> None:
     own = make_schedule("close")
     make_past_run(own, "skipped", reason="overlap", details={"blocked_by": 1})
-    assert "was still active" in shown(admin_client, own)
+    assert "was still active" in page_html(admin_client, own)
 
 
 def test_overview_lists_items_that_need_attention(admin_client: Client) -> None:
@@ -451,7 +451,7 @@ def test_job_and_user_text_is_escaped(admin_client: Client) -> None:
 def test_control_characters_of_the_output_are_made_visible(admin_client: Client) -> None:
     own = make_past_run(make_schedule("close"))
     RunOutput.objects.create(run=own, output="\x1b[31mred\x1b[0m \u202egnp.exe\x07")
-    html = shown(admin_client, own)
+    html = page_html(admin_client, own)
     assert "red \\x202egnp.exe\\x07" in html
 
 

@@ -46,23 +46,23 @@ def page(client: Client) -> str:
     return str(client.get("/cron/locks/").text)
 
 
-def words(html: str) -> str:
+def visible_text(html: str) -> str:
     """Return a page's visible text as one line."""
     return " ".join(re.sub(r"<[^>]*>", " ", html).split())
 
 
-def address(name: str, level: str = "standard") -> str:
+def release_url(name: str, level: str = "standard") -> str:
     return f"{reverse('distcron:release_lock')}?name={quote(name, safe='')}&level={level}"
 
 
 def post(client: Client, name: str, **given: str) -> Any:
     values = {"lock": name, "reason": "node hangs", "idempotency_key": KEY}
-    return client.post(address(name), values | given)
+    return client.post(release_url(name), values | given)
 
 
 def test_a_row_shows_holder_run_and_health(admin_client: Client, running: Run) -> None:
     html = page(admin_client)
-    shown = words(html)
+    shown = visible_text(html)
     assert "Close invoices" in shown
     assert f"schedule:{running.schedule_id} standard" in shown
     assert "web-2 alive aaaaaaaa…" in shown
@@ -73,20 +73,20 @@ def test_a_row_shows_holder_run_and_health(admin_client: Client, running: Run) -
 
 
 def test_a_level_shows_its_response_time(admin_client: Client, running: Run) -> None:
-    assert re.search(r"standard redis responds in \d+ ms", words(page(admin_client)))
+    assert re.search(r"standard redis responds in \d+ ms", visible_text(page(admin_client)))
 
 
 def test_a_stuck_lock_says_why(admin_client: Client, namespace: str) -> None:
     hold("name:orphan", TOKEN, holder="", namespace=namespace)
     remove_ttl("name:orphan", namespace)
-    shown = words(page(admin_client))
+    shown = visible_text(page(admin_client))
     assert "stuck The lock has no TTL" in shown
     assert "no TTL" in shown
     assert "unknown" in shown
 
 
 def test_empty_page_has_an_explanation(admin_client: Client, namespace: str) -> None:
-    assert "No locks are held" in words(page(admin_client))
+    assert "No locks are held" in visible_text(page(admin_client))
 
 
 def test_refused_settings_are_named(admin_client: Client) -> None:
@@ -124,7 +124,7 @@ def test_unavailable_level_is_listed_with_the_other_levels_locks(
     settings.DISTCRON = {"LOCK_BACKEND": "redis", "LOCK_LEVELS": {"local": ["memory"]}}
     with override_settings(CACHES=NO_REDIS):
         get_level("local").backend.acquire({"name:here": TOKEN}, 60_000)
-        shown = words(page(admin_client))
+        shown = visible_text(page(admin_client))
     assert "partly unavailable. Lock level standard" in shown
     assert "here name:here local" in shown
 
@@ -136,7 +136,7 @@ def test_the_servers_of_a_quorum_are_shown_with_their_state(
     # A patched class would stay in the subclass cache of the protocol that recognizes a quorum.
     backend = get_level("standard").backend.guarded
     monkeypatch.setattr(backend, "members", lambda: states, raising=False)
-    shown = words(page(admin_client))
+    shown = visible_text(page(admin_client))
     assert "r1 up r2 up r3 unavailable Timeout quorum 2 of 3" in shown
 
 
@@ -167,8 +167,8 @@ def test_post_without_the_permission_releases_nothing(client: Client, running: R
 
 
 def test_the_confirmation_previews_the_effects(admin_client: Client, running: Run) -> None:
-    html = admin_client.get(address(f"schedule:{running.schedule_id}")).text
-    shown = words(html)
+    html = admin_client.get(release_url(f"schedule:{running.schedule_id}")).text
+    shown = visible_text(html)
     assert "web-2 is alive" in shown
     assert "fencing token below 4713" in shown
     assert f"Run {running.pk} will" in shown and "as lost" in shown and "not be restarted" in shown
@@ -257,7 +257,7 @@ def test_a_public_lock_of_any_text_is_released(
 def test_a_lock_that_is_not_held_has_no_page(
     admin_client: Client, namespace: str, name: str
 ) -> None:
-    assert admin_client.get(address(name)).status_code == 404
+    assert admin_client.get(release_url(name)).status_code == 404
     assert post(admin_client, name).status_code == 404
     assert not AuditEntry.objects.exists()
 
@@ -267,7 +267,7 @@ def test_while_redis_is_down_a_lock_is_unknown_and_not_gone(
 ) -> None:
     settings.DISTCRON = {"LOCK_BACKEND": "redis"}
     with override_settings(CACHES=NO_REDIS):
-        answer = admin_client.get(address("name:export"))
+        answer = admin_client.get(release_url("name:export"))
     assert answer.status_code == 404
     assert "“name:export” is unavailable" in answer.text
 
@@ -288,7 +288,7 @@ def test_while_redis_is_down_a_run_can_be_taken_from_its_node(
 
 
 def test_the_schedule_page_shows_level_and_holder(admin_client: Client, running: Run) -> None:
-    shown = words(admin_client.get(f"/cron/schedules/{running.schedule_id}/").text)
+    shown = visible_text(admin_client.get(f"/cron/schedules/{running.schedule_id}/").text)
     leading, folded = shown.split("More settings")
     assert "Lock held by web-2 aaaaaaaa… healthy" in leading
     assert "Lock level standard" in folded
@@ -298,7 +298,7 @@ def test_the_schedule_page_hides_the_holder_without_permission(
     client: Client, running: Run
 ) -> None:
     client.force_login(make_user("view_schedule", username="siti", is_staff=False))
-    shown = words(client.get(f"/cron/schedules/{running.schedule_id}/").text)
+    shown = visible_text(client.get(f"/cron/schedules/{running.schedule_id}/").text)
     assert "Lock level standard" in shown
     assert "held by" not in shown
 
@@ -311,7 +311,7 @@ def test_the_schedule_page_stays_while_redis_is_down(admin_client: Client, setti
         answers = [admin_client.get(own.get_absolute_url()) for _ in range(4)]
     for answer in answers:
         assert answer.status_code == 200
-        assert "Lock unknown" in words(answer.text)
+        assert "Lock unknown" in visible_text(answer.text)
         # Also after the circuit breaker has opened.
         assert "Connection refused" in answer.text
     assert "circuit breaker open" in answers[-1].text
@@ -322,7 +322,7 @@ def test_a_released_run_shows_actor_reason_and_rejected_report(
 ) -> None:
     post(admin_client, f"schedule:{running.schedule_id}", lock="close")
     Attempt.objects.update(late_state="succeeded", late_at=running.due_at)
-    shown = words(admin_client.get(running.get_absolute_url()).text)
+    shown = visible_text(admin_client.get(running.get_absolute_url()).text)
     assert "released manually while" in shown and "on node web-2" in shown
     assert "Lock released by admin" in shown
     assert "“ node hangs ”" in shown
@@ -334,7 +334,7 @@ def test_a_released_run_shows_actor_reason_and_rejected_report(
 def test_a_released_run_that_waits_again_says_so(admin_client: Client, running: Run) -> None:
     Run.objects.filter(pk=running.pk).update(delivery="at_least_once")
     post(admin_client, f"schedule:{running.schedule_id}", lock="close")
-    shown = words(admin_client.get(running.get_absolute_url()).text)
+    shown = visible_text(admin_client.get(running.get_absolute_url()).text)
     assert "lock was released" in shown
     assert "died" not in shown
 
@@ -351,7 +351,7 @@ def test_a_lock_that_was_lost_is_a_warning_beside_the_state(
 ) -> None:
     details = {"lease_lost": "lock 'schedule:7' is held by another owner"}
     own = make_past_run(make_schedule("close"), state, node=make_node("web-1"), details=details)
-    shown = words(admin_client.get(own.get_absolute_url()).text)
+    shown = visible_text(admin_client.get(own.get_absolute_url()).text)
     assert "lock was lost" in shown
     assert "held by another owner" in shown
     assert text in shown
@@ -361,7 +361,7 @@ def test_a_job_that_stopped_for_its_lock_shows_advice(admin_client: Client, name
     own = make_past_run(
         make_schedule("close"), "cancelled", node=make_node("web-1"), reason="lease_lost"
     )
-    shown = words(admin_client.get(own.get_absolute_url()).text)
+    shown = visible_text(admin_client.get(own.get_absolute_url()).text)
     assert "its lease was lost." in shown
     assert "Run the schedule manually" in shown
 
@@ -382,4 +382,4 @@ def test_queries_of_the_page_do_not_grow_with_the_locks(
 def test_many_locks_are_cut_and_counted(admin_client: Client, settings: Any) -> None:
     settings.DISTCRON = {"LOCK_BACKEND": "memory"}
     get_backend().acquire({f"name:{number}": TOKEN for number in range(302)}, 60_000)
-    assert "2 more locks" in words(page(admin_client))
+    assert "2 more locks" in visible_text(page(admin_client))

@@ -18,7 +18,7 @@ ERROR = "MailError: busy"
 TRACEBACK = f'Traceback:\n  File "/srv/jobs.py", line 4, in close\n    send()\n{ERROR}\n'
 
 
-def marks(client):
+def state_labels(client):
     """Return the words of the state labels in the schedule list."""
     html = client.get("/cron/schedules/").text
     return [strip_tags(mark) for mark in re.findall(r'<span class="dc-state .*?</span>', html)]
@@ -45,7 +45,7 @@ def test_a_schedule_row_names_its_state_only_if_it_is_not_active(
     Schedule.objects.update(**values)
     for state in runs:
         make_past_run(schedule, state)
-    assert marks(admin_client) == expected
+    assert state_labels(admin_client) == expected
 
 
 @pytest.mark.parametrize(("minutes", "mark"), [(5, "paused"), (-5, "pause ended")])
@@ -56,7 +56,7 @@ def test_a_pause_that_is_over_is_not_shown_as_paused(admin_client, minutes, mark
 
     html = admin_client.get(schedule.get_absolute_url()).text
 
-    assert marks(admin_client) == [mark]
+    assert state_labels(admin_client) == [mark]
     assert f"</svg>{mark}</span>" in html
     assert ("No scheduled runs start" in html) is (mark == "paused")
 

@@ -140,7 +140,7 @@ def test_run_again_of_a_run_that_succeeded_says_so(admin_client: Client) -> None
 )
 def test_each_state_has_its_buttons(admin_client: Client, state: str, buttons: set[str]) -> None:
     own = make_past_run(make_schedule("close"), state)
-    assert shown(admin_client, own) == buttons
+    assert offered_actions(admin_client, own) == buttons
 
 
 @pytest.mark.tier("ci")
@@ -154,7 +154,8 @@ def test_buttons_require_their_permission(
     own = make_schedule("close")
     client.force_login(make_user(*VIEWS, *held, username="siti", is_staff=False))
     assert (
-        shown(client, make_past_run(own, "running")) | shown(client, make_past_run(own, "failed"))
+        offered_actions(client, make_past_run(own, "running"))
+        | offered_actions(client, make_past_run(own, "failed"))
         == buttons
     )
 
@@ -200,13 +201,13 @@ def test_run_again_needs_the_permission_of_the_job_too(
     answer = post(client, "run_again", own)
     assert answer.status_code == 403
     assert "billing.close_books" in answer.text
-    assert shown(client, own) == set()
+    assert offered_actions(client, own) == set()
 
 
 def test_a_run_without_its_schedule_cannot_run_again(admin_client: Client) -> None:
     own = make_past_run(make_schedule("close"), "failed")
     Schedule.objects.all().delete()
-    assert shown(admin_client, own) == set()
+    assert offered_actions(admin_client, own) == set()
     answer = post(admin_client, "run_again", own)
     assert answer.status_code == 409
     assert "its schedule was deleted" in answer.text
@@ -294,6 +295,6 @@ def test_run_now_offers_to_queue_only_when_asked(admin_client: Client) -> None:
     assert "checked" not in html
 
 
-def shown(client: Client, of: Run) -> set[str]:
+def offered_actions(client: Client, of: Run) -> set[str]:
     html = run_page_html(client, of)
     return {name for name in ("cancel_run", "run_again") if f'href="{path(name, of)}"' in html}

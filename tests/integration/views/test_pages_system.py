@@ -27,7 +27,7 @@ pytestmark = pytest.mark.django_db
 KEY = "0123456789abcdef"
 
 
-def words(client: Client, path: str) -> str:
+def visible_text(client: Client, path: str) -> str:
     """Return a page's visible text as one line."""
     answer = client.get(path)
     assert answer.status_code == 200, path
@@ -42,7 +42,7 @@ def test_a_node_is_shown_with_its_problems_and_remaining_runs(admin_client: Clie
     make_node("web-3", heartbeat_at=now - timedelta(seconds=12))
     make_node("web-4", state="draining", running=3, drain_until=now + timedelta(seconds=55))
     make_node("web-5", lease_seconds=-5)
-    shown = words(admin_client, "/cron/nodes/")
+    shown = visible_text(admin_client, "/cron/nodes/")
     rows = dict(zip(*[iter(re.split(r"(web-\d) \w{8} host", shown)[1:])] * 2, strict=True))
     assert f"alive Drain… {__version__}" in rows["web-1"]
     assert "812 −11 ms 88 MB" in rows["web-1"]
@@ -58,16 +58,16 @@ def test_maintenance_is_started_and_ended_once_and_requires_permission(client: C
     make_node("web-1")
     begin, end = reverse("distcron:begin_maintenance"), reverse("distcron:end_maintenance")
     client.force_login(make_user(*VIEWS, username="siti", is_staff=False))
-    assert "Start maintenance…" not in words(client, "/cron/nodes/")
-    assert "Start maintenance…" not in words(client, "/cron/schedules/")
+    assert "Start maintenance…" not in visible_text(client, "/cron/nodes/")
+    assert "Start maintenance…" not in visible_text(client, "/cron/schedules/")
     client.force_login(make_user(*VIEWS, "change_maintenance", username="ratna", is_staff=False))
-    assert "Start maintenance…" in words(client, "/cron/nodes/")
-    assert "Start maintenance…" in words(client, "/cron/schedules/")
+    assert "Start maintenance…" in visible_text(client, "/cron/nodes/")
+    assert "Start maintenance…" in visible_text(client, "/cron/schedules/")
     sent = {"reason": "database move", "until": "2090-01-01T09:00", "idempotency_key": KEY}
     assert client.post(begin, sent | {"reason": ""}).status_code == 400
     for _click in range(2):
         assert client.post(begin, sent)["Location"] == "/cron/nodes/"
-    shown = words(client, "/cron/schedules/")
+    shown = visible_text(client, "/cron/schedules/")
     assert "“ database move ” · ratna" in shown
     assert "End now…" in shown
     assert "Start maintenance…" not in shown
@@ -89,11 +89,11 @@ def test_drain_acts_once_and_requires_permission_and_a_reason(client: Client) ->
     member = make_node("web-1", running=2)
     path = reverse("distcron:drain_node", args=[member.pk])
     client.force_login(make_user(*VIEWS, username="siti", is_staff=False))
-    assert "Drain…" not in words(client, "/cron/nodes/")
+    assert "Drain…" not in visible_text(client, "/cron/nodes/")
     sent = {"reason": "new kernel", "idempotency_key": KEY}
     assert client.post(path, sent).status_code == 403
     client.force_login(make_user(*VIEWS, "drain_node", username="ratna", is_staff=False))
-    assert "No other node" in words(client, path)
+    assert "No other node" in visible_text(client, path)
     assert client.post(path, sent | {"reason": ""}).status_code == 400
     assert Node.objects.get().state == "active"
     for _click in range(2):
@@ -105,7 +105,7 @@ def test_drain_acts_once_and_requires_permission_and_a_reason(client: Client) ->
 @pytest.mark.tier("ci")
 def test_health_matches_the_doctor(admin_client: Client) -> None:
     make_schedule("export", job="shop.export")
-    shown = words(admin_client, "/cron/health/")
+    shown = visible_text(admin_client, "/cron/health/")
     # Two measurements of a latency can fall on different sides of its limit.
     measured = ("redis.latency", "database.answers")
     findings = [
@@ -215,9 +215,9 @@ def test_a_user_who_knows_of_a_change_waits_for_fresh_data() -> None:
 def test_unavailable_level_shows_its_last_known_locks(admin_client: Client) -> None:
     with redis_locks() as namespace:
         hold("name:export", "a" * 32, holder="web-7", namespace=namespace)
-        words(admin_client, "/cron/locks/")
+        visible_text(admin_client, "/cron/locks/")
         with override_settings(CACHES=NO_REDIS):
-            shown = words(admin_client, "/cron/locks/")
+            shown = visible_text(admin_client, "/cron/locks/")
     assert "Lock status is unavailable." in shown
     assert re.search(r"Last known [^.]*standard .* export held by web-7", shown)
 

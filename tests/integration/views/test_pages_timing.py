@@ -14,7 +14,7 @@ from tests.factories import make_node, make_past_run, make_schedule
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("frozen_clock")]
 
 
-def shown(client: Client, target: Run | Schedule) -> str:
+def page_html(client: Client, target: Run | Schedule) -> str:
     answer = client.get(target.get_absolute_url())
     assert answer.status_code == 200
     return " ".join(answer.text.split())
@@ -32,7 +32,7 @@ def test_an_excluded_day_is_skipped_with_the_reason(admin_client: Client) -> Non
     day = date(2090, 1, 2)
     CalendarEntry.objects.create(calendar=calendar, first=day, last=day, summary="Closed <b>")
     at = datetime(2090, 1, 1, 19, tzinfo=UTC)
-    html = shown(admin_client, planned(at, calendar=calendar, timezone="Asia/Jakarta"))
+    html = page_html(admin_client, planned(at, calendar=calendar, timezone="Asia/Jakarta"))
     assert "2090-01-02 is excluded: Closed &lt;b&gt;" in html
     assert html.count('class="dc-state dc-state--skipped"') == 1
     assert "<bdi>Holidays &amp; days off</bdi>" in html
@@ -40,20 +40,20 @@ def test_an_excluded_day_is_skipped_with_the_reason(admin_client: Client) -> Non
 
 def test_dst_changes_are_marked_beside_their_scheduled_time(admin_client: Client) -> None:
     at = datetime(2055, 3, 13, 7, 30, tzinfo=UTC)
-    html = shown(admin_client, planned(at, cron="30 2 * * *", timezone="America/New_York"))
+    html = page_html(admin_client, planned(at, cron="30 2 * * *", timezone="America/New_York"))
     assert html.count("dc-mark--gap") == 1
     assert "02:30 does not exist" in html and "14 March 2055" in html
 
 
 def test_schedule_wide_warnings_are_shown_once(admin_client: Client) -> None:
-    html = shown(admin_client, make_schedule("close", cron="0 0 1 * mon"))
+    html = page_html(admin_client, make_schedule("close", cron="0 0 1 * mon"))
     assert html.count("or the weekday") == 1
 
 
 def test_a_jittered_schedule_shows_when_its_occurrences_are_due(admin_client: Client) -> None:
     at = datetime(2090, 1, 1, 2, tzinfo=UTC)
     own = planned(at, timezone="UTC", spread_seconds=600, spread_key="tenant-7")
-    html = shown(admin_client, own)
+    html = page_html(admin_client, own)
     assert "up to 600 s" in html
     assert "<code>tenant-7</code>" in html
     assert f"{own.spread(at):%H:%M:%S} UTC" in html
@@ -62,7 +62,7 @@ def test_a_jittered_schedule_shows_when_its_occurrences_are_due(admin_client: Cl
 def test_the_limit_says_how_many_runs_there_were(admin_client: Client) -> None:
     own = make_schedule("close", max_runs=10)
     Schedule.objects.filter(pk=own.pk).update(runs_planned=7)
-    html = shown(admin_client, own)
+    html = page_html(admin_client, own)
     assert "<dd>7 of 10 runs</dd>" in html
     listed = html.partition("dc-list--times")[2].partition("</ol>")[0]
     assert listed.count("<li>") == 3
@@ -70,9 +70,9 @@ def test_the_limit_says_how_many_runs_there_were(admin_client: Client) -> None:
 
 @pytest.mark.tier("ci")
 def test_non_default_policies_are_listed(admin_client: Client) -> None:
-    usual = shown(admin_client, make_schedule("usual"))
+    usual = page_html(admin_client, make_schedule("usual"))
     assert "DST: skipped times" not in usual
-    html = shown(admin_client, make_schedule("own", gap="skip", fold="both"))
+    html = page_html(admin_client, make_schedule("own", gap="skip", fold="both"))
     assert "<dt>DST: skipped times</dt><dd>skip the run</dd>" in html
     assert "<dt>DST: repeated times</dt><dd>run both times</dd>" in html
 
@@ -89,13 +89,13 @@ def test_a_calendar_interval_is_described(admin_client: Client) -> None:
         calendar_time=time(9),
     )
     words = "Every 2 weeks on Sunday at 09:00 from 31 January 2027"
-    assert f'<span class="dc-words">{words}</span>' in shown(admin_client, own)
+    assert f'<span class="dc-words">{words}</span>' in page_html(admin_client, own)
 
 
 def test_a_run_skipped_by_a_calendar_says_which_day(admin_client: Client) -> None:
     details = {"why": "2027-01-01 is excluded: New Year"}
     own = make_past_run(make_schedule("close"), "skipped", reason="calendar", details=details)
-    html = shown(admin_client, own)
+    html = page_html(admin_client, own)
     assert "2027-01-01 is excluded: New Year" in html
     assert "calendar excludes" in html
 
@@ -104,12 +104,12 @@ def test_a_run_skipped_by_a_calendar_says_which_day(admin_client: Client) -> Non
 @pytest.mark.parametrize("details", [None, [], {"why": 3}, {"why": ""}])
 def test_a_run_skipped_by_a_calendar_needs_no_details(admin_client: Client, details: Any) -> None:
     own = make_past_run(make_schedule("close"), "skipped", reason="calendar", details=details)
-    assert "Skipped: the date" in shown(admin_client, own)
+    assert "Skipped: the date" in page_html(admin_client, own)
 
 
 def test_a_run_skipped_while_paused_says_so(admin_client: Client) -> None:
     own = make_past_run(make_schedule("close"), "skipped", reason="paused")
-    html = shown(admin_client, own)
+    html = page_html(admin_client, own)
     assert "paused when" in html
 
 
@@ -139,4 +139,4 @@ def test_runs_longer_than_the_period_are_marked(admin_client: Client) -> None:
     own = make_schedule("close", cron="* * * * *")
     began = datetime(2027, 1, 1, tzinfo=UTC)
     make_past_run(own, started_at=began, finished_at=began + timedelta(seconds=61))
-    assert "up to 61 s" in shown(admin_client, own)
+    assert "up to 61 s" in page_html(admin_client, own)

@@ -35,7 +35,7 @@ def retried(state: str, attempt: int, *, has_started: bool) -> Run:
     )
 
 
-def lists(client: Client, run: Run) -> list[str]:
+def list_texts(client: Client, run: Run) -> list[str]:
     """Return the text of each list that has the run, the dashboard's first."""
     paths = ("/cron/runs/", run.schedule.get_absolute_url(), "/admin/distcron/run/")
     bodies = (re.search(r"<tbody>.*?</tbody>", client.get(path).text, re.DOTALL) for path in paths)
@@ -48,7 +48,7 @@ def test_a_retry_that_has_not_started_has_no_delay_or_duration(
 ) -> None:
     run = retried(state, 1, has_started=False)
     assert (run.lag_seconds, run.duration_seconds) == (None, None)
-    texts = [*lists(admin_client, run), admin_client.get(run.get_absolute_url()).text]
+    texts = [*list_texts(admin_client, run), admin_client.get(run.get_absolute_url()).text]
     assert [text for text in texts if "−" in text or "7.0 s" in text] == []
     assert "start delay" not in ctl("show", str(run.pk)).out
     assert ("due" in texts[0]) == (state != "cancelled")
@@ -69,11 +69,11 @@ def test_a_row_shows_its_attempt_unless_it_is_the_first(
     admin_client: Client, state: str, attempt: int, expected: list[str]
 ) -> None:
     run = retried(state, attempt, has_started=state in ("running", "succeeded"))
-    for text in lists(admin_client, run):
+    for text in list_texts(admin_client, run):
         assert re.findall(r"attempt \d", text) == expected
 
 
 def test_a_finished_retry_shows_its_delay_but_not_its_due_time(admin_client: Client) -> None:
-    row = lists(admin_client, retried("succeeded", 3, has_started=True))[0]
+    row = list_texts(admin_client, retried("succeeded", 3, has_started=True))[0]
     assert "2.0 s" in row
     assert "due" not in row

@@ -32,7 +32,7 @@ def keys():
     return sorted(Schedule.objects.values_list("key", flat=True))
 
 
-def mix(version, prefix="a"):
+def mixed_entries(version, prefix="a"):
     """Return entries of every kind. Each differs between two versions."""
     Calendar.objects.get_or_create(name="Weekends", weekdays="5,6")
     past, future = datetime(2020, 1, version, tzinfo=UTC), datetime(2090, 1, version, tzinfo=UTC)
@@ -52,9 +52,9 @@ def mix(version, prefix="a"):
 @pytest.mark.parametrize("observe", [outcome_of, signals_of])
 def test_result_equals_that_of_create_or_update(frozen_clock, observe):
     user = make_user(*EVERYTHING)
-    schedules.apply(mix(1))
+    schedules.apply(mixed_entries(1))
     frozen_clock.advance(7200)
-    wanted = [*mix(2), *mix(1, "b")]
+    wanted = [*mixed_entries(2), *mixed_entries(1, "b")]
 
     def one_by_one():
         for each in wanted:
@@ -66,11 +66,11 @@ def test_result_equals_that_of_create_or_update(frozen_clock, observe):
 @pytest.mark.tier("ci")
 def test_statements_do_not_grow_with_the_entries(frozen_clock):
     user = make_user(*EVERYTHING)
-    schedules.apply(mix(2, "warm"), user=user)  # caches the calendar and the content type
+    schedules.apply(mixed_entries(2, "warm"), user=user)  # caches the calendar and the content type
 
     def counts(prefixes):
         for version in (1, 2, 2):
-            wanted = [entry for prefix in prefixes for entry in mix(version, prefix)]
+            wanted = [entry for prefix in prefixes for entry in mixed_entries(version, prefix)]
             yield count_statements(lambda wanted=wanted: schedules.apply(wanted, user=user))
             frozen_clock.advance(7200)
 
@@ -101,10 +101,10 @@ def test_generator_over_a_queryset_is_accepted():
 
 
 def test_repeat_only_reads():
-    schedules.apply(mix(1), remove_others="a-")
+    schedules.apply(mixed_entries(1), remove_others="a-")
 
     with CaptureQueriesContext(connection) as captured:
-        changes = schedules.apply(mix(1), remove_others="a-")
+        changes = schedules.apply(mixed_entries(1), remove_others="a-")
 
     # SQLite's write lock is taken with a statement that matches no row.
     statements = [each["sql"] for each in captured if not each["sql"].endswith("WHERE 0")]

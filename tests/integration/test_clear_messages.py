@@ -80,7 +80,7 @@ def test_error_of_apply_names_its_field_once() -> None:
 
 
 @pytest.fixture
-def twins() -> list[Run]:
+def runs_on_same_named_nodes() -> list[Run]:
     """Return a run on each of two nodes with the same name."""
     schedule = make_schedule("close")
     started = database_now() - timedelta(seconds=10)
@@ -90,9 +90,11 @@ def twins() -> list[Run]:
 @pytest.mark.parametrize(
     "page", ["distcron:runs", "distcron:nodes", "admin:distcron_run_changelist"]
 )
-def test_pages_tell_nodes_of_one_name_apart(root: Client, twins: list[Run], page: str) -> None:
+def test_pages_tell_nodes_of_one_name_apart(
+    root: Client, runs_on_same_named_nodes: list[Run], page: str
+) -> None:
     text = root.get(reverse(page)).text
-    assert all(f"web-1 {str(run.node_id)[:8]}" in text for run in twins)
+    assert all(f"web-1 {str(run.node_id)[:8]}" in text for run in runs_on_same_named_nodes)
 
 
 @pytest.mark.parametrize("page", ["distcron:runs", "admin:distcron_run_changelist"])
@@ -130,27 +132,34 @@ def test_a_successor_keeps_the_plain_name_although_the_leases_overlap(
         assert (str(old) in root.get(reverse(page)).text) == is_ambiguous
 
 
-def test_runs_are_filtered_by_the_label_or_the_name(root: Client, twins: list[Run]) -> None:
-    for value, expected in ((str(twins[0].node), [True, False]), ("web-1", [True, True])):
+def test_runs_are_filtered_by_the_label_or_the_name(
+    root: Client, runs_on_same_named_nodes: list[Run]
+) -> None:
+    for value, expected in (
+        (str(runs_on_same_named_nodes[0].node), [True, False]),
+        ("web-1", [True, True]),
+    ):
         text = root.get(reverse("distcron:runs"), {"node": value}).text
-        assert [run.get_absolute_url() in text for run in twins] == expected
+        assert [run.get_absolute_url() in text for run in runs_on_same_named_nodes] == expected
 
 
-def test_admin_lists_the_id_of_each_node(root: Client, twins: list[Run]) -> None:
+def test_admin_lists_the_id_of_each_node(root: Client, runs_on_same_named_nodes: list[Run]) -> None:
     text = root.get(reverse("admin:distcron_node_changelist")).text
-    assert all(f"host:1 {str(run.node_id)[:8]}" in text for run in twins)
+    assert all(f"host:1 {str(run.node_id)[:8]}" in text for run in runs_on_same_named_nodes)
 
 
-def test_cli_tells_nodes_of_one_name_apart(twins: list[Run]) -> None:
-    for run in twins:
+def test_cli_tells_nodes_of_one_name_apart(runs_on_same_named_nodes: list[Run]) -> None:
+    for run in runs_on_same_named_nodes:
         label = f"web-1 {str(run.node_id)[:8]}"
         assert label in ctl("runs").out
         assert label in ctl("show", str(run.pk)).out
 
 
-def test_data_has_the_name_of_the_node_and_its_id_separately(twins: list[Run]) -> None:
-    data = RUN.serialize(twins[0])
-    assert (data["node"], data["node_id"]) == ("web-1", str(twins[0].node_id))
+def test_data_has_the_name_of_the_node_and_its_id_separately(
+    runs_on_same_named_nodes: list[Run],
+) -> None:
+    data = RUN.serialize(runs_on_same_named_nodes[0])
+    assert (data["node"], data["node_id"]) == ("web-1", str(runs_on_same_named_nodes[0].node_id))
 
 
 def confirmation(client: Client, interface: str, pk: int) -> str:

@@ -113,7 +113,7 @@ def found_by_each_search(one, other):
     return [[(each.key, each.original) for each in found] for found in searches]
 
 
-def shown(response):
+def messages_of(response):
     return " ".join(map(str, get_messages(response.wsgi_request)))
 
 
@@ -256,19 +256,19 @@ def test_the_admin_names_a_schedule_that_it_shows(first, admin_client, monkeypat
     monkeypatch.setattr(model_admin, "get_queryset", lambda self, request: rows.all())
     data = add_form_data(**FIELDS | {"arguments": '{"batch": 5}', "key": "second"})
     added = admin_client.post(reverse("admin:distcron_schedule_add"), data)
-    assert (added.status_code, NAMED in shown(added)) == (302, is_visible)
+    assert (added.status_code, NAMED in messages_of(added)) == (302, is_visible)
 
     del admin_client.cookies["messages"]
     second = schedules.pause("second", reason="twice")
     data = {"ids": second.pk, "confirm": "yes", "idempotency_key": "12345678"}
     resumed = admin_client.post(action_url("resume"), data)
-    assert (schedules.get("second").state, NAMED in shown(resumed)) == ("active", is_visible)
+    assert (schedules.get("second").state, NAMED in messages_of(resumed)) == ("active", is_visible)
 
 
 def test_a_resume_in_the_dashboard_or_in_bulk_warns(first, admin_client, admin_user):
     second = make_invoice_schedule("second", state="paused")
     page = reverse("distcron:resume", args=[second.pk])
-    assert NAMED in shown(admin_client.post(page, {"idempotency_key": "12345678"}))
+    assert NAMED in messages_of(admin_client.post(page, {"idempotency_key": "12345678"}))
 
     schedules.pause("second", reason="twice")
     send = client_for(admin_user)

@@ -62,7 +62,7 @@ def code(monkeypatch, db):
 
 
 @pytest.fixture(autouse=True)
-def enter(settings):
+def use_environment(settings):
     """Begin in production, and return a function that changes the environment."""
 
     def change(name, **keys):
@@ -73,10 +73,10 @@ def enter(settings):
 
 
 @pytest.fixture(params=["option", "default"])
-def limited(request, enter):
+def make_production_only(request, use_environment):
     """Return a factory of daily schedules for production, limited in each of the two ways."""
     if request.param == "default":
-        enter("Production", DEFAULT_ENVIRONMENTS=["production"])
+        use_environment("Production", DEFAULT_ENVIRONMENTS=["production"])
     own = "production" if request.param == "option" else ""
     values = {"environments": own, "cron": "0 9 * * *", "timezone": "UTC"}
     return lambda key="close", **more: make_schedule(key, **values | more)
@@ -119,10 +119,10 @@ def has_work():
         ("qa", ["prod"], {"*", "qa prod"}),
     ],
 )
-def test_python_and_sql_agree(enter, name, defaults, expected):
+def test_python_and_sql_agree(use_environment, name, defaults, expected):
     for value in ("", "*", "prod", "qa prod", "prod-eu", "preprod"):
         make_run(make_schedule(environments=value), "queued")
-    enter(name, DEFAULT_ENVIRONMENTS=defaults)
+    use_environment(name, DEFAULT_ENVIRONMENTS=defaults)
     everything = Schedule.objects.all()
     assert {each.environments for each in everything if each.runs_here} == expected
     assert {each.environments for each in everything.here()} == expected
@@ -134,37 +134,45 @@ def test_python_and_sql_agree(enter, name, defaults, expected):
 class TestStarts:
     @pytest.mark.tier("ci")
     @pytest.mark.every_database
-    def test_staging_leaves_everything_for_production(self, limited, enter, clock):
-        limited()
-        limited("once", kind="once", run_at=NINE)
-        limited("paused", state="paused", paused_until=NINE)
-        limited("renamed", job="gone")
-        make_run(limited("manual", kind="manual"), "queued")
-        make_run(limited("retry", kind="manual"), "queued", attempt=1, reason="retry")
-        make_run(limited("old-job", kind="manual"), "queued", job="gone")
-        make_run(limited("deadline", kind="manual", start_deadline_seconds=1), "queued")
-        Schedule.objects.filter(pk=limited("unplanned").pk).update(cron="0 8 * * *")
+    def test_staging_leaves_everything_for_production(
+        self, make_production_only, use_environment, clock
+    ):
+        make_production_only()
+        make_production_only("once", kind="once", run_at=NINE)
+        make_production_only("paused", state="paused", paused_until=NINE)
+        make_production_only("renamed", job="gone")
+        make_run(make_production_only("manual", kind="manual"), "queued")
+        make_run(make_production_only("retry", kind="manual"), "queued", attempt=1, reason="retry")
+        make_run(make_production_only("old-job", kind="manual"), "queued", job="gone")
+        make_run(
+            make_production_only("deadline", kind="manual", start_deadline_seconds=1), "queued"
+        )
+        Schedule.objects.filter(pk=make_production_only("unplanned").pk).update(cron="0 8 * * *")
         before = rows()
-        enter("staging")
+        use_environment("staging")
         assert run_until(NINE + 10 * SECOND) == []
         assert not has_work()
         assert rows() == before
-        enter("production")
+        use_environment("production")
         assert {"close", "once", "manual", "retry"} <= {run.schedule.key for run in run_due()}
 
     @pytest.mark.tier("ci")
-    def test_a_lifted_restriction_follows_the_misfire_policy(self, limited, enter, clock):
-        limited()
-        enter("staging")
+    def test_a_lifted_restriction_follows_the_misfire_policy(
+        self, make_production_only, use_environment, clock
+    ):
+        make_production_only()
+        use_environment("staging")
         clock.move_to(NINE + 90 * DAY + HOUR)
         assert run_due() == []
         schedules.update("close", environments=["*"])
         assert [run.scheduled_at for run in run_due()] == [NINE + 90 * DAY]
 
     @pytest.mark.every_database
-    def test_polls_begin_behind_the_overdue_schedules(self, limited, enter, clock):
-        limited()
-        enter("staging")
+    def test_polls_begin_behind_the_overdue_schedules(
+        self, make_production_only, use_environment, clock
+    ):
+        make_production_only()
+        use_environment("staging")
         clock.move_to(NINE + 90 * DAY + HOUR)
         node_clock = ManualClock()
         reader = DueReader(get_config(), node_clock)
@@ -180,29 +188,33 @@ class TestStarts:
         assert reader.may_have_work(without=())
 
     @pytest.mark.tier("ci")
-    def test_a_manual_run_and_its_retries_stay_where_requested(self, limited, enter, clock):
-        limited(job=failing_job(), max_attempts=2, retry_stops_at_next=True)
-        enter("staging")
+    def test_a_manual_run_and_its_retries_stay_where_requested(
+        self, make_production_only, use_environment, clock
+    ):
+        make_production_only(job=failing_job(), max_attempts=2, retry_stops_at_next=True)
+        use_environment("staging")
         clock.move_to(NINE + HOUR)
         requested = schedules.run_now("close")
-        enter("production")
+        use_environment("production")
         assert not Run.objects.here().exists()
-        enter("staging")
+        use_environment("staging")
         (run,) = run_until(HOUR)
         assert (run.pk, run.state, run.attempt) == (requested.pk, "failed", 2)
 
     @pytest.mark.tier("ci")
-    def test_a_copied_failure_can_be_retried_manually(self, limited, enter, clock):
-        run = make_past_run(limited(), "failed", scheduled_at=NINE - DAY)
-        enter("staging", SENTRY_MONITORS=["*"])
+    def test_a_copied_failure_can_be_retried_manually(
+        self, make_production_only, use_environment, clock
+    ):
+        run = make_past_run(make_production_only(), "failed", scheduled_at=NINE - DAY)
+        use_environment("staging", SENTRY_MONITORS=["*"])
         operations.retry_run(run, **BY)
         assert [each.state for each in run_due()] == ["succeeded"]
         assert monitored_schedule("close", run.pk) is None
 
-    def test_a_recovered_run_is_not_restarted(self, limited, enter, clock):
-        schedule = limited(delivery="at_least_once")
+    def test_a_recovered_run_is_not_restarted(self, make_production_only, use_environment, clock):
+        schedule = make_production_only(delivery="at_least_once")
         run = make_past_run(schedule, "running", node=make_node(state="dead"))
-        enter("staging")
+        use_environment("staging")
         assert run_due() == []
         run.refresh_from_db()
         assert run.state == "queued"
@@ -210,91 +222,106 @@ class TestStarts:
 
     @pytest.mark.tier("ci")
     @pytest.mark.every_database
-    def test_only_a_backfill_requested_here_continues(self, limited, enter, clock):
-        schedule = limited()
+    def test_only_a_backfill_requested_here_continues(
+        self, make_production_only, use_environment, clock
+    ):
+        schedule = make_production_only()
         operations.backfill(
             schedule, BackfillRequest(first_at=NINE - 2 * DAY, last_at=NINE - DAY), **BY
         )
-        enter("staging")
+        use_environment("staging")
         clock.move_to(NINE + HOUR)
         assert not has_work()
         own = operations.backfill(schedule, BackfillRequest(first_at=NINE, last_at=NINE), **BY)
         assert [run.backfill_id for run in run_until(SECOND)] == [own.pk]
         assert Backfill.objects.active().count() == 1
 
-    def test_a_chain_stops_at_a_limited_follower(self, limited, enter, clock):
-        parent, follower = limited("parent", environments="*"), limited(kind="manual")
-        last = limited("last", kind="manual", environments="*")
+    def test_a_chain_stops_at_a_limited_follower(
+        self, make_production_only, use_environment, clock
+    ):
+        parent, follower = (
+            make_production_only("parent", environments="*"),
+            make_production_only(kind="manual"),
+        )
+        last = make_production_only("last", kind="manual", environments="*")
         ChainLink.objects.create(schedule=parent, follower=follower, event="succeeded")
         ChainLink.objects.create(schedule=follower, follower=last, event="skipped")
-        enter("staging")
+        use_environment("staging")
         assert [run.schedule for run in run_due(NINE)] == [parent]
         assert list(follower.runs.values_list("state", "reason")) == [("skipped", "environment")]
         assert not last.runs.exists()
 
     @pytest.mark.tier("ci")
-    def test_recovery_in_staging_keeps_the_follower_for_production(self, limited, enter, clock):
-        parent, follower = limited("parent"), limited(kind="manual")
+    def test_recovery_in_staging_keeps_the_follower_for_production(
+        self, make_production_only, use_environment, clock
+    ):
+        parent, follower = make_production_only("parent"), make_production_only(kind="manual")
         ChainLink.objects.create(schedule=parent, follower=follower, event="failed")
         make_past_run(parent, "running", node=make_node(state="dead"))
-        enter("staging")
+        use_environment("staging")
         assert run_due() == []
-        enter("production")
+        use_environment("production")
         assert [run.schedule for run in run_due()] == [follower]
 
     @pytest.mark.every_database
-    def test_a_dispatched_celery_run_is_not_resent_or_started(self, limited, enter):
-        run = make_past_run(limited(), "claimed", claimed_at=database_now() - HOUR)
-        enter("staging")
+    def test_a_dispatched_celery_run_is_not_resent_or_started(
+        self, make_production_only, use_environment
+    ):
+        run = make_past_run(make_production_only(), "claimed", claimed_at=database_now() - HOUR)
+        use_environment("staging")
         assert lifecycle.messages_to_resend(SECOND) == []
         assert lifecycle.dispatched_run(run.pk, run.owner_token) is None
-        enter("production")
+        use_environment("production")
         assert len(lifecycle.messages_to_resend(SECOND)) == 1
         assert lifecycle.dispatched_run(run.pk, run.owner_token) is not None
 
-    def test_copied_failures_do_not_pause(self, limited, enter, clock):
-        make_finished_run(limited(auto_pause_after=1))
+    def test_copied_failures_do_not_pause(self, make_production_only, use_environment, clock):
+        make_finished_run(make_production_only(auto_pause_after=1))
         node = make_node().pk
         for name, paused in (("staging", ()), ("production", ("close",))):
-            enter(name)
+            use_environment(name)
             assert Sweeper(config=get_config(), clock=Clock()).sweep(node, (), 0).paused == paused
 
 
 class TestAlerts:
     @pytest.mark.tier("ci")
-    def test_a_scan_in_staging_does_not_hide_an_event(self, limited, enter, clock, mailoutbox):
-        schedule = limited()
+    def test_a_scan_in_staging_does_not_hide_an_event(
+        self, make_production_only, use_environment, clock, mailoutbox
+    ):
+        schedule = make_production_only()
         scan(get_config())
         make_finished_run(schedule)
-        enter("staging")
+        use_environment("staging")
         for _minute in range(3):
             clock.move_to(clock.now + 60 * SECOND)
             scan(get_config())
         assert not Notification.objects.exists()
-        enter("production")
+        use_environment("production")
         scan(get_config())
         assert Notification.objects.get().event == "failed"
-        enter("staging")
+        use_environment("staging")
         notifications.deliver(get_config())
         assert mailoutbox == []
-        enter("production")
+        use_environment("production")
         notifications.deliver(get_config())
         assert len(mailoutbox) == 1
 
     @pytest.mark.tier("ci")
-    def test_incidents_are_neither_raised_nor_resolved(self, limited, enter, clock):
+    def test_incidents_are_neither_raised_nor_resolved(
+        self, make_production_only, use_environment, clock
+    ):
         def check_twice():
             for _check in range(2):
                 clock.move_to(clock.now + 60 * SECOND)
                 scan(get_config())
                 check_incidents(get_config())
 
-        limited(job="gone")
+        make_production_only(job="gone")
         check_twice()
         alerted = list(Notification.objects.values()), list(Incident.objects.values())
         assert len(alerted[0]) == 1
-        limited("overdue")
-        enter("staging")
+        make_production_only("overdue")
+        use_environment("staging")
         clock.move_to(NINE + 3 * DAY)
         check_twice()
         assert (list(Notification.objects.values()), list(Incident.objects.values())) == alerted
@@ -302,16 +329,16 @@ class TestAlerts:
 
 class TestVerdicts:
     @pytest.fixture
-    def troubled(self, limited, enter, clock):
-        schedule = limited()
-        limited("invalid", job="gone")
-        Schedule.objects.filter(pk=limited("renamed").pk).update(job="gone")
+    def troubled(self, make_production_only, use_environment, clock):
+        schedule = make_production_only()
+        make_production_only("invalid", job="gone")
+        Schedule.objects.filter(pk=make_production_only("renamed").pk).update(job="gone")
         clock.move_to(NINE + HOUR)
         make_finished_run(schedule, "lost")
         make_past_run(schedule, "queued")
         make_node()
         assert not read_health(read_membership()).is_healthy
-        enter("staging")
+        use_environment("staging")
         return schedule
 
     @pytest.mark.tier("ci")
@@ -330,8 +357,8 @@ class TestVerdicts:
         assert "VEVENT" not in feed(troubled, now)
 
     @pytest.mark.tier("ci")
-    def test_metrics_leave_it_out(self, troubled, enter, client):
-        enter("staging", METRICS_CLIENTS=["127.0.0.1"])
+    def test_metrics_leave_it_out(self, troubled, use_environment, client):
+        use_environment("staging", METRICS_CLIENTS=["127.0.0.1"])
         text = client.get(reverse("distcron:metrics")).text
         assert "distcron_schedules_overdue 0\n" in text
         assert 'distcron_schedules{state="invalid"} 0\n' in text
@@ -422,20 +449,20 @@ class TestWithoutEnvironment:
         found = checks.run_checks(**options)
         return [each.id for each in found if each.id.startswith("distcron.E")]
 
-    def test_nothing_is_reported_without_a_restriction(self, enter, code):
-        enter("", DEFAULT_ENVIRONMENTS=["*"])
+    def test_nothing_is_reported_without_a_restriction(self, use_environment, code):
+        use_environment("", DEFAULT_ENVIRONMENTS=["*"])
         code.define(cron("0 9 * * *", environments=["*"]))
         make_schedule(environments="*")
         assert self.ids(databases=["default"]) == []
 
-    def test_the_default_fails_a_check(self, enter):
-        enter("", DEFAULT_ENVIRONMENTS=["production"])
+    def test_the_default_fails_a_check(self, use_environment):
+        use_environment("", DEFAULT_ENVIRONMENTS=["production"])
         assert self.ids() == ["distcron.E070"]
 
-    def test_code_fails_a_check_and_does_not_run(self, enter, code, clock):
+    def test_code_fails_a_check_and_does_not_run(self, use_environment, code, clock):
         code.define(cron("0 9 * * *", timezone="UTC", environments=["Production"]))
         assert self.ids() == []
-        enter("")
+        use_environment("")
         assert self.ids() == ["distcron.E071"]
         assert ctl("sync").code == 0
         assert Schedule.objects.get().environments == "production"
@@ -443,16 +470,16 @@ class TestWithoutEnvironment:
 
     @pytest.mark.tier("ci")
     @pytest.mark.every_database
-    def test_rows_fail_the_database_check_and_doctor(self, enter):
+    def test_rows_fail_the_database_check_and_doctor(self, use_environment):
         make_schedule(environments="production")
-        enter("")
+        use_environment("")
         assert self.ids() == []
         assert self.ids(databases=["default"]) == ["distcron.E072"]
         assert [each.code for each in check_schedules(get_config())] == ["schedules.environment"]
 
-    def test_only_a_new_restriction_is_refused(self, enter):
+    def test_only_a_new_restriction_is_refused(self, use_environment):
         make_schedule("close", environments="production")
-        enter("")
+        use_environment("")
         schedules.update("close", notes="Still editable.")
         with pytest.raises(ValidationError, match="ENVIRONMENT"):
             schedules.update("close", environments=["staging"])

@@ -22,23 +22,23 @@ def sessions():
 
 
 @pytest.fixture
-def before(settings):
+def sessions_before(settings):
     settings.DISTCRON = {"LOCK_BACKEND": "memory"}
     yield sessions()
     close_backends()
 
 
 @pytest.mark.parametrize("page", ["overview", "locks"])
-def test_the_dashboard_closes_its_session(admin_client, before, page):
+def test_the_dashboard_closes_its_session(admin_client, sessions_before, page):
     assert admin_client.get(reverse(f"distcron:{page}")).status_code == 200
-    wait_for(lambda: sessions() <= before)
+    wait_for(lambda: sessions() <= sessions_before)
 
 
-def test_lock_closes_its_session_after_the_last_lock(before):
+def test_lock_closes_its_session_after_the_last_lock(sessions_before):
     with lock("outer", level="critical"):
         with lock("inner", level="critical"):
             pass
         with pytest.raises(LockNotAcquired), lock("outer", level="critical", program="other"):
             pass
-        wait_for(lambda: len(sessions() - before) == 1)
-    wait_for(lambda: sessions() <= before)
+        wait_for(lambda: len(sessions() - sessions_before) == 1)
+    wait_for(lambda: sessions() <= sessions_before)

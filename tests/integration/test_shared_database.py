@@ -49,7 +49,7 @@ def clock():
 
 
 @pytest.fixture(autouse=True)
-def enter(settings):
+def use_environment(settings):
     def change(name, **keys):
         settings.DISTCRON = {**settings.DISTCRON, "ENVIRONMENT": name, **keys}
 
@@ -59,13 +59,13 @@ def enter(settings):
 
 
 @pytest.fixture
-def heard(enter, clock, mailoutbox):
+def sent_alerts(use_environment, clock, mailoutbox):
     """Let the environments look for alerts in turn; return the events that each has sent."""
 
     def look(names=BOTH):
         sent = {}
         for name in names * 2:
-            enter(name)
+            use_environment(name)
             clock.move_to(clock.now + 11 * SECOND)
             scan_until_now(get_config())
             check_incidents(get_config())
@@ -109,9 +109,9 @@ class TestChains:
             ("timetable", "*"),
         ],
     )
-    def test_a_chain_stays_where_it_began(self, enter, clock, origin, first, middle):
+    def test_a_chain_stays_where_it_began(self, use_environment, clock, origin, first, middle):
         parent = chain(first, middle, "production")
-        enter("staging")
+        use_environment("staging")
         if origin == "run":
             schedules.run_now("a")
         elif origin == "retry":
@@ -132,36 +132,38 @@ class TestChains:
         ]
         assert Run.objects.get(schedule__key="b").requested_in == "staging"
 
-    def test_the_child_of_a_run_that_staging_recovers_is_left_to_production(self, enter):
+    def test_the_child_of_a_run_that_staging_recovers_is_left_to_production(self, use_environment):
         parent = chain("*", "*", "production")
         ChainLink.objects.filter(schedule=parent).update(event="failed")
         dead = make_node(state="dead")
         make_past_run(parent, "running", node=dead, environment="production")
-        enter("staging")
+        use_environment("staging")
         assert run_due() == []
-        enter("production")
+        use_environment("production")
         assert [run.schedule.key for run in run_due()] == ["b", "c"]
 
     @pytest.mark.parametrize("name", ["web", ""])
-    def test_a_label_binds_no_run(self, enter, name):
+    def test_a_label_binds_no_run(self, use_environment, name):
         chain("", "", "")
-        enter(name)
+        use_environment(name)
         schedules.run_now("a")
-        enter("worker")
+        use_environment("worker")
         assert [run.requested_in for run in run_due()] == [None] * 3
 
 
 class TestAlerts:
     @pytest.mark.parametrize("environments", ["*", "", "production staging"])
-    def test_failure_reminder_and_recovery(self, enter, clock, heard, broken, environments):
+    def test_failure_reminder_and_recovery(
+        self, use_environment, clock, sent_alerts, broken, environments
+    ):
         daily("a", environments)
-        assert heard() == {}
+        assert sent_alerts() == {}
 
         def run_in(name, day):
-            enter(name)
+            use_environment(name)
             clock.move_to(max(clock.now, NINE + day * DAY))
             assert len(run_due()) == 1
-            return heard()
+            return sent_alerts()
 
         broken.append(OSError("down"))
         assert run_in("production", 0) == {"production": ["failed"]}
@@ -171,90 +173,96 @@ class TestAlerts:
         assert run_in("staging", 3) == {"staging": ["recovered"]}
         assert run_in("production", 4) == {"production": ["recovered"]}
 
-    def test_a_manual_success_in_staging_resolves_nothing(self, enter, heard):
+    def test_a_manual_success_in_staging_resolves_nothing(self, use_environment, sent_alerts):
         make_finished_run(daily("a", "production", kind="manual"), environment="production")
-        assert heard() == {"production": ["failed"]}
-        enter("staging")
+        assert sent_alerts() == {"production": ["failed"]}
+        use_environment("staging")
         schedules.run_now("a")
         run_due()
-        assert heard() == {}
+        assert sent_alerts() == {}
 
-    def test_an_outage_in_staging_holds_back_nothing(self, enter, heard):
-        enter("production", NOTIFY_GATHER_SECONDS=60)
+    def test_an_outage_in_staging_holds_back_nothing(self, use_environment, sent_alerts):
+        use_environment("production", NOTIFY_GATHER_SECONDS=60)
         for name in BOTH:
             make_finished_run(daily(name, "*", kind="manual"), environment=name)
-            assert heard() == {name: ["failed"]}
+            assert sent_alerts() == {name: ["failed"]}
 
-    def test_each_environment_hears_of_a_stalled_or_paused_schedule(self, clock, heard):
+    def test_each_environment_hears_of_a_stalled_or_paused_schedule(self, clock, sent_alerts):
         daily("a", "*", job="gone")
-        assert heard() == {"staging": ["invalid"], "production": ["invalid"]}
-        assert heard() == {}
+        assert sent_alerts() == {"staging": ["invalid"], "production": ["invalid"]}
+        assert sent_alerts() == {}
         Schedule.objects.update(
             state="paused",
             state_by=Schedule.SCHEDULER_ACTOR,
             state_at=clock.now,
             auto_pause_after=1,
         )
-        found = heard()
+        found = sent_alerts()
         assert [sorted(found[name]) for name in BOTH] == [["paused", "recovered"]] * 2
 
     @pytest.mark.parametrize("name", BOTH)
-    def test_only_its_environment_hears_of_a_stalled_run(self, clock, heard, name):
+    def test_only_its_environment_hears_of_a_stalled_run(self, clock, sent_alerts, name):
         schedule = daily("a", "*", kind="manual")
         make_past_run(schedule, "queued", requested_in=name, due_at=clock.now - HOUR)
-        assert heard() == {name: ["blocked"]}
-        assert heard() == {}
+        assert sent_alerts() == {name: ["blocked"]}
+        assert sent_alerts() == {}
 
     @pytest.mark.parametrize("name", ["production", ""])
-    def test_rows_of_an_earlier_release_are_reported_once(self, enter, clock, heard, name):
+    def test_rows_of_an_earlier_release_are_reported_once(
+        self, use_environment, clock, sent_alerts, name
+    ):
         schedule, other = daily("a", "", kind="manual"), daily("b", "", kind="manual")
-        enter("")
+        use_environment("")
         make_finished_run(schedule)
         scan_until_now(get_config())
         make_finished_run(other)
         clock.move_to(clock.now + HOUR)
-        assert heard((name,)) == {name: ["failed", "failed"]}
+        assert sent_alerts((name,)) == {name: ["failed", "failed"]}
         make_finished_run(schedule, "succeeded", environment=name or None)
-        assert heard((name,)) == {name: ["recovered"]}
+        assert sent_alerts((name,)) == {name: ["recovered"]}
 
     @pytest.mark.parametrize(
         ("environments", "expected"), [("", ["failed", "recovered"]), ("*", [])]
     )
-    def test_only_a_label_is_taken_over(self, clock, heard, environments, expected):
+    def test_only_a_label_is_taken_over(self, clock, sent_alerts, environments, expected):
         first, second = (daily(key, environments, kind="manual") for key in "ab")
         make_finished_run(first, environment="blue")
-        assert heard(("blue",)) == {"blue": ["failed"]}
+        assert sent_alerts(("blue",)) == {"blue": ["failed"]}
         make_finished_run(second, environment="blue")
         make_finished_run(first, "succeeded", environment="green")
-        assert heard(("green",)) == {}
+        assert sent_alerts(("green",)) == {}
         clock.move_to(clock.now + 2 * HOUR)
-        assert heard(("green",)) == {}
+        assert sent_alerts(("green",)) == {}
         clean_up(get_config())
-        assert sorted(heard(("green",)).get("green", [])) == expected
+        assert sorted(sent_alerts(("green",)).get("green", [])) == expected
 
-    def test_pruning_in_staging_waits_for_the_scan_of_production(self, enter, clock, heard):
-        heard()
+    def test_pruning_in_staging_waits_for_the_scan_of_production(
+        self, use_environment, clock, sent_alerts
+    ):
+        sent_alerts()
         since = NotificationLook.objects.unscanned_since()
         clock.move_to(clock.now + HOUR)
-        heard(("staging",))
+        sent_alerts(("staging",))
         assert since <= NotificationLook.objects.unscanned_since() < since + 60 * SECOND
 
 
 class TestPings:
-    def test_each_environment_sends_its_fleet_ping(self, enter):
+    def test_each_environment_sends_its_fleet_ping(self, use_environment):
         with webhook_server() as hook:
             for name in BOTH * 2:
-                enter(name, PING_URL=f"{hook.url}/{name}")
+                use_environment(name, PING_URL=f"{hook.url}/{name}")
                 ping_fleet(get_config())
         assert [path.rpartition("/")[2] for path in hook.paths] == list(BOTH)
 
     @pytest.mark.parametrize(("name", "count"), [("staging", 0), ("production", 1)])
-    def test_only_its_environment_reports_a_lost_run_or_follows_a_task(self, enter, name, count):
+    def test_only_its_environment_reports_a_lost_run_or_follows_a_task(
+        self, use_environment, name, count
+    ):
         schedule = daily("a", "*")
         lost = make_finished_run(schedule, "lost", environment="production")
         make_past_run(schedule, "running", node=None, environment="production")
         with webhook_server() as hook:
-            enter(name, PING_SCHEDULES={"a": hook.url})
+            use_environment(name, PING_SCHEDULES={"a": hook.url})
             pinger = RunPinger(config=get_config(), clock=Clock())
             pinger.interrupted([lost.pk])
             pinger.flush(60)

@@ -72,20 +72,22 @@ def command(*words: str) -> str:
     return f"import django.core.management as m\nm.execute_from_command_line({['m', *words]})"
 
 
-def own(modules: set[str]) -> set[str]:
+def app_modules(modules: set[str]) -> set[str]:
     return {name.partition(".")[2] for name in modules if name.startswith("distcron_app.")}
 
 
 def outside(modules: set[str], allowed: set[str]) -> list[str]:
     parents = {name.rsplit(".", depth)[0] for name in allowed for depth in (1, 2)}
     prefixes = tuple(f"{name}." for name in allowed)
-    return sorted(name for name in own(modules) - parents if not f"{name}.".startswith(prefixes))
+    return sorted(
+        name for name in app_modules(modules) - parents if not f"{name}.".startswith(prefixes)
+    )
 
 
 def test_a_web_process_imports_only_definitions(tmp_path: Path) -> None:
     modules = imported(WEB_PROCESS, tmp_path)
     assert outside(modules, START_UP) == []
-    assert own(modules) & {*ADMIN_PAGES, "jobs.runner"} == set()
+    assert app_modules(modules) & {*ADMIN_PAGES, "jobs.runner"} == set()
     assert modules & LIBRARIES == set()
 
 
@@ -116,7 +118,7 @@ late = [name for name in sys.modules.keys() - before if name.startswith("distcro
 assert not late, late
 """
     imported(command("migrate"), tmp_path)
-    assert "transfer.upserts" in own(imported(WEB_PROCESS + job, tmp_path))
+    assert "transfer.upserts" in app_modules(imported(WEB_PROCESS + job, tmp_path))
 
 
 def test_system_checks_import_no_pages_importers_or_redis(tmp_path: Path) -> None:
@@ -128,13 +130,16 @@ def test_system_checks_import_no_pages_importers_or_redis(tmp_path: Path) -> Non
 def test_a_first_migrate_syncs_without_importers_or_redis(tmp_path: Path) -> None:
     count = "from distcron_app.models import Schedule\nassert Schedule.objects.count() == 20"
     modules = imported(f"{command('migrate')}\n{count}", tmp_path)
-    assert own(modules) & {"notifications", "scheduler", "transfer.importer", "views.page"} == set()
+    assert (
+        app_modules(modules) & {"notifications", "scheduler", "transfer.importer", "views.page"}
+        == set()
+    )
     assert "redis" not in modules
 
 
 @pytest.mark.parametrize("words", [["next", "@daily"], ["--json", "next", "@daily"]])
 def test_schedulerctl_imports_only_its_subcommand(words: list[str], tmp_path: Path) -> None:
-    modules = own(imported(command("schedulerctl", *words), tmp_path))
+    modules = app_modules(imported(command("schedulerctl", *words), tmp_path))
     assert {name for name in modules if ".subcommands." in name} == {
         "management.cli.subcommands.next"
     }
@@ -152,7 +157,7 @@ schedule.save()
 assert schedule.runs.get().state == "skipped"
 """
     imported(command("migrate"), tmp_path)
-    assert "lifecycle.pauses" in own(imported(WEB_PROCESS + edit, tmp_path))
+    assert "lifecycle.pauses" in app_modules(imported(WEB_PROCESS + edit, tmp_path))
 
 
 def test_first_use_from_many_threads_gets_whole_modules(tmp_path: Path) -> None:
@@ -168,7 +173,7 @@ sys.setswitchinterval(1e-4)
 with ThreadPoolExecutor(len(uses)) as pool:
     assert all(map(callable, pool.map(lambda use: (barrier.wait(), use())[1], uses)))
 """
-    assert "views.overview" in own(imported(WEB_PROCESS + race, tmp_path))
+    assert "views.overview" in app_modules(imported(WEB_PROCESS + race, tmp_path))
 
 
 def test_no_module_takes_the_language_of_the_request_that_imports_it(tmp_path: Path) -> None:
@@ -184,22 +189,27 @@ with mock.patch.object(translation, "_trans") as translator:
 translated = [call for call in translator.mock_calls if call[0] != "gettext_noop"]
 assert not translated, translated
 """
-    assert "views.overview" in own(imported(WEB_PROCESS + everything, tmp_path))
+    assert "views.overview" in app_modules(imported(WEB_PROCESS + everything, tmp_path))
 
 
 def test_preload_imports_what_jobs_use_but_no_pages(tmp_path: Path) -> None:
     modules = imported(f"{WEB_PROCESS}\nfrom distcron_app import lazy\nlazy.preload()", tmp_path)
     assert modules >= {"croniter", "redis"}
-    assert own(modules) >= {"lifecycle.pauses", "locks.redlock", "operations.runs", "parsing"}
-    assert own(modules) & {*ADMIN_PAGES, "views.page"} == set()
+    assert app_modules(modules) >= {
+        "lifecycle.pauses",
+        "locks.redlock",
+        "operations.runs",
+        "parsing",
+    }
+    assert app_modules(modules) & {*ADMIN_PAGES, "views.page"} == set()
 
 
 def test_a_node_without_redis_imports_only_what_it_needs(tmp_path: Path) -> None:
     no_redis = "from django.conf import settings\nsettings.DISTCRON = {}\n"
     imported(no_redis + command("migrate"), tmp_path)
     modules = imported(no_redis + command("runscheduler", "--once", "--fresh"), tmp_path)
-    assert "scheduler.once" in own(modules)
+    assert "scheduler.once" in app_modules(modules)
     assert modules & {"django_redis", "redis", "wcwidth"} == set()
-    assert "checks.doctor.runner" not in own(modules)
+    assert "checks.doctor.runner" not in app_modules(modules)
     # A large project has hundreds.
     assert "django.contrib.auth.migrations" not in modules

@@ -33,10 +33,14 @@ WAYS = {
     "inline: new parent": lambda s: add(s, **inline()),
     "inline: save as new": lambda s: edit(s, "parent", _saveasnew="1", **inline(id=s.link.pk)),
     "runs after: add": lambda s: edit(s, "free", runs_after="parent"),
-    "runs after: change": lambda s: shown(s, runs_after="parent", runs_after_event="failed"),
-    "runs after: clear": lambda s: shown(s, runs_after=""),
+    "runs after: change": lambda s: edit_with_link_shown(
+        s, runs_after="parent", runs_after_event="failed"
+    ),
+    "runs after: clear": lambda s: edit_with_link_shown(s, runs_after=""),
     "runs after: new follower": lambda s: add(s, job="shop.follower", runs_after="parent"),
-    "runs after: save as new": lambda s: shown(s, runs_after="parent", _saveasnew="1"),
+    "runs after: save as new": lambda s: edit_with_link_shown(
+        s, runs_after="parent", _saveasnew="1"
+    ),
     "http: add": lambda s: http(
         s, "PATCH schedules/parent", {"starts": on_success("linked", "free")}
     ),
@@ -85,7 +89,7 @@ def edit(session, key, /, **values):
     assert session.client.post(url(row), data | values).status_code in (200, 302)
 
 
-def shown(session, **values):
+def edit_with_link_shown(session, **values):
     edit(session, "linked", runs_after_shown=f"{session.link.schedule_id}:succeeded", **values)
 
 

@@ -33,11 +33,11 @@ FOREIGN_KEY = [
 ]
 
 
-def trial(operations, base=yielding.YieldingMigration):
+def make_migration(operations, base=yielding.YieldingMigration):
     return type("Migration", (base,), {"operations": operations})("9999_trial", "distcron")
 
 
-def ask(postgresql, mysql, session=connection):
+def fetch_row(postgresql, mysql, session=connection):
     with session.cursor() as cursor:
         cursor.execute(postgresql if session.vendor == "postgresql" else mysql)
         return cursor.fetchone()
@@ -45,13 +45,15 @@ def ask(postgresql, mysql, session=connection):
 
 def timeouts():
     idle = "current_setting('idle_in_transaction_session_timeout')"
-    return ask(f"SELECT current_setting('lock_timeout'), {idle}", "SELECT @@lock_wait_timeout")
+    return fetch_row(
+        f"SELECT current_setting('lock_timeout'), {idle}", "SELECT @@lock_wait_timeout"
+    )
 
 
 def migrate(operations, backwards=False):
     executor = MigrationExecutor(connection)
     step = executor.unapply_migration if backwards else executor.apply_migration
-    return step(ProjectState.from_apps(apps), trial(operations))
+    return step(ProjectState.from_apps(apps), make_migration(operations))
 
 
 def migrate_in_own_session(operations, backwards):
@@ -79,7 +81,7 @@ def indexed_tables():
 def migrate_beside(statement, operations, capsys, backwards=False):
     with ThreadPoolExecutor(1) as pool, contextlib.closing(connection.copy()) as other:
         other.set_autocommit(False)
-        (session,) = ask("SELECT pg_backend_pid()", "SELECT connection_id()", other)
+        (session,) = fetch_row("SELECT pg_backend_pid()", "SELECT connection_id()", other)
         with other.cursor() as cursor:
             cursor.execute(statement)
         done = pool.submit(migrate_in_own_session, operations, backwards)
@@ -147,7 +149,9 @@ def test_sqlmigrate_shows_the_usual_statements(backwards):
         loader.graph.add_dependency(migration, key, last)
         return loader.collect_sql([(migration, backwards)])
 
-    assert collect(trial(COLUMNS[1:2])) == collect(trial(COLUMNS[1:2], migrations.Migration))
+    assert collect(make_migration(COLUMNS[1:2])) == collect(
+        make_migration(COLUMNS[1:2], migrations.Migration)
+    )
     assert indexed_tables() == []
 
 

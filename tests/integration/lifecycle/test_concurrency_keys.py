@@ -173,7 +173,7 @@ def _play(dice: random.Random, node: Node) -> None:
     rows = list(Run.objects.filter(state__in=Run.OPEN_STATES))
     chosen = lifecycle.first_per_scope([decide(schedule) for schedule in schedules])
     expected = {
-        schedule.pk: overlap_action(schedule, _beside(schedule, rows))
+        schedule.pk: overlap_action(schedule, _competing_runs(schedule, rows))
         for schedule in schedules
         if schedule.pk in {each.schedule_id for each in chosen}
     }
@@ -186,10 +186,10 @@ def _play(dice: random.Random, node: Node) -> None:
         assert run.state == states[expected[schedule.pk]]
         if run.state != "claimed":
             assert isinstance(run.details, dict)
-            assert run.details["blocked_by"] == _beside(schedule, rows).blocked_by
+            assert run.details["blocked_by"] == _competing_runs(schedule, rows).blocked_by
 
 
-def _beside(schedule: Schedule, rows: list[Run]) -> OpenRuns:
+def _competing_runs(schedule: Schedule, rows: list[Run]) -> OpenRuns:
     """Select the runs that count, independently of the implementation."""
     key = schedule.scope()
     counted = [
@@ -337,7 +337,7 @@ class TestForm:
 
 
 @pytest.fixture
-def together() -> Iterator[Callable[..., list[Any]]]:
+def run_concurrently() -> Iterator[Callable[..., list[Any]]]:
     """Runs functions in simultaneous threads, each with its own connection."""
 
     def run(*functions: Callable[[], Any]) -> list[Any]:
@@ -369,7 +369,7 @@ def together() -> Iterator[Callable[..., list[Any]]]:
 @pytest.mark.django_db(transaction=True)
 class TestConcurrentClaims:
     def test_two_schedules_of_a_scope_never_both_start(
-        self, together: Callable[..., list[Any]]
+        self, run_concurrently: Callable[..., list[Any]]
     ) -> None:
         nodes = [make_node() for _ in range(4)]
         started = 0
@@ -379,7 +379,7 @@ class TestConcurrentClaims:
                 lambda pair=pair: claim(pair[0], pair[1])
                 for pair in zip(nodes, schedules, strict=True)
             ]
-            claimed = together(*claims)
+            claimed = run_concurrently(*claims)
             active = Run.objects.filter(state__in=Run.ACTIVE_STATES).count()
             assert active <= 1
             assert sum(len(each.runs) for each in claimed) == active
@@ -388,14 +388,14 @@ class TestConcurrentClaims:
         assert started > 10
 
     def test_neither_do_a_claim_a_queued_run_and_run_now(
-        self, together: Callable[..., list[Any]]
+        self, run_concurrently: Callable[..., list[Any]]
     ) -> None:
         node, other = make_node(), make_node()
         for _ in range(15):
             schedule = make_due_for(overlap="queue_all")
             waiting = occupy(make_due_for(ago=-60), "queued", due_at=_past())
             third = make_due_for(ago=-60)
-            together(
+            run_concurrently(
                 lambda: claim(node, schedule),  # noqa: B023
                 lambda: lifecycle.claim_queued({waiting.pk: new_owner_token()}, other.pk),  # noqa: B023
                 lambda: lifecycle.queue_manual(third, by="siti", behind=True),  # noqa: B023

@@ -29,7 +29,7 @@ Begin = Callable[..., Node]
 
 
 @pytest.fixture
-def begin(settings: Any) -> Callable[..., Node]:
+def start_release(settings: Any) -> Callable[..., Node]:
     """Return a function that starts a node with a release, a given number of minutes ago."""
 
     def begin_one(release: str, ago: int, **given: Any) -> Node:
@@ -44,7 +44,7 @@ def begin(settings: Any) -> Callable[..., Node]:
     return begin_one
 
 
-def found(minutes: int = 60) -> list[str]:
+def deployed_releases(minutes: int = 60) -> list[str]:
     members = read_membership()
     return [each.release for each in deployments_since(members, members.now - minutes * MINUTE)]
 
@@ -55,49 +55,49 @@ def test_a_node_reports_its_release(settings: Any) -> None:
     assert Node.objects.get(pk=node_id).release == "2.4.1"
 
 
-def test_a_change_of_the_release_is_marked_once_for_all_nodes(begin: Begin) -> None:
-    begin("2.4.0", 300, state="left")
-    begin("2.4.0", 200, state="dead")
+def test_a_change_of_the_release_is_marked_once_for_all_nodes(start_release: Begin) -> None:
+    start_release("2.4.0", 300, state="left")
+    start_release("2.4.0", 200, state="dead")
     for ago in (9, 8, 7):
-        begin("2.4.1", ago)
-    assert found() == ["2.4.1"]
+        start_release("2.4.1", ago)
+    assert deployed_releases() == ["2.4.1"]
 
 
-def test_a_restart_is_not_a_change(begin: Begin) -> None:
-    begin("2.4.1", 300, state="left")
-    begin("2.4.1", 9)
-    assert found() == []
+def test_a_restart_is_not_a_change(start_release: Begin) -> None:
+    start_release("2.4.1", 300, state="left")
+    start_release("2.4.1", 9)
+    assert deployed_releases() == []
 
 
-def test_a_rollback_is_also_a_change(begin: Begin) -> None:
-    begin("2.4.0", 300, state="left")
-    begin("2.4.1", 20, state="left")
-    begin("2.4.0", 9)
-    assert found() == ["2.4.1", "2.4.0"]
+def test_a_rollback_is_also_a_change(start_release: Begin) -> None:
+    start_release("2.4.0", 300, state="left")
+    start_release("2.4.1", 20, state="left")
+    start_release("2.4.0", 9)
+    assert deployed_releases() == ["2.4.1", "2.4.0"]
 
 
 def test_without_the_setting_a_newer_distcron_is_marked(
-    begin: Begin, monkeypatch: pytest.MonkeyPatch
+    start_release: Begin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    begin("", 300, state="left")
+    start_release("", 300, state="left")
     newer = f"{distcron_app.__version__}.post1"
     monkeypatch.setattr(distcron_app, "__version__", newer)
-    begin("", 9)
-    assert found() == [f"distcron {newer}"]
+    start_release("", 9)
+    assert deployed_releases() == [f"distcron {newer}"]
 
 
 def test_it_costs_nothing_while_no_node_has_started(
-    begin: Begin, django_assert_num_queries: Any
+    start_release: Begin, django_assert_num_queries: Any
 ) -> None:
-    begin("2.4.1", 90)
+    start_release("2.4.1", 90)
     members = read_membership()
     with django_assert_num_queries(0):
         assert deployments_since(members, members.now - 60 * MINUTE) == []
 
 
-def test_the_table_beside_the_charts_has_each_mark(begin: Begin, client: Client) -> None:
-    begin("2.4.0", 300, state="left")
-    newer = begin("<b>2.4.1</b>", 9)
+def test_the_table_beside_the_charts_has_each_mark(start_release: Begin, client: Client) -> None:
+    start_release("2.4.0", 300, state="left")
+    newer = start_release("<b>2.4.1</b>", 9)
     make_schedule("close")
     _end_a_run(database_now())
     client.force_login(make_user("view_dashboard", username="siti", is_staff=False))
@@ -108,22 +108,22 @@ def test_the_table_beside_the_charts_has_each_mark(begin: Begin, client: Client)
     assert html.count("▲") == 1
 
 
-def test_marks_outlast_the_rows_of_nodes(begin: Begin) -> None:
-    begin("2.4.0", 60 * 24 * 9, state="left", heartbeat_at=database_now() - 8 * DAY)
-    begin("2.4.1", 60 * 24 * 8, state="left", heartbeat_at=database_now() - 7 * DAY)
+def test_marks_outlast_the_rows_of_nodes(start_release: Begin) -> None:
+    start_release("2.4.0", 60 * 24 * 9, state="left", heartbeat_at=database_now() - 8 * DAY)
+    start_release("2.4.1", 60 * 24 * 8, state="left", heartbeat_at=database_now() - 7 * DAY)
     assert nodes.prune_nodes() == 2
-    assert found(60 * 24 * 30) == ["2.4.1"]
+    assert deployed_releases(60 * 24 * 30) == ["2.4.1"]
 
 
-def test_nodes_that_write_the_same_change_at_once_make_one_mark(begin: Begin) -> None:
-    begin("2.4.0", 300, state="left")
-    begin("2.4.1", 9)
+def test_nodes_that_write_the_same_change_at_once_make_one_mark(start_release: Begin) -> None:
+    start_release("2.4.0", 300, state="left")
+    start_release("2.4.1", 9)
     Deployment.objects.create(at=database_now(), release="2.4.1", before="2.4.0")
-    assert found() == ["2.4.1"]
+    assert deployed_releases() == ["2.4.1"]
 
 
 def test_the_schedule_page_marks_them_in_its_charts_and_changes(
-    begin: Begin, client: Client
+    start_release: Begin, client: Client
 ) -> None:
     """The marker appears between runs, on the heatmap day, and in the change history."""
     own = make_schedule("close", created_at=database_now() - 30 * DAY)
@@ -133,9 +133,9 @@ def test_the_schedule_page_marks_them_in_its_charts_and_changes(
     newer = make_past_run(own)
     audit.record(actor="siti", via="cli", verb="change", target=own, reason="Bank holiday")
     AuditEntry.objects.update(at=database_now() - 60 * MINUTE)
-    begin("2.4.0", 300, state="left")
-    begin("2.4.1", 20, state="left")
-    begin("<b>2.4.2</b>", 19)
+    start_release("2.4.0", 300, state="left")
+    start_release("2.4.1", 20, state="left")
+    start_release("<b>2.4.2</b>", 19)
     client.force_login(
         make_user("view_schedule", "view_run", "view_auditentry", username="siti", is_staff=False)
     )
@@ -153,18 +153,20 @@ def test_the_schedule_page_marks_them_in_its_charts_and_changes(
     )
 
 
-def test_failures_name_the_release_after_which_they_began(begin: Begin, client: Client) -> None:
+def test_failures_name_the_release_after_which_they_began(
+    start_release: Begin, client: Client
+) -> None:
     own = make_schedule("close")
-    begin("2.4.0", 300, state="left")
+    start_release("2.4.0", 300, state="left")
     old = make_past_run(
         own, "failed", fingerprint="KeyError", finished_at=database_now() - 90 * MINUTE
     )
-    begin("2.4.1", 60)
+    start_release("2.4.1", 60)
     for ago in (50, 10):
         make_past_run(
             own, "failed", fingerprint="OSError", finished_at=database_now() - ago * MINUTE
         )
-    begin("2.4.2", 20)
+    start_release("2.4.2", 20)
     client.force_login(make_user(*VIEWS, username="siti", is_staff=False))
     html = client.get("/cron/failures/").text
     assert re.findall(r"▲ after release ([\d.]+)", html) == ["2.4.1"]

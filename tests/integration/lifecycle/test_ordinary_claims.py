@@ -22,7 +22,7 @@ _OWN = ("id", "schedule", "schedule_name", "owner_token", "claimed_at", "started
 _TIMES = ("first_started_at", "finished_at", "details")
 
 
-def found(model: type[models.Model], *, without: tuple[str, ...], **filters: Any) -> Any:
+def comparable_rows(model: type[models.Model], *, without: tuple[str, ...], **filters: Any) -> Any:
     """Return the rows' values, except those that differ between schedules."""
     names = [each.name for each in model._meta.concrete_fields if each.name not in without]
     return list(model._default_manager.filter(**filters).order_by("pk").values(*names))
@@ -44,8 +44,12 @@ def test_the_rows_are_the_same_either_way(
             reason, state = ("overlap", "queued") if beside == "overlap" else ("", beside)
             make_run(schedule=schedule, state=state, reason=reason)
         claimed = lifecycle.claim([decision_of(schedule, **following)], node.pk)
-        (row,) = found(Schedule, without=("id", "key", "name", "updated_at"), pk=schedule.pk)
-        runs = found(Run, without=(*_OWN, *_TIMES, "due_at", "scheduled_at"), schedule=schedule)
+        (row,) = comparable_rows(
+            Schedule, without=("id", "key", "name", "updated_at"), pk=schedule.pk
+        )
+        runs = comparable_rows(
+            Run, without=(*_OWN, *_TIMES, "due_at", "scheduled_at"), schedule=schedule
+        )
         at = {"next_run_at", "interval_anchor", "planned_from", "created_at"}
         rows.append(
             (

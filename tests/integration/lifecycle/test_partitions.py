@@ -38,15 +38,15 @@ def three_days() -> Iterator[None]:
         yield
 
 
-def ask(statement: str, *values: Any) -> list[Any]:
+def run_sql(statement: str, *values: Any) -> list[Any]:
     with connection.cursor() as cursor:
         cursor.execute(statement, values)
         rows = cursor.fetchall() if cursor.description else []
     return [row[0] if len(row) == 1 else row for row in rows]
 
 
-def place_of(run: Run) -> str:
-    (name,) = ask("SELECT tableoid::regclass::text FROM distcron_run WHERE id = %s", run.pk)
+def partition_of(run: Run) -> str:
+    (name,) = run_sql("SELECT tableoid::regclass::text FROM distcron_run WHERE id = %s", run.pk)
     return str(name)
 
 
@@ -66,7 +66,7 @@ def enable(by: lifecycle.Period = "month") -> list[str]:
 def indexes_of(table: str) -> dict[str, int]:
     """Return the definition of each index, with the file that it is in."""
     return dict(
-        ask(
+        run_sql(
             "SELECT replace(pg_get_indexdef(indexrelid), '_rest', ''), "
             "pg_relation_filenode(indexrelid) FROM pg_index WHERE indrelid = %s::regclass",
             table,
@@ -80,7 +80,7 @@ class TestEnableAndDisable:
         before = indexes_of("distcron_run")
         enable()
         assert set(Run.objects.values_list("pk", flat=True)) == {run.pk for run in runs}
-        assert {place_of(run) for run in runs} == {"distcron_run_rest"}
+        assert {partition_of(run) for run in runs} == {"distcron_run_rest"}
         # No index was rebuilt, which would be slow.
         assert indexes_of("distcron_run_rest") == before
         assert make_run().pk > max(run.pk for run in runs)
@@ -89,7 +89,7 @@ class TestEnableAndDisable:
         before = indexes_of("distcron_run")
         partition_as_if_earlier(days=70)
         runs = [occurrence(make_schedule(), days=days) for days in (0, 35, 100)] + [make_run()]
-        assert len({place_of(run) for run in runs}) == 3
+        assert len({partition_of(run) for run in runs}) == 3
         lifecycle.join_partitions()
         assert indexes_of("distcron_run") == before
         assert set(Run.objects.values_list("pk", flat=True)) == {run.pk for run in runs}
@@ -115,8 +115,10 @@ class TestEnableAndDisable:
             editor.add_field(Run, field)
             editor.add_index(Run, index)
         run = occurrence(make_schedule(), days=1, state="skipped")
-        tables = ask("SELECT attrelid::regclass::text FROM pg_attribute WHERE attname = 'weight'")
-        assert place_of(run) in tables
+        tables = run_sql(
+            "SELECT attrelid::regclass::text FROM pg_attribute WHERE attname = 'weight'"
+        )
+        assert partition_of(run) in tables
         assert {"distcron_run_rest", "distcron_run_late"} < set(tables)
 
     def test_is_refused_if_the_range_constraint_was_dropped(self) -> None:
@@ -132,17 +134,17 @@ class TestEnableAndDisable:
         assert lifecycle.partitions() is None
 
     def test_a_table_of_the_project_that_points_to_runs_is_named(self) -> None:
-        ask("CREATE TABLE shop_bill (run_id bigint REFERENCES distcron_run) ")
+        run_sql("CREATE TABLE shop_bill (run_id bigint REFERENCES distcron_run) ")
         with pytest.raises(PartitionsRefused, match=r"shop_bill: .*foreign key"):
             enable()
         assert lifecycle.partitions() is None
 
     def test_read_privileges_on_runs_are_preserved(self) -> None:
-        ask("CREATE ROLE distcron_reader; GRANT SELECT ON distcron_run TO distcron_reader")
+        run_sql("CREATE ROLE distcron_reader; GRANT SELECT ON distcron_run TO distcron_reader")
         enable()
-        assert ask("SELECT has_table_privilege('distcron_reader', 'distcron_run', 'SELECT')") == [
-            True
-        ]
+        assert run_sql(
+            "SELECT has_table_privilege('distcron_reader', 'distcron_run', 'SELECT')"
+        ) == [True]
 
 
 class TestPlaces:
@@ -154,7 +156,7 @@ class TestPlaces:
 
     def test_an_occurrence_is_in_its_month_and_there_once(self) -> None:
         run = occurrence(make_schedule(), days=1)
-        assert place_of(run) == f"distcron_run_{run.scheduled_at:%Y_%m}"
+        assert partition_of(run) == f"distcron_run_{run.scheduled_at:%Y_%m}"
         again = Run(schedule=run.schedule, scheduled_at=run.scheduled_at, due_at=run.due_at)
         again.state = "succeeded"
         with pytest.raises(IntegrityError, match="schedule_id, scheduled_at"), transaction.atomic():
@@ -168,15 +170,15 @@ class TestPlaces:
             schedule=schedule, first_at=at, last_at=at, planned=1, created_at=at
         )
         facts = {"schedule": schedule, "backfill": backfill, "nominal_at": at, "state": "queued"}
-        assert place_of(make_run(**facts)) == "distcron_run_rest"
+        assert partition_of(make_run(**facts)) == "distcron_run_rest"
         with pytest.raises(IntegrityError, match="distcron_run_backfill"), transaction.atomic():
             make_run(**facts)
 
     def test_a_scheduled_time_without_a_partition_has_a_place_until_there_is_one(self) -> None:
         run = occurrence(make_schedule(), days=-200)
-        assert place_of(run) == "distcron_run_late"
+        assert partition_of(run) == "distcron_run_late"
         made = lifecycle.extend_partitions(10)
-        assert place_of(run) == f"distcron_run_{run.scheduled_at:%Y_%m}"
+        assert partition_of(run) == f"distcron_run_{run.scheduled_at:%Y_%m}"
         assert len(made) == 7
         assert lifecycle.extend_partitions(10) == []
 
@@ -212,7 +214,7 @@ class TestDropping:
         assert dropped[-1].end <= database_now() - timedelta(days=3)
         assert [daily_counts(each.pk, 30) for each in schedules] == before
         assert sum(day.succeeded + day.failed for day in RunDay.objects.all()) == 180
-        assert not ask("SELECT FROM pg_class WHERE relname = %s", dropped[0].name)
+        assert not run_sql("SELECT FROM pg_class WHERE relname = %s", dropped[0].name)
 
     def test_attempts_and_output_go_with_their_runs(self) -> None:
         schedule = make_schedule()
@@ -247,7 +249,7 @@ class TestDropping:
         occurrence(longer, days=23)
         lifecycle.drop_partitions()
         assert set(Run.objects.values_list("pk", flat=True)) == {run.pk for run in staying}
-        assert place_of(staying[0]) == "distcron_run_late"
+        assert partition_of(staying[0]) == "distcron_run_late"
         assert sum(day.succeeded for day in RunDay.objects.all()) == 3
 
     def test_one_of_which_too_much_has_to_stay_is_pruned_by_rows(
@@ -258,9 +260,9 @@ class TestDropping:
         kept = [occurrence(forever, days=13), occurrence(forever, days=13.0001)]
         kept.append(occurrence(schedule, days=1))
         gone = occurrence(schedule, days=13)
-        place = place_of(gone)
+        place = partition_of(gone)
         assert place not in [each.name for each in lifecycle.drop_partitions()]
-        assert place_of(gone) == place
+        assert partition_of(gone) == place
         assert lifecycle.prune().count == 1
         assert set(Run.objects.values_list("pk", flat=True)) == {run.pk for run in kept}
 
@@ -386,7 +388,7 @@ class TestNode:
     def test_makes_the_coming_partitions_and_drops_old_ones(self) -> None:
         partition_as_if_earlier(days=110)
         found = lifecycle.partitions() or []
-        ask(f"DROP TABLE {found[-1].name}")
+        run_sql(f"DROP TABLE {found[-1].name}")
         self.sweep()
         left = lifecycle.partitions() or []
         assert left[-1] == found[-1]
@@ -401,7 +403,7 @@ class TestNode:
         clock.seconds += 901
         with transaction.atomic():
             # Outside a node there is no lock timeout, so the server sends nothing.
-            ask("LOCK TABLE distcron_run IN ACCESS EXCLUSIVE MODE")
+            run_sql("LOCK TABLE distcron_run IN ACCESS EXCLUSIVE MODE")
             sweeper.sweep(make_node().pk, (), 0.0)
             sweeper._partitions_thread.join(60)
             # Another thread logs this, after it has closed the connection.
@@ -421,12 +423,12 @@ class TestNode:
 
 
 def test_indexes_added_before_and_after_partitioning_keep_their_names():
-    ask('CREATE INDEX "Runs by queue" ON distcron_run (queue)')
+    run_sql('CREATE INDEX "Runs by queue" ON distcron_run (queue)')
     enable()
     with connection.schema_editor() as editor:
         editor.add_index(Run, models.Index(fields=["job"], name="distcron_run_by_job"))
     for _round in range(2):
         lifecycle.join_partitions()
-        names = ask("SELECT indexname FROM pg_indexes WHERE tablename = 'distcron_run'")
+        names = run_sql("SELECT indexname FROM pg_indexes WHERE tablename = 'distcron_run'")
         assert {"Runs by queue", "distcron_run_by_job", "distcron_run_due"} <= set(names)
         enable()

@@ -48,7 +48,7 @@ def start_parent(request, settings, tmp_path, monkeypatch, mailoutbox):
     return start
 
 
-def owned(key, hours=-1, **values):
+def make_with_recipient(key, hours=-1, **values):
     schedule = make_schedule(key, notify=f"{key}@example.com")
     at = None if hours is None else utc_now() + timedelta(hours=hours)
     Schedule.objects.filter(pk=schedule.pk).update(next_run_at=at, **values)
@@ -58,16 +58,22 @@ def owned(key, hours=-1, **values):
 @pytest.mark.every_database
 def test_it_tells_those_who_would_have_heard_of_a_failed_run(start_parent):
     past = utc_now() - timedelta(minutes=1)
-    owned("due")
-    owned("terse", notify_on="failed")
-    owned("resumed", None, state="paused", paused_until=past)
-    make_run(owned("queued", 1), "queued", trigger="timetable", scheduled_at=past, due_at=past)
-    make_run(owned("manual", 1), "queued", trigger="manual", due_at=past)
-    owned("later", 1)
-    owned("paused", None, state="paused")
-    owned("uninterested", notify_on="late")
-    owned("unserved", queue="reports")
-    owned("elsewhere", environments="staging")
+    make_with_recipient("due")
+    make_with_recipient("terse", notify_on="failed")
+    make_with_recipient("resumed", None, state="paused", paused_until=past)
+    make_run(
+        make_with_recipient("queued", 1),
+        "queued",
+        trigger="timetable",
+        scheduled_at=past,
+        due_at=past,
+    )
+    make_run(make_with_recipient("manual", 1), "queued", trigger="manual", due_at=past)
+    make_with_recipient("later", 1)
+    make_with_recipient("paused", None, state="paused")
+    make_with_recipient("uninterested", notify_on="late")
+    make_with_recipient("unserved", queue="reports")
+    make_with_recipient("elsewhere", environments="staging")
 
     send = start_parent()
     assert send("boom", queues=["default"]) == ["due", "queued", "resumed", "terse"]
@@ -84,12 +90,12 @@ def test_without_the_database_it_uses_the_list_of_the_parent(start_parent):
 
 
 def test_it_accepts_the_request_of_a_parent_of_0_6_0(start_parent):
-    owned("due")
+    make_with_recipient("due")
     assert start_parent()("boom", without=("queues", "state_directory")) == ["due"]
 
 
 def test_the_next_command_sends_the_recovery_after_a_cleanup_of_temporary_files(start_parent):
-    owned("due")
+    make_with_recipient("due")
     send = start_parent()
     shutil.rmtree(get_config().lock_path)
     assert send("boom") == ["due"]
@@ -101,7 +107,7 @@ def test_a_webhook_url_in_the_error_is_masked(start_parent, settings, mailoutbox
     path = "/services/Zq81LmXw02PvTr55"
     url = f"https://hooks.example.com{path}"
     settings.DISTCRON = {**settings.DISTCRON, "NOTIFY_CHANNELS": {"unused": {"webhook": url}}}
-    owned("due")
+    make_with_recipient("due")
     start_parent()(f"cannot reach {url}, too many retries for {path}")
     assert "cannot reach" in mailoutbox[0].body
     assert "Zq81" not in mailoutbox[0].body
@@ -112,13 +118,13 @@ def test_it_tells_of_a_run_that_the_next_node_has_already_skipped(start_parent):
     for key, seconds in (("missed", 10), ("earlier", -3600)):
         at = since + timedelta(seconds=seconds)
         values = {"trigger": "timetable", "reason": "misfire", "scheduled_at": at, "due_at": at}
-        make_run(owned(key, 1), "skipped", **values)
+        make_run(make_with_recipient(key, 1), "skipped", **values)
     failure = {"error": "hung", "code": 137, "since": since.isoformat()}
     assert start_parent()(failure=failure) == ["missed"]
 
 
 def test_a_schedules_recipients_hear_only_once_maintenance_has_ended(start_parent):
-    owned("due")
+    make_with_recipient("due")
     send = start_parent()
     operations.begin_maintenance(reason="deploy", actor="tests", via="cli")
     assert send("boom") == []

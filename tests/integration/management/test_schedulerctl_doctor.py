@@ -48,7 +48,7 @@ def doctor(*words: str) -> Answer:
     return ctl("doctor", "--json", *words)
 
 
-def found(answer: Answer, code: str) -> list[tuple[str, str | None]]:
+def findings_with_code(answer: Answer, code: str) -> list[tuple[str, str | None]]:
     """Return level and subject of each finding with that code."""
     return [
         (finding["level"], finding["subject"])
@@ -58,7 +58,7 @@ def found(answer: Answer, code: str) -> list[tuple[str, str | None]]:
 
 
 def level(answer: Answer, code: str) -> str | None:
-    findings = found(answer, code)
+    findings = findings_with_code(answer, code)
     assert len(findings) <= 1, findings
     return findings[0][0] if findings else None
 
@@ -196,7 +196,7 @@ def test_a_good_redis(healthy: None) -> None:
         ),
         "ok",
     )
-    assert found(answer, "redis.latency")[0][1] == "distcron"
+    assert findings_with_code(answer, "redis.latency")[0][1] == "distcron"
 
 
 @pytest.mark.tier("ci")
@@ -310,7 +310,10 @@ def test_a_dead_redis_is_a_finding_and_the_rest_continues() -> None:
     with locks_on(NOBODY):
         answer = doctor()
 
-    assert (answer.code, found(answer, "redis.answers")) == (6, [("problem", "distcron")])
+    assert (answer.code, findings_with_code(answer, "redis.answers")) == (
+        6,
+        [("problem", "distcron")],
+    )
     assert level(answer, "nodes.alive") == "ok"
     assert level(answer, "schedules.state") == "ok"
 
@@ -322,7 +325,10 @@ def test_a_hung_redis_costs_a_moment(good_redis: RedisServer) -> None:
         answer = doctor()
         server.resume()
 
-    assert (answer.code, found(answer, "redis.answers")) == (6, [("problem", "distcron")])
+    assert (answer.code, findings_with_code(answer, "redis.answers")) == (
+        6,
+        [("problem", "distcron")],
+    )
 
 
 def test_an_alias_without_a_client() -> None:
@@ -331,7 +337,7 @@ def test_an_alias_without_a_client() -> None:
         answer = doctor()
 
     assert answer.code == 1
-    assert found(answer, "redis.alias") == [("problem", "distcron")]
+    assert findings_with_code(answer, "redis.alias") == [("problem", "distcron")]
 
 
 def test_commands_that_are_refused_are_one_warning() -> None:
@@ -395,7 +401,10 @@ def test_a_lock_that_never_ends(healthy: None) -> None:
     answer = doctor()
 
     client.delete(key, "{distcron:lock}-names")
-    assert (answer.code, found(answer, "redis.stuck")) == (0, [("warning", "distcron")])
+    assert (answer.code, findings_with_code(answer, "redis.stuck")) == (
+        0,
+        [("warning", "distcron")],
+    )
     assert level(doctor(), "redis.stuck") == "ok"
 
 
@@ -437,7 +446,7 @@ def test_a_quorum_that_has_just_started(
     assert level(answer, "quorum.instances") == "ok"
     assert level(answer, "quorum.independent") == "ok"
     assert level(answer, "quorum.restarted") == "warning"
-    subjects = {subject for _level, subject in found(answer, "redis.version")}
+    subjects = {subject for _level, subject in findings_with_code(answer, "redis.version")}
     assert subjects == {"distcron", "quorum-1", "quorum-2", "quorum-3"}
 
 
@@ -459,7 +468,7 @@ def test_a_quorum_that_misses_instances(
         answer = doctor()
 
     assert (answer.code, level(answer, "quorum.instances")) == (code, expected)
-    assert [each for each, _subject in found(answer, "redis.answers")] == [
+    assert [each for each, _subject in findings_with_code(answer, "redis.answers")] == [
         "problem" for place in urls if place is None
     ]
 
@@ -514,7 +523,7 @@ def test_a_missing_index_is_named(healthy: None) -> None:
     with connection.cursor() as cursor:
         cursor.execute("DROP INDEX distcron_run_ended")
     answer = doctor()
-    assert found(answer, "database.indexes") == [("warning", None)]
+    assert findings_with_code(answer, "database.indexes") == [("warning", None)]
     assert "distcron_run_ended" in answer.out
 
 
@@ -600,7 +609,7 @@ def test_sqlite_on_several_hosts_is_a_problem_unless_its_disk_is_local(
     answer = doctor()
 
     findings = [(expected, "SQLite")] if connection.vendor == "sqlite" else []
-    assert found(answer, "nodes.one_machine") == findings
+    assert findings_with_code(answer, "nodes.one_machine") == findings
     assert answer.code == findings.count(("problem", "SQLite"))
 
 
@@ -696,7 +705,7 @@ def test_a_dead_database_is_a_finding_and_redis_is_still_checked(
     answer = run_doctor(environment, DATABASE_URL="postgres://nobody@127.0.0.1:1/none")
 
     assert answer.code == 6
-    assert found(answer, "database.answers") == [("problem", None)]
+    assert findings_with_code(answer, "database.answers") == [("problem", None)]
     assert level(answer, "redis.lock") == "ok"
     assert level(answer, "nodes.alive") is None
     assert level(answer, "host.open_files") is not None
@@ -758,7 +767,10 @@ def test_postgresql_that_does_not_sync(environment: dict[str, str]) -> None:
         answer = run_doctor(environment, **changes)
 
     assert answer.code == 1
-    assert found(answer, "database.durability") == [("problem", None), ("problem", None)]
+    assert findings_with_code(answer, "database.durability") == [
+        ("problem", None),
+        ("problem", None),
+    ]
 
 
 # --- rows -----------------------------------------------------------------------------
@@ -771,7 +783,7 @@ def test_a_node_whose_clock_is_off(healthy: None) -> None:
     answer = doctor()
 
     assert answer.code == 1
-    assert found(answer, "clocks.host") == [
+    assert findings_with_code(answer, "clocks.host") == [
         ("ok", None),
         ("warning", "web-2"),
         ("problem", "web-3"),
@@ -786,8 +798,8 @@ def test_node_warnings(healthy: None) -> None:
     answer = doctor()
 
     assert answer.code == 0
-    assert found(answer, "nodes.suspect") == [("warning", "late")]
-    assert found(answer, "nodes.alert") == [("warning", "sick")]
+    assert findings_with_code(answer, "nodes.suspect") == [("warning", "late")]
+    assert findings_with_code(answer, "nodes.alert") == [("warning", "sick")]
     assert level(answer, "nodes.alive") == "ok"
 
 
@@ -816,10 +828,10 @@ def test_schedule_warnings(healthy: None) -> None:
     answer = doctor()
 
     assert answer.code == 1
-    assert found(answer, "schedules.invalid") == [("problem", "broken")]
-    assert found(answer, "schedules.overdue") == [("problem", "late")]
-    assert found(answer, "schedules.level") == [("problem", "strict")]
-    assert found(answer, "schedules.lost") == [("warning", None)]
+    assert findings_with_code(answer, "schedules.invalid") == [("problem", "broken")]
+    assert findings_with_code(answer, "schedules.overdue") == [("problem", "late")]
+    assert findings_with_code(answer, "schedules.level") == [("problem", "strict")]
+    assert findings_with_code(answer, "schedules.lost") == [("warning", None)]
     assert has_terms(answer.out, ("lost", "24 h", " 1 (late)"))
     assert level(answer, "schedules.state") is None
 
@@ -835,7 +847,7 @@ def test_lock_files_need_room_and_no_redis(tmp_path: Path) -> None:
 
     assert (answer.code, level(answer, "host.disk")) == (0, "ok")
     assert not folder.exists()
-    assert found(answer, "redis.answers") == []
+    assert findings_with_code(answer, "redis.answers") == []
 
 
 def test_a_lock_directory_that_cannot_be_used(tmp_path: Path) -> None:
@@ -861,7 +873,7 @@ def test_supervisor(
     for given in (path, tmp_path):
         answer = doctor("--supervisor-conf", str(given))
         assert answer.code == code
-        assert (expected, "cron") in found(answer, "stopping.wait")
+        assert (expected, "cron") in findings_with_code(answer, "stopping.wait")
 
 
 def test_a_supervisor_file_of_other_programs(healthy: None, tmp_path: Path) -> None:
@@ -912,6 +924,6 @@ def test_unlimited_retention_is_a_warning_if_the_history_is_long(
 @pytest.mark.parametrize("is_celery", [False, True])
 def test_file_locks_on_several_hosts_are_a_warning(healthy, tmp_path, is_celery):
     with override_settings(DISTCRON={"LOCK_BACKEND": "file", "LOCK_DIRECTORY": str(tmp_path)}):
-        assert found(doctor(), "nodes.one_machine") == []
+        assert findings_with_code(doctor(), "nodes.one_machine") == []
         make_node("web-2", host="app-2", is_celery=is_celery)
-        assert ("warning", "file") in found(doctor(), "nodes.one_machine")
+        assert ("warning", "file") in findings_with_code(doctor(), "nodes.one_machine")

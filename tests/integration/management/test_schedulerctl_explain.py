@@ -46,7 +46,7 @@ def old_schedule(key: str = "invoice-close", **fields: Any) -> Schedule:
     return Schedule.objects.get(pk=schedule.pk)
 
 
-def asked(schedule: Schedule, when: datetime = NIGHT, now: datetime = NOW) -> TimeExplanation:
+def explain_at(schedule: Schedule, when: datetime = NIGHT, now: datetime = NOW) -> TimeExplanation:
     return explain_time(Schedule.objects.get(pk=schedule.pk), when, now=now)
 
 
@@ -82,7 +82,7 @@ class TestARowExists:
         schedule = old_schedule()
         run = make_past_run(schedule, state, scheduled_at=NIGHT, reason="error" * (code != "ran"))
 
-        answer = asked(schedule)
+        answer = explain_at(schedule)
 
         assert answer.code == code
         assert has_terms(answer.sentence, terms)
@@ -92,7 +92,7 @@ class TestARowExists:
         schedule = old_schedule()
         make_past_run(schedule, "queued", scheduled_at=NIGHT, due_at=NIGHT, owner_token="")
 
-        answer = asked(schedule)
+        answer = explain_at(schedule)
 
         assert (answer.code, answer.sentence) == ("queued", "Waiting for a node.")
 
@@ -100,7 +100,7 @@ class TestARowExists:
         schedule, due_at = old_schedule(), NIGHT + timedelta(seconds=300)
         make_past_run(schedule, "queued", scheduled_at=NIGHT, due_at=due_at, owner_token="")
 
-        answer = asked(schedule, now=NIGHT + timedelta(seconds=60))
+        answer = explain_at(schedule, now=NIGHT + timedelta(seconds=60))
 
         assert answer.code == "queued"
         assert "jitter" in answer.sentence
@@ -110,7 +110,7 @@ class TestARowExists:
         schedule, node = old_schedule(), make_node("web-1", expires_at=FAR)
         make_past_run(schedule, "running", scheduled_at=NIGHT, node=node)
 
-        answer = asked(schedule)
+        answer = explain_at(schedule)
 
         assert answer.code == "running"
         assert "running" in answer.sentence and "web-1" in answer.sentence
@@ -126,7 +126,7 @@ class TestARowExists:
             delivery="at_most_once",
         )
 
-        answer = asked(schedule)
+        answer = explain_at(schedule)
 
         assert answer.code == "lost"
         assert "web-1" in answer.sentence
@@ -147,7 +147,7 @@ class TestARowExists:
             finished_at=decided_at,
         )
 
-        answer = asked(schedule, WALL)
+        answer = explain_at(schedule, WALL)
 
         assert (answer.at, answer.code) == (NIGHT, "skipped_overlap")
         assert "still active" in answer.sentence
@@ -189,7 +189,7 @@ class TestARowExists:
             details=details,
         )
 
-        answer = asked(schedule)
+        answer = explain_at(schedule)
 
         assert answer.code == f"skipped_{reason}"
         assert term in answer.sentence
@@ -202,7 +202,7 @@ class TestARowExists:
         details = {"why": "2026-11-28 is excluded: Nyepi"}
         make_past_run(schedule, "skipped", reason="calendar", scheduled_at=NIGHT, details=details)
 
-        assert asked(schedule).sentence == "Skipped: 2026-11-28 is excluded: Nyepi."
+        assert explain_at(schedule).sentence == "Skipped: 2026-11-28 is excluded: Nyepi."
 
     def test_a_time_after_a_span_is_not_explained_by_it(self) -> None:
         schedule = old_schedule()
@@ -218,7 +218,7 @@ class TestARowExists:
             },
         )
 
-        assert asked(schedule).code == "unknown"
+        assert explain_at(schedule).code == "unknown"
 
     def test_a_range_of_another_rule_is_not_used_as_the_explanation(self) -> None:
         replanned = datetime(2026, 11, 29, tzinfo=UTC)
@@ -236,7 +236,7 @@ class TestARowExists:
             },
         )
 
-        assert asked(schedule).code == "before_edit"
+        assert explain_at(schedule).code == "before_edit"
 
     def test_a_misfire_while_no_node_was_alive_says_so(self) -> None:
         now = datetime(2026, 11, 27, 20, 0, tzinfo=UTC)
@@ -246,7 +246,7 @@ class TestARowExists:
         make_node("web-2", started_at=started, expires_at=FAR)
         make_past_run(schedule, "skipped", reason="misfire", scheduled_at=NIGHT)
 
-        answer = asked(schedule, now=now)
+        answer = explain_at(schedule, now=now)
 
         assert answer.code == "skipped_misfire"
         assert "no node was running" in answer.sentence
@@ -258,7 +258,7 @@ class TestARowExists:
         make_node("web-2", started_at=NIGHT + timedelta(minutes=7), expires_at=FAR)
         make_past_run(schedule, "skipped", reason="misfire", scheduled_at=NIGHT)
 
-        answer = asked(schedule, now=NIGHT + timedelta(hours=25))
+        answer = explain_at(schedule, now=NIGHT + timedelta(hours=25))
 
         assert "picked up" in answer.sentence
         assert "no_node_until" not in facts(answer)
@@ -274,7 +274,7 @@ class TestARowExists:
         schedule = old_schedule()
         make_past_run(schedule, "skipped", reason=reason, scheduled_at=NIGHT)
 
-        answer = asked(schedule)
+        answer = explain_at(schedule)
 
         assert answer.code == f"skipped_{reason}"
         assert term in answer.sentence
@@ -284,7 +284,7 @@ class TestARowExists:
         make_past_run(schedule, "succeeded", scheduled_at=NIGHT)
         Schedule.objects.filter(pk=schedule.pk).update(cron="99 * * * *")
 
-        assert asked(schedule).code == "ran"
+        assert explain_at(schedule).code == "ran"
 
     def test_a_scheduled_time_with_a_fraction_is_found_by_its_second(self) -> None:
         anchor = datetime(2026, 11, 27, 19, 0, 0, 250_000, tzinfo=UTC)
@@ -293,12 +293,12 @@ class TestARowExists:
         )
         make_past_run(schedule, "succeeded", scheduled_at=anchor)
 
-        assert (asked(schedule).at, asked(schedule).code) == (anchor, "ran")
+        assert (explain_at(schedule).at, explain_at(schedule).code) == (anchor, "ran")
 
 
 class TestNotScheduled:
     def test_another_time_of_day_is_not_in_the_rule(self) -> None:
-        answer = asked(old_schedule(), datetime(2026, 11, 27, 20, 0, tzinfo=UTC))
+        answer = explain_at(old_schedule(), datetime(2026, 11, 27, 20, 0, tzinfo=UTC))
 
         assert answer.code == "not_in_rule"
         assert "Not scheduled" in answer.sentence
@@ -309,7 +309,7 @@ class TestNotScheduled:
 
     def test_a_rule_that_may_have_changed_is_explained_as_it_is_now(self) -> None:
         resumed = datetime(2026, 11, 29, tzinfo=UTC)
-        answer = asked(
+        answer = explain_at(
             old_schedule(planned_from=resumed), datetime(2026, 11, 27, 20, 0, tzinfo=UTC)
         )
 
@@ -318,25 +318,25 @@ class TestNotScheduled:
         assert facts(answer)["planned_from"] == resumed
 
     def test_a_scheduled_time_to_come_that_the_rule_does_not_name(self) -> None:
-        answer = asked(old_schedule(), datetime(2026, 12, 1, 20, 0, tzinfo=UTC))
+        answer = explain_at(old_schedule(), datetime(2026, 12, 1, 20, 0, tzinfo=UTC))
 
         assert answer.code == "not_in_rule"
         assert "Will not run" in answer.sentence
 
     def test_before_the_first_day(self) -> None:
         starts_at = datetime(2026, 11, 28, tzinfo=UTC)
-        answer = asked(old_schedule(starts_at=starts_at))
+        answer = explain_at(old_schedule(starts_at=starts_at))
 
         assert answer.code == "before_start"
         assert facts(answer)["starts_at"] == starts_at
 
     def test_after_the_last_day(self) -> None:
-        answer = asked(old_schedule(ends_at=datetime(2026, 11, 27, tzinfo=UTC)))
+        answer = explain_at(old_schedule(ends_at=datetime(2026, 11, 27, tzinfo=UTC)))
 
         assert answer.code == "after_end"
 
     def test_an_excluded_day(self) -> None:
-        answer = asked(old_schedule(calendar=holiday()))
+        answer = explain_at(old_schedule(calendar=holiday()))
 
         assert (answer.code, answer.sentence) == (
             "calendar",
@@ -345,7 +345,7 @@ class TestNotScheduled:
         assert facts(answer)["calendar"] == "Office"
 
     def test_an_occurrence_that_a_calendar_moves(self) -> None:
-        answer = asked(old_schedule(calendar=holiday(), calendar_action="next"))
+        answer = explain_at(old_schedule(calendar=holiday(), calendar_action="next"))
 
         assert answer.code == "calendar_moved"
 
@@ -367,7 +367,7 @@ class TestDst:
         return old_schedule(cron=cron, timezone="America/New_York", **fields)
 
     def test_a_time_that_dst_skips_and_left_out(self) -> None:
-        answer = asked(self.rule("30 2 * * *", gap="skip"), self.GAP)
+        answer = explain_at(self.rule("30 2 * * *", gap="skip"), self.GAP)
 
         assert answer.code == "clock_gap"
         assert facts(answer)["policy"] == "gap = skip"
@@ -377,18 +377,18 @@ class TestDst:
         schedule = self.rule("30 2 * * *")
         make_past_run(schedule, "succeeded", scheduled_at=datetime(2026, 3, 8, 7, 0, tzinfo=UTC))
 
-        answer = asked(schedule, self.GAP)
+        answer = explain_at(schedule, self.GAP)
 
         assert (answer.at, answer.code) == (datetime(2026, 3, 8, 7, 0, tzinfo=UTC), "ran")
         assert "does not exist" in str(facts(answer)["wall_time"])
 
     def test_a_time_that_dst_skips_and_not_in_the_rule(self) -> None:
-        answer = asked(self.rule("45 4 * * *"), self.GAP)
+        answer = explain_at(self.rule("45 4 * * *"), self.GAP)
 
         assert answer.code == "not_in_rule"
 
     def test_the_second_of_two_equal_times_is_held_back(self) -> None:
-        answer = asked(self.rule("30 1 * * *"), datetime(2026, 11, 1, 6, 30, tzinfo=UTC))
+        answer = explain_at(self.rule("30 1 * * *"), datetime(2026, 11, 1, 6, 30, tzinfo=UTC))
 
         assert answer.code == "clock_fold"
         assert facts(answer)["policy"] == "fold = first"
@@ -401,7 +401,7 @@ class TestDst:
         at = datetime(2026, 11, 1, hour, 30, tzinfo=UTC)
         make_past_run(schedule, "succeeded", scheduled_at=at)
 
-        answer = asked(schedule, self.FOLD)
+        answer = explain_at(schedule, self.FOLD)
 
         assert (answer.at, answer.code) == (at, "ran")
         assert has_terms(facts(answer)["wall_time"], ("twice", fold))
@@ -410,7 +410,7 @@ class TestDst:
 class TestThePast:
     def test_before_the_schedule_was_created(self) -> None:
         created = datetime(2026, 11, 28, 8, 30, tzinfo=UTC)
-        answer = asked(old_schedule(created_at=created, planned_from=created))
+        answer = explain_at(old_schedule(created_at=created, planned_from=created))
 
         assert answer.code == "before_creation"
         assert facts(answer)["created_at"] == created
@@ -422,7 +422,7 @@ class TestThePast:
         audited(schedule, "pause", paused, before=active, after=held, reason="books closed")
         audited(schedule, "resume", resumed, before=held, after=active)
 
-        answer = asked(schedule)
+        answer = explain_at(schedule)
 
         assert answer.code == "paused"
         assert "ana" in answer.sentence and "books closed" in answer.sentence
@@ -436,7 +436,7 @@ class TestThePast:
         skipped = {"reason": "paused", "scheduled_at": first, "finished_at": resumed}
         run = make_past_run(schedule, "skipped", details=stretch, **skipped)
 
-        answer = asked(schedule)
+        answer = explain_at(schedule)
 
         assert (answer.code, facts(answer)["run"]) == ("skipped_paused", run.pk)
 
@@ -445,15 +445,15 @@ class TestThePast:
         audited(schedule, "pause", NIGHT - timedelta(days=5), after={"state": "paused"})
         audited(schedule, "resume", NIGHT - timedelta(days=4), after={"state": "active"})
 
-        assert asked(schedule).code == "unknown"
-        assert asked(schedule, NIGHT - timedelta(days=6)).code == "before_edit"
+        assert explain_at(schedule).code == "unknown"
+        assert explain_at(schedule, NIGHT - timedelta(days=6)).code == "before_edit"
 
     def test_a_real_pause_is_found_in_the_audit(self) -> None:
         schedule = old_schedule()
         operations.pause([schedule], reason="move", actor="cli:ana", via="cli")
         AuditEntry.objects.update(at=NIGHT - timedelta(hours=1))
 
-        answer = asked(schedule)
+        answer = explain_at(schedule)
 
         assert "cli:ana" in answer.sentence and "(move)" in answer.sentence
         assert "paused_until" not in facts(answer)
@@ -464,7 +464,7 @@ class TestThePast:
             state="paused", state_by="ben", state_reason="fixture", state_at=NIGHT
         )
 
-        sentence = asked(schedule).sentence
+        sentence = explain_at(schedule).sentence
         assert "ben" in sentence and "(fixture)" in sentence
 
     def test_before_the_rule_was_changed(self) -> None:
@@ -474,7 +474,7 @@ class TestThePast:
             schedule, "change", edited, before={"cron": "0 4 * * *"}, after={"cron": "0 2 * * *"}
         )
 
-        answer = asked(schedule)
+        answer = explain_at(schedule)
 
         assert answer.code == "before_edit"
         assert "changed" in answer.sentence
@@ -486,11 +486,11 @@ class TestThePast:
         schedule = old_schedule(planned_from=edited)
         audited(schedule, "change", edited, before={"cron": "0 4 * * *"}, after={"cron": "x"})
 
-        assert asked(schedule).code == "unknown"
+        assert explain_at(schedule).code == "unknown"
 
     def test_before_it_was_replanned_without_an_audit_entry(self) -> None:
         replanned_at = datetime(2026, 11, 29, 4, 0, tzinfo=UTC)
-        answer = asked(old_schedule(planned_from=replanned_at))
+        answer = explain_at(old_schedule(planned_from=replanned_at))
 
         assert answer.code == "before_edit"
         assert "rescheduled" in answer.sentence
@@ -503,7 +503,7 @@ class TestThePast:
         )
         make_past_run(schedule, "succeeded", scheduled_at=NIGHT - timedelta(days=1))
 
-        answer = asked(schedule)
+        answer = explain_at(schedule)
 
         assert answer.code == "beyond_max_runs"
         assert "reached its maximum" in answer.sentence
@@ -512,7 +512,7 @@ class TestThePast:
         schedule = old_schedule(runs_planned=300)
         make_past_run(schedule, "succeeded", scheduled_at=NIGHT + timedelta(days=1))
 
-        answer = asked(schedule)
+        answer = explain_at(schedule)
 
         assert answer.code == "pruned"
         assert facts(answer)["missing"] == 299
@@ -522,7 +522,7 @@ class TestThePast:
         schedule = old_schedule()
         Schedule.objects.filter(pk=schedule.pk).mark_invalid("Job 'x': not registered.")
 
-        answer = asked(schedule)
+        answer = explain_at(schedule)
 
         assert answer.code == "invalid"
         assert "currently invalid" in answer.sentence and "Job 'x'" in answer.sentence
@@ -531,14 +531,14 @@ class TestThePast:
         schedule = old_schedule()
         Schedule.objects.filter(pk=schedule.pk).update(timezone="Mars/Base")
 
-        answer = asked(schedule)
+        answer = explain_at(schedule)
 
         assert answer.code == "invalid"
         assert has_terms(answer.sentence, ("timing", "invalid"))
         assert "Mars/Base" in answer.sentence
 
     def test_a_time_without_evidence_is_unknown(self) -> None:
-        answer = asked(old_schedule())
+        answer = explain_at(old_schedule())
 
         assert answer.code == "unknown"
         assert facts(answer)["next_run_at"] == NEXT_NIGHT
@@ -547,7 +547,7 @@ class TestThePast:
 class TestDueAndUpcoming:
     def due(self, **fields: Any) -> TimeExplanation:
         schedule = old_schedule(next_run_at=NIGHT, **fields)
-        return asked(schedule, now=NIGHT + timedelta(seconds=95))
+        return explain_at(schedule, now=NIGHT + timedelta(seconds=95))
 
     def test_due_without_a_node(self) -> None:
         answer = self.due()
@@ -587,7 +587,7 @@ class TestDueAndUpcoming:
         assert answer.code == "due"
 
     def test_still_to_come(self) -> None:
-        answer = asked(old_schedule(spread_seconds=0), NEXT_NIGHT)
+        answer = explain_at(old_schedule(spread_seconds=0), NEXT_NIGHT)
 
         assert answer.code == "future"
         assert facts(answer)["due_at"] == NEXT_NIGHT
@@ -596,7 +596,7 @@ class TestDueAndUpcoming:
         schedule = old_schedule()
         operations.pause([schedule], reason="move", actor="ana", via="cli")
 
-        answer = asked(schedule, NEXT_NIGHT)
+        answer = explain_at(schedule, NEXT_NIGHT)
 
         assert answer.code == "paused"
         assert "unless resumed" in answer.sentence
@@ -607,7 +607,7 @@ class TestDueAndUpcoming:
         schedule = old_schedule()
         Schedule.objects.filter(pk=schedule.pk).mark_invalid("Job 'x': not registered.")
 
-        answer = asked(schedule, NEXT_NIGHT)
+        answer = explain_at(schedule, NEXT_NIGHT)
         assert answer.code == "invalid"
         assert "Will not run" in answer.sentence and "Job 'x'" in answer.sentence
 
@@ -617,15 +617,15 @@ class TestDueAndUpcoming:
             Schedule(state="exhausted", state_reason="No scheduled time is left.")
         )
 
-        answer = asked(schedule, NEXT_NIGHT)
+        answer = explain_at(schedule, NEXT_NIGHT)
 
         assert answer.code == "exhausted"
 
     def test_to_come_behind_the_last_run(self) -> None:
         schedule = old_schedule(max_runs=3, runs_planned=2)
 
-        assert asked(schedule, NEXT_NIGHT).code == "future"
-        later = asked(schedule, NEXT_NIGHT + timedelta(days=1))
+        assert explain_at(schedule, NEXT_NIGHT).code == "future"
+        later = explain_at(schedule, NEXT_NIGHT + timedelta(days=1))
         assert later.code == "beyond_max_runs"
         assert "only if" in later.sentence
 
@@ -763,7 +763,7 @@ class TestDispatcherRows:
         Member(MemoryLockBackend()).tick()
 
         minutes = [first + timedelta(minutes=number) for number in range(21)]
-        answers = [asked(schedule, at, database_now()) for at in minutes]
+        answers = [explain_at(schedule, at, database_now()) for at in minutes]
 
         # 20 to 11 minutes ago is outside the window. Later times coalesce into the newest.
         assert [answer.code for answer in answers] == [
@@ -789,7 +789,7 @@ def test_five_questions_have_five_different_true_sentences() -> None:
     make_past_run(schedule, "skipped", reason="misfire", scheduled_at=hours[2])
     make_past_run(schedule, "skipped", reason="misfire", scheduled_at=hours[3])
 
-    found = [asked(schedule, at, now) for at in (*hours, NIGHT + timedelta(minutes=1))]
+    found = [explain_at(schedule, at, now) for at in (*hours, NIGHT + timedelta(minutes=1))]
 
     assert [answer.code for answer in found] == [
         "skipped_overlap",

@@ -245,13 +245,13 @@ def project(tmp_path: Path, copy_database) -> OnTerminal:
     return terminal
 
 
-def rest_of(terminal: int) -> str:
+def remaining_output(terminal: int) -> str:
     shown = b"".join(iter(lambda: read_terminal(terminal), b""))
     os.close(terminal)
     return shown.decode()
 
 
-def left(project: OnTerminal) -> Any:
+def remaining_rows(project: OnTerminal) -> Any:
     return json.loads(project.python(LEFT))
 
 
@@ -259,23 +259,23 @@ def left(project: OnTerminal) -> Any:
 def test_a_terminal_is_asked_and_shows_a_bar(project: OnTerminal) -> None:
     process, terminal = project.start("--batch", "500")
     os.write(terminal, b"y\n")
-    shown = rest_of(terminal)
+    shown = remaining_output(terminal)
     assert process.wait(60) == 0
     assert "Delete 2,000 of 2,000 runs? [y/N]" in shown
     assert "\r500 of 2,000 runs deleted  ▓▓▓▓▓░░░░░░░░░░░░░░░ 25 %" in shown
     assert "ETA 0:00" in shown
     assert shown.splitlines()[-1] == "2,000 runs deleted."
-    assert left(project) == [0, [2000]]
+    assert remaining_rows(project) == [0, [2000]]
 
 
 @pytest.mark.tier("ci")
 def test_no_on_a_terminal_changes_nothing(project: OnTerminal) -> None:
     process, terminal = project.start()
     os.write(terminal, b"n\n")
-    shown = rest_of(terminal)
+    shown = remaining_output(terminal)
     assert process.wait(60) == 5
     assert "not confirmed" in shown
-    assert left(project) == [2000, []]
+    assert remaining_rows(project) == [2000, []]
 
 
 @pytest.mark.tier("ci")
@@ -285,11 +285,11 @@ def test_ctrl_c_ends_between_two_batches_and_is_audited(project: OnTerminal) -> 
     while b"runs deleted" not in shown:
         shown += read_terminal(terminal)
     process.send_signal(signal.SIGINT)
-    text = shown.decode() + rest_of(terminal)
+    text = shown.decode() + remaining_output(terminal)
     assert process.wait(60) == 130
     assert "interrupted" in text
     assert "manage.py schedulerctl prune" in text
     assert "Traceback" not in text
-    rows, (deleted,) = left(project)
+    rows, (deleted,) = remaining_rows(project)
     assert 0 < deleted < 2000
     assert rows == 2000 - deleted

@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("frozen_clock")]
 NEW_YORK = ("--tz", "America/New_York")
 
 
-def instants(*words: str) -> list[str]:
+def scheduled_times(*words: str) -> list[str]:
     """Return the scheduled times that ``next`` lists."""
     return [each["scheduled_at"] for each in ctl("next", *words, "--json").data["occurrences"]]
 
@@ -41,7 +41,7 @@ class TestRules:
     def test_several_rules_form_one_schedule(self) -> None:
         words = ("0 9 * * *", "0 9,17 * * *", "--tz", "UTC", "--from", "2027-01-01", "-n3")
 
-        assert instants(*words) == [
+        assert scheduled_times(*words) == [
             "2027-01-01T09:00:00Z",
             "2027-01-01T17:00:00Z",
             "2027-01-02T09:00:00Z",
@@ -58,8 +58,8 @@ class TestRules:
     def test_the_gap_policy_leaves_a_scheduled_time_out(self) -> None:
         words = ("30 2 * * *", *NEW_YORK, "--from", "2027-03-14", "-n1")
 
-        assert instants(*words) == ["2027-03-14T07:00:00Z"]
-        assert instants(*words, "--gap", "skip") == ["2027-03-15T06:30:00Z"]
+        assert scheduled_times(*words) == ["2027-03-14T07:00:00Z"]
+        assert scheduled_times(*words, "--gap", "skip") == ["2027-03-15T06:30:00Z"]
 
     @pytest.mark.parametrize(
         ("fold", "expected"),
@@ -72,7 +72,7 @@ class TestRules:
     def test_the_fold_policy_chooses_the_pass(self, fold: str, expected: list[str]) -> None:
         words = ("30 1 * * *", *NEW_YORK, "--from", "2027-11-07", "-n2", "--fold", fold)
 
-        assert instants(*words) == expected
+        assert scheduled_times(*words) == expected
 
     @pytest.mark.parametrize(
         ("words", "error"),

@@ -29,23 +29,23 @@ def schedule(settings, frozen_clock):
     make_node(expires_at=database_now() + HOUR)
     schedule = make_schedule("report", notify_on="failed lost late paused recovered")
     repair(schedule)
-    look()
+    poll()
     return schedule
 
 
 @pytest.fixture
-def after(frozen_clock):
+def kinds_after(frozen_clock):
     """Return a function that waits, looks once, and returns the kinds of all notifications."""
 
     def wait(seconds):
         frozen_clock.advance(seconds)
-        look()
+        poll()
         return [row.kind for row in Notification.objects.order_by("pk")]
 
     return wait
 
 
-def look():
+def poll():
     scan(get_config())
     check_incidents(get_config())
 
@@ -56,14 +56,14 @@ def test_a_quiet_look_builds_no_search(schedule, frozen_clock, has_succeeded):
     if has_succeeded:
         make_finished_run(schedule, "succeeded")
     with CaptureQueriesContext(connection) as statements, at_most_calls(10_000):
-        look()
+        poll()
     on_tables = [each["sql"].split()[0] for each in statements if "distcron_" in each["sql"]]
     assert (len(on_tables), on_tables.count("UPDATE")) == (10, 2)
 
 
-def test_a_quiet_look_advances_the_cursor(schedule, after):
+def test_a_quiet_look_advances_the_cursor(schedule, kinds_after):
     # Pruning, other environments and older nodes read its age.
-    after(10)
+    kinds_after(10)
     cursor = NotificationLook.objects.get()
     assert (cursor.until, cursor.checked_at) == (database_now(), database_now())
 
@@ -101,19 +101,19 @@ def start_late_and_be_deleted(schedule):
     ],
 )
 def test_an_event_that_another_process_stores_is_found_by_the_next_scan(
-    schedule, after, happen, kind
+    schedule, kinds_after, happen, kind
 ):
-    assert after(10) == []
+    assert kinds_after(10) == []
     happen(schedule)
-    assert after(4) == [kind]
+    assert kinds_after(4) == [kind]
 
 
-def test_a_recovery_after_a_quiet_time_is_found_by_the_next_scan(schedule, after):
+def test_a_recovery_after_a_quiet_time_is_found_by_the_next_scan(schedule, kinds_after):
     update(schedule, notify_on="")
     make_finished_run(schedule, "failed", NOW)
-    assert after(4) == after(120) == after(120) == ["failed"]
+    assert kinds_after(4) == kinds_after(120) == kinds_after(120) == ["failed"]
     make_finished_run(schedule, "succeeded", NOW)
-    assert after(4) == ["failed", "recovered"]
+    assert kinds_after(4) == ["failed", "recovered"]
 
 
 def be_overdue(schedule):
@@ -144,16 +144,16 @@ def have_only_a_draining_node_for_the_queue(schedule):
         have_only_a_draining_node_for_the_queue,
     ],
 )
-def test_a_stall_is_noted_by_the_next_check(schedule, after, happen):
-    after(10)
+def test_a_stall_is_noted_by_the_next_check(schedule, kinds_after, happen):
+    kinds_after(10)
     happen(schedule)
-    after(10)
+    kinds_after(10)
     assert Incident.objects.get().opened_at == database_now()
 
 
-def test_a_stall_that_time_alone_causes_is_reported_and_resolved_on_time(schedule, after):
+def test_a_stall_that_time_alone_causes_is_reported_and_resolved_on_time(schedule, kinds_after):
     update(schedule, next_run_at=database_now() + MINUTE)
-    assert after(60 + get_config().misfire_grace_seconds - 5) == []
-    assert (after(10), after(10)) == ([], ["overdue"])
+    assert kinds_after(60 + get_config().misfire_grace_seconds - 5) == []
+    assert (kinds_after(10), kinds_after(10)) == ([], ["overdue"])
     repair(schedule)
-    assert after(10) == ["overdue", "recovered"]
+    assert kinds_after(10) == ["overdue", "recovered"]

@@ -48,7 +48,7 @@ def request(**values: Any) -> BackfillRequest:
     return BackfillRequest(**given | values)
 
 
-def begin(schedule: Schedule, *, key: str | None = None, **values: Any) -> Backfill:
+def start_backfill(schedule: Schedule, *, key: str | None = None, **values: Any) -> Backfill:
     return operations.backfill(
         schedule, request(**values), actor="siti", via="cli", idempotency_key=key
     )
@@ -68,7 +68,7 @@ def due_and_old(**values: Any) -> Schedule:
     return schedule
 
 
-def instants(backfill: Backfill) -> list[datetime]:
+def scheduled_times(backfill: Backfill) -> list[datetime]:
     return list(backfill.runs.order_by("due_at").values_list("nominal_at", flat=True))
 
 
@@ -112,7 +112,7 @@ def claimer() -> Claimer:
 
 def test_each_scheduled_time_of_the_range_is_one_queued_run_of_the_backfill() -> None:
     schedule = make_schedule()
-    backfill = begin(schedule)
+    backfill = start_backfill(schedule)
     runs = list(backfill.runs.order_by("due_at"))
     assert [run.nominal_at for run in runs] == [
         at(f"2026-06-{day:02}T02:30") for day in range(1, 11)
@@ -159,8 +159,8 @@ def test_a_dst_change_is_backfilled_like_scheduled_runs() -> None:
 
 def test_start_jitter_is_not_applied() -> None:
     schedule = make_schedule(spread_seconds=3600)
-    backfill = begin(schedule)
-    assert instants(backfill)[0] == at("2026-06-01T02:30")
+    backfill = start_backfill(schedule)
+    assert scheduled_times(backfill)[0] == at("2026-06-01T02:30")
     soon = database_now() + timedelta(seconds=1)
     assert not backfill.runs.filter(due_at__gt=soon).exists()
 
@@ -171,7 +171,7 @@ def test_excluded_days_are_left_out_and_counted() -> None:
     plan = plan_backfill(schedule, request())
     assert (plan.count, plan.excluded) == (8, 2)
     assert date(2026, 6, 6) not in {each.astimezone(JAKARTA).date() for each in plan.instants}
-    assert begin(schedule).planned == 8
+    assert start_backfill(schedule).planned == 8
 
 
 def test_bounds_of_the_schedule_are_kept_and_counted() -> None:
@@ -301,7 +301,7 @@ def test_the_dry_run_count_equals_the_inserted_runs(rule: dict[str, Any], start:
     if not plan.instants:
         return
     backfill = operations.backfill(schedule, wanted, actor="siti", via="cli", expected=plan.count)
-    assert instants(backfill) == list(plan.instants)
+    assert scheduled_times(backfill) == list(plan.instants)
     assert backfill.planned == backfill.runs.count() == plan.count
 
 
@@ -310,7 +310,7 @@ def test_the_dry_run_count_equals_the_inserted_runs(rule: dict[str, Any], start:
 
 def test_a_form_sent_twice_begins_one_backfill() -> None:
     schedule = make_schedule()
-    first, second = (begin(schedule, key=KEY) for _ in range(2))
+    first, second = (start_backfill(schedule, key=KEY) for _ in range(2))
     assert first == second
     assert Run.objects.count() == 10
     (entry,) = AuditEntry.objects.all()
@@ -319,9 +319,9 @@ def test_a_form_sent_twice_begins_one_backfill() -> None:
 
 def test_a_second_backfill_of_the_range_has_nothing_to_run() -> None:
     schedule = make_schedule()
-    begin(schedule)
+    start_backfill(schedule)
     with pytest.raises(BackfillMovedOn, match="nothing to run"):
-        begin(schedule)
+        start_backfill(schedule)
     assert Backfill.objects.count() == 1
 
 
@@ -333,7 +333,7 @@ def test_another_count_than_the_one_agreed_to_begins_nothing() -> None:
 
 
 def test_no_scheduled_time_is_twice_in_a_backfill() -> None:
-    backfill = begin(make_schedule())
+    backfill = start_backfill(make_schedule())
     twin = backfill.runs.first()
     twin.pk = None
     with pytest.raises(IntegrityError), transaction.atomic():
@@ -346,23 +346,23 @@ def test_a_crash_while_the_rows_are_inserted_leaves_none(monkeypatch: pytest.Mon
 
     monkeypatch.setattr("distcron_app.lifecycle.queue_backfill", crash)
     with pytest.raises(KeyboardInterrupt):
-        begin(make_schedule())
+        start_backfill(make_schedule())
     assert not Backfill.objects.exists()
     assert not AuditEntry.objects.exists()
 
 
 def test_arguments_are_replaced_for_all_its_runs_and_checked_first() -> None:
     schedule = make_schedule(job="tests.echo", arguments={"text": "daily"})
-    backfill = begin(schedule, arguments={"text": "again"})
+    backfill = start_backfill(schedule, arguments={"text": "again"})
     assert set(map(json.dumps, backfill.runs.values_list("arguments", flat=True))) == {
         '{"text": "again"}'
     }
     with pytest.raises(InvalidArguments, match="text"):
-        begin(schedule, arguments={"text": 3})
+        start_backfill(schedule, arguments={"text": 3})
 
 
 def test_its_runs_are_paced() -> None:
-    dues = list(begin(make_schedule(), per_minute=4).runs.values_list("due_at", flat=True))
+    dues = list(start_backfill(make_schedule(), per_minute=4).runs.values_list("due_at", flat=True))
     steps = {later - earlier for earlier, later in pairwise(sorted(dues))}
     assert steps == {timedelta(seconds=15)}
 
@@ -379,20 +379,20 @@ def test_the_schedule_keeps_its_own_run_of_the_same_scheduled_time() -> None:
 
 
 def test_its_runs_go_sequentially_the_oldest_first(claimer: Claimer) -> None:
-    backfill = begin(make_schedule(overlap="allow"))
+    backfill = start_backfill(make_schedule(overlap="allow"))
     done = []
     for _ in range(3):
         (run,) = claimer.claim()
         assert claimer.claim() == []
         claimer.finish(run)
         done.append(run.nominal_at)
-    assert done == instants(backfill)[:3]
+    assert done == scheduled_times(backfill)[:3]
 
 
 def test_one_by_one_waits_for_the_active_run_of_the_schedule(claimer: Claimer) -> None:
     schedule = make_schedule(overlap="allow")
     active = make_run(schedule=schedule, state="running", attempt=1, node=claimer.node)
-    begin(schedule)
+    start_backfill(schedule)
     assert claimer.claim() == []
     claimer.finish(active)
     assert len(claimer.claim()) == 1
@@ -402,17 +402,17 @@ def test_one_by_one_waits_for_the_active_run_of_the_schedule(claimer: Claimer) -
 def test_concurrency_is_limited_by_the_backfill_and_the_schedule(
     claimer: Claimer,
 ) -> None:
-    begin(make_schedule(overlap="allow"), overlap="side_by_side", most_active=3)
+    start_backfill(make_schedule(overlap="allow"), overlap="side_by_side", most_active=3)
     for _ in range(3):
         assert len(wait_for(claimer.claim, what="the next run of the backfill")) == 1
     assert [len(claimer.claim()) for _ in range(2)] == [0, 0]
-    begin(make_schedule(overlap="allow", max_active=2), overlap="side_by_side")
+    start_backfill(make_schedule(overlap="allow", max_active=2), overlap="side_by_side")
     assert [len(claimer.claim()) for _ in range(4)] == [1, 1, 0, 0]
 
 
 def test_the_claim_itself_keeps_the_rule_of_the_backfill() -> None:
     node = make_node()
-    backfill = begin(make_schedule(overlap="allow"))
+    backfill = start_backfill(make_schedule(overlap="allow"))
     both = backfill.runs.order_by("due_at")[:2]
     tokens = {run.pk: f"{run.pk:032}" for run in both}
     assert [run.run_id for run in lifecycle.claim_queued(tokens, node.pk).runs] == [both[0].pk]
@@ -420,7 +420,7 @@ def test_the_claim_itself_keeps_the_rule_of_the_backfill() -> None:
 
 def test_the_claim_itself_lets_an_occurrence_that_waits_go_first() -> None:
     schedule, node = make_schedule(), make_node()
-    backfill = begin(schedule)
+    backfill = start_backfill(schedule)
     waiting = make_run(
         schedule=schedule, state="queued", reason="overlap", scheduled_at=at("2026-07-01")
     )
@@ -431,15 +431,15 @@ def test_the_claim_itself_lets_an_occurrence_that_waits_go_first() -> None:
 
 
 def test_backfill_run_receives_its_scheduled_time(claimer: Claimer) -> None:
-    backfill = begin(make_schedule())
+    backfill = start_backfill(make_schedule())
     claimed = claimer.dispatcher.claim_queued(claimer.node.pk, 4)
-    assert claimed.runs[0].scheduled_at == instants(backfill)[0]
+    assert claimed.runs[0].scheduled_at == scheduled_times(backfill)[0]
 
 
 @pytest.mark.tier("ci")
 def test_a_long_backfill_leaves_room_for_other_queued_runs(claimer: Claimer) -> None:
-    begin(hourly(), last_at=at("2026-06-20"))
-    begin(hourly(), last_at=at("2026-06-20"))
+    start_backfill(hourly(), last_at=at("2026-06-20"))
+    start_backfill(hourly(), last_at=at("2026-06-20"))
     other = operations.run_now(make_schedule(), actor="siti", via="cli")
     claimed = claimer.claim()
     assert other in claimed
@@ -452,7 +452,7 @@ def test_an_occurrence_waits_behind_a_backfill_and_then_goes_first(
     claimer: Claimer, policy: str
 ) -> None:
     schedule = due_and_old(overlap=policy, max_active=1)
-    backfill = begin(schedule, last_at=at("2026-06-01T01:00"))
+    backfill = start_backfill(schedule, last_at=at("2026-06-01T01:00"))
     (running,) = claimer.claim()
     claim_next(schedule, claimer.node)
     occurrence = Run.objects.get(schedule=schedule, scheduled_at=schedule.next_run_at)
@@ -464,12 +464,12 @@ def test_an_occurrence_waits_behind_a_backfill_and_then_goes_first(
     assert claimer.claim() == [occurrence]
     claimer.finish(occurrence)
     (following,) = claimer.claim()
-    assert following.nominal_at == instants(backfill)[1]
+    assert following.nominal_at == scheduled_times(backfill)[1]
 
 
 def test_only_one_occurrence_waits_behind_a_backfill(claimer: Claimer) -> None:
     schedule = due_and_old(overlap="skip")
-    begin(schedule, last_at=at("2026-06-01T01:00"))
+    start_backfill(schedule, last_at=at("2026-06-01T01:00"))
     claimer.claim()
     claim_next(schedule, claimer.node)
     schedule.refresh_from_db()
@@ -481,13 +481,13 @@ def test_only_one_occurrence_waits_behind_a_backfill(claimer: Claimer) -> None:
 
 def test_queued_backfill_runs_do_not_block_run_now() -> None:
     schedule = make_schedule()
-    begin(schedule)
+    start_backfill(schedule)
     assert operations.run_now(schedule, actor="siti", via="cli").reason == ""
 
 
 def test_a_deadline_to_start_is_not_for_a_backfill() -> None:
     schedule = make_schedule(start_deadline_seconds=60)
-    backfill = begin(schedule)
+    backfill = start_backfill(schedule)
     Run.objects.filter(backfill=backfill).update(due_at=database_now() - timedelta(hours=1))
     assert lifecycle.expire() == 0
 
@@ -496,7 +496,7 @@ def test_a_deadline_to_start_is_not_for_a_backfill() -> None:
 
 
 def test_it_is_done_when_its_last_run_has_ended(claimer: Claimer) -> None:
-    backfill = begin(make_schedule(), last_at=at("2026-06-02T23:00"))
+    backfill = start_backfill(make_schedule(), last_at=at("2026-06-02T23:00"))
     for _ in range(2):
         assert lifecycle.finish_backfills() == 0
         (run,) = claimer.claim()
@@ -511,7 +511,7 @@ def test_it_is_done_when_its_last_run_has_ended(claimer: Claimer) -> None:
 
 
 def test_cancel_ends_queued_runs_and_asks_running_ones_to_stop(claimer: Claimer) -> None:
-    backfill = begin(make_schedule())
+    backfill = start_backfill(make_schedule())
     (run,) = claimer.claim()
     lifecycle.start(lifecycle.committed_claims([run.owner_token], claimer.node.pk), claimer.node.pk)
     done = operations.cancel_backfill(backfill, reason="wrong month", actor="rudi", via="cli")
@@ -536,7 +536,7 @@ def test_cancel_ends_queued_runs_and_asks_running_ones_to_stop(claimer: Claimer)
 
 
 def test_cancel_may_let_running_jobs_continue(claimer: Claimer) -> None:
-    backfill = begin(make_schedule())
+    backfill = start_backfill(make_schedule())
     (run,) = claimer.claim()
     lifecycle.start(lifecycle.committed_claims([run.owner_token], claimer.node.pk), claimer.node.pk)
     done = operations.cancel_backfill(
@@ -548,7 +548,7 @@ def test_cancel_may_let_running_jobs_continue(claimer: Claimer) -> None:
 
 
 def test_cancel_needs_a_reason_and_acts_once() -> None:
-    backfill = begin(make_schedule())
+    backfill = start_backfill(make_schedule())
     with pytest.raises(InvalidInput, match="reason"):
         operations.cancel_backfill(backfill, reason=" ", actor="rudi", via="cli")
     given: dict[str, Any] = {"reason": "enough", "actor": "rudi", "via": "cli"}
@@ -561,7 +561,7 @@ def test_cancel_needs_a_reason_and_acts_once() -> None:
 
 
 def test_one_of_its_runs_may_be_run_again_after_it_was_cancelled(claimer: Claimer) -> None:
-    backfill = begin(make_schedule())
+    backfill = start_backfill(make_schedule())
     operations.cancel_backfill(backfill, reason="enough", actor="rudi", via="cli")
     again = operations.retry_run(backfill.runs.first(), actor="siti", via="cli")
     assert claimer.claim() == [again]
@@ -569,7 +569,7 @@ def test_one_of_its_runs_may_be_run_again_after_it_was_cancelled(claimer: Claime
 
 def test_it_ends_with_its_schedule() -> None:
     schedule = make_schedule()
-    backfill = begin(schedule)
+    backfill = start_backfill(schedule)
     schedule.delete()
     assert lifecycle.cancel_without_schedule() == 10
     assert lifecycle.finish_backfills() == 1
@@ -578,7 +578,7 @@ def test_it_ends_with_its_schedule() -> None:
 
 
 def test_it_is_forgotten_with_the_last_of_its_runs() -> None:
-    backfill = begin(make_schedule())
+    backfill = start_backfill(make_schedule())
     operations.cancel_backfill(backfill, reason="enough", actor="rudi", via="cli")
     assert lifecycle.prune_backfills() == 0
     keep = backfill.runs.first()

@@ -33,7 +33,7 @@ def member_of(role: str) -> Client:
     return client
 
 
-def answers(schedule: Schedule) -> dict[str, Any]:
+def confirmation_data(schedule: Schedule) -> dict[str, Any]:
     """Return form data that every confirmation page accepts."""
     return {
         "ids": schedule.pk,
@@ -70,7 +70,7 @@ def test_a_hidden_button_is_refused_when_it_is_posted_all_the_same(role: str, ve
     listed = client.get(reverse(LIST)).text
     before = Schedule.objects.values().get()
 
-    answer = client.post(action_url(verb), answers(schedule))
+    answer = client.post(action_url(verb), confirmation_data(schedule))
 
     is_allowed = verb in MAY[role]
     assert (f'formaction="{action_url(verb)}"' in listed) is is_allowed

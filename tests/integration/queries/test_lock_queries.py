@@ -33,7 +33,7 @@ pytestmark = pytest.mark.django_db
 TOKEN = "f" * 32
 
 
-def found() -> dict[str, HeldLock]:
+def locks_by_name() -> dict[str, HeldLock]:
     return {lock.name: lock for lock in held_locks(database_now()).locks}
 
 
@@ -50,7 +50,7 @@ def test_a_lock_whose_run_is_active_on_a_live_node_is_healthy(namespace: str) ->
     )
     name = held_by(schedule, namespace)
 
-    lock = found()[name]
+    lock = locks_by_name()[name]
 
     assert lock.verdict == "healthy"
     assert "run is active" in lock.why
@@ -69,7 +69,7 @@ def test_a_lock_of_a_dead_node_expires_by_itself(namespace: str) -> None:
     )
     name = held_by(schedule, namespace)
 
-    lock = found()[name]
+    lock = locks_by_name()[name]
 
     assert (lock.verdict, lock.node_state) == ("expires", "dead")
     assert re.search(r"web-1 .* [\d.]+ s\b", lock.why)
@@ -80,7 +80,7 @@ def test_a_lock_of_another_owner_than_the_run_says_so(namespace: str) -> None:
     run = make_past_run(schedule, "running", owner_token=TOKEN, node=make_node("web-1"))
     name = held_by(schedule, namespace, holder="web-9", token="a" * 32)
 
-    lock = found()[name]
+    lock = locks_by_name()[name]
 
     assert lock.verdict == "expires"
     assert "not held" in lock.why and f"run {run.pk}" in lock.why
@@ -91,7 +91,7 @@ def test_the_holder_of_a_lock_without_a_run_is_found_by_its_name(namespace: str)
     make_node("web-3", heartbeat_age_seconds=900, lease_seconds=15)
     name = held_by(make_invoice_schedule(), namespace, holder="web-3")
 
-    lock = found()[name]
+    lock = locks_by_name()[name]
 
     assert (lock.node.name if lock.node else "", lock.node_state) == ("web-3", "dead")
     assert lock.verdict == "expires"
@@ -103,7 +103,7 @@ def test_a_name_that_a_dead_and_a_live_node_had_is_the_live_one(namespace: str) 
     make_node("web-3", heartbeat_age_seconds=900, lease_seconds=15)
     name = held_by(make_invoice_schedule(), namespace, holder="web-3")
 
-    assert found()[name].node_state == "alive"
+    assert locks_by_name()[name].node_state == "alive"
 
 
 def test_a_lock_without_a_ttl_is_stuck_and_comes_first(namespace: str) -> None:
@@ -124,20 +124,20 @@ def test_a_lock_without_a_ttl_is_stuck_and_comes_first(namespace: str) -> None:
 def test_the_text_of_a_public_lock_is_kept_whatever_it_is(namespace: str) -> None:
     hold(f"name:{ODD}", TOKEN, holder="app-7 pid 12", namespace=namespace)
 
-    lock = found()[f"name:{ODD}"]
+    lock = locks_by_name()[f"name:{ODD}"]
 
     assert (lock.label, lock.handle, lock.verdict) == (ODD, f"name:{ODD}", "healthy")
 
 
 def test_a_lock_that_expired_is_not_held(namespace: str) -> None:
     hold("name:brief", TOKEN, holder="web-1", namespace=namespace, ttl_ms=50)
-    wait_for(lambda: "name:brief" not in found(), what="the end of the TTL")
+    wait_for(lambda: "name:brief" not in locks_by_name(), what="the end of the TTL")
 
 
 def test_a_lock_of_a_deleted_schedule_has_no_schedule(namespace: str) -> None:
     hold("schedule:424242", TOKEN, holder="web-1", namespace=namespace)
 
-    lock = found()["schedule:424242"]
+    lock = locks_by_name()["schedule:424242"]
 
     assert (lock.schedule, lock.verdict) == (None, "expires")
     assert "known schedule" in lock.why
@@ -255,7 +255,7 @@ def test_release_effects_are_previewed(
     run = make_past_run(schedule, state, owner_token=TOKEN, node=make_node("web-1"), **fields)
     name = held_by(schedule, namespace)
 
-    following = release_effects(found()[name])
+    following = release_effects(locks_by_name()[name])
 
     assert has_terms(following.run, (f"Run {run.pk} ", next_state))
     assert "4713" in following.fencing
@@ -304,7 +304,7 @@ def test_a_lock_that_a_backend_cannot_list_is_asked_for_by_name(
     names = [f"schedule:{each.pk}" for each in (schedule, idle)]
     get_backend().acquire(dict.fromkeys(names, TOKEN), 60_000)
 
-    assert {name: lock.verdict for name, lock in found().items()} == {names[0]: "healthy"}
+    assert {name: lock.verdict for name, lock in locks_by_name().items()} == {names[0]: "healthy"}
 
 
 def test_a_session_lock_of_a_dead_node_is_stuck(in_session: None) -> None:
@@ -312,7 +312,7 @@ def test_a_session_lock_of_a_dead_node_is_stuck(in_session: None) -> None:
     name = f"schedule:{make_invoice_schedule().pk}"
     get_backend().acquire({name: TOKEN}, 60_000)
 
-    lock = found()[name]
+    lock = locks_by_name()[name]
 
     assert (lock.verdict, lock.in_session) == ("stuck", True)
     assert "web-3 is dead" in lock.why and "session" in lock.why

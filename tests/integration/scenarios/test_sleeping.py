@@ -44,7 +44,7 @@ def fail(_context, _name, _arguments):
     raise OSError("as the story demands")
 
 
-def live(driver, minutes):
+def run_for(driver, minutes):
     """Let the node work and sleep. Every job fails."""
     until = driver.now + minutes * MINUTE
     while driver.now < until:
@@ -58,30 +58,30 @@ def live(driver, minutes):
 
 def a_schedule(driver):
     create(driver, 20)
-    live(driver, 1)
+    run_for(driver, 1)
 
 
 def a_retry(driver):
     schedule = create(driver, max_attempts=2, backoff_delays="600", backoff_jitter="none")
     schedules.run_now(schedule.key)
-    live(driver, 1)
+    run_for(driver, 1)
 
 
 def a_run_on_a_node_that_dies(driver):
     schedule = create(driver)
     make_run(schedule, "running", attempt=1, node=make_node(lease_seconds=20))
-    live(driver, 2)
+    run_for(driver, 2)
 
 
 def a_timed_pause(driver):
     schedules.pause(create(driver, 120).key, reason="story", until=driver.now + 10 * MINUTE)
-    live(driver, 1)
+    run_for(driver, 1)
 
 
 def a_rejected_write(driver):
     configure(driver, NOTIFY=[], NOTIFY_CHANNELS={})
     Schedule.objects.filter(pk=create(driver, 120).pk).mark_invalid(REJECTED % "a trigger")
-    live(driver, 2)
+    run_for(driver, 2)
 
 
 def a_node_that_has_died(driver):
@@ -90,12 +90,12 @@ def a_node_that_has_died(driver):
     make_node(heartbeat_age_seconds=120)
     driver.try_to_sleep()
     driver.move_to(driver.now + TURN)
-    live(driver, 1)
+    run_for(driver, 1)
 
 
 def a_ping(driver):
     configure(driver, PING_URL=driver._webhook.url, PING_SECONDS=600)
-    live(driver, 1)
+    run_for(driver, 1)
 
 
 def a_gathered_alert(driver):
@@ -103,13 +103,13 @@ def a_gathered_alert(driver):
     create(driver, 2, max_runs=1)
     create(driver, 5, max_runs=1, notify="hook")
     create(driver, 7, max_runs=1, notify="hook")
-    live(driver, 10)
+    run_for(driver, 10)
 
 
 def a_failure_just_before_its_reminder(driver):
     configure(driver, NOTIFY_REMIND_HOURS=1)
     create(driver, 50)
-    live(driver, 110)
+    run_for(driver, 110)
 
 
 def the_reminder_of_an_invalid_schedule(driver):
@@ -117,7 +117,7 @@ def the_reminder_of_an_invalid_schedule(driver):
     schedule = create(driver, 120)
     Schedule.objects.filter(pk=schedule.pk)._write(job="scenario.gone")
     Schedule.objects.filter(pk=schedule.pk).mark_invalid("unknown job")
-    live(driver, 65)
+    run_for(driver, 65)
 
 
 STORIES = {
@@ -138,7 +138,7 @@ def test_each_kind_of_work_has_a_story():
     assert STORIES.keys() == wake_time.WORK.keys()
 
 
-def tell(story, webhook):
+def play_story(story, webhook):
     with driver_module.new_project(webhook, SleepingDriver) as driver:
         driver.deploy(Fleet(size=1))
         story(driver)
@@ -148,7 +148,7 @@ def tell(story, webhook):
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize("kind", wake_time.WORK)
 def test_the_node_sleeps_and_wakes_for_each_kind_of_work(db, webhook, kind):
-    assert tell(STORIES[kind], webhook)
+    assert play_story(STORIES[kind], webhook)
 
 
 @pytest.mark.tier("ci")
@@ -157,7 +157,7 @@ def test_an_omitted_kind_of_work_is_noticed(db, webhook, monkeypatch, kind):
     others = {name: find for name, find in wake_time.WORK.items() if name != kind}
     monkeypatch.setattr(wake_time, "WORK", others)
     with pytest.raises(Overslept):
-        tell(STORIES[kind], webhook)
+        play_story(STORIES[kind], webhook)
 
 
 def play(seeds, webhook):

@@ -36,7 +36,7 @@ pytestmark = [
 ]
 
 
-def coming(member: Member, count: int, clock) -> set[int]:
+def read_upcoming(member: Member, count: int, clock) -> set[int]:
     """Let the member read upcoming schedules; return their ids when they are due."""
     herd = {due_schedule(ago=1, interval_seconds=3600).pk for _ in range(count)}
     models.QuerySet(Schedule).update(next_run_at=database_now() + timedelta(seconds=0.5))
@@ -174,7 +174,7 @@ class TestOneTick:
         self, backend: CountingBackend, django_assert_num_queries: Any, frozen_clock
     ) -> None:
         member = Member(backend)
-        herd = coming(member, CONFIG.slots + 3, frozen_clock)
+        herd = read_upcoming(member, CONFIG.slots + 3, frozen_clock)
         first = member.tick(capacity=2)
         with django_assert_num_queries(0):
             assert 0 < member.tick(capacity=0).wait_seconds < 1
@@ -189,7 +189,7 @@ class TestOneTick:
         self, backend: CountingBackend, django_assert_num_queries: Any, frozen_clock
     ) -> None:
         member, shard = Member(backend), Shard(0, 2)
-        herd = coming(member, 2 * CONFIG.slots + 2, frozen_clock)
+        herd = read_upcoming(member, 2 * CONFIG.slots + 2, frozen_clock)
         own = member.dispatcher.tick(member.row.pk, 100, shard=shard).claimed.runs
         assert 0 < len(own) < len(herd)
         with django_assert_num_queries(0):

@@ -10,7 +10,7 @@ pytestmark = pytest.mark.django_db
 
 
 @pytest.fixture(params=["claimed", "running"])
-def late(request, monkeypatch):
+def late_start(request, monkeypatch):
     """Return a loop and its run, whose start was committed separately or with the claim."""
     loop = Loop(1)
 
@@ -40,23 +40,23 @@ def resume(loop, monkeypatch):
     loop.scheduler._supervisor.start_ready()
 
 
-def test_the_job_begins_once_the_lease_is_renewed(late, monkeypatch):
-    loop, run = late
+def test_the_job_begins_once_the_lease_is_renewed(late_start, monkeypatch):
+    loop, run = late_start
     resume(loop, monkeypatch)
     run.refresh_from_db()
     assert (loop.in_flight, run.state, run.attempt) == ({run.pk}, "running", 1)
 
 
-def test_a_dead_node_returns_the_run_without_using_an_attempt(late, monkeypatch):
-    loop, run = late
+def test_a_dead_node_returns_the_run_without_using_an_attempt(late_start, monkeypatch):
+    loop, run = late_start
     declare_dead(loop)
     resume(loop, monkeypatch)
     run.refresh_from_db()
     assert (loop.in_flight, run.state, run.attempt) == (set(), "queued", 0)
 
 
-def test_a_recovered_run_is_left_to_its_successor(late, monkeypatch):
-    loop, run = late
+def test_a_recovered_run_is_left_to_its_successor(late_start, monkeypatch):
+    loop, run = late_start
     declare_dead(loop)
     recovered = lifecycle.recover()
     assert [*recovered.requeued, *recovered.lost] == [run.pk]

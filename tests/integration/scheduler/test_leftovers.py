@@ -71,7 +71,7 @@ def pool(make_pool, monkeypatch, settings, detach_seconds):
 
 
 @pytest.fixture
-def leave(pool, tmp_path):
+def run_script(pool, tmp_path):
     """Return a function that runs a script in a job, and returns the outcome and the pid."""
     pids = []
 
@@ -107,12 +107,14 @@ def leave(pool, tmp_path):
 @pytest.mark.parametrize(
     "way", [name if name == "popen" else pytest.param(name, marks=CI) for name in DETACHED]
 )
-def test_detached_process_outlives_a_success_later_failures_and_the_pool(pool, leave, lane, way):
-    outcome, daemon = leave(lane, *DETACHED[way])
+def test_detached_process_outlives_a_success_later_failures_and_the_pool(
+    pool, run_script, lane, way
+):
+    outcome, daemon = run_script(lane, *DETACHED[way])
     assert (outcome.state, outcome.output) == ("succeeded", "started")
     # The fork server spares the processes that exist when it reads the report of the success.
     wait_for(lambda: state_of(pool._server.pid) == "S")
-    outcome, other = leave(lane, *DETACHED["popen"], end="failure")
+    outcome, other = run_script(lane, *DETACHED["popen"], end="failure")
     assert not is_running(other)
     assert f"started\n[{NOTE} (s" in outcome.output
     pool.kill()
@@ -121,26 +123,26 @@ def test_detached_process_outlives_a_success_later_failures_and_the_pool(pool, l
 
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize("lane", LANES)
-def test_attached_process_is_killed_with_a_note(leave, lane):
-    outcome, child = leave(lane, "exec sleep 600", {})
+def test_attached_process_is_killed_with_a_note(run_script, lane):
+    outcome, child = run_script(lane, "exec sleep 600", {})
     assert outcome.state == "succeeded"
     assert not is_running(child)
     assert f"started\n[{NOTE} (sleep)" in outcome.output
 
 
-def test_crash_names_the_killed_processes(leave):
-    died, child = leave("own", *DETACHED["popen"], end="crash")
+def test_crash_names_the_killed_processes(run_script):
+    died, child = run_script("own", *DETACHED["popen"], end="crash")
     assert not is_running(child)
     assert "its processes were killed (s" in died.cause
 
 
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize("lane", ["reused", "own"])
-def test_detached_process_can_print_after_the_node_has_stopped(pool, leave, tmp_path, lane):
+def test_detached_process_can_print_after_the_node_has_stopped(pool, run_script, tmp_path, lane):
     gate, done = tmp_path / "gate", tmp_path / "done"
     os.mkfifo(gate)
     script = f"read word < {gate}; head -c 3000000 /dev/zero && touch {done}"
-    _outcome, daemon = leave(lane, script, {"start_new_session": True})
+    _outcome, daemon = run_script(lane, script, {"start_new_session": True})
     pool.kill()
     assert is_running(daemon)
     gate.write_text("go\n")
@@ -148,11 +150,11 @@ def test_detached_process_can_print_after_the_node_has_stopped(pool, leave, tmp_
 
 
 @pytest.mark.tier("ci")
-def test_daemon_that_detaches_again_later_is_spared(pool, leave, tmp_path):
+def test_daemon_that_detaches_again_later_is_spared(pool, run_script, tmp_path):
     gate, pid_file = tmp_path / "gate", tmp_path / "second"
     os.mkfifo(gate)
     script = f"read word < {gate}; setsid sleep 600 & echo $! > {pid_file}"
-    _outcome, first = leave("own", script, {"start_new_session": True})
+    _outcome, first = run_script("own", script, {"start_new_session": True})
     assert is_running(first)
     gate.write_text("go\n")
     wait_for(lambda: not is_running(first))
@@ -164,8 +166,8 @@ def test_daemon_that_detaches_again_later_is_spared(pool, leave, tmp_path):
 
 
 @CI
-def test_detached_process_of_a_shell_command_is_spared(pool, leave):
-    outcome, daemon = leave("shell", *DETACHED["setsid"])
+def test_detached_process_of_a_shell_command_is_spared(pool, run_script):
+    outcome, daemon = run_script("shell", *DETACHED["setsid"])
     assert (outcome.state, outcome.output) == ("succeeded", "")
     pool.kill()
     assert is_running(daemon)
@@ -173,8 +175,8 @@ def test_detached_process_of_a_shell_command_is_spared(pool, leave):
 
 @CI
 @pytest.mark.parametrize("detach_seconds", [0.05])
-def test_attached_process_of_a_shell_command_is_killed_with_a_note(leave):
-    outcome, child = leave("shell", "sleep 600 & echo $! > {pid}", {})
+def test_attached_process_of_a_shell_command_is_killed_with_a_note(run_script):
+    outcome, child = run_script("shell", "sleep 600 & echo $! > {pid}", {})
     assert outcome.state == "succeeded"
     assert NOTE in outcome.output
     wait_for(lambda: not is_running(child))

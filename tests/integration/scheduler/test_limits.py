@@ -34,7 +34,7 @@ LIMITS = {
 }
 
 
-def noted(run: ClaimedRun) -> Run:
+def record_timeout(run: ClaimedRun) -> Run:
     lifecycle.record_timeout_exceeded({run.run_id: (run.fencing_token, run.owner_token)})
     return Run.objects.get(pk=run.run_id)
 
@@ -80,7 +80,7 @@ def test_a_run_over_its_limit_says_since_when_until_its_next_start() -> None:
     node = make_node()
     run = started(node, retry_on_timeout=True, run_timeout_seconds=30)
     before = database_now()
-    row = noted(run)
+    row = record_timeout(run)
     assert before <= row.over_limit_at <= database_now()
     assert row.is_over_limit
     lifecycle.finish([failed(run, reason="timeout", failure=TIMED_OUT)])
@@ -94,7 +94,7 @@ def test_a_run_over_its_limit_says_since_when_until_its_next_start() -> None:
 def test_a_run_that_moved_on_is_not_noted_as_over_its_limit() -> None:
     run = started(make_node())
     lifecycle.finish([failed(run, failure=None)])
-    assert noted(run).over_limit_at is None
+    assert record_timeout(run).over_limit_at is None
 
 
 @pytest.mark.parametrize(("wanted", "state"), [(False, "failed"), (True, "queued")])
@@ -179,7 +179,7 @@ def over_limit(holder: Node, **values: Any) -> Run:
     return make_past_run(own, "running", node=holder, over_limit_at=since)
 
 
-def shown(client: Client, run: Run) -> str:
+def run_page_html(client: Client, run: Run) -> str:
     return client.get(run.get_absolute_url()).text
 
 
@@ -187,7 +187,7 @@ def shown(client: Client, run: Run) -> str:
 def test_a_run_over_its_limit_is_shown_with_the_consequence(
     admin_client: Client, holder: Node
 ) -> None:
-    html = shown(admin_client, over_limit(holder))
+    html = run_page_html(admin_client, over_limit(holder))
     assert "dc-state--over_limit" in html
     assert "exceeded its timeout" in html
     assert "grace period is 10 s" in html
@@ -198,17 +198,17 @@ def test_a_run_over_its_limit_is_shown_with_the_consequence(
 def test_a_process_over_its_limit_is_shown_with_when_it_is_killed(
     admin_client: Client, holder: Node
 ) -> None:
-    html = shown(admin_client, over_limit(holder, isolation="own", kill_grace_seconds=7))
+    html = run_page_html(admin_client, over_limit(holder, isolation="own", kill_grace_seconds=7))
     assert "grace period is 7 s" in html
     assert "SIGTERM" in html
 
 
 def test_a_run_in_time_is_not_called_over_its_limit(admin_client: Client, holder: Node) -> None:
     run = make_past_run(make_schedule("close"), "running", node=holder)
-    assert "over_limit" not in shown(admin_client, run)
+    assert "over_limit" not in run_page_html(admin_client, run)
     ended = over_limit(holder, key="ended")
     Run.objects.filter(pk=ended.pk).update(state="failed", reason="timeout")
-    html = shown(admin_client, ended)
+    html = run_page_html(admin_client, ended)
     assert "dc-state--over_limit" not in html
     assert str(Run.Reason.TIMEOUT.label) in html
 

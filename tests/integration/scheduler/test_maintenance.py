@@ -23,28 +23,28 @@ pytestmark = pytest.mark.django_db
 WHO: dict[str, Any] = {"actor": "siti", "via": "cli"}
 
 
-def seen() -> bool:
+def sweep_finds_maintenance() -> bool:
     """Return whether a node's sweep finds maintenance mode enabled."""
     sweeper = Sweeper(config=get_config(), clock=Clock())
     return sweeper.sweep(uuid.uuid4(), (), 0.0).maintenance is not None
 
 
 def test_it_is_off_at_first() -> None:
-    assert not seen()
+    assert not sweep_finds_maintenance()
 
 
 def test_each_sweep_sees_it_from_on_to_off() -> None:
     operations.begin_maintenance(reason="database move", **WHO)
-    assert seen()
+    assert sweep_finds_maintenance()
     assert operations.end_maintenance(**WHO) is not None
-    assert not seen()
+    assert not sweep_finds_maintenance()
 
 
 def test_it_is_over_when_its_end_has_come() -> None:
     operations.begin_maintenance(reason="move", until=database_now() + timedelta(hours=1), **WHO)
-    assert seen()
+    assert sweep_finds_maintenance()
     Maintenance.objects.update(until=database_now() - timedelta(seconds=1))
-    assert not seen()
+    assert not sweep_finds_maintenance()
     assert operations.end_maintenance(**WHO) is None
 
 
@@ -82,7 +82,7 @@ def test_off_while_it_is_off_changes_nothing() -> None:
 def test_an_invalid_reason_is_refused(values: dict[str, str], problem: str) -> None:
     with pytest.raises(ValueError, match=problem):
         operations.begin_maintenance(**values, **WHO)
-    assert not seen()
+    assert not sweep_finds_maintenance()
 
 
 @pytest.mark.tier("ci")
@@ -104,7 +104,7 @@ class TestCommand:
         answer = ctl("maintenance", "on", "--reason", "move", "--until", "+30m")
         assert answer.code == 0, answer.error
         assert "is on until" in answer.error
-        assert seen()
+        assert sweep_finds_maintenance()
         assert ctl("status", "--json").data["maintenance"] is True
         assert ": move" in ctl("status").out
         answer = ctl("maintenance", "off")
@@ -130,10 +130,10 @@ class TestCommand:
         rehearsed = ctl("maintenance", "on", "--reason", "move", "--dry-run")
         assert "would be turned on" in rehearsed.error
         assert ctl("maintenance", "on", "--reason", "x", "--dry-run", "--json").data["dry_run"]
-        assert (seen(), AuditEntry.objects.count()) == (False, 0)
+        assert (sweep_finds_maintenance(), AuditEntry.objects.count()) == (False, 0)
         ctl("maintenance", "on", "--reason", "move")
         assert "would be turned off" in ctl("maintenance", "off", "--dry-run").error
-        assert seen()
+        assert sweep_finds_maintenance()
 
     @pytest.mark.parametrize(
         ("words", "code", "problem"),
@@ -149,7 +149,7 @@ class TestCommand:
         answer = ctl("maintenance", *words)
         assert answer.code == code
         assert problem in answer.error
-        assert not seen()
+        assert not sweep_finds_maintenance()
 
     def test_a_user_needs_the_permission(self) -> None:
         make_user("distcron.pause_schedule", username="budi")

@@ -35,7 +35,7 @@ def finished(result):
 
 
 @pytest.fixture
-def heard():
+def received_signals():
     """Record each signal with its result's status, the stored status and the handled error."""
     events, receivers = [], {}
     for name in ("task_enqueued", "task_started", "task_finished"):
@@ -275,10 +275,10 @@ def test_cancelled_task_has_failed(use_tasks, attempts):
 
 
 @pytest.mark.every_database
-def test_receivers_can_read_each_status_back(heard):
+def test_receivers_can_read_each_status_back(received_signals):
     result = finished(tasks.echo.enqueue(1.5))
 
-    assert heard == [
+    assert received_signals == [
         ("task_enqueued", Backend, "READY", "READY", None),
         ("task_started", Backend, "RUNNING", "RUNNING", None),
         ("task_finished", Backend, "SUCCESSFUL", "SUCCESSFUL", None),
@@ -287,25 +287,25 @@ def test_receivers_can_read_each_status_back(heard):
 
 
 @pytest.mark.parametrize("task", [tasks.fail, tasks.retry_later])
-def test_only_the_last_failure_is_signalled(use_tasks, heard, task):
+def test_only_the_last_failure_is_signalled(use_tasks, received_signals, task):
     use_tasks(RETRIES)
     result = task.enqueue()
     (run,) = run_until(timedelta(minutes=5))
     result.refresh()
 
-    assert [name for name, *_rest in heard].count("task_started") == 3
-    ends = [event[2:] for event in heard if event[0] == "task_finished"]
+    assert [name for name, *_rest in received_signals].count("task_started") == 3
+    ends = [event[2:] for event in received_signals if event[0] == "task_finished"]
     assert ends == [("FAILED", "FAILED", result.errors[-1].exception_class)]
     assert (len(result.errors), run.state) == (3, "failed")
 
 
-def test_failure_that_the_policy_gives_up_on_is_signalled(use_tasks, heard):
+def test_failure_that_the_policy_gives_up_on_is_signalled(use_tasks, received_signals):
     use_tasks({"*": {"max_attempts": 3, "give_up_on": [tasks.Declined]}})
     finished(tasks.fail.enqueue())
-    assert heard[-1] == ("task_finished", Backend, "FAILED", "FAILED", tasks.Declined)
+    assert received_signals[-1] == ("task_finished", Backend, "FAILED", "FAILED", tasks.Declined)
 
 
-def test_outcome_that_the_worker_has_stored_still_sends_run_finished(heard):
+def test_outcome_that_the_worker_has_stored_still_sends_run_finished(received_signals):
     from distcron_app.signals import run_finished
 
     states = []
@@ -323,7 +323,7 @@ def test_outcome_that_the_worker_has_stored_still_sends_run_finished(heard):
     assert states == ["failed", "succeeded"]
 
 
-def test_transactional_task_keeps_its_exact_result(use_tasks, heard):
+def test_transactional_task_keeps_its_exact_result(use_tasks, received_signals):
     use_tasks({"*": {"delivery": "transactional"}})
     assert finished(tasks.echo.enqueue(b=1, a=2.0)).return_value == [[], {"b": 1, "a": 2.0}]
-    assert heard[-1][2:4] == ("SUCCESSFUL", "SUCCESSFUL")
+    assert received_signals[-1][2:4] == ("SUCCESSFUL", "SUCCESSFUL")

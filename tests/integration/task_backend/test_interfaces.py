@@ -94,7 +94,7 @@ def cli(*words):
     return answer.out + answer.error
 
 
-def raised(function, *args, **kwargs):
+def error_message(function, *args, **kwargs):
     with pytest.raises((ValidationError, DistcronError)) as caught:
         function(*args, **kwargs)
     return str(caught.value)
@@ -180,14 +180,14 @@ REFUSALS = {
     "API backfill": lambda site: site.api(
         f"POST schedules/{KEY}/backfill", PERIOD | {"dry_run": True}
     ),
-    "update": lambda site: raised(schedules.update, KEY, notes="x"),
-    "replace": lambda site: raised(schedules.create_or_update, KEY, JOB, None),
-    "apply": lambda site: raised(schedules.apply, [schedules.Entry(KEY, JOB, None)]),
-    "run_now": lambda site: raised(schedules.run_now, KEY),
-    "duplicate": lambda site: raised(operations.duplicate, site.task, **BY),
-    "zone": lambda site: raised(operations.move_to_zone, [site.task], "Asia/Tokyo", **BY),
-    "jitter": lambda site: raised(operations.spread, [site.task.pk], 60, **BY),
-    "revert": lambda site: raised(operations.plan_revert, site.task, change_of(site.task)),
+    "update": lambda site: error_message(schedules.update, KEY, notes="x"),
+    "replace": lambda site: error_message(schedules.create_or_update, KEY, JOB, None),
+    "apply": lambda site: error_message(schedules.apply, [schedules.Entry(KEY, JOB, None)]),
+    "run_now": lambda site: error_message(schedules.run_now, KEY),
+    "duplicate": lambda site: error_message(operations.duplicate, site.task, **BY),
+    "zone": lambda site: error_message(operations.move_to_zone, [site.task], "Asia/Tokyo", **BY),
+    "jitter": lambda site: error_message(operations.spread, [site.task.pk], 60, **BY),
+    "revert": lambda site: error_message(operations.plan_revert, site.task, change_of(site.task)),
     "dashboard run": lambda site: site.page(
         "run_now", site.task.pk, data={"idempotency_key": "a" * 32}
     ),
@@ -252,7 +252,7 @@ DELETIONS = {
 def test_a_task_in_the_code_cannot_be_deleted(site):
     schedules.pause(KEY, reason="test")
     cases = DELETIONS | {
-        "Python": lambda site: raised(schedules.delete, KEY, reason="test"),
+        "Python": lambda site: error_message(schedules.delete, KEY, reason="test"),
         "dashboard": lambda site: site.page("delete_schedule", site.task.pk),
     }
     check_each(

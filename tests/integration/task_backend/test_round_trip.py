@@ -38,7 +38,7 @@ VALUES = st.recursive(
 NAMES = TEXTS.filter(lambda name: name != "self")
 
 
-def exactly(value):
+def exact_text(value):
     """Return a text that differs with the order of keys, and between 1, 1.0 and True."""
     return ascii(value)
 
@@ -55,12 +55,12 @@ def test_arguments_come_back_exactly(args, kwargs):
 
     stored = finished(enqueued)
 
-    assert exactly([enqueued.args, enqueued.kwargs]) == exactly([args, kwargs])
-    assert exactly([stored.args, stored.kwargs]) == exactly([args, kwargs])
-    assert exactly(stored.return_value) == exactly([args, kwargs])
+    assert exact_text([enqueued.args, enqueued.kwargs]) == exact_text([args, kwargs])
+    assert exact_text([stored.args, stored.kwargs]) == exact_text([args, kwargs])
+    assert exact_text(stored.return_value) == exact_text([args, kwargs])
 
 
 @examples
 @given(value=VALUES)
 def test_return_value_comes_back_exactly(value):
-    assert exactly(finished(tasks.identity.enqueue(value)).return_value) == exactly(value)
+    assert exact_text(finished(tasks.identity.enqueue(value)).return_value) == exact_text(value)

@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 AUTHOR = Actor("ana", None, "cli", "Moved")
 
 
-def mix(version, prefix="a"):
+def mixed_entries(version, prefix="a"):
     Calendar.objects.get_or_create(name="Weekends", weekdays="5,6")
     common = {"job": "project.demo.heartbeat", "cron": f"{version} * * * *"}
     command = {"job": "distcron.management_command", "arguments": {"command": "clearsessions"}}
@@ -47,9 +47,9 @@ def _allow_command(settings):
 
 def test_planned_import_equals_single_imports(frozen_clock):
     author = Actor("ana", make_user(), "cli", "Moved")
-    import_planned(mix(1))
+    import_planned(mixed_entries(1))
     frozen_clock.advance(7200)
-    entries = [*mix(2), *mix(1, "b")]
+    entries = [*mixed_entries(2), *mixed_entries(1, "b")]
 
     together = outcome_of(lambda: import_planned(entries, author))
 
@@ -58,11 +58,11 @@ def test_planned_import_equals_single_imports(frozen_clock):
 
 @pytest.mark.tier("ci")
 def test_statements_of_an_import_do_not_grow(frozen_clock):
-    import_planned(mix(1, "warm"))
+    import_planned(mixed_entries(1, "warm"))
 
     def counts(prefixes):
         for version in (1, 2, 2):
-            entries = [entry for prefix in prefixes for entry in mix(version, prefix)]
+            entries = [entry for prefix in prefixes for entry in mixed_entries(version, prefix)]
             yield count_statements(lambda entries=entries: import_planned(entries))
             frozen_clock.advance(7200)
 
@@ -87,7 +87,7 @@ def test_row_that_the_database_rejects_is_reported_and_the_others_are_written():
             context["cursor"].execute("INSERT INTO distcron_schedule (name) VALUES (NULL)")
         return execute(sql, params, many, context)
 
-    first, second, third = mix(1)
+    first, second, third = mixed_entries(1)
     second = dataclasses.replace(second, columns={**second.columns, "notes": "poison"})
     with connection.execute_wrapper(reject):
         results = import_schedules([first, second, third], AUTHOR)

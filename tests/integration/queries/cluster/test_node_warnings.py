@@ -36,7 +36,7 @@ def first_node(settings, tmp_path):
         yield
 
 
-def warned(text):
+def warning_codes(text):
     return {code for code, phrase in PHRASES.items() if phrase in " ".join(text.lower().split())}
 
 
@@ -65,19 +65,24 @@ def test_the_interfaces_agree(admin_client, admin_user, other, expected):
     status, nodes = ctl("status"), ctl("nodes")
     findings = ctl("doctor", "--json").data["findings"]
     seen = {
-        "status": warned(status.out + status.error),
-        "nodes": warned(nodes.out + nodes.error),
-        "page": warned(admin_client.get("/cron/nodes/").text),
-        "doctor": warned(" ".join(each["text"] for each in findings)),
+        "status": warning_codes(status.out + status.error),
+        "nodes": warning_codes(nodes.out + nodes.error),
+        "page": warning_codes(admin_client.get("/cron/nodes/").text),
+        "doctor": warning_codes(" ".join(each["text"] for each in findings)),
     }
     assert seen == dict.fromkeys(seen, expected)
 
     # The JSON documents have keys of their own for versions and old code, and none for wake-ups.
     for document in (client_for(admin_user)("GET nodes"), ctl("nodes", "--json").data):
-        assert warned(" ".join(document["warnings"])) == expected & {"zone_data", "ignored_pause"}
+        assert warning_codes(" ".join(document["warnings"])) == expected & {
+            "zone_data",
+            "ignored_pause",
+        }
         assert document["mixed_versions"] == ("versions" in expected)
         assert bool(document["old_code"]) == ("old_code" in expected)
-    assert warned(" ".join(ctl("status", "--json").data["warnings"])) == expected & {"zone_data"}
+    assert warning_codes(" ".join(ctl("status", "--json").data["warnings"])) == expected & {
+        "zone_data"
+    }
 
 
 def test_an_ignored_pause_does_not_fail_a_strict_doctor():

@@ -96,7 +96,7 @@ def take_step(schedule, step, ago):
             make_finished_run(schedule, state, ago, **manual)
 
 
-def live_through(history):
+def make_with_history(history):
     schedule = make_schedule(history.replace(" ", ".").replace(":", "-") or "new")
     for number, step in enumerate(history.split()):
         take_step(schedule, step, (10 - number) * SECOND)
@@ -106,7 +106,7 @@ def live_through(history):
 
 @pytest.mark.tier("ci")
 def test_every_interface_agrees(admin_client, admin_user):
-    schedules = {history: live_through(history) for history in HISTORIES}
+    schedules = {history: make_with_history(history) for history in HISTORIES}
     expected = {each.key for history, each in schedules.items() if HISTORIES[history][0]}
     make_node()
     clear_caches()
@@ -178,13 +178,13 @@ def test_every_interface_agrees(admin_client, admin_user):
 
 
 def test_a_cancelled_run_does_not_hide_a_failure():
-    live_through("failed cancelled")
+    make_with_history("failed cancelled")
     (listed,) = ctl("list", "--failing", "--json").data["schedules"]
     assert (listed["failing"], listed["failures_in_a_row"]) == (True, 1)
 
 
 def test_a_successful_manual_run_resolves_the_alert():
-    live_through("failed succeeded:manual")
+    make_with_history("failed succeeded:manual")
     alert, resolution = Notification.objects.order_by("pk")
     assert (resolution.event, resolution.recipient) == ("recovered", "pager")
     assert resolution.facts["alert"] == alert.facts["alert"]

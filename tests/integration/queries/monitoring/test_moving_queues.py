@@ -33,7 +33,7 @@ def ago(seconds):
     return NOW - timedelta(seconds=seconds)
 
 
-def served(node, *, due, started, finished=None, schedule=None, **values):
+def make_started_run(node, *, due, started, finished=None, schedule=None, **values):
     times = {"due_at": ago(due), "started_at": ago(started)}
     if finished is not None:
         times["finished_at"] = ago(finished)
@@ -59,42 +59,42 @@ def stalled():
 class TestWaiting:
     @pytest.mark.parametrize("ahead", [{"started": 5}, {"started": 90, "finished": 5}])
     def test_behind_runs_that_start_or_end(self, node, wait, ahead):
-        served(node, due=100, **ahead)
+        make_started_run(node, due=100, **ahead)
         wait(100)
         wait(50, queue="reports")
         assert check() == []
 
     @pytest.mark.parametrize("state", ["failed", "lost", "cancelled"])
     def test_behind_runs_that_do_not_succeed(self, node, wait, state):
-        run = served(node, due=100, started=90, finished=5)
+        run = make_started_run(node, due=100, started=90, finished=5)
         Run.objects.filter(pk=run.pk).update(state=state)
         wait(100)
         assert stalled() == set()
 
     def test_behind_a_hung_job(self, node, wait):
-        served(node, due=100, started=99)
+        make_started_run(node, due=100, started=99)
         make_run(state="claimed", node=node, due_at=ago(100), claimed_at=ago(1))
         assert {wait(100).pk} == stalled()
 
     def test_while_later_runs_overtake(self, node, wait):
-        served(node, due=60, started=5)
+        make_started_run(node, due=60, started=5)
         assert {wait(100).pk} == stalled()
 
     @pytest.mark.parametrize(
         "values", [{"queues": ["other"]}, {"jobs": ["other"]}, {"state": "draining"}]
     )
     def test_without_a_node_for_it(self, node, wait, values):
-        served(node, due=100, started=5, finished=4)
+        make_started_run(node, due=100, started=5, finished=4)
         Node.objects.update(**values)
         assert wait(100).pk in stalled()
 
     def test_for_more_than_an_hour(self, node, wait):
-        served(node, due=3700, started=5)
+        make_started_run(node, due=3700, started=5)
         assert {wait(3700).pk} == stalled()
 
     def test_in_a_long_burst(self, node, wait):
         for started in range(5, 400, 30):
-            served(node, due=600, started=started, finished=started - 1)
+            make_started_run(node, due=600, started=started, finished=started - 1)
         wait(600)
         wait(100)
         assert stalled() == set()
@@ -103,13 +103,15 @@ class TestWaiting:
     def test_in_a_queue_that_stays_behind(self, node, wait, since, is_stalled):
         schedule = make_schedule()
         for started in range(5, since, 20):
-            served(node, schedule=schedule, due=started + 90, started=started, finished=started)
+            make_started_run(
+                node, schedule=schedule, due=started + 90, started=started, finished=started
+            )
         waiting = wait(80)
         assert stalled() == ({waiting.pk} if is_stalled else set())
 
     def test_in_bursts_that_end_before_the_next(self, node, wait):
         for due, started in ((400, 290), (100, 5)):
-            served(node, due=due, started=started, finished=started)
+            make_started_run(node, due=due, started=started, finished=started)
         wait(100)
         assert stalled() == set()
 
@@ -118,7 +120,7 @@ class TestWaiting:
     "values", [{"misfire": "skip"}, {"catchup_window_seconds": 60}, {"start_deadline_seconds": 60}]
 )
 def test_a_wait_that_costs_the_run_is_a_stall(node, values):
-    served(node, due=100, started=5)
+    make_started_run(node, due=100, started=5)
     assert {unclaimed(100, **values).pk} == stalled()
 
 
@@ -134,7 +136,7 @@ def test_a_wait_that_costs_the_run_is_a_stall(node, values):
     ],
 )
 def test_a_schedule_that_keeps_losing_times_is_stalled(node, due, values, is_stalled):
-    served(node, due=due, started=5)
+    make_started_run(node, due=due, started=5)
     unclaimed(due, **values)
     assert bool(stalled()) is is_stalled
 
@@ -142,7 +144,7 @@ def test_a_schedule_that_keeps_losing_times_is_stalled(node, due, values, is_sta
 def test_an_alert_stays_open_until_its_run_starts(node):
     queued(100)
     assert check() == ["blocked"]
-    served(node, due=100, started=5)
+    make_started_run(node, due=100, started=5)
     assert check() == ["blocked"]
     Run.objects.filter(state="queued").update(state="succeeded")
     assert check() == ["blocked", "recovered"]

@@ -25,7 +25,7 @@ START = NOW.replace(second=0)
 MINUTE = timedelta(minutes=1)
 
 
-def walked(schedule: Schedule, hours: int) -> list[int]:
+def counts_by_iteration(schedule: Schedule, hours: int) -> list[int]:
     """Return the counts by iterating over the schedule's times."""
     found = [0] * (hours * 60)
     at = schedule.first_after(START - timedelta(seconds=1 + schedule.spread_seconds))
@@ -57,7 +57,7 @@ def walked(schedule: Schedule, hours: int) -> list[int]:
 def test_each_kind_is_counted_as_it_runs(values: dict[str, Any]) -> None:
     schedule = make_schedule(**{"timezone": "UTC"} | values)
     found = forecast.build_forecast(NOW, 24)
-    assert list(found.counts) == walked(schedule, 24)
+    assert list(found.counts) == counts_by_iteration(schedule, 24)
     assert found.total
 
 

@@ -61,7 +61,7 @@ def wait_for_event(pool: ProcessPool, kind: type) -> list[Any]:
     return collect(pool, lambda seen: any(isinstance(each, kind) for each in seen))
 
 
-def begin(pool: ProcessPool, assignment: Assignment) -> None:
+def start_job(pool: ProcessPool, assignment: Assignment) -> None:
     pool.submit_to_loops([assignment])
     wait_for_event(pool, Progressed)
 
@@ -125,7 +125,7 @@ def test_a_timeout_spares_other_runs(
     start: Start, tmp_path: Path, how: str, middleware: str
 ) -> None:
     pool = start(middleware)
-    begin(pool, call(1, "hold", gate=str(tmp_path / "gate")))
+    start_job(pool, call(1, "hold", gate=str(tmp_path / "gate")))
     (outcome,) = run_all(pool, call(2, "resist", how=how, **SHORT_TIMEOUT))
     assert (outcome.state, outcome.reason) == ("failed", "timeout")
     (tmp_path / "gate").touch()
@@ -137,7 +137,7 @@ def test_a_failed_run_does_not_time_out_while_it_is_logged(
 ) -> None:
     clock, gate = Clock(), tmp_path / "gate"
     pool = start(clock=clock)
-    begin(pool, call(1, "log_slowly", gate=str(gate), timeout_seconds=600))
+    start_job(pool, call(1, "log_slowly", gate=str(gate), timeout_seconds=600))
     monkeypatch.setattr(clock, "monotonic", lambda: Clock().monotonic() + 601)
     assert not any(isinstance(each, OverLimit) for each in pool.poll(0))
     gate.touch()
@@ -148,8 +148,8 @@ def test_a_failed_run_does_not_time_out_while_it_is_logged(
 @pytest.mark.tier("ci")
 def test_a_stuck_job_is_killed_after_the_other_runs(start: Start, tmp_path: Path) -> None:
     pool = start()
-    begin(pool, call(1, "hold", gate=str(tmp_path / "gate")))
-    begin(pool, call(2, "resist", how="swallow_all", kill_grace_seconds=0))
+    start_job(pool, call(1, "hold", gate=str(tmp_path / "gate")))
+    start_job(pool, call(2, "resist", how="swallow_all", kill_grace_seconds=0))
     pool.cancel({2: "it took too long"}, reason="timeout")
     wait_for_event(pool, Stuck)
     (later,) = run_all(pool, call(3, "hold", gate=str(tmp_path)))
@@ -161,7 +161,7 @@ def test_a_stuck_job_is_killed_after_the_other_runs(start: Start, tmp_path: Path
 
 def test_a_run_stays_open_until_its_thread_has_stopped(start: Start) -> None:
     pool = start()
-    begin(pool, call(1, "resist", how="block_thread", kill_grace_seconds=0))
+    start_job(pool, call(1, "resist", how="block_thread", kill_grace_seconds=0))
     pool.cancel({1: "a user asked"}, reason="cancelled")
     outcome = outcome_of(pool, 1)
     assert outcome.state == "cancelled"
@@ -174,8 +174,8 @@ def test_an_unresponsive_loop_is_killed(
     monkeypatch.setattr(loop_handle, "UNRESPONSIVE_SECONDS", 0.1)
     monkeypatch.setattr(timeouts, "_EVICT_SECONDS", 0.05)
     pool = start()
-    begin(pool, call(1, "hold", gate=str(tmp_path / "gate")))
-    begin(pool, call(2, "resist", how="block_forever", kill_grace_seconds=0))
+    start_job(pool, call(1, "hold", gate=str(tmp_path / "gate")))
+    start_job(pool, call(2, "resist", how="block_forever", kill_grace_seconds=0))
     pool.cancel({2: "a user asked"}, reason="cancelled")
     stopped, died = wait_for_event(pool, Died)
     assert (stopped.outcome.state, died.run_ids, died.is_crash) == ("cancelled", (1,), False)

@@ -451,7 +451,7 @@ if sys.version_info < (3, 14):
 # --- limits: separate processes ---------------------------------------------------
 
 
-def own(run_id: int, job: str, **fields: Any) -> Assignment:
+def in_own_process(run_id: int, job: str, **fields: Any) -> Assignment:
     return limited_assignment(run_id, job, own_process=True, **fields)
 
 
@@ -459,11 +459,11 @@ def own(run_id: int, job: str, **fields: Any) -> Assignment:
 def test_each_isolated_run_has_a_process_and_a_group_and_takes_one_slot(
     pool: ProcessPool,
 ) -> None:
-    pool.submit([own(1, "tests.cooperative"), own(2, "tests.cooperative")])
+    pool.submit([in_own_process(1, "tests.cooperative"), in_own_process(2, "tests.cooperative")])
     assert (pool.room(0), pool.taken_slots) == (2, 2)
     pool.cancel({1: "enough", 2: "enough"}, reason="cancelled")
     collect(pool, lambda seen: len(ended(seen)) == 2)
-    pool.submit([own(3, "tests.own_pid"), own(4, "tests.own_pid")])
+    pool.submit([in_own_process(3, "tests.own_pid"), in_own_process(4, "tests.own_pid")])
     outcomes = ended(collect(pool, lambda seen: len(ended(seen)) == 2))
     first, second = (outcomes[number].outcome.result for number in (3, 4))
     assert first != second
@@ -474,7 +474,7 @@ def test_each_isolated_run_has_a_process_and_a_group_and_takes_one_slot(
 
 @pytest.mark.tier("ci")
 def test_the_children_of_an_isolated_job_end_with_it(pool: ProcessPool) -> None:
-    pool.submit([own(1, "tests.leave_child")])
+    pool.submit([in_own_process(1, "tests.leave_child")])
     for pid in outcome_of(pool, 1).result:
         wait_for_exit(pid)
 
@@ -484,7 +484,7 @@ def test_sigterm_lets_a_stubborn_job_clean_up_at_its_limit(
     pool: ProcessPool, tmp_path: Path
 ) -> None:
     trace = tmp_path / "trace"
-    pool.submit([own(1, "tests.leave_trace", path=str(trace), timeout_seconds=HOUR)])
+    pool.submit([in_own_process(1, "tests.leave_trace", path=str(trace), timeout_seconds=HOUR)])
     collect(pool, lambda seen: any(isinstance(item, Progressed) for item in seen))
     time_out(pool)
     skip(pool, HOUR / 2)
@@ -500,7 +500,9 @@ def test_a_job_that_ignores_sigterm_is_killed_with_its_children(
     pool: ProcessPool, reason: str, state: str
 ) -> None:
     timeout = HOUR if reason == "timeout" else None
-    pool.submit([own(1, "tests.ignore_sigterm", timeout_seconds=timeout, kill_grace_seconds=1.0)])
+    pool.submit(
+        [in_own_process(1, "tests.ignore_sigterm", timeout_seconds=timeout, kill_grace_seconds=1.0)]
+    )
     pids = reported_pids(pool)
     if reason == "cancelled":
         pool.cancel({1: "it took too long"}, reason="cancelled")
@@ -515,7 +517,7 @@ def test_a_job_that_ignores_sigterm_is_killed_with_its_children(
 
 @pytest.mark.tier("ci")
 def test_a_killed_separate_process_leaves_nothing_in_other_groups(pool: ProcessPool) -> None:
-    pool.submit([own(1, "tests.group_child")])
+    pool.submit([in_own_process(1, "tests.group_child")])
     pids = reported_pids(pool)
     os.kill(pids[0], signal.SIGKILL)
     collect(pool, lambda seen: any(isinstance(item, Died) for item in seen))
@@ -530,7 +532,7 @@ def test_a_program_dies_with_the_process_of_its_run(
 ) -> None:
     pool = make_pool()
     seconds = f"3600.{os.getpid()}"  # found by it
-    pool.submit([own(1, "distcron.shell_command", argv=["/bin/sleep", seconds])])
+    pool.submit([in_own_process(1, "distcron.shell_command", argv=["/bin/sleep", seconds])])
     (pid,) = wait_for(lambda: processes_with(seconds), what="the program")
     stat = Path(f"/proc/{pid}/stat").read_text()
     os.kill(int(stat.rpartition(")")[2].split()[1]), signal.SIGKILL)
@@ -554,7 +556,11 @@ def test_an_isolated_job_that_holds_the_gil_ends_at_its_timeout(
     pool: ProcessPool,
 ) -> None:
     pool.submit(
-        [own(1, "tests.hold_the_gil", letters=40, timeout_seconds=0.3, kill_grace_seconds=0.2)]
+        [
+            in_own_process(
+                1, "tests.hold_the_gil", letters=40, timeout_seconds=0.3, kill_grace_seconds=0.2
+            )
+        ]
     )
     outcome = outcome_of(pool, 1)
     assert (outcome.state, outcome.reason) == ("failed", "timeout")
@@ -565,7 +571,7 @@ def test_lost_lease_cancels_a_separate_process_without_killing_it(
     pool: ProcessPool, tmp_path: Path
 ) -> None:
     gate = tmp_path / "gate"
-    pool.submit([own(1, "tests.stubborn", gate=str(gate), kill_grace_seconds=0.0)])
+    pool.submit([in_own_process(1, "tests.stubborn", gate=str(gate), kill_grace_seconds=0.0)])
     collect(pool, lambda seen: any(isinstance(item, Progressed) for item in seen))
     pool.cancel({1: "the lease is lost"}, reason="lease_lost")
     assert pool.poll(0.3) == []
@@ -577,9 +583,12 @@ def test_lost_lease_cancels_a_separate_process_without_killing_it(
 def test_a_killed_separate_process_harms_no_other_run(pool: ProcessPool, tmp_path: Path) -> None:
     gate = tmp_path / "gate"
     pool.submit(
-        [own(1, "tests.stubborn", gate=str(gate)), assignment(2, "tests.stubborn", gate=str(gate))]
+        [
+            in_own_process(1, "tests.stubborn", gate=str(gate)),
+            assignment(2, "tests.stubborn", gate=str(gate)),
+        ]
     )
-    pool.submit([own(7, "tests.kill_own_process")])
+    pool.submit([in_own_process(7, "tests.kill_own_process")])
     events = collect(pool, lambda seen: any(isinstance(item, Died) for item in seen))
     (death,) = [item for item in events if isinstance(item, Died)]
     assert death == Died((7,), death.cause)
@@ -591,7 +600,7 @@ def test_a_killed_separate_process_harms_no_other_run(pool: ProcessPool, tmp_pat
 
 @pytest.mark.tier("ci")
 def test_a_separate_process_reports_an_external_stop(pool: ProcessPool) -> None:
-    pool.submit([own(1, "tests.leave_pid")])
+    pool.submit([in_own_process(1, "tests.leave_pid")])
     (pid,) = reported_pids(pool)
     os.kill(pid, signal.SIGTERM)
     outcome = outcome_of(pool, 1)
@@ -602,12 +611,12 @@ def test_a_separate_process_reports_an_external_stop(pool: ProcessPool) -> None:
 @pytest.mark.tier("ci")
 def test_memory_beyond_the_limit_is_an_error_that_names_it(pool: ProcessPool) -> None:
     # The process is a fork of the one that runs the tests, whose memory counts as well.
-    pool.submit([own(1, "tests.allocate", megabytes=3000, memory_limit_mb=2000)])
+    pool.submit([in_own_process(1, "tests.allocate", megabytes=3000, memory_limit_mb=2000)])
     outcome = outcome_of(pool, 1)
     assert (outcome.state, outcome.reason) == ("failed", "error")
     assert outcome.error.startswith("MemoryError")
     assert "2000 MB" in outcome.error
-    pool.submit([own(2, "tests.allocate", megabytes=100, memory_limit_mb=2000)])
+    pool.submit([in_own_process(2, "tests.allocate", megabytes=100, memory_limit_mb=2000)])
     assert outcome_of(pool, 2).state == "succeeded"
 
 
@@ -617,7 +626,7 @@ def test_when_the_pool_is_killed_the_children_of_its_jobs_end_as_well(
     connections.close_all()
     pool = ProcessPool(processes=1, threads=1, output_limit_bytes=1000)
     pool.start()
-    pool.submit([own(1, "tests.ignore_sigterm")])
+    pool.submit([in_own_process(1, "tests.ignore_sigterm")])
     pids = reported_pids(pool)
     pool.kill()
     for pid in pids:
@@ -628,7 +637,7 @@ def test_when_the_template_is_killed_the_children_of_its_jobs_end_as_well() -> N
     connections.close_all()
     pool = ProcessPool(processes=1, threads=1, output_limit_bytes=1000)
     pool.start()
-    pool.submit([own(1, "tests.ignore_sigterm")])
+    pool.submit([in_own_process(1, "tests.ignore_sigterm")])
     pids = reported_pids(pool)
     os.kill(pool._server.pid, signal.SIGKILL)
     with pytest.raises(PoolBroken):
@@ -731,8 +740,8 @@ def test_every_process_has_its_own_database_session(
         [
             assignment(1, "tests.database_session"),
             assignment(2, "tests.database_session"),
-            own(3, "tests.database_session"),
-            own(4, "tests.database_session"),
+            in_own_process(3, "tests.database_session"),
+            in_own_process(4, "tests.database_session"),
         ]
     )
     outcomes = ended(collect(pool, lambda seen: len(ended(seen)) == 4))
@@ -814,7 +823,7 @@ def test_a_worker_that_cannot_start_fails_its_run(monkeypatch, program):
     pool = ProcessPool(processes=1, threads=1, output_limit_bytes=1000)
     pool._connect(spawn_server(Invocation(program, dict(os.environ)), None), is_spawning=True)
     try:
-        pool.submit([own(1, "tests.own_pid")])
+        pool.submit([in_own_process(1, "tests.own_pid")])
         (death,) = collect(pool, bool)
     finally:
         pool.kill()
@@ -829,7 +838,7 @@ def test_isolated_runs_beyond_the_slots_wait_for_one(
     make_pool: Callable[..., ProcessPool],
 ) -> None:
     pool = make_pool(processes=1, threads=2)
-    pool.submit(own(number, "tests.cooperative") for number in (1, 2, 3, 4))
+    pool.submit(in_own_process(number, "tests.cooperative") for number in (1, 2, 3, 4))
     collect(pool, lambda seen: sum(isinstance(item, Progressed) for item in seen) == 2)
     assert (pool.room(0), pool.taken_slots, pool.in_flight) == (0, 4, 4)
     pool.cancel({4: "enough"}, reason="cancelled")

@@ -48,7 +48,7 @@ def page(context: BrowserContext) -> Page:
 
 
 @pytest.fixture
-def asked(page: Page) -> list[str]:
+def preview_requests(page: Page) -> list[str]:
     """Collect the data of each preview request."""
     sent: list[str] = []
     page.on(
@@ -199,7 +199,9 @@ BAD_RULES = [
 ]
 
 
-def test_preview_updates_while_typing_and_shows_errors(page: Page, asked: list[str]) -> None:
+def test_preview_updates_while_typing_and_shows_errors(
+    page: Page, preview_requests: list[str]
+) -> None:
     page.clock.install()
     page.goto(reverse(ADD))
     region = preview(page)
@@ -207,7 +209,7 @@ def test_preview_updates_while_typing_and_shows_errors(page: Page, asked: list[s
     page.fill("#id_name", "Report")
     page.fill("#id_timezone", "America/New_York")
     choose_cron(page)
-    asked.clear()
+    preview_requests.clear()
     # The page sees 20 ms between the keys, however slow the machine is.
     page.clock.pause_at(page.evaluate("Date.now() / 1000") + 60)
     for letter in "30 2 * * *":
@@ -217,7 +219,7 @@ def test_preview_updates_while_typing_and_shows_errors(page: Page, asked: list[s
     expect(region).to_contain_text("At 02:30 every day")
     expect(region.locator("tbody tr")).to_have_count(10)
     # Without debouncing, each of the ten letters would send a request.
-    assert len(asked) <= 3
+    assert len(preview_requests) <= 3
     said = region.locator("[aria-live=polite]")
     for rule, problem in BAD_RULES:
         page.fill("#id_cron", rule)

@@ -20,7 +20,7 @@ def page(sign_in: SignIn, shops: int) -> Page:
     return sign_in(java_script_enabled=False).new_page()
 
 
-def begin(page: Page, repeats: str) -> None:
+def open_add_form(page: Page, repeats: str) -> None:
     page.goto("/admin/distcron/schedule/")
     page.get_by_role("link", name="Add schedule").last.click()
     page.fill("#id_name", "Payroll")
@@ -39,7 +39,7 @@ def save_and_list_runs(page: Page) -> list[str]:
 
 
 def test_every_other_friday(page: Page) -> None:
-    begin(page, "Weekly")
+    open_add_form(page, "Weekly")
     page.get_by_role("combobox", name="Frequency").select_option(label="Every 2 or more weeks")
     page.get_by_label("Starting on").fill("2051-01-01")
     page.get_by_role("checkbox", name="Fri", exact=True).check()
@@ -51,7 +51,7 @@ def test_every_other_friday(page: Page) -> None:
 def test_last_working_day_of_the_month(page: Page) -> None:
     holidays = Calendar.objects.create(name="Holidays", weekdays="6,7")
     holidays.entries.create(first="2051-03-31", last="2051-03-31")
-    begin(page, "Monthly")
+    open_add_form(page, "Monthly")
     page.select_option("#id_plain_on", label="The last working day")
     page.fill("#id_plain_at", "18:00")
     page.select_option("#id_calendar", label="Holidays")
@@ -60,7 +60,7 @@ def test_last_working_day_of_the_month(page: Page) -> None:
 
 
 def test_more_times_and_dates_without_a_time(page: Page) -> None:
-    begin(page, "Daily")
+    open_add_form(page, "Daily")
     page.fill("#id_plain_at", "08:30")
     page.get_by_label("Also at").fill("17:15")
     page.get_by_role("button", name="Add another time").click()

@@ -30,7 +30,7 @@ MEMORY_MB = "performance.memory.usedJSHeapSize / 1e6"
 
 
 @contextmanager
-def served(cluster: Cluster) -> Iterator[str]:
+def web_server(cluster: Cluster) -> Iterator[str]:
     """Run a web server on the nodes' database and yield its URL."""
     create = f"User.objects.create_superuser('ratna', password={PASSWORD!r})"
     manage(cluster.env, "shell", "-c", f"from django.contrib.auth.models import User; {create}")
@@ -43,14 +43,16 @@ def served(cluster: Cluster) -> Iterator[str]:
         stderr=subprocess.DEVNULL,
     )
     try:
-        wait_for(lambda: answers(f"http://{address}/live"), PATIENCE_SECONDS, "the web server")
+        wait_for(
+            lambda: is_responding(f"http://{address}/live"), PATIENCE_SECONDS, "the web server"
+        )
         yield f"http://{address}"
     finally:
         server.terminate()
         server.wait(PATIENCE_SECONDS)
 
 
-def answers(url: str) -> bool:
+def is_responding(url: str) -> bool:
     try:
         with urlopen(url, timeout=5):
             return True
@@ -59,7 +61,7 @@ def answers(url: str) -> bool:
 
 
 @contextmanager
-def opened(browser: Browser, url: str, path: str, problems: list[str]) -> Iterator[Page]:
+def signed_in_page(browser: Browser, url: str, path: str, problems: list[str]) -> Iterator[Page]:
     """Sign in and open a page, collecting its console messages in ``problems``."""
     context = browser.new_context(base_url=url)
     page = context.new_page()
@@ -85,7 +87,10 @@ def test_a_running_job_is_watched_to_its_end(
     arguments = {"counts": [50, 5000, 5100, 100_000], "gate": str(gate)}
     cluster.add("report", "print_in_stages", every=3600, arguments=arguments)
     run = cluster.wait_for_run("report", state="running")
-    with served(cluster) as url, opened(browser, url, f"/cron/runs/{run['id']}/", problems) as page:
+    with (
+        web_server(cluster) as url,
+        signed_in_page(browser, url, f"/cron/runs/{run['id']}/", problems) as page,
+    ):
         log = page.locator("#dc-log")
         expect(log).to_contain_text("line 50 of 100000", timeout=PATIENCE_MS)
         assert log.evaluate(NUMBERS) == list(range(1, 51))
@@ -129,7 +134,10 @@ def test_a_run_is_recovered_when_its_node_is_killed(
     cluster.add("report", "hold", every=3600, **more)
     run = cluster.wait_for_run("report", state="running")
     first = next(node for node in nodes if str(run["node_id"]) in node.ids())
-    with served(cluster) as url, opened(browser, url, f"/cron/runs/{run['id']}/", problems) as page:
+    with (
+        web_server(cluster) as url,
+        signed_in_page(browser, url, f"/cron/runs/{run['id']}/", problems) as page,
+    ):
         page.get_by_text(f"The job is running on node {first.name}").wait_for()
         members = page.context.new_page()
         members.goto("/cron/nodes/")

@@ -84,19 +84,19 @@ def database(shared_postgres, use_database, start, namespace):
 
 
 @pytest.fixture
-def stranger(database, start, namespace):
+def other_session(database, start, namespace):
     """A session of another node."""
     return start("locks", namespace, note="node-b")
 
 
 @pytest.fixture
-def breakable(own_postgres, use_database, start):
+def stoppable_database(own_postgres, use_database, start):
     """A database that the test stops."""
     return start(use_database(own_postgres.url))
 
 
 @pytest.fixture
-def both(gate, database):
+def combined(gate, database):
     return CombinedLockBackend([gate, database])
 
 
@@ -104,49 +104,54 @@ def names(backend):
     return [info.name for info in backend.held()]
 
 
-def test_database_conflict_releases_the_first_lock(both, gate, stranger):
-    take(stranger, "schedule:1")
-    assert take(both, "schedule:1") == {}
+def test_database_conflict_releases_the_first_lock(combined, gate, other_session):
+    take(other_session, "schedule:1")
+    assert take(combined, "schedule:1") == {}
     assert names(gate) == []
 
 
-def test_only_names_lost_at_the_database_are_released(both, gate, database, stranger):
-    take(stranger, "schedule:2")
-    assert set(take(both, "schedule:1", "schedule:2", "schedule:3")) == {"schedule:1", "schedule:3"}
+def test_only_names_lost_at_the_database_are_released(combined, gate, database, other_session):
+    take(other_session, "schedule:2")
+    assert set(take(combined, "schedule:1", "schedule:2", "schedule:3")) == {
+        "schedule:1",
+        "schedule:3",
+    }
     assert names(gate) == ["schedule:1", "schedule:3"]
     assert names(database) == ["schedule:1", "schedule:2", "schedule:3"]
 
 
-def test_first_lock_conflict_skips_the_database(gate, breakable, own_postgres):
+def test_first_lock_conflict_skips_the_database(gate, stoppable_database, own_postgres):
     take(gate, "schedule:1")
     own_postgres.stop()
-    assert take(CombinedLockBackend([gate, breakable]), "schedule:1") == {}
+    assert take(CombinedLockBackend([gate, stoppable_database]), "schedule:1") == {}
 
 
-def test_losing_the_database_lock_releases_the_first_lock(both, gate, stranger):
-    won = take(both, "schedule:1")
-    stranger.force_release("schedule:1")
-    assert both.renew(won.values(), LONG) == {}
+def test_losing_the_database_lock_releases_the_first_lock(combined, gate, other_session):
+    won = take(combined, "schedule:1")
+    other_session.force_release("schedule:1")
+    assert combined.renew(won.values(), LONG) == {}
     assert names(gate) == []
 
 
-def test_losing_the_first_lock_releases_the_database_lock(both, gate, stranger):
-    won = take(both, "schedule:1", "schedule:2")
+def test_losing_the_first_lock_releases_the_database_lock(combined, gate, other_session):
+    won = take(combined, "schedule:1", "schedule:2")
     gate.force_release("schedule:1")
-    assert set(both.renew(won.values(), LONG)) == {"schedule:2"}
-    assert set(take(stranger, "schedule:1", "schedule:2")) == {"schedule:1"}
+    assert set(combined.renew(won.values(), LONG)) == {"schedule:2"}
+    assert set(take(other_session, "schedule:1", "schedule:2")) == {"schedule:1"}
 
 
-def test_database_outage_rolls_back_the_first_lock(gate, breakable, own_postgres):
-    both = CombinedLockBackend([gate, breakable])
+def test_database_outage_rolls_back_the_first_lock(gate, stoppable_database, own_postgres):
+    both = CombinedLockBackend([gate, stoppable_database])
     own_postgres.stop()
     with pytest.raises(LockUnavailable):
         take(both, "schedule:1")
     assert names(gate) == []
 
 
-def test_release_frees_the_first_lock_during_a_database_outage(gate, breakable, own_postgres):
-    both = CombinedLockBackend([gate, breakable])
+def test_release_frees_the_first_lock_during_a_database_outage(
+    gate, stoppable_database, own_postgres
+):
+    both = CombinedLockBackend([gate, stoppable_database])
     won = take(both, "schedule:1")
     own_postgres.stop()
     with pytest.raises(LockUnavailable):
@@ -154,7 +159,7 @@ def test_release_frees_the_first_lock_during_a_database_outage(gate, breakable, 
     assert names(gate) == []
 
 
-def test_lease_is_the_one_that_ends_first(both, gate, database, stopped_clock, monkeypatch):
+def test_lease_is_the_one_that_ends_first(combined, gate, database, stopped_clock, monkeypatch):
     def slowly(call):
         def slow_call(*args):
             stopped_clock.advance(1)
@@ -165,28 +170,28 @@ def test_lease_is_the_one_that_ends_first(both, gate, database, stopped_clock, m
     for part in (gate, database):
         monkeypatch.setattr(part, "acquire", slowly(part.acquire))
         monkeypatch.setattr(part, "renew", slowly(part.renew))
-    lease = take(both, "schedule:1")["schedule:1"]
+    lease = take(combined, "schedule:1")["schedule:1"]
     assert lease.expires_at == stopped_clock.monotonic() + 59
-    renewed = both.renew([lease], LONG)["schedule:1"]
+    renewed = combined.renew([lease], LONG)["schedule:1"]
     assert renewed.expires_at == stopped_clock.monotonic() + 59
 
 
-def test_lock_held_only_in_the_database_is_listed(both, stranger):
-    take(both, "schedule:1")
-    take(stranger, "schedule:2")
-    assert [info.note for info in both.held()] == ["gate", "node-b"]
-    found = both.inspect(["schedule:2", "schedule:1", "schedule:3"])
+def test_lock_held_only_in_the_database_is_listed(combined, other_session):
+    take(combined, "schedule:1")
+    take(other_session, "schedule:2")
+    assert [info.note for info in combined.held()] == ["gate", "node-b"]
+    found = combined.inspect(["schedule:2", "schedule:1", "schedule:3"])
     assert {name: info.note for name, info in found.items()} == {
         "schedule:2": "node-b",
         "schedule:1": "gate",
     }
 
 
-def test_force_release_ends_the_lock_in_every_part(both, gate, stranger):
-    take(stranger, "schedule:1")
+def test_force_release_ends_the_lock_in_every_part(combined, gate, other_session):
+    take(other_session, "schedule:1")
     take(gate, "schedule:1")
-    assert both.force_release("schedule:1") is True
-    assert set(take(both, "schedule:1")) == {"schedule:1"}
+    assert combined.force_release("schedule:1") is True
+    assert set(take(combined, "schedule:1")) == {"schedule:1"}
 
 
 def test_critical_level_combines_a_fast_lock_and_the_database(own_postgres, use_database, settings):

@@ -32,7 +32,7 @@ pytestmark = pytest.mark.tier("ci")
 _namespaces = (f"test{number}" for number in itertools.count())
 
 
-def through(proxy, server):
+def proxied_url(proxy, server):
     return server.url.replace(f":{server.port}/", f":{proxy.port}/")
 
 
@@ -472,7 +472,7 @@ def test_unresponsive_postgresql_fails_after_one_timeout(
     shared_postgres, use_database, start, monkeypatch, call
 ):
     with tcp_proxy(shared_postgres.port) as proxy:
-        backend = start(use_database(through(proxy, shared_postgres)), next(_namespaces))
+        backend = start(use_database(proxied_url(proxy, shared_postgres)), next(_namespaces))
         won = take(backend, "schedule:1")
         proxy.drop_next_reply(hang=True)
         proxy.connections = 0
@@ -500,7 +500,7 @@ def test_unresponsive_postgresql_fails_after_one_timeout(
 
 def test_unresponsive_mariadb_fails_after_one_timeout(shared_maria, use_database, start):
     with tcp_proxy(shared_maria.port) as proxy:
-        backend = start(use_database(through(proxy, shared_maria)))
+        backend = start(use_database(proxied_url(proxy, shared_maria)))
         won = take(backend, "schedule:1")
         driver = backend._session._wrapper.connection
         assert driver._read_timeout == session._RESPONSE_SECONDS
@@ -518,7 +518,7 @@ def test_sessions_time_out_within_five_seconds():
 
 def test_one_batch_of_a_thousand_is_one_round_trip(shared_postgres, use_database, start):
     with tcp_proxy(shared_postgres.port) as proxy:
-        backend = start(use_database(through(proxy, shared_postgres)))
+        backend = start(use_database(proxied_url(proxy, shared_postgres)))
         backend.ping()
         names = [f"schedule:{number}" for number in range(1000)]
         before = proxy.round_trips

@@ -50,7 +50,7 @@ def cluster(own_cluster, use_caches):
     return own_cluster
 
 
-def answer(call):
+def result_or_none(call):
     """Return the result of ``call``, or None if the backend is unavailable."""
     try:
         return call()
@@ -87,7 +87,7 @@ def test_sentinel_failover_keeps_a_replicated_lock(trio):
     wait_for_key(trio.replicas())
     old = trio.primary
     old.kill9()
-    assert answer(lambda: backend.renew(won.values(), LONG)) is None
+    assert result_or_none(lambda: backend.renew(won.values(), LONG)) is None
     fail_over(trio, old)
     assert set(backend.renew(won.values(), LONG)) == {"schedule:1"}
     assert take(other, "schedule:1") == {}
@@ -219,7 +219,9 @@ def test_cluster_continues_without_a_primary_of_other_slots(cluster):
     cluster.detect_failures_after(500)
     wait_for(lambda: _is_failed(owner, lost), what="the cluster to give the primary up")
     cluster.detect_failures_after(NEVER_MS)
-    won = wait_for(lambda: answer(lambda: take(backend, "schedule:1")), what="the other primaries")
+    won = wait_for(
+        lambda: result_or_none(lambda: take(backend, "schedule:1")), what="the other primaries"
+    )
     assert set(won) == {"schedule:1"}
 
 
@@ -241,7 +243,7 @@ def test_cluster_without_the_primary_of_the_locks_is_unavailable_until_it_is_bac
         # Two attempts, and after each a request for the slot map.
         assert ports.count(owner.port) <= 4
     owner.start()
-    won = wait_for(lambda: answer(lambda: take(backend, "schedule:2")), what="the primary")
+    won = wait_for(lambda: result_or_none(lambda: take(backend, "schedule:2")), what="the primary")
     assert set(won) == {"schedule:2"}
 
 
@@ -274,7 +276,7 @@ def test_cluster_keeps_the_lock_on_a_promoted_replica(use_caches):
         assert cluster.wait_for_new_owner(TAG, owner) is replica
         cluster.detect_failures_after(NEVER_MS)
         renewed = wait_for(
-            lambda: answer(lambda: backend.renew(won.values(), LONG)), what="the new owner"
+            lambda: result_or_none(lambda: backend.renew(won.values(), LONG)), what="the new owner"
         )
         assert set(renewed) == {"schedule:1"}
         assert take(other, "schedule:1") == {}
@@ -300,7 +302,7 @@ def test_unreachable_cluster_is_unavailable(own_cluster, use_caches):
     assert caught.value.refused is False
     for server in own_cluster.servers:
         server.start()
-    wait_for(lambda: answer(lambda: take(lock_backend(), "schedule:1")), what="the cluster")
+    wait_for(lambda: result_or_none(lambda: take(lock_backend(), "schedule:1")), what="the cluster")
 
 
 def test_slot_that_moves_is_followed(cluster):
@@ -332,7 +334,7 @@ def test_unserved_slot_is_found_again(lasting_cluster):
             take(backend, "schedule:2")
     with owner.client() as client:
         client.execute_command("CLUSTER ADDSLOTS", slot)
-    wait_for(lambda: answer(lambda: take(backend, "schedule:2")), what="the slot")
+    wait_for(lambda: result_or_none(lambda: take(backend, "schedule:2")), what="the slot")
     wait_for(lambda: lasting_cluster.is_complete(), what="all servers to know it")
 
 

@@ -62,7 +62,7 @@ def spawn(folder: Path) -> Iterator[Callable[..., subprocess.Popen[str]]]:
         node.communicate()
 
 
-def answer(node: subprocess.Popen[str]) -> str:
+def read_line(node: subprocess.Popen[str]) -> str:
     assert node.stdout is not None
     return node.stdout.readline().strip()
 
@@ -70,10 +70,10 @@ def answer(node: subprocess.Popen[str]) -> str:
 @pytest.mark.tier("ci")
 def test_users_of_the_group_exclude_each_other(folder, spawn):
     first = spawn(USERS[0], hold="schedule:1")
-    assert answer(first) == "held"
-    assert answer(spawn(USERS[1], hold="schedule:1")) == "busy"
+    assert read_line(first) == "held"
+    assert read_line(spawn(USERS[1], hold="schedule:1")) == "busy"
     first.communicate()
-    assert answer(spawn(USERS[1], hold="schedule:1")) == "held"
+    assert read_line(spawn(USERS[1], hold="schedule:1")) == "held"
 
 
 @pytest.mark.tier("ci")
@@ -91,7 +91,7 @@ def test_two_users_lose_no_increment(folder, spawn):
 
 @pytest.mark.tier("ci")
 def test_file_belongs_to_the_group_whatever_the_umask(folder, spawn):
-    assert answer(spawn(USERS[0], hold="schedule:1")) == "held"
+    assert read_line(spawn(USERS[0], hold="schedule:1")) == "held"
     found = (folder / "schedule:1.lock").stat()
     assert (found.st_uid, found.st_gid) == (USERS[0][0], GROUP)
     assert stat.S_IMODE(found.st_mode) == 0o660
@@ -101,12 +101,12 @@ def test_file_belongs_to_the_group_whatever_the_umask(folder, spawn):
 @pytest.mark.tier("ci")
 def test_lock_of_another_users_dead_process_is_free(folder, spawn):
     first = spawn(USERS[0], hold="schedule:1")
-    assert answer(first) == "held"
+    assert read_line(first) == "held"
     first.send_signal(signal.SIGKILL)
     first.wait()
     assert os.listdir(folder) == ["schedule:1.lock"]
     second = spawn(USERS[1], hold="schedule:1")
-    assert answer(second) == "held"
+    assert read_line(second) == "held"
     second.communicate()
     wait_for(lambda: second.poll() == 0, what="the end of the second user's process")
     (folder / "schedule:1.lock").unlink()
@@ -124,17 +124,17 @@ def test_root_and_the_users_exclude_each_other(folder, spawn):
     # Without root, both processes run as the same user.
     backend = FileLockBackend(str(folder), note="node-a")
     won = take(backend, "schedule:1")
-    assert answer(spawn(USERS[0], hold="schedule:1")) == "busy"
+    assert read_line(spawn(USERS[0], hold="schedule:1")) == "busy"
     backend.release(won.values())
     holder = spawn(USERS[0], hold="schedule:1")
-    assert answer(holder) == "held"
+    assert read_line(holder) == "held"
     assert take(backend, "schedule:1") == {}
 
 
 @pytest.mark.tier("ci")
 def test_process_outside_the_group_is_refused(folder, spawn):
     folder.chmod(0o2775)
-    said = answer(spawn(STRANGER if IS_ROOT else USERS[0], hold="schedule:1"))
+    said = read_line(spawn(STRANGER if IS_ROOT else USERS[0], hold="schedule:1"))
     if IS_ROOT:
         assert_mentions(said, "uid 61236", "not a member")
         assert os.listdir(folder) == []
@@ -170,7 +170,7 @@ def test_shared_folder_is_not_a_problem(folder, mode):
 def test_directory_owned_by_a_non_member_is_rejected(folder, spawn):
     if IS_ROOT:
         os.chown(folder, STRANGER[0], GROUP)
-    said = answer(spawn(USERS[0], hold="schedule:1"))
+    said = read_line(spawn(USERS[0], hold="schedule:1"))
     if IS_ROOT:
         assert "uid 61236" in said and "gid 61234" in said
     else:

@@ -158,7 +158,7 @@ def shell(host, code):
     return host.shell(PRELUDE + dedent(code))
 
 
-def written(host):
+def count_written_rows(host):
     return len(
         query(host.project_database, "SELECT 1 FROM auth_group WHERE name LIKE %s", ["run%"])
     )
@@ -175,7 +175,11 @@ def test_a_node_and_its_job_each_use_their_database(make_host):
     """
     assert shell(host, code).split() == ["200", "0"]
     node = host.start_node("--processes=1")
-    assert (host.wait_for_runs()[0]["state"], written(host), node.stop()) == ("succeeded", 1, 0)
+    assert (host.wait_for_runs()[0]["state"], count_written_rows(host), node.stop()) == (
+        "succeeded",
+        1,
+        0,
+    )
     opened = [each.name for each in host.path.glob(f"opened-*-{node.pid}")]
     assert opened == [f"opened-scheduler-{node.pid}"]
 
@@ -247,7 +251,7 @@ def test_the_guide_moves_an_installation(request, make_host, database, separate)
     host.manage("schedulerctl", "run", "close", "--wait")
     old, new = host.runs("close")
     assert new["fencing_token"] > old["fencing_token"]
-    assert written(host) == 2
+    assert count_written_rows(host) == 2
 
 
 @pytest.mark.parametrize(("old", "new"), [("sqlite", "postgresql"), ("postgresql", "mariadb")])
@@ -349,9 +353,9 @@ def test_on_sqlite_a_long_transaction_holds_up_no_other_run(make_host):
     runs = host.wait_for_runs("tick", 20)
     assert {run["state"] for run in runs} == {"succeeded"}
     assert len({run["scheduled_at"] for run in runs}) == len(runs)
-    assert written(host) == 0
+    assert count_written_rows(host) == 0
     host.write("released", "")
-    assert (host.wait_for_runs("long")[0]["state"], written(host)) == ("succeeded", 1)
+    assert (host.wait_for_runs("long")[0]["state"], count_written_rows(host)) == ("succeeded", 1)
     assert [node.stop() for node in nodes] == [0, 0]
 
 
@@ -393,7 +397,7 @@ def test_guarantees_are_refused_rather_than_weakened(make_host):
     host.query("UPDATE distcron_schedule SET lock_level = 'critical' WHERE key = 'critical'")
     node = host.start_node("--processes=1")
     (run,) = host.wait_for_runs("stored")
-    assert (run["state"], node.stop(), written(host)) == ("failed", 0, 0)
+    assert (run["state"], node.stop(), count_written_rows(host)) == ("failed", 0, 0)
     assert "together with its outcome in 'scheduler'" in str(run)
     assert {"schedules.delivery", "schedules.level"} <= doctor_codes(host)
     host.add_settings('DISTCRON["LOCK_DATABASE"] = "default"')

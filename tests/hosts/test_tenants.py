@@ -111,7 +111,7 @@ def shell(host, code):
     return host.shell(PRELUDE + dedent(code)).split()
 
 
-def undone(host, code):
+def run_and_roll_back(host, code):
     """Run the code in a transaction that is rolled back."""
     return shell(host, f"transaction.set_autocommit(False)\n{dedent(code)}")
 
@@ -140,7 +140,7 @@ def test_every_page_refuses_a_tenants_superuser(host):
                 if method(path).status_code not in (401, 403, 404, 405):
                     print(path)
     """
-    answered = {path.rstrip("/").rpartition("/")[2] for path in undone(host, code)}
+    answered = {path.rstrip("/").rpartition("/")[2] for path in run_and_roll_back(host, code)}
     assert answered == {"live", "ready", "display", "openapi.json"}
 
 
@@ -192,7 +192,7 @@ def test_deleting_a_tenants_user_keeps_the_public_users_rows(host, deletion):
         connection.set_schema_to_public()
         print(ApiToken.objects.count(), AuditEntry.objects.filter(user=1).count())
     """
-    assert undone(host, code) == ["False", "False", "1", "1"]
+    assert run_and_roll_back(host, code) == ["False", "False", "1", "1"]
 
 
 def test_deleting_a_public_user_deletes_the_token(host):
@@ -200,7 +200,7 @@ def test_deleting_a_public_user_deletes_the_token(host):
         User.objects.get().delete()
         print(ApiToken.objects.count(), AuditEntry.objects.exclude(user=None).count())
     """
-    assert undone(host, code) == ["0", "0"]
+    assert run_and_roll_back(host, code) == ["0", "0"]
 
 
 def test_code_in_a_tenant_can_act_but_not_as_its_user(host):
@@ -219,7 +219,7 @@ def test_code_in_a_tenant_can_act_but_not_as_its_user(host):
         add("allowed", actor="first")
         print(*sorted(each.key for each in Schedule.objects.filter(state="active")))
     """
-    assert undone(host, code) == ["refused"] * 3 + ["allowed", "payroll"]
+    assert run_and_roll_back(host, code) == ["refused"] * 3 + ["allowed", "payroll"]
 
 
 def test_schedulerctl_refuses_a_tenants_user(host):
@@ -252,7 +252,7 @@ def test_shared_users_with_permissions_per_tenant_are_refused(make_host):
         User.objects.all().delete()
         print(ApiToken.objects.count())
     """
-    assert undone(host, code) == ["403", "0"]
+    assert run_and_roll_back(host, code) == ["403", "0"]
 
 
 def test_a_tenant_with_its_own_tables_keeps_its_own_scheduler(make_host):

@@ -24,7 +24,7 @@ def is_done(cluster: Cluster, number: int) -> bool:
     return bool(facts["state"] == "done")
 
 
-def begin(cluster: Cluster, key: str, *words: str, **values: Any) -> dict[str, Any]:
+def start_backfill(cluster: Cluster, key: str, *words: str, **values: Any) -> dict[str, Any]:
     """Add an every-second schedule, and backfill ``COUNT`` times from the last minute."""
     first = next_second() - timedelta(minutes=1)
     cluster.add(key, values.pop("job", "touch"), every=1, first=first, planned=False, **values)
@@ -38,7 +38,7 @@ def begin(cluster: Cluster, key: str, *words: str, **values: Any) -> dict[str, A
 
 def test_backfill_runs_in_order_without_affecting_scheduled_runs(cluster: Cluster) -> None:
     cluster.start_nodes(3)
-    backfill = begin(cluster, "late")
+    backfill = start_backfill(cluster, "late")
     wait_for(lambda: is_done(cluster, backfill["id"]), PATIENCE_SECONDS, "the end of the backfill")
 
     rows = cluster.runs("late", trigger="backfill")
@@ -65,7 +65,9 @@ def test_a_cancelled_backfill_starts_nothing_more(cluster: Cluster) -> None:
     gate = cluster.gate()
     # The schedule has ended, so only the backfill creates runs for it.
     over = next_second() - timedelta(seconds=30)
-    backfill = begin(cluster, "held", job="hold", ends_at=over, arguments={"gate": str(gate)})
+    backfill = start_backfill(
+        cluster, "held", job="hold", ends_at=over, arguments={"gate": str(gate)}
+    )
     cluster.wait_for_run("held", trigger="backfill", state="running")
     words = ("cancel", str(backfill["id"]), "--reason", "wrong range", "--let-run", "--yes")
     answer = ctl(cluster, "backfills", *words, "--json")

@@ -18,15 +18,15 @@ KEYLESS_IN_CI = pytest.param(KeylessProxy, marks=pytest.mark.tier("ci"))
 
 
 @pytest.fixture
-def behind(postgres, stack):
+def start_proxy(postgres, stack):
     """Return a function that starts a proxy, and returns a process's environment behind it."""
 
-    def behind(cluster, proxy_class):
+    def start(cluster, proxy_class):
         proxy = stack.enter_context(proxy_class(postgres.port))
         url = cluster.database.url.replace(f":{postgres.port}/", f":{proxy.port}/")
         return {"DATABASE_URL": url}
 
-    return behind
+    return start
 
 
 def start_statement(cluster, **options):
@@ -51,8 +51,8 @@ def assert_result(cluster, run, *, is_cancelled):
         (OwnIdProxy, [], 4),
     ],
 )
-def test_a_timeout(cluster, behind, proxy_class, flags, grace):
-    cluster.start_node(*flags, **behind(cluster, proxy_class))
+def test_a_timeout(cluster, start_proxy, proxy_class, flags, grace):
+    cluster.start_node(*flags, **start_proxy(cluster, proxy_class))
     cluster.add(
         "export", "query_once_under_lock", run_timeout_seconds=4, kill_grace_seconds=grace, **ONCE
     )
@@ -62,8 +62,8 @@ def test_a_timeout(cluster, behind, proxy_class, flags, grace):
 
 
 @pytest.mark.parametrize("proxy_class", [KeylessProxy, DeafProxy, OwnIdProxy])
-def test_a_forced_stop_of_a_thread(cluster, behind, proxy_class):
-    node = cluster.start_node(**behind(cluster, proxy_class))
+def test_a_forced_stop_of_a_thread(cluster, start_proxy, proxy_class):
+    node = cluster.start_node(**start_proxy(cluster, proxy_class))
     words = ["cancel", str(start_statement(cluster, kill_grace_seconds=1)["id"]), "--reason", "x"]
     ctl(cluster, *words)
     cluster.pass_seconds(2)
@@ -74,9 +74,9 @@ def test_a_forced_stop_of_a_thread(cluster, behind, proxy_class):
 
 
 @pytest.mark.parametrize("proxy_class", [KEYLESS_IN_CI, OwnIdProxy])
-def test_the_end_of_a_drain(make_cluster, behind, proxy_class):
+def test_the_end_of_a_drain(make_cluster, start_proxy, proxy_class):
     cluster = make_cluster(config={"DRAIN_SECONDS": 1})
-    node = cluster.start_node(**behind(cluster, proxy_class))
+    node = cluster.start_node(**start_proxy(cluster, proxy_class))
     start_statement(cluster)
     node.terminate()
     run = cluster.wait_for_run("export", state="lost")
@@ -84,11 +84,11 @@ def test_the_end_of_a_drain(make_cluster, behind, proxy_class):
 
 
 @pytest.mark.parametrize("proxy_class", [KEYLESS_IN_CI, DeafProxy, OwnIdProxy])
-def test_a_timeout_on_celery(make_cluster, behind, stack, proxy_class):
+def test_a_timeout_on_celery(make_cluster, start_proxy, stack, proxy_class):
     broker = stack.enter_context(redis_server())
     env = {"DISTCRON_SYSTEM_BROKER": broker.url}
     cluster = make_cluster(config={"CELERY_QUEUES": [QUEUE]}, env=env)
-    stack.enter_context(workers(cluster))("-c", "1", **behind(cluster, proxy_class))
+    stack.enter_context(workers(cluster))("-c", "1", **start_proxy(cluster, proxy_class))
     cluster.start_node()
     options = {"queue": QUEUE, "run_timeout_seconds": 2, "kill_grace_seconds": 6, **ONCE}
     cluster.add("export", "query_once_under_lock", **options)

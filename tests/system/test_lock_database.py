@@ -14,42 +14,42 @@ REASON = "transaction pooler"
 
 
 @pytest.fixture
-def behind(postgres, stack):
+def start_pgbouncer(postgres, stack):
     """Start a PgBouncer and return its URL for a cluster's database."""
 
-    def behind(cluster, pool_mode):
+    def start(cluster, pool_mode):
         server = stack.enter_context(pgbouncer(postgres.port, pool_mode=pool_mode))
         return cluster.database.url.replace(f":{postgres.port}/", f":{server.port}/")
 
-    return behind
+    return start
 
 
 @pytest.mark.parametrize("options", [(), ("--log", "text")], ids=["json", "text"])
-def test_node_does_not_start_if_required_locks_are_unsafe(cluster, behind, options):
+def test_node_does_not_start_if_required_locks_are_unsafe(cluster, start_pgbouncer, options):
     cluster.add("ledger", "touch", every=3600, lock_level="critical")
-    node = cluster.launch_node(*options, DATABASE_URL=behind(cluster, "transaction"))
+    node = cluster.launch_node(*options, DATABASE_URL=start_pgbouncer(cluster, "transaction"))
     assert node.wait() == EXIT_DEPENDENCY_DOWN
     assert re.search(rf"'critical'.*'default'.*{REASON}", node.text)
     assert node.members() == []
 
 
-def test_node_starts_if_required_locks_are_safe(cluster, behind):
+def test_node_starts_if_required_locks_are_safe(cluster, start_pgbouncer):
     cluster.add("ledger", "touch", every=3600, lock_level="critical")
-    node = cluster.start_node(DATABASE_URL=behind(cluster, "session"))
+    node = cluster.start_node(DATABASE_URL=start_pgbouncer(cluster, "session"))
     assert node.events("lock_database_refused") == []
 
 
-def test_node_only_warns_if_no_schedule_needs_the_locks(make_cluster, behind):
+def test_node_only_warns_if_no_schedule_needs_the_locks(make_cluster, start_pgbouncer):
     cluster = make_cluster(config={"LOCK_LEVELS": {"ledger": ["database"]}})
     cluster.add("ledger", "touch", every=3600, lock_level="ledger", state="paused")
-    node = cluster.start_node(DATABASE_URL=behind(cluster, "transaction"))
+    node = cluster.start_node(DATABASE_URL=start_pgbouncer(cluster, "transaction"))
     warning = node.wait_for_event("lock_database_refused")
     assert REASON in warning["cause"]
     assert warning["levels"] == ["critical", "ledger"]
 
 
-def test_node_does_not_contact_unused_lock_backends(cluster, behind):
-    node = cluster.start_node(DATABASE_URL=behind(cluster, "transaction"))
+def test_node_does_not_contact_unused_lock_backends(cluster, start_pgbouncer):
+    node = cluster.start_node(DATABASE_URL=start_pgbouncer(cluster, "transaction"))
     assert node.events("lock_database_refused") == []
 
 

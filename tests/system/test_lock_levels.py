@@ -37,7 +37,7 @@ from tests.system.scenarios import alerts, held_by, wait_for_begin
 EACH = 6
 
 
-def guarded(cluster: Cluster, job: str, level: str, **values: Any) -> dict[str, Any]:
+def start_gated_job(cluster: Cluster, job: str, level: str, **values: Any) -> dict[str, Any]:
     """Start a job that ends at ``cluster.gate()``; return its run once it has begun."""
     arguments = {"gate": str(cluster.gate())}
     schedule = cluster.add(
@@ -48,13 +48,13 @@ def guarded(cluster: Cluster, job: str, level: str, **values: Any) -> dict[str, 
     return run
 
 
-def each_second(cluster: Cluster, level: str) -> None:
+def add_every_second_schedules(cluster: Cluster, level: str) -> None:
     for number in range(EACH):
         cluster.add(f"{level}-{number}", "touch", every=1, lock_level=level)
     cluster.wait_for_run(f"{level}-0", state="succeeded")
 
 
-def mark_of(cluster: Cluster, kind: str, run: dict[str, Any]) -> Mark:
+def wait_for_mark(cluster: Cluster, kind: str, run: dict[str, Any]) -> Mark:
     """Return the first mark of a run's occurrence, waiting for it."""
     occurrence = (run["schedule_id"], run["scheduled_at"])
 
@@ -90,7 +90,7 @@ def last_held(servers: list[RedisServer], run: dict[str, Any]) -> float:
     return held_at
 
 
-def waits_of(nodes: list[Node], level: str) -> list[int]:
+def warning_counts(nodes: list[Node], level: str) -> list[int]:
     """Return how often each node has logged that a level's schedules are waiting."""
     return [len(node.events("locks_away", level=level, waits=True)) for node in nodes]
 
@@ -115,9 +115,9 @@ def test_minority_restarting_empty_has_no_effect(
     """A majority keeps working, and an instance that lost its data abstains for one TTL."""
     cluster = make_cluster(quorum=count)
     nodes = cluster.start_nodes(2)
-    each_second(cluster, "quorum")
-    run = guarded(cluster, "hold", "quorum")
-    said = waits_of(nodes, "quorum")
+    add_every_second_schedules(cluster, "quorum")
+    run = start_gated_job(cluster, "hold", "quorum")
+    warnings_before = warning_counts(nodes, "quorum")
 
     for server in cluster.quorum[:minority]:
         server.kill9()
@@ -130,7 +130,7 @@ def test_minority_restarting_empty_has_no_effect(
     # The remaining instances form a majority once the restarted ones vote again.
     wait_for(lambda: votes(cluster.quorum, run) == count, PATIENCE_SECONDS, "all votes again")
 
-    assert waits_of(nodes, "quorum") == said
+    assert warning_counts(nodes, "quorum") == warnings_before
     assert started_between(cluster, "quorum", back, datetime.now(UTC)) != []
     assert {str(each["node_id"]) for each in cluster.runs()} == {node.ids()[0] for node in nodes}
     cluster.gate().touch()
@@ -145,19 +145,22 @@ def test_quorum_schedules_wait_without_a_majority_and_others_continue(
     """Shown on every node; afterwards the newest occurrence runs."""
     cluster = make_cluster(quorum=3, config={"THREADS": 8, "MISFIRE_GRACE_SECONDS": 3})
     nodes = cluster.start_nodes(2)
-    each_second(cluster, "quorum")
-    each_second(cluster, "standard")
+    add_every_second_schedules(cluster, "quorum")
+    add_every_second_schedules(cluster, "standard")
     cooperative, stubborn = (
-        guarded(cluster, "cooperative", "quorum"),
-        guarded(cluster, "hold", "quorum"),
+        start_gated_job(cluster, "cooperative", "quorum"),
+        start_gated_job(cluster, "hold", "quorum"),
     )
-    said = waits_of(nodes, "quorum")
+    warnings_before = warning_counts(nodes, "quorum")
 
     for server in cluster.quorum[:2]:
         server.kill9()
-    mark_of(cluster, "stop", cooperative)
+    wait_for_mark(cluster, "stop", cooperative)
     wait_for(
-        lambda: all(now > then for now, then in zip(waits_of(nodes, "quorum"), said, strict=True)),
+        lambda: all(
+            now > then
+            for now, then in zip(warning_counts(nodes, "quorum"), warnings_before, strict=True)
+        ),
         PATIENCE_SECONDS,
         "the word of every node",
     )
@@ -213,18 +216,18 @@ def test_holder_without_a_quorum_is_cancelled_before_its_lease_ends(
     cluster = make_cluster(quorum=3)
     proxies = [stack.enter_context(tcp_proxy(server.port)) for server in cluster.quorum]
     owner = cluster.start_node(DISTCRON_SYSTEM_QUORUM=urls_of(proxies))
-    run = guarded(cluster, "cooperative", "quorum")
+    run = start_gated_job(cluster, "cooperative", "quorum")
     other = cluster.start_node()
     wait_for(lambda: votes(cluster.quorum, run) == 3, PATIENCE_SECONDS, "all votes")
 
     for proxy in proxies:
         cut(proxy)
     held_until = last_held(cluster.quorum, run)
-    stopped = mark_of(cluster, "stop", run)
+    stopped = wait_for_mark(cluster, "stop", run)
 
     assert stopped.ended < held_until
     successor = cluster.wait_for_run("cooperative", state="running", node_id=other.ids()[0])
-    assert mark_of(cluster, "begin", successor).began > held_until
+    assert wait_for_mark(cluster, "begin", successor).began > held_until
     ended = cluster.run(run["id"])
     assert (ended["state"], ended["reason"]) == ("failed", "lease_lost")
     assert owner.is_running
@@ -263,7 +266,7 @@ def test_instances_that_lost_a_lock_do_not_grant_it_again_within_its_ttl(
     cluster = make_cluster(quorum=3)
     proxies = [stack.enter_context(tcp_proxy(server.port)) for server in cluster.quorum]
     cluster.start_node(DISTCRON_SYSTEM_QUORUM=urls_of(proxies))
-    run = guarded(cluster, "cooperative", "quorum")
+    run = start_gated_job(cluster, "cooperative", "quorum")
     ready = cluster.gate("contends")
     code = CONTENDER.format(schedule=run["schedule_id"], ready=ready)
     executor = stack.enter_context(ThreadPoolExecutor(1))
@@ -276,7 +279,7 @@ def test_instances_that_lost_a_lock_do_not_grant_it_again_within_its_ttl(
     for server in cluster.quorum[:2]:
         server.kill9()
         server.start()
-    stopped = mark_of(cluster, "stop", run)
+    stopped = wait_for_mark(cluster, "stop", run)
 
     won_at = float(contender.result()[-1])
     assert won_at > stopped.ended
@@ -305,11 +308,11 @@ def test_holder_is_cancelled_without_overlap_when_its_session_ends(
 ) -> None:
     """The end of the session ends the lock, and the job is notified."""
     nodes = cluster.start_nodes(2)
-    run = guarded(cluster, "cooperative", "critical", delivery="at_least_once")
+    run = start_gated_job(cluster, "cooperative", "critical", delivery="at_least_once")
     owner, _ = held_by(cluster, run, nodes)
 
     assert end_lock_session(postgres, cluster, owner) == 1
-    stopped = mark_of(cluster, "stop", run)
+    stopped = wait_for_mark(cluster, "stop", run)
     wait_for_begin(cluster, run["schedule_id"], count=2)
     again = cluster.wait_for_run("cooperative", state="running", id=run["id"])
     (attempt,) = cluster.attempts(run["id"])
@@ -326,7 +329,7 @@ def test_holder_is_cancelled_without_overlap_when_its_session_ends(
 def test_a_stopped_node_keeps_its_critical_lock_and_no_other_node_starts(cluster: Cluster) -> None:
     """Its lease has expired and its run is marked as lost, but the lock is still held."""
     nodes = cluster.start_nodes(2)
-    run = guarded(cluster, "hold", "critical")
+    run = start_gated_job(cluster, "hold", "critical")
     owner, other = held_by(cluster, run, nodes)
 
     owner.send_group(signal.SIGSTOP)
@@ -351,14 +354,14 @@ def test_suspended_node_cancels_its_job_after_losing_the_lock(
 ) -> None:
     """Ending the session frees the lock, and the resumed holder has the smaller token."""
     nodes = cluster.start_nodes(2)
-    run = guarded(cluster, "cooperative", "critical")
+    run = start_gated_job(cluster, "cooperative", "critical")
     owner, other = held_by(cluster, run, nodes)
 
     owner.send_group(signal.SIGSTOP)
     assert end_lock_session(postgres, cluster, owner) == 1
     successor = cluster.wait_for_run("cooperative", state="running", node_id=other.ids()[0])
     owner.send_group(signal.SIGCONT)
-    mark_of(cluster, "stop", run)
+    wait_for_mark(cluster, "stop", run)
     owner.wait_for_event("fenced")
 
     assert successor["fencing_token"] > run["fencing_token"]
@@ -371,7 +374,7 @@ def test_suspended_node_cancels_its_job_after_losing_the_lock(
 def test_critical_lock_is_released_when_its_node_is_killed(cluster: Cluster) -> None:
     """Another node takes over within the lease plus five seconds."""
     nodes = cluster.start_nodes(2)
-    run = guarded(cluster, "hold", "critical")
+    run = start_gated_job(cluster, "hold", "critical")
     owner, other = held_by(cluster, run, nodes)
 
     owner.kill9()

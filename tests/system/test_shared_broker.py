@@ -13,7 +13,7 @@ from tests.system.cluster import PATIENCE_SECONDS
 DAY = 86_400
 
 
-def named(cluster, name):
+def env_for(cluster, name):
     config = json.loads(cluster.env["DISTCRON_SYSTEM_CONFIG"]) | {"ENVIRONMENT": name}
     return {"DISTCRON_SYSTEM_CONFIG": json.dumps(config | {"CELERY_RESEND_SECONDS": 900})}
 
@@ -35,7 +35,7 @@ def test_runs_start_in_their_own_deployment(make_cluster, stack, default_lease, 
     other = own if kind == "environment" else make_cluster(**options)
     names = ("", "") if kind == "project" else ("production", "staging")
     environments = "production" if kind == "environment" else ""
-    own.start_node(**named(own, names[0]))
+    own.start_node(**env_for(own, names[0]))
     for number in range(10):
         own.add(f"job-{number}", "touch", every=DAY, queue=QUEUE, environments=environments)
     wait_for(lambda: len(own.runs(state="claimed")) == 10, PATIENCE_SECONDS, "the dispatch")
@@ -48,14 +48,14 @@ def test_runs_start_in_their_own_deployment(make_cluster, stack, default_lease, 
                 [rows],
             )
 
-    neighbour = stack.enter_context(workers(other))(**named(other, names[1]))
+    neighbour = stack.enter_context(workers(other))(**env_for(other, names[1]))
     wait_for(lambda: neighbour.text.count("foreign_message") >= 10, PATIENCE_SECONDS, "warnings")
     assert f"queue={QUEUE}" in neighbour.text
     # The deployment's own worker reaches the database under another host name, and label.
     url = own.database.url.replace("127.0.0.1", "localhost")
     assert url != own.database.url
     label = names[0] if environments else "blue"
-    worker = stack.enter_context(workers(own))(**named(own, label), DATABASE_URL=url)
+    worker = stack.enter_context(workers(own))(**env_for(own, label), DATABASE_URL=url)
     own.wait_for_run(count=10, state="succeeded")
     assert {run["attempt"] for run in own.runs()} == {1}
     assert "'succeeded'" not in neighbour.text

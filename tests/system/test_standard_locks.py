@@ -36,7 +36,7 @@ def proxy(cluster: Cluster, stack: ExitStack) -> TcpProxy:
     return stack.enter_context(tcp_proxy(cluster.redis.port))
 
 
-def behind(proxy: TcpProxy) -> str:
+def proxied_url(proxy: TcpProxy) -> str:
     """Return the Redis URL of a node behind the proxy."""
     return f"redis://127.0.0.1:{proxy.port}/0"
 
@@ -62,7 +62,7 @@ def hold(cluster: Cluster, node: Node | None = None, **values: Any) -> dict[str,
     return run
 
 
-def begins(cluster: Cluster, run: dict[str, Any]) -> int:
+def start_count(cluster: Cluster, run: dict[str, Any]) -> int:
     """Return how often the job of a run's occurrence has begun, on any node."""
     occurrence = (run["schedule_id"], run["scheduled_at"])
     return len([m for m in cluster.marks() if (m.kind, m.occurrence) == ("begin", occurrence)])
@@ -120,7 +120,7 @@ def test_a_node_cut_off_from_redis_and_the_others_run_each_occurrence_once(
     cluster: Cluster, proxy: TcpProxy
 ) -> None:
     """Two TTLs without Redis on one side, and with it on the other."""
-    cut_off = cluster.start_node(REDIS_URL=behind(proxy))
+    cut_off = cluster.start_node(REDIS_URL=proxied_url(proxy))
     # A slow reply must not look like an outage to the other node.
     cluster.env["REDIS_URL"] += "?socket_timeout=30&socket_connect_timeout=30"
     (other,) = under_load(cluster, 1)
@@ -144,7 +144,7 @@ def test_a_node_cut_off_from_redis_and_the_others_run_each_occurrence_once(
 
 def test_job_succeeds_and_the_lost_lock_is_recorded(cluster: Cluster, proxy: TcpProxy) -> None:
     """A lost lock is recorded without failing the run, and no other node starts it."""
-    owner = cluster.start_node(REDIS_URL=behind(proxy))
+    owner = cluster.start_node(REDIS_URL=proxied_url(proxy))
     run = hold(cluster, owner)
     schedule = run["schedule_id"]
     assert cluster.redis is not None
@@ -169,7 +169,7 @@ def test_job_succeeds_and_the_lost_lock_is_recorded(cluster: Cluster, proxy: Tcp
     assert (done["reason"], done["result"], done["attempt"]) == ("", "held", 1)
     assert list(done["details"]) == ["lease_lost"]
     assert_mentions(done["details"]["lease_lost"], f"schedule:{schedule}", "another owner")
-    assert begins(cluster, run) == 1
+    assert start_count(cluster, run) == 1
     assert cluster.finish_and_check() == []
 
 
@@ -177,7 +177,7 @@ def test_a_lock_whose_release_did_not_arrive_ends_by_its_ttl(
     cluster: Cluster, proxy: TcpProxy
 ) -> None:
     """The node that could not release exits, and another takes over within the TTL."""
-    owner = cluster.start_node(REDIS_URL=behind(proxy))
+    owner = cluster.start_node(REDIS_URL=proxied_url(proxy))
     run = hold(cluster, owner)
     other = cluster.start_node()
 
@@ -200,7 +200,7 @@ def test_renewal_is_retried_within_the_ttl_after_a_dropped_connection(
     cluster: Cluster, proxy: TcpProxy
 ) -> None:
     """A job that lasts many TTLs keeps its lock although renewals lose their connection."""
-    node = cluster.start_node(REDIS_URL=behind(proxy))
+    node = cluster.start_node(REDIS_URL=proxied_url(proxy))
     run = hold(cluster, node)
 
     held = set()
@@ -244,12 +244,12 @@ def test_late_node_repeats_a_run_without_both_guards(cluster: Cluster, proxy: Tc
     remove_guard(cluster, "unique_row")
     weak = {"DISTCRON_SYSTEM_WITHOUT": "cursor,unique_row"}
     cluster.start_node(**weak)
-    cluster.start_node(REDIS_URL=behind(proxy), **weak)
+    cluster.start_node(REDIS_URL=proxied_url(proxy), **weak)
     for number in range(8):
         cluster.add(f"each-second-{number}", "touch", every=1)
 
     until = time.monotonic() + PATIENCE_SECONDS
-    while not doubled(cluster):
+    while not started_twice(cluster):
         assert time.monotonic() < until, "Nothing was doubled."
         arrive_late(proxy)
 
@@ -265,7 +265,7 @@ def test_late_claims_of_pruned_runs_are_rejected(
     proxy = stack.enter_context(tcp_proxy(cluster.redis.port))
     seen = cluster.folder / "observed"
     cluster.start_node()
-    cluster.start_node(REDIS_URL=behind(proxy), DISTCRON_SYSTEM_OBSERVER=str(seen))
+    cluster.start_node(REDIS_URL=proxied_url(proxy), DISTCRON_SYSTEM_OBSERVER=str(seen))
     pruned = prune_in_background(cluster, stack)
     schedules = [cluster.add(f"each-second-{number}", "touch", every=1) for number in range(8)]
 
@@ -309,7 +309,7 @@ def remove_guard(cluster: Cluster, guard: str) -> None:
         cluster.database.rows("ALTER TABLE distcron_run DROP CONSTRAINT distcron_run_occurrence")
 
 
-def doubled(cluster: Cluster) -> list[Any]:
+def started_twice(cluster: Cluster) -> list[Any]:
     """Return the occurrences whose job has begun more than once."""
     begun = collections.Counter(m.occurrence for m in cluster.marks() if m.kind == "begin")
     return [occurrence for occurrence, count in begun.items() if count > 1]
@@ -320,7 +320,7 @@ def assert_late_claims_are_refused(cluster: Cluster, proxy: TcpProxy, **more: st
     seen = cluster.folder / "observed"
     cluster.start_node(**more)
     # The proxy holds requests for nearly the default timeout.
-    url = f"{behind(proxy)}?socket_timeout=5"
+    url = f"{proxied_url(proxy)}?socket_timeout=5"
     late = cluster.start_node(REDIS_URL=url, DISTCRON_SYSTEM_OBSERVER=str(seen), **more)
     schedules = [cluster.add(f"each-second-{number}", "touch", every=1) for number in range(8)]
 
@@ -442,7 +442,7 @@ def test_slow_and_flaky_redis_neither_duplicates_nor_loses_runs(
     cluster: Cluster, proxy: TcpProxy
 ) -> None:
     """From 50 ms to 2 s, resets, replies that are cut or never come."""
-    cluster.start_nodes(2, REDIS_URL=behind(proxy))
+    cluster.start_nodes(2, REDIS_URL=proxied_url(proxy))
     cluster.start_node()
     under_load(cluster, 0)
     for delay_seconds in (0.05, 0.4, 2.0):

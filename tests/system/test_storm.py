@@ -120,7 +120,7 @@ def wait_until_nothing_is_late(cluster: Cluster) -> None:
     wait_for(lambda: cluster.database.value(late) == 0, PATIENCE_SECONDS, "nothing to be late")
 
 
-def summed(evidence: Evidence, broken: Sequence[str], kills: collections.Counter[str]) -> str:
+def summary_line(evidence: Evidence, broken: Sequence[str], kills: collections.Counter[str]) -> str:
     """Return a summary as one JSON line."""
     begins = evidence.of_kind("begin")
     return json.dumps(
@@ -161,7 +161,7 @@ def test_repeated_kills_duplicate_no_runs_and_account_for_every_occurrence(
     evidence = cluster.finish()
 
     broken = violations(evidence, TRANSITIONS)
-    print(summed(evidence, broken, storm.kills))
+    print(summary_line(evidence, broken, storm.kills))
     assert not broken, "\n".join(broken[:50])
     assert storm.kills.total() == KILLS
     # The test is only meaningful if running jobs were hit.

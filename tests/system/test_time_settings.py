@@ -37,7 +37,7 @@ def add_rules(cluster: Cluster) -> None:
 
 
 @pytest.fixture(params=["postgresql", "sqlite"])
-def western(
+def new_york_cluster(
     request: pytest.FixtureRequest,
     make_cluster: MakeCluster,
     make_sqlite_cluster: MakeCluster,
@@ -47,11 +47,13 @@ def western(
     return make(env=WEST_OF_GREENWICH)
 
 
-def test_a_node_west_of_greenwich_plans_the_near_future_and_idles(western: Cluster) -> None:
-    node = western.start_node()
-    add_rules(western)
+def test_a_node_west_of_greenwich_plans_the_near_future_and_idles(
+    new_york_cluster: Cluster,
+) -> None:
+    node = new_york_cluster.start_node()
+    add_rules(new_york_cluster)
     now = datetime.now(UTC)
-    next_at = western.schedule("fifth")["next_run_at"]
+    next_at = new_york_cluster.schedule("fifth")["next_run_at"]
 
     assert timedelta(seconds=-1) < next_at - now <= timedelta(seconds=300)
     assert (next_at.minute % 5, next_at.second, next_at.microsecond) == (0, 0, 0)
@@ -59,7 +61,7 @@ def test_a_node_west_of_greenwich_plans_the_near_future_and_idles(western: Clust
     until = time.monotonic() + IDLE_SECONDS
     wait_for(lambda: time.monotonic() > until, 60, "time to pass")
     assert node.cpu_seconds() - used < IDLE_SECONDS / 4
-    assert len(western.runs()) <= 2
+    assert len(new_york_cluster.runs()) <= 2
 
 
 def test_each_minute_runs_once_with_its_scheduled_time_despite_delays(

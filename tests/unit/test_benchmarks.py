@@ -458,7 +458,7 @@ def test_timestamps_of_all_databases_are_utc() -> None:
 DUE = "SELECT id FROM schedule WHERE next_run_at <= now() LIMIT 64"
 
 
-def sent(*pairs: tuple[str, str], session: str = "1") -> list[Statement]:
+def make_statements(*pairs: tuple[str, str], session: str = "1") -> list[Statement]:
     return [
         Statement(
             at="", session=session, line=line, transaction=transaction, node="node-1", sql=sql
@@ -473,7 +473,7 @@ def test_the_shape_of_a_statement_has_no_values() -> None:
 
 
 def test_statements_from_claim_to_outcome_count_for_the_winner() -> None:
-    statements = sent(
+    statements = make_statements(
         ("4/1", DUE),
         ("4/2", "BEGIN"),
         ("4/2", "SELECT 1 FROM schedule FOR UPDATE"),
@@ -488,21 +488,25 @@ def test_statements_from_claim_to_outcome_count_for_the_winner() -> None:
 
 
 def test_claim_that_inserted_no_run_counts_for_a_loser() -> None:
-    winner = sent(("4/1", DUE), ("4/2", "INSERT INTO run VALUES ('token-a')"), session="1")
-    loser = sent(("5/1", DUE), ("5/2", "INSERT INTO run VALUES ('token-b')"), session="2")
+    winner = make_statements(
+        ("4/1", DUE), ("4/2", "INSERT INTO run VALUES ('token-a')"), session="1"
+    )
+    loser = make_statements(
+        ("5/1", DUE), ("5/2", "INSERT INTO run VALUES ('token-b')"), session="2"
+    )
     results = losers_statements([*winner, *loser], {shape(DUE)}, [("node-1", "token-a")])
     assert [statement.sql for statement in results] == ["INSERT INTO run VALUES ('token-b')"]
 
 
 def test_a_mark_counts_only_for_the_node_of_its_run() -> None:
-    statements = sent(("4/2", "INSERT INTO run VALUES ('2026-11-29 23:36:54+00:00')"))
+    statements = make_statements(("4/2", "INSERT INTO run VALUES ('2026-11-29 23:36:54+00:00')"))
     mark = "2026-11-29 23:36:54+00:00"
     assert losers_statements(statements, set(), [("node-1", mark)]) == []
     assert losers_statements(statements, set(), [("node-2", mark)]) == statements
 
 
 def test_statements_after_the_outcome_count_for_a_loser() -> None:
-    statements = sent(
+    statements = make_statements(
         ("4/2", "INSERT INTO run VALUES ('token-a')"),
         ("4/3", "UPDATE run SET owner_token = 'token-a'"),
         ("4/4", "SELECT who_won"),

@@ -83,7 +83,7 @@ def levels(findings: Iterable[Finding]) -> dict[str, str]:
     return by_code
 
 
-def bad(findings: Iterable[Finding]) -> dict[str, str]:
+def not_ok(findings: Iterable[Finding]) -> dict[str, str]:
     return {code: level for code, level in levels(findings).items() if level != OK}
 
 
@@ -153,13 +153,13 @@ def test_healthy_local_redis_passes() -> None:
     ],
 )
 def test_each_bad_redis_setting_gives_one_finding(seen: RedisServer, code: str, level: str) -> None:
-    assert bad(evaluated(seen)) == {code: level}
+    assert not_ok(evaluated(seen)) == {code: level}
 
 
 def test_a_redis_over_the_network_without_password_and_encryption() -> None:
     seen = instance(address="10.0.0.5:6379", is_local=False)
 
-    assert bad(evaluated(seen)) == {"redis.access": PROBLEM, "redis.encryption": WARNING}
+    assert not_ok(evaluated(seen)) == {"redis.access": PROBLEM, "redis.encryption": WARNING}
 
 
 def test_a_redis_over_the_network_with_password_and_encryption() -> None:
@@ -171,7 +171,7 @@ def test_a_redis_over_the_network_with_password_and_encryption() -> None:
         config={"bind": "10.0.0.5", "protected-mode": "no"},
     )
 
-    assert bad(evaluated(seen)) == {}
+    assert not_ok(evaluated(seen)) == {}
     assert levels(evaluated(seen))["redis.encryption"] == OK
 
 
@@ -231,7 +231,7 @@ def test_info_is_evaluated_without_config_access() -> None:
     seen = instance({"aof_enabled": 0, "maxmemory": 9_000_000, "maxmemory_policy": "allkeys-lru"})
     seen = RedisServer(subject="distcron", info=seen.info, has_password=False)
 
-    assert bad(evaluated(seen)) == {
+    assert not_ok(evaluated(seen)) == {
         "redis.readable": WARNING,
         "redis.eviction": PROBLEM,
         "redis.persistence": WARNING,
@@ -269,49 +269,55 @@ def quorum(**instances: RedisServer | None) -> list[Finding]:
     return evaluate_quorum(instances, 15.0)
 
 
-def named(run_id: str, **info: Any) -> RedisServer:
+def instance_with_id(run_id: str, **info: Any) -> RedisServer:
     return instance({"run_id": run_id, **info})
 
 
 def test_a_good_quorum() -> None:
-    assert levels(quorum(a=named("1"), b=named("2"), c=named("3"))) == {
+    assert levels(
+        quorum(a=instance_with_id("1"), b=instance_with_id("2"), c=instance_with_id("3"))
+    ) == {
         "quorum.instances": OK,
         "quorum.independent": OK,
     }
 
 
 def test_quorum_with_one_unreachable_instance() -> None:
-    found = quorum(a=named("1"), b=named("2"), c=None)
+    found = quorum(a=instance_with_id("1"), b=instance_with_id("2"), c=None)
 
-    assert bad(found) == {"quorum.instances": WARNING}
+    assert not_ok(found) == {"quorum.instances": WARNING}
     assert_mentions(found[0].text, "2 of 3", "reachable")
     assert "tolerated: 0" in found[0].consequence
     assert not found[0].is_outage
 
 
 def test_a_quorum_without_a_majority_is_an_outage() -> None:
-    (finding, *_others) = quorum(a=named("1"), b=None, c=None)
+    (finding, *_others) = quorum(a=instance_with_id("1"), b=None, c=None)
 
     assert (finding.code, finding.level, finding.is_outage) == ("quorum.instances", PROBLEM, True)
 
 
 def test_half_of_an_even_number_is_not_a_majority() -> None:
-    found = quorum(a=named("1"), b=named("2"), c=None, d=None)
+    found = quorum(a=instance_with_id("1"), b=instance_with_id("2"), c=None, d=None)
 
     assert found[0].level == PROBLEM
 
 
 def test_two_aliases_on_one_server() -> None:
-    found = quorum(a=named("1"), b=named("1"), c=named("3"))
+    found = quorum(a=instance_with_id("1"), b=instance_with_id("1"), c=instance_with_id("3"))
 
-    assert bad(found) == {"quorum.independent": PROBLEM}
+    assert not_ok(found) == {"quorum.independent": PROBLEM}
     assert found[1].text.endswith(": a, b")
 
 
 def test_an_instance_that_has_just_started() -> None:
-    found = quorum(a=named("1"), b=named("2", uptime_in_seconds=15), c=named("3"))
+    found = quorum(
+        a=instance_with_id("1"),
+        b=instance_with_id("2", uptime_in_seconds=15),
+        c=instance_with_id("3"),
+    )
 
-    assert bad(found) == {"quorum.restarted": WARNING}
+    assert not_ok(found) == {"quorum.restarted": WARNING}
 
 
 # --- database -------------------------------------------------------------------------
@@ -392,25 +398,25 @@ def test_healthy_database_passes(facts: DatabaseInfo, codes: set[str]) -> None:
 def test_each_bad_database_setting_gives_one_finding(
     facts: DatabaseInfo, code: str, level: str
 ) -> None:
-    assert bad(evaluate_database(facts)) == {code: level}
+    assert not_ok(evaluate_database(facts)) == {code: level}
 
 
 def test_a_binary_log_that_is_synced_is_fine() -> None:
     facts = database("mysql", MARIADB, log_bin="ON", sync_binlog="1")
 
-    assert bad(evaluate_database(facts)) == {}
+    assert not_ok(evaluate_database(facts)) == {}
 
 
 def test_a_synchronous_standby_is_fine() -> None:
     facts = database("postgresql", POSTGRES, standbys="1", synchronous_standby_names="FIRST 1 (b)")
 
-    assert bad(evaluate_database(facts)) == {}
+    assert not_ok(evaluate_database(facts)) == {}
 
 
 def test_tables_without_transactions() -> None:
     facts = DatabaseInfo(vendor="mysql", settings=MARIADB, unsafe_tables=["distcron_run"])
 
-    assert bad(evaluate_database(facts)) == {"database.engine": PROBLEM}
+    assert not_ok(evaluate_database(facts)) == {"database.engine": PROBLEM}
 
 
 @pytest.mark.parametrize(("ms", "level"), [(10.0, OK), (10.1, WARNING)])
@@ -486,7 +492,7 @@ def test_no_node() -> None:
 def test_node_warning(other: dict[str, str], suspect: list[str], code: str) -> None:
     found = evaluate_nodes([node(), node("web-2", **other)], suspect=suspect)
 
-    assert bad(found) == {code: WARNING}
+    assert not_ok(found) == {code: WARNING}
 
 
 def test_host_clocks_within_a_second_give_one_finding() -> None:

@@ -83,7 +83,9 @@ def jobs(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     yield
 
 
-def sent(arguments: dict[str, Any], name: str = "t.every", **typed: str | None) -> QueryDict:
+def submitted_data(
+    arguments: dict[str, Any], name: str = "t.every", **typed: str | None
+) -> QueryDict:
     """Return the data that a browser would submit for the inputs, with ``typed`` entered."""
     text = json.dumps(arguments)
     shown = build_panel({"job": name, "arguments": text})
@@ -100,7 +102,7 @@ def sent(arguments: dict[str, Any], name: str = "t.every", **typed: str | None) 
     return data
 
 
-def gathered(data: QueryDict) -> Any:
+def merged_arguments(data: QueryDict) -> Any:
     merge_inputs(data, JAKARTA)
     return json.loads(data["arguments"])
 
@@ -118,7 +120,7 @@ def gathered(data: QueryDict) -> Any:
     ],
 )
 def test_untouched_inputs_change_nothing(arguments: dict[str, Any]) -> None:
-    assert gathered(sent(arguments)) == arguments
+    assert merged_arguments(submitted_data(arguments)) == arguments
 
 
 @pytest.mark.parametrize(
@@ -146,11 +148,11 @@ def test_untouched_inputs_change_nothing(arguments: dict[str, Any]) -> None:
     ],
 )
 def test_input_is_converted_to_its_json_type(name: str, typed: str | None, value: Any) -> None:
-    assert gathered(sent({"text": "x"}, **{name: typed}))[name] == value
+    assert merged_arguments(submitted_data({"text": "x"}, **{name: typed}))[name] == value
 
 
 def test_an_emptied_input_leaves_the_default_to_the_job() -> None:
-    assert gathered(sent({"text": "x", "count": 9}, count="")) == {"text": "x"}
+    assert merged_arguments(submitted_data({"text": "x", "count": 9}, count="")) == {"text": "x"}
 
 
 @pytest.mark.parametrize(
@@ -168,23 +170,23 @@ def test_an_emptied_input_leaves_the_default_to_the_job() -> None:
     ],
 )
 def test_edits_of_the_inputs_and_of_the_json_both_apply(typed, edited, merged) -> None:
-    data = sent({"count": 1, "region": "eu"}, **typed)
+    data = submitted_data({"count": 1, "region": "eu"}, **typed)
     data["arguments"] = json.dumps(edited)
-    assert gathered(data) == merged
+    assert merged_arguments(data) == merged
     refuse_conflicts(data)
 
 
 def test_edits_of_one_record_are_merged_by_field() -> None:
-    data = sent({"server": {"host": "a"}}, "t.nested", **{"server.port": "465"})
+    data = submitted_data({"server": {"host": "a"}}, "t.nested", **{"server.port": "465"})
     data["arguments"] = '{"server": {"host": "b"}}'
-    assert gathered(data) == {"server": {"host": "b", "port": 465}}
+    assert merged_arguments(data) == {"server": {"host": "b", "port": 465}}
 
 
 @pytest.mark.parametrize(
     ("typed", "edited"), [("2", '{"count": 3}'), ("2", "{}"), ("", '{"count": 3}')]
 )
 def test_contradicting_edits_are_refused(typed, edited) -> None:
-    data = sent({"count": 1}, count=typed)
+    data = submitted_data({"count": 1}, count=typed)
     data["arguments"] = edited
     merge_inputs(data, JAKARTA)
     with pytest.raises(ValidationError, match="“count” has one value"):
@@ -192,22 +194,22 @@ def test_contradicting_edits_are_refused(typed, edited) -> None:
 
 
 def test_switching_jobs_keeps_matching_arguments_and_switching_back_restores_all() -> None:
-    data = sent({}, text="hello", count="7")
+    data = submitted_data({}, text="hello", count="7")
     data["job"] = "t.other"
-    assert gathered(data) == {"text": "hello"}
-    kept = sent({"text": "hello"}, "t.other")
+    assert merged_arguments(data) == {"text": "hello"}
+    kept = submitted_data({"text": "hello"}, "t.other")
     kept["arguments_kept"], kept["job"] = data["arguments_kept"], "t.every"
-    assert gathered(kept) == {"text": "hello", "count": 7}
+    assert merged_arguments(kept) == {"text": "hello", "count": 7}
 
 
 def test_unchecked_required_checkbox_is_false() -> None:
     @job(name="t.decide")
     def decide(really: bool) -> None: ...
 
-    assert gathered(sent({}, "t.decide")) == {"really": False}
-    data = sent({}, "t.decide")
+    assert merged_arguments(submitted_data({}, "t.decide")) == {"really": False}
+    data = submitted_data({}, "t.decide")
     data["arguments"] = '{"really": true}'
-    assert gathered(data) == {"really": True}
+    assert merged_arguments(data) == {"really": True}
 
 
 def test_a_default_that_is_secret_is_not_shown() -> None:
@@ -243,10 +245,14 @@ def test_each_field_of_a_record_has_an_input() -> None:
 
 def test_record_is_written_if_any_field_is_filled_in() -> None:
     stored = {"server": {"host": "a"}}
-    assert gathered(sent(stored, "t.nested")) == stored
-    typed = gathered(sent(stored, "t.nested", **{"server.port": "465", "spare.host": "b"}))
+    assert merged_arguments(submitted_data(stored, "t.nested")) == stored
+    typed = merged_arguments(
+        submitted_data(stored, "t.nested", **{"server.port": "465", "spare.host": "b"})
+    )
     assert typed == {"server": {"host": "a", "port": 465}, "spare": {"host": "b"}}
-    assert gathered(sent(typed, "t.nested", **{"spare.host": ""})) == {"server": typed["server"]}
+    assert merged_arguments(submitted_data(typed, "t.nested", **{"spare.host": ""})) == {
+        "server": typed["server"]
+    }
 
 
 def test_record_reports_the_missing_field() -> None:

@@ -36,10 +36,10 @@ def counts(timetables: list[Timetable], start: datetime, hours: int = 24) -> lis
 
 
 def mixed(pick: random.Random, number: int) -> list[Timetable]:
-    return [one(pick) for _ in range(number)]
+    return [random_timetable(pick) for _ in range(number)]
 
 
-def one(pick: random.Random) -> Timetable:
+def random_timetable(pick: random.Random) -> Timetable:
     zone = pick.choice(ZONES)
     kind = pick.random()
     if kind < 0.7:
@@ -54,7 +54,7 @@ def one(pick: random.Random) -> Timetable:
     if kind < 0.95:
         start = datetime(2026, 1, 31, pick.randrange(24), pick.randrange(60))  # noqa: DTZ001
         return CalendarInterval(every=1, unit="days", start=start, timezone=zone)
-    return Union((one(pick), one(pick)))
+    return Union((random_timetable(pick), random_timetable(pick)))
 
 
 @pytest.mark.tier("ci")

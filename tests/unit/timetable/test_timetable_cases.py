@@ -22,7 +22,7 @@ def expression_of(case: dict[str, Any]) -> str:
     return build["repeat"] * build["times"] + build["then"]
 
 
-def answer(case: dict[str, Any], length: int) -> list[datetime] | str:
+def actual_times(case: dict[str, Any], length: int) -> list[datetime] | str:
     try:
         rule = timetable.build(kind="cron", cron=expression_of(case), timezone=case["tz"])
     except TimetableError:
@@ -32,7 +32,7 @@ def answer(case: dict[str, Any], length: int) -> list[datetime] | str:
     return list(islice(rule.between(start, end), length))
 
 
-def instants(expected: list[str] | str) -> list[datetime] | str:
+def expected_times(expected: list[str] | str) -> list[datetime] | str:
     if isinstance(expected, str):
         return expected
     return [datetime.fromisoformat(text) for text in expected]
@@ -41,16 +41,16 @@ def instants(expected: list[str] | str) -> list[datetime] | str:
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize("case", CASES, ids=[case["id"] for case in CASES])
 def test_case(case: dict[str, Any]) -> None:
-    accepted = [instants(expected) for expected in [case["expect"], *case.get("also_ok", [])]]
-    assert any(answer(case, len(expected)) == expected for expected in accepted)
+    accepted = [expected_times(expected) for expected in [case["expect"], *case.get("also_ok", [])]]
+    assert any(actual_times(case, len(expected)) == expected for expected in accepted)
 
 
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize("case", CASES, ids=[case["id"] for case in CASES])
 def test_case_is_computed_quickly(case: dict[str, Any]) -> None:
-    answer(case, 1)  # fills the caches of zone data
+    actual_times(case, 1)  # fills the caches of zone data
     with at_most_calls(50_000):
-        answer(case, 1)
+        actual_times(case, 1)
 
 
 def test_there_are_81_cases() -> None:

@@ -36,7 +36,7 @@ from tests.messages import assert_mentions
 from tests.sizes import size
 
 
-def words(expression: str) -> str:
+def description_of(expression: str) -> str:
     return describe(Cron(expression=canonical(expression), timezone="Asia/Jakarta"))
 
 
@@ -54,7 +54,7 @@ def words(expression: str) -> str:
     ],
 )
 def test_few_times_are_described_one_by_one(expression: str, expected: str) -> None:
-    assert words(expression) == expected
+    assert description_of(expression) == expected
 
 
 @pytest.mark.parametrize(
@@ -76,7 +76,7 @@ def test_few_times_are_described_one_by_one(expression: str, expected: str) -> N
     ],
 )
 def test_even_rhythm_is_described_with_its_bounds(expression: str, expected: str) -> None:
-    assert words(expression) == expected
+    assert description_of(expression) == expected
 
 
 @pytest.mark.parametrize(
@@ -94,7 +94,7 @@ def test_even_rhythm_is_described_with_its_bounds(expression: str, expected: str
     ],
 )
 def test_uneven_steps_are_described_as_lists(expression: str, expected: str) -> None:
-    assert words(expression) == expected
+    assert description_of(expression) == expected
 
 
 @pytest.mark.parametrize(
@@ -121,7 +121,7 @@ def test_uneven_steps_are_described_as_lists(expression: str, expected: str) -> 
 def test_two_day_fields_are_described_with_or_and_with_only_if(
     expression: str, expected: str
 ) -> None:
-    assert words(expression) == expected
+    assert description_of(expression) == expected
 
 
 @pytest.mark.parametrize(
@@ -147,7 +147,7 @@ def test_two_day_fields_are_described_with_or_and_with_only_if(
     ],
 )
 def test_dates_and_months(expression: str, expected: str) -> None:
-    assert words(expression) == expected
+    assert description_of(expression) == expected
 
 
 @pytest.mark.parametrize(
@@ -182,7 +182,7 @@ def test_once_keeps_its_seconds() -> None:
 
 def test_invalid_expression_has_no_description() -> None:
     with pytest.raises(TimetableError):
-        words("61 * * * *")
+        description_of("61 * * * *")
 
 
 def test_run_moved_by_a_gap_is_marked() -> None:
@@ -302,7 +302,7 @@ def test_holiday_policy_is_described(action: str, expected: str) -> None:
 AFTER = datetime(2026, 11, 29, 10, tzinfo=UTC)
 
 
-def marked(rule: Timetable | str, **options: object) -> list[tuple[str, str]]:
+def warnings_of(rule: Timetable | str, **options: object) -> list[tuple[str, str]]:
     if isinstance(rule, str):
         rule = Cron(expression=canonical(rule), timezone="America/New_York")
     return [(one.code, one.text) for one in timetable_warnings(rule, **options)]  # type: ignore[arg-type]
@@ -335,34 +335,34 @@ def assert_warning(found: list[tuple[str, str]], code: str = "", *terms: str) ->
     ],
 )
 def test_timetable_warnings(rule: Timetable | str, expected: list[str]) -> None:
-    assert_warning(marked(rule), *expected)
+    assert_warning(warnings_of(rule), *expected)
 
 
 def test_union_has_the_warnings_of_all_its_rules() -> None:
     rules = [Cron(expression=text, timezone="UTC") for text in ("*/7 * * * *", "0 0 13 * 5")]
-    assert [code for code, _text in marked(Union(tuple(rules)))] == ["uneven", "either"]
+    assert [code for code, _text in warnings_of(Union(tuple(rules)))] == ["uneven", "either"]
 
 
 def test_rare_and_ended_timetables_are_marked() -> None:
-    assert_mentions(dict(marked("0 0 29 2 *", after=AFTER))["rare"], "29 February 2028")
+    assert_mentions(dict(warnings_of("0 0 29 2 *", after=AFTER))["rare"], "29 February 2028")
     # In UTC it is the 28th.
     jakarta = Cron(expression="0 0 29 2 *", timezone="Asia/Jakarta")
-    assert_mentions(dict(marked(jakarta, after=AFTER))["rare"], "29 February 2028")
+    assert_mentions(dict(warnings_of(jakarta, after=AFTER))["rare"], "29 February 2028")
     ended = Once(at=datetime(2026, 1, 1, tzinfo=UTC))
-    assert [code for code, _text in marked(ended, after=AFTER)] == ["never"]
-    assert marked("0 0 1 1 *", after=AFTER) == []
+    assert [code for code, _text in warnings_of(ended, after=AFTER)] == ["never"]
+    assert warnings_of("0 0 1 1 *", after=AFTER) == []
 
 
 def test_runs_longer_than_the_shortest_period_are_marked() -> None:
-    found = marked("0,1 9 * * *", after=AFTER, p95=timedelta(seconds=90))
+    found = warnings_of("0,1 9 * * *", after=AFTER, p95=timedelta(seconds=90))
     assert_warning(found, "overlap", "90 s", "60 s")
-    assert marked("0,1 9 * * *", after=AFTER, p95=timedelta(seconds=60)) == []
+    assert warnings_of("0,1 9 * * *", after=AFTER, p95=timedelta(seconds=60)) == []
 
 
 def test_many_others_at_the_same_second_are_marked() -> None:
-    assert_warning(marked("0 0 * * *", herd=20), "herd", "20")
-    assert_warning(marked("0 0 * * *", at=AFTER, herd=20), "herd", "20")
-    assert marked("0 0 * * *", herd=19) == []
+    assert_warning(warnings_of("0 0 * * *", herd=20), "herd", "20")
+    assert_warning(warnings_of("0 0 * * *", at=AFTER, herd=20), "herd", "20")
+    assert warnings_of("0 0 * * *", herd=19) == []
 
 
 def test_occurrence_affected_by_dst_has_a_warning() -> None:
@@ -470,7 +470,7 @@ def test_sentence_is_short_and_complete_for_any_rule() -> None:
     pick = random.Random("sentences")
     for _ in range(1000):
         text = oracle.random_rule(pick)
-        sentence = words(text)
+        sentence = description_of(text)
         assert sentence[0] in "AE", text
         assert "%" not in sentence, text
         assert "  " not in sentence, text

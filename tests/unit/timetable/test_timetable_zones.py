@@ -16,7 +16,7 @@ from tests.cost import at_most_calls
 from tests.messages import assert_mentions
 
 
-def second(text: str) -> int:
+def epoch_second(text: str) -> int:
     return int(datetime.fromisoformat(text).replace(tzinfo=UTC).timestamp())
 
 
@@ -121,17 +121,17 @@ def test_version_of_the_zone_data_is_reported() -> None:
 
 def test_changes_are_found_to_the_second() -> None:
     known = zones.changes_around(
-        "America/New_York", second("2026-01-01T00:00"), second("2026-12-31T00:00")
+        "America/New_York", epoch_second("2026-01-01T00:00"), epoch_second("2026-12-31T00:00")
     )
-    assert second("2026-03-08T07:00") in known.at
-    assert second("2026-11-01T06:00") in known.at
-    spring = known.at.index(second("2026-03-08T07:00"))
-    assert known.ends[spring] == second("2026-03-08T02:00")
-    assert known.starts[spring] == second("2026-03-08T03:00")
+    assert epoch_second("2026-03-08T07:00") in known.at
+    assert epoch_second("2026-11-01T06:00") in known.at
+    spring = known.at.index(epoch_second("2026-03-08T07:00"))
+    assert known.ends[spring] == epoch_second("2026-03-08T02:00")
+    assert known.starts[spring] == epoch_second("2026-03-08T03:00")
 
 
 def test_zone_without_changes_has_an_empty_table() -> None:
-    known = zones.changes_around("Asia/Jakarta", second("2026-01-01T00:00"), 2_000_000_000)
+    known = zones.changes_around("Asia/Jakarta", epoch_second("2026-01-01T00:00"), 2_000_000_000)
     assert known.at == ()
     assert known.offsets == (25_200,)
 
@@ -151,7 +151,7 @@ def test_probing_misses_no_change_of_any_zone_since_1970() -> None:
 @pytest.mark.parametrize("name", ["Europe/Berlin", "Africa/Casablanca", "Australia/Lord_Howe"])
 @pytest.mark.parametrize("year", [2201, 2601, 2610, 6000, 9980])
 def test_changes_of_distant_years_are_those_of_the_zone(name, year):
-    start = second(f"{year}-01-01T00:00")
+    start = epoch_second(f"{year}-01-01T00:00")
     known = zones.changes_around(name, start, start)
 
     def offset(at):

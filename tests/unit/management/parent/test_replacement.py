@@ -46,14 +46,14 @@ def start(root, line="python ~/current/manage.py", alarm=None, server=False, **p
     return family
 
 
-def ask(family, node, number=1, **options):
+def request_restart(family, node, number=1, **options):
     node.fields["restart"] = {"id": number, **options}
     family.after(0)
 
 
 def replace(family, **options):
     old = family.node
-    ask(family, old, **options)
+    request_restart(family, old, **options)
     family.report(ready=True)
     return old
 
@@ -91,7 +91,7 @@ def test_a_command_that_bypasses_the_link_is_refused_once_it_has_moved(root, lin
     family = start(root, line)
     replace(family)
     deploy(root, 2)
-    ask(family, family.node, 2)
+    request_restart(family, family.node, 2)
     assert family.nodes[1].messages == [{"failed": 2, "error": "release_pinned"}]
 
 
@@ -106,7 +106,7 @@ def test_a_relative_path_through_the_link_stays_on_its_release(root):
 def test_the_old_node_is_retired_only_when_the_new_one_is_ready(family, root):
     old = family.node
     deploy(root, 2)
-    ask(family, old)
+    request_restart(family, old)
     family.after(60)
     assert (old.messages, list(map(release, family.nodes))) == ([], [1, 2])
     family.report(ready=True)
@@ -122,7 +122,7 @@ def test_a_limit_also_reaches_the_nodes_that_were_retired_before(family):
 
 def test_an_error_before_the_command_is_read_from_a_second_load(family):
     old = family.node
-    ask(family, old)
+    request_restart(family, old)
     family.exit(family.node, 1)
     family.node.stderr.write(b"SyntaxError")
     assert family.exit(family.node, 1) is None
@@ -142,7 +142,7 @@ def test_an_error_before_the_command_is_read_from_a_second_load(family):
 def test_the_second_load_masks_the_secrets_that_only_its_release_has(root, script):
     (root / "current/manage.py").write_text(f"{script}\nraise ValueError('kq7Zp2Vw\\nmore')")
     family = start(root, f"{sys.executable} ~/current/manage.py")
-    ask(family, family.node)
+    request_restart(family, family.node)
     family.exit(family.node, 1)
     family.node.environment["PYTHONPATH"] = os.pathsep.join(map(os.path.abspath, sys.path))
     with posix.scratch_file(family.node.input) as stdin:
@@ -156,14 +156,14 @@ def test_the_second_load_masks_the_secrets_that_only_its_release_has(root, scrip
 
 def test_a_load_that_hangs_is_killed(family):
     old = family.node
-    ask(family, old)
+    request_restart(family, old)
     family.after(120)
     assert old.messages == [{"failed": 1, "error": "node_not_ready", "code": 137}]
 
 
 def test_a_candidate_takes_the_place_of_a_node_that_has_crashed(family):
     old = family.node
-    ask(family, old)
+    request_restart(family, old)
     family.exit(old, 137)
     family.after(5)
     family.report(ready=True)
@@ -198,7 +198,7 @@ def test_after_a_crash_a_deleted_release_is_not_tried(family, root):
 
 def test_a_stop_drains_every_node_and_reports_the_jobs_that_it_has_cut_off(family):
     retired, current = replace(family), family.node
-    ask(family, current, 2)
+    request_restart(family, current, 2)
     family.send("SIGTERM")
     assert [node.signals for node in family.nodes] == [["SIGTERM"]] * 3
     family.exit(family.node, 143)
@@ -221,7 +221,7 @@ def test_a_hangup_reaches_the_server_and_is_kept_until_a_node_has_acted_on_it(ro
     family.exit(family.node, 137)
     family.after(1)
     family.report(ready=True)
-    ask(family, family.node)
+    request_restart(family, family.node)
     family.send("SIGHUP")  # The candidate may have read the files already.
     family.report(ready=True)
     replace(family)

@@ -53,7 +53,7 @@ def rearranged(record):
 
 
 @pytest.fixture
-def later(monkeypatch):
+def later_release(monkeypatch):
     """The module in a release that has rearranged both records."""
     with monkeypatch.context() as patch:
         patch.setattr(runner, "Assignment", rearranged(runner.Assignment))
@@ -62,8 +62,8 @@ def later(monkeypatch):
 
 
 @pytest.fixture(params=["current", "rearranged"])
-def wire(request, later):
-    return current if request.param == "current" else later
+def wire(request, later_release):
+    return current if request.param == "current" else later_release
 
 
 def as_json(value):
@@ -90,16 +90,18 @@ def test_an_assignment_has_its_released_format(wire, fields, values):
     assert received(wire, [["run", [values]]]) == [assignment]
 
 
-def test_a_new_field_reaches_the_worker_of_each_run_that_sets_it(later):
+def test_a_new_field_reaches_the_worker_of_each_run_that_sets_it(later_release):
     batch = [
-        later.Assignment(**BASIC | {"run_id": pk}, notes=notes)
+        later_release.Assignment(**BASIC | {"run_id": pk}, notes=notes)
         for pk, notes in enumerate(["hello", "", "again"])
     ]
-    assert received(later, commands(later, *batch)) == batch
+    assert received(later_release, commands(later_release, *batch)) == batch
 
 
-def test_a_worker_ignores_a_field_of_a_later_release(later):
-    sent = commands(later, later.Assignment(**BASIC, notes="hello", fail_on_logged_error=True))
+def test_a_worker_ignores_a_field_of_a_later_release(later_release):
+    sent = commands(
+        later_release, later_release.Assignment(**BASIC, notes="hello", fail_on_logged_error=True)
+    )
     assert received(current, sent) == [current.Assignment(**BASIC, fail_on_logged_error=True)]
 
 
@@ -134,10 +136,10 @@ def test_an_outcome_has_its_released_format(wire, fields, values):
     assert wire.decode_outcome(values) == outcome
 
 
-def test_a_new_field_of_an_outcome_reaches_only_a_node_that_can_read_it(later):
-    outcome = later.Outcome(**ENDED, **LOGGED, notes="hello")
-    values = as_json(later.encode_outcome(outcome))
-    assert later.decode_outcome(values) == outcome
+def test_a_new_field_of_an_outcome_reaches_only_a_node_that_can_read_it(later_release):
+    outcome = later_release.Outcome(**ENDED, **LOGGED, notes="hello")
+    values = as_json(later_release.encode_outcome(outcome))
+    assert later_release.decode_outcome(values) == outcome
     assert current.decode_outcome(values) == current.Outcome(**ENDED, **LOGGED)
-    assert len(later.encode_outcome(outcome, with_extras=False)) == 17
-    assert later.encode_outcome(outcome, with_logged_errors=False) == ENDED_VALUES
+    assert len(later_release.encode_outcome(outcome, with_extras=False)) == 17
+    assert later_release.encode_outcome(outcome, with_logged_errors=False) == ENDED_VALUES

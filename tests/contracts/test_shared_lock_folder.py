@@ -134,13 +134,13 @@ def test_root_and_the_users_exclude_each_other(folder, spawn):
 @pytest.mark.tier("ci")
 def test_process_outside_the_group_is_refused(folder, spawn):
     folder.chmod(0o2775)
-    said = read_line(spawn(STRANGER if IS_ROOT else USERS[0], hold="schedule:1"))
+    line = read_line(spawn(STRANGER if IS_ROOT else USERS[0], hold="schedule:1"))
     if IS_ROOT:
-        assert_mentions(said, "uid 61236", "not a member")
+        assert_mentions(line, "uid 61236", "not a member")
         assert os.listdir(folder) == []
     else:
         # The only user is a member of the group.
-        assert said == "held"
+        assert line == "held"
 
 
 @pytest.mark.parametrize(
@@ -170,12 +170,12 @@ def test_shared_folder_is_not_a_problem(folder, mode):
 def test_directory_owned_by_a_non_member_is_rejected(folder, spawn):
     if IS_ROOT:
         os.chown(folder, STRANGER[0], GROUP)
-    said = read_line(spawn(USERS[0], hold="schedule:1"))
+    line = read_line(spawn(USERS[0], hold="schedule:1"))
     if IS_ROOT:
-        assert "uid 61236" in said and "gid 61234" in said
+        assert "uid 61236" in line and "gid 61234" in line
     else:
         # Only root can change a directory's owner, so it belongs to this user.
-        assert said == "held"
+        assert line == "held"
 
 
 def test_planted_symbolic_link_is_refused(folder, tmp_path):

@@ -126,12 +126,12 @@ def test_the_schedule_page_marks_them_in_its_charts_and_changes(
     start_release: Begin, client: Client
 ) -> None:
     """The marker appears between runs, on the heatmap day, and in the change history."""
-    own = make_schedule("close", created_at=database_now() - 30 * DAY)
+    schedule = make_schedule("close", created_at=database_now() - 30 * DAY)
     # Releases are marked from the day of the first finished run, which may be yesterday.
     started_at = database_now() - 40 * MINUTE
-    older = make_past_run(own, started_at=started_at, finished_at=started_at + MINUTE)
-    newer = make_past_run(own)
-    audit.record(actor="siti", via="cli", verb="change", target=own, reason="Bank holiday")
+    older = make_past_run(schedule, started_at=started_at, finished_at=started_at + MINUTE)
+    newer = make_past_run(schedule)
+    audit.record(actor="siti", via="cli", verb="change", target=schedule, reason="Bank holiday")
     AuditEntry.objects.update(at=database_now() - 60 * MINUTE)
     start_release("2.4.0", 300, state="left")
     start_release("2.4.1", 20, state="left")
@@ -139,7 +139,7 @@ def test_the_schedule_page_marks_them_in_its_charts_and_changes(
     client.force_login(
         make_user("view_schedule", "view_run", "view_auditentry", username="siti", is_staff=False)
     )
-    html = client.get(own.get_absolute_url()).text
+    html = client.get(schedule.get_absolute_url()).text
     shown = "2.4.1, &lt;b&gt;2.4.2&lt;/b&gt;"
     assert f"<title>New release: {shown}</title>" in html  # between two dots
     heads = re.findall(r'<th scope="row">.*?</th>', html)
@@ -156,15 +156,15 @@ def test_the_schedule_page_marks_them_in_its_charts_and_changes(
 def test_failures_name_the_release_after_which_they_began(
     start_release: Begin, client: Client
 ) -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     start_release("2.4.0", 300, state="left")
     old = make_past_run(
-        own, "failed", fingerprint="KeyError", finished_at=database_now() - 90 * MINUTE
+        schedule, "failed", fingerprint="KeyError", finished_at=database_now() - 90 * MINUTE
     )
     start_release("2.4.1", 60)
     for ago in (50, 10):
         make_past_run(
-            own, "failed", fingerprint="OSError", finished_at=database_now() - ago * MINUTE
+            schedule, "failed", fingerprint="OSError", finished_at=database_now() - ago * MINUTE
         )
     start_release("2.4.2", 20)
     client.force_login(make_user(*VIEWS, username="siti", is_staff=False))

@@ -27,9 +27,9 @@ KEY = "0123456789abcdef"
 BOOM = "OSError in shop.send"
 
 
-def path(name: str, of: Any, failure: str = BOOM) -> str:
+def path(name: str, target: Any, failure: str = BOOM) -> str:
     query = urlencode({"failure": failure, "days": 1})
-    return f"{reverse(f'distcron:{name}', args=[of.pk])}?{query}"
+    return f"{reverse(f'distcron:{name}', args=[target.pk])}?{query}"
 
 
 def test_a_run_stores_its_failure_fingerprint() -> None:
@@ -79,10 +79,10 @@ def test_groups_are_by_schedule_and_cause_and_take_four_queries() -> None:
 
 
 def test_a_group_is_run_again_after_its_count_was_shown(admin_client: Client) -> None:
-    own = make_schedule("close")
-    alike = [make_past_run(own, "failed", fingerprint=BOOM) for _ in range(3)]
-    other = make_past_run(own, "failed", fingerprint="ValueError in shop.close")
-    address = path("run_failures_again", own)
+    schedule = make_schedule("close")
+    alike = [make_past_run(schedule, "failed", fingerprint=BOOM) for _ in range(3)]
+    other = make_past_run(schedule, "failed", fingerprint="ValueError in shop.close")
+    address = path("run_failures_again", schedule)
     assert admin_client.get(address).context["batch"].total == 3
     for _ in range(2):
         answer = admin_client.post(address, {"idempotency_key": KEY, "reason": "mail is back"})
@@ -96,18 +96,18 @@ def test_a_group_is_run_again_after_its_count_was_shown(admin_client: Client) ->
 
 
 def test_a_group_without_an_error_is_named_by_its_reason_in_words(admin_client: Client) -> None:
-    own = make_schedule("close")
-    make_past_run(own, "lost", reason="node_died", fingerprint="node_died")
+    schedule = make_schedule("close")
+    make_past_run(schedule, "lost", reason="node_died", fingerprint="node_died")
     for verb in ("run_failures_again", "silence_failures"):
-        html = admin_client.get(path(verb, own, "node_died")).text
+        html = admin_client.get(path(verb, schedule, "node_died")).text
         assert "<p>The node stopped" in html
 
 
 def test_runs_of_a_group_start_sequentially(admin_client: Client) -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     for _ in range(2):
-        make_past_run(own, "failed", fingerprint=BOOM)
-    admin_client.post(path("run_failures_again", own), {"idempotency_key": KEY})
+        make_past_run(schedule, "failed", fingerprint=BOOM)
+    admin_client.post(path("run_failures_again", schedule), {"idempotency_key": KEY})
     holder = make_node()
     queued = list(Run.objects.queued_due().startable())
     tokens = {each.pk: f"{each.pk:032}" for each in queued}
@@ -120,11 +120,11 @@ def test_runs_of_a_group_start_sequentially(admin_client: Client) -> None:
 
 @pytest.mark.tier("ci")
 def test_a_silenced_failure_is_shown_but_needs_no_attention(admin_client: Client) -> None:
-    own = make_schedule("close")
-    make_past_run(own, "failed", fingerprint=BOOM, error="OSError: no route")
+    schedule = make_schedule("close")
+    make_past_run(schedule, "failed", fingerprint=BOOM, error="OSError: no route")
     until = (database_now() + timedelta(days=2)).strftime("%Y-%m-%dT%H:%M:%S")
     given = {"idempotency_key": KEY, "reason": "vendor outage", "until": until}
-    assert admin_client.post(path("silence_failures", own), given).status_code == 302
+    assert admin_client.post(path("silence_failures", schedule), given).status_code == 302
     html = admin_client.get(reverse("distcron:failures")).text
     assert ("silenced" in html, "vendor outage" in html) == (True, True)
     assert overview(read_membership()).failures == []
@@ -137,19 +137,19 @@ def test_a_silenced_failure_is_shown_but_needs_no_attention(admin_client: Client
 def test_a_silence_is_ended_before_its_time_once_however_often_it_is_sent(
     admin_client: Client,
 ) -> None:
-    own = make_schedule("close")
-    make_past_run(own, "failed", fingerprint=BOOM)
+    schedule = make_schedule("close")
+    make_past_run(schedule, "failed", fingerprint=BOOM)
     until = (database_now() + timedelta(days=2)).strftime("%Y-%m-%dT%H:%M:%S")
     begun = {"idempotency_key": KEY, "reason": "vendor outage", "until": until}
-    admin_client.post(path("silence_failures", own), begun)
+    admin_client.post(path("silence_failures", schedule), begun)
     shown = admin_client.get(reverse("distcron:failures")).text
-    assert reverse("distcron:end_silence", args=[own.pk]) in shown
+    assert reverse("distcron:end_silence", args=[schedule.pk]) in shown
     for _ in range(2):
-        answer = admin_client.post(path("end_silence", own), {"idempotency_key": KEY})
+        answer = admin_client.post(path("end_silence", schedule), {"idempotency_key": KEY})
         assert answer["Location"] == reverse("distcron:failures")
     assert len(overview(read_membership()).failures) == 1
     # Resubmitting the first form with the Back button does not silence it again.
-    assert admin_client.post(path("silence_failures", own), begun).status_code == 302
+    assert admin_client.post(path("silence_failures", schedule), begun).status_code == 302
     assert not FailureSilence.objects.exists()
     verbs = AuditEntry.objects.order_by("pk").values_list("verb", flat=True)
     assert list(verbs) == ["silence", "end_silence"]
@@ -165,24 +165,25 @@ def test_a_silence_is_ended_before_its_time_once_however_often_it_is_sent(
     ],
 )
 def test_each_action_asks_for_its_permission(client: Client, name: str, permission: str) -> None:
-    own = make_schedule("close")
-    make_past_run(own, "failed", fingerprint=BOOM)
+    schedule = make_schedule("close")
+    make_past_run(schedule, "failed", fingerprint=BOOM)
     client.force_login(make_user(*VIEWS, username="siti", is_staff=False))
-    assert client.post(path(name, own), {"idempotency_key": KEY}).status_code == 403
+    assert client.post(path(name, schedule), {"idempotency_key": KEY}).status_code == 403
     client.force_login(make_user(*VIEWS, permission, username="ratna", is_staff=False))
-    assert client.get(path(name, own)).status_code == 200
+    assert client.get(path(name, schedule)).status_code == 200
 
 
 def test_the_run_page_says_how_often_its_failure_was_seen(admin_client: Client) -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     alike = [
-        make_past_run(own, "failed", fingerprint=BOOM, error="OSError: no route") for _ in range(2)
+        make_past_run(schedule, "failed", fingerprint=BOOM, error="OSError: no route")
+        for _ in range(2)
     ]
-    make_past_run(own, "failed", fingerprint="ValueError", error="ValueError: no")
+    make_past_run(schedule, "failed", fingerprint="ValueError", error="ValueError: no")
     html = admin_client.get(alike[0].get_absolute_url()).text
     assert "2 times since" in html
     query = urlencode(
-        {"schedule": own.pk, "failure": BOOM, "state": ["failed", "lost"]}, doseq=True
+        {"schedule": schedule.pk, "failure": BOOM, "state": ["failed", "lost"]}, doseq=True
     )
     listed = admin_client.get(f"{reverse('distcron:runs')}?{query}").text
     assert listed.count('<th scope="row">') == 2

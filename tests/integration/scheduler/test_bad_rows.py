@@ -122,8 +122,10 @@ def test_rows_that_cannot_run_say_why_and_those_among_them_run() -> None:
     assert set(plan_unplanned()) == set(bad)
     assert set(Schedule.objects.filter(next_run_at=None).values_list("key", flat=True)) == set(bad)
     assert set(Schedule.objects.filter(state="invalid").values_list("key", flat=True)) == set(bad)
-    said = dict(Schedule.objects.values_list("key", "state_reason"))
-    assert [(said[key], problem) for key, problem in bad.items() if problem not in said[key]] == []
+    reasons = dict(Schedule.objects.values_list("key", "state_reason"))
+    assert [
+        (reasons[key], problem) for key, problem in bad.items() if problem not in reasons[key]
+    ] == []
 
 
 def test_unstorable_values_are_refused_by_the_database() -> None:

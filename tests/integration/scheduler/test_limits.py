@@ -174,9 +174,9 @@ def holder() -> Node:
 
 
 def over_limit(holder: Node, **values: Any) -> Run:
-    own = make_schedule("close", run_timeout_seconds=30, **values)
+    schedule = make_schedule("close", run_timeout_seconds=30, **values)
     since = database_now() - timedelta(minutes=3)
-    return make_past_run(own, "running", node=holder, over_limit_at=since)
+    return make_past_run(schedule, "running", node=holder, over_limit_at=since)
 
 
 def run_page_html(client: Client, run: Run) -> str:
@@ -214,12 +214,12 @@ def test_a_run_in_time_is_not_called_over_its_limit(admin_client: Client, holder
 
 
 def test_the_schedule_page_says_its_limits(admin_client: Client) -> None:
-    own = make_schedule("close", **LIMITS)
-    html = admin_client.get(own.get_absolute_url()).text
-    assert own.get_isolation_display() in html
+    schedule = make_schedule("close", **LIMITS)
+    html = admin_client.get(schedule.get_absolute_url()).text
+    assert schedule.get_isolation_display() in html
     assert "256 MB" in html
     assert "for all attempts" in html
-    assert f"grace period of {own.kill_grace_seconds} s" in html
+    assert f"grace period of {schedule.kill_grace_seconds} s" in html
 
 
 @pytest.mark.tier("ci")
@@ -243,6 +243,6 @@ def test_the_command_line_shows_runs_over_their_limit(holder: Node) -> None:
 def test_cancellation_shows_whether_the_job_can_be_killed(
     admin_client: Client, holder: Node, isolation: str, text: Terms
 ) -> None:
-    own = make_schedule("close", isolation=isolation, kill_grace_seconds=7)
-    run = make_past_run(own, "running", node=holder)
+    schedule = make_schedule("close", isolation=isolation, kill_grace_seconds=7)
+    run = make_past_run(schedule, "running", node=holder)
     assert has_terms(admin_client.get(reverse("distcron:cancel_run", args=[run.pk])).text, text)

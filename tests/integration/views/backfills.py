@@ -14,8 +14,10 @@ def make_daily(**given: Any) -> Schedule:
     return make_schedule("close", **{"cron": "0 2 * * *", "timezone": "Asia/Jakarta"} | given)
 
 
-def start_backfill(of: Schedule) -> Backfill:
-    asked = operations.BackfillRequest(
+def start_backfill(schedule: Schedule) -> Backfill:
+    request = operations.BackfillRequest(
         first_at=datetime(2026, 5, 31, tzinfo=UTC), last_at=datetime(2026, 6, 3, tzinfo=UTC)
     )
-    return operations.backfill(of, asked, actor="siti", via="cli", reason="after the outage")
+    return operations.backfill(
+        schedule, request, actor="siti", via="cli", reason="after the outage"
+    )

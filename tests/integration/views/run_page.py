@@ -7,8 +7,8 @@ from django.test import Client
 from distcron_app.models import Run
 
 
-def run_page_html(client: Client, of: Run) -> str:
-    html = client.get(of.get_absolute_url()).text
+def run_page_html(client: Client, run: Run) -> str:
+    html = client.get(run.get_absolute_url()).text
     return " ".join(html.split())
 
 

@@ -86,8 +86,8 @@ def cli_json(*arguments: str) -> Any:
 
 @pytest.mark.tier("ci")
 def test_schedules_and_runs_match_the_cli() -> None:
-    own = make_schedule("close", arguments={})
-    failed = make_past_run(own, "failed", error="Boom", reason="error")
+    schedule = make_schedule("close", arguments={})
+    failed = make_past_run(schedule, "failed", error="Boom", reason="error")
     program = Program(*VIEWS, "view_auditentry", "view_output")
 
     listed = program.get("schedules")
@@ -150,8 +150,8 @@ def test_the_next_scheduled_times_report_dst_changes() -> None:
 
 
 def test_secrets_stay_masked() -> None:
-    own = make_schedule(key="call", job="tests.call_api", arguments={"api_key": "hunter2"})
-    done = make_past_run(own)
+    schedule = make_schedule(key="call", job="tests.call_api", arguments={"api_key": "hunter2"})
+    done = make_past_run(schedule)
     program = Program(*VIEWS, "view_auditentry")
     for path in ("schedules/call", "schedules", "runs", f"runs/{done.pk}"):
         assert "hunter2" not in json.dumps(program.get(path))
@@ -165,9 +165,9 @@ def test_data_that_the_user_may_not_view_is_omitted() -> None:
 
 
 def test_runs_are_read_page_by_page_with_the_filters_of_the_page() -> None:
-    own = make_schedule("close")
-    wanted = [make_past_run(own, "failed").pk for _number in range(PAGE_SIZE + 3)]
-    make_past_run(own)
+    schedule = make_schedule("close")
+    wanted = [make_past_run(schedule, "failed").pk for _number in range(PAGE_SIZE + 3)]
+    make_past_run(schedule)
     program = Program("view_run")
     first = program.get("runs?state=failed&schedule=close")
     second = program.get(first["next"])
@@ -177,8 +177,8 @@ def test_runs_are_read_page_by_page_with_the_filters_of_the_page() -> None:
 
 
 def test_runs_can_be_read_from_the_oldest_on() -> None:
-    own = make_schedule("close")
-    wanted = [make_past_run(own).pk for _number in range(PAGE_SIZE + 3)]
+    schedule = make_schedule("close")
+    wanted = [make_past_run(schedule).pk for _number in range(PAGE_SIZE + 3)]
     program = Program("view_run")
     first = program.get("runs?sort=oldest")
     second = program.get(first["next"])
@@ -188,9 +188,9 @@ def test_runs_can_be_read_from_the_oldest_on() -> None:
 
 def test_a_search_through_a_long_history_comes_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("distcron_app.queries.history.run_search.MAX_SCANNED_RUNS", 4)
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     rare = [
-        make_past_run(own, job="shop.rare") if number == 1 else make_past_run(own)
+        make_past_run(schedule, job="shop.rare") if number == 1 else make_past_run(schedule)
         for number in range(11)
     ][1]
     program = Program("view_run")
@@ -263,13 +263,13 @@ def test_the_examples_of_the_document_work(live_server: Any, settings: Any) -> N
 
 
 def test_a_run_is_queued_once_for_each_idempotency_key() -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     program = Program(*ACTS)
     key = {"Idempotency_Key": "deploy-2026-11-30"}
     first = program.post("schedules/close/run", {"reason": "deployed"}, **key)
     again = program.post("schedules/close/run", {"reason": "deployed"}, **key)
     assert first["run"]["id"] == again["run"]["id"]
-    assert Run.objects.filter(schedule=own).count() == 1
+    assert Run.objects.filter(schedule=schedule).count() == 1
     entry = AuditEntry.objects.get(verb="run_now")
     assert (entry.actor, entry.via, entry.reason) == ("siti", "api", "deployed")
 
@@ -302,7 +302,7 @@ def test_arguments_are_checked_by_the_job() -> None:
 
 
 def test_a_schedule_is_paused_until_a_time_and_resumed() -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     program = Program(*ACTS)
     until = (database_now() + timedelta(hours=2)).replace(microsecond=0)
     body = {"reason": "vendor outage", "until": until.isoformat()}
@@ -313,8 +313,8 @@ def test_a_schedule_is_paused_until_a_time_and_resumed() -> None:
     assert again["changed"] is False
     (resumed,) = program.post("schedules/close/resume")["schedules"]
     assert resumed["state"] == "active"
-    own.refresh_from_db()
-    assert own.state == "active"
+    schedule.refresh_from_db()
+    assert schedule.state == "active"
 
 
 def test_running_missed_times_requires_the_backfill_permission() -> None:
@@ -326,7 +326,7 @@ def test_running_missed_times_requires_the_backfill_permission() -> None:
 
 
 def test_a_run_is_cancelled_with_a_reason() -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     program = Program(*ACTS)
     queued = program.post("schedules/close/run")["run"]["id"]
     missing = program.post(f"runs/{queued}/cancel", status=400)
@@ -334,7 +334,7 @@ def test_a_run_is_cancelled_with_a_reason() -> None:
     answer = program.post(f"runs/{queued}/cancel", {"reason": "wrong month"})
     assert (answer["outcome"], answer["run"]["state"]) == ("cancelled", "cancelled")
     assert program.post(f"runs/{queued}/cancel", {"reason": "twice"}, 409)["error"]
-    assert Run.objects.get(schedule=own).state == "cancelled"
+    assert Run.objects.get(schedule=schedule).state == "cancelled"
 
 
 @pytest.mark.parametrize(

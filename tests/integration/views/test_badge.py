@@ -17,14 +17,15 @@ from tests.factories import make_past_run, make_schedule, make_user
 pytestmark = pytest.mark.django_db
 
 
-def url_of(own: Schedule, name: str = "badge") -> str:
+def url_of(schedule: Schedule, name: str = "badge") -> str:
     """Return the badge or feed URL shown on the schedule page."""
     client = Client()
     client.force_login(
         make_user("view_schedule", "change_schedule", username="ratna", is_staff=False)
     )
     found = re.search(
-        rf'<pre class="dc-pre">(http\S+/{name}/\S+)</pre>', client.get(own.get_absolute_url()).text
+        rf'<pre class="dc-pre">(http\S+/{name}/\S+)</pre>',
+        client.get(schedule.get_absolute_url()).text,
     )
     assert found
     return found[1]
@@ -57,20 +58,20 @@ def svg_text(client: Client, address: str) -> list[str]:
 def test_it_says_the_one_thing_that_matters(
     client: Client, values: dict[str, Any], states: list[str], said: str
 ) -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     if values:
-        Schedule.objects.filter(pk=own.pk).update(**values)
+        Schedule.objects.filter(pk=schedule.pk).update(**values)
     for state in states:
-        make_past_run(own, state)
-    assert svg_text(client, url_of(own)) == ["Close", said]
+        make_past_run(schedule, state)
+    assert svg_text(client, url_of(schedule)) == ["Close", said]
 
 
 def test_an_unclaimed_schedule_is_overdue(client: Client) -> None:
-    own = make_schedule("close")
-    make_past_run(own)
+    schedule = make_schedule("close")
+    make_past_run(schedule)
     late = database_now() - timedelta(hours=1)
-    Schedule.objects.filter(pk=own.pk).update(next_run_at=late)
-    assert svg_text(client, url_of(own)) == ["Close", "overdue"]
+    Schedule.objects.filter(pk=schedule.pk).update(next_run_at=late)
+    assert svg_text(client, url_of(schedule)) == ["Close", "overdue"]
 
 
 @pytest.mark.tier("ci")
@@ -107,21 +108,21 @@ def test_a_url_stays_valid_while_the_key_is_changed(client: Client, settings: An
 
 
 def test_showing_the_url_requires_the_change_permission(client: Client) -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     client.force_login(make_user("view_schedule", username="siti", is_staff=False))
-    page = client.get(own.get_absolute_url()).text
+    page = client.get(schedule.get_absolute_url()).text
     assert "/badge/" not in page
     assert "/feed/" not in page
 
 
 def test_a_calendar_has_the_next_runs(client: Client) -> None:
-    own = make_schedule("close", name="Close; then, mail " + "é" * 60)
-    answer = client.get(url_of(own, "feed"))
+    schedule = make_schedule("close", name="Close; then, mail " + "é" * 60)
+    answer = client.get(url_of(schedule, "feed"))
     assert answer["Content-Type"] == "text/calendar; charset=utf-8"
     assert max(len(line) for line in answer.content.split(b"\r\n")) <= 75
     lines = answer.text.replace("\r\n ", "").split("\r\n")
     starts = [line.partition(":")[2] for line in lines if line.startswith("DTSTART:")]
-    assert starts == [f"{at:%Y%m%dT%H%M%SZ}" for at in own.upcoming(50)]
+    assert starts == [f"{at:%Y%m%dT%H%M%SZ}" for at in schedule.upcoming(50)]
     assert len({line for line in lines if line.startswith("UID:")}) == 50
     assert "SUMMARY:Close\\; then\\, mail " + "é" * 60 in lines
 

@@ -79,12 +79,12 @@ def read_later(client: Client) -> Samples:
 def fill() -> Schedule:
     """Insert data for every metric, with a name that needs escaping."""
     make_node('web "1"\\')
-    own = make_schedule("close")
-    make_past_run(own, "failed")
+    schedule = make_schedule("close")
+    make_past_run(schedule, "failed")
     make_past_run(make_schedule("export"))
     get_backend().acquire({"name:export": new_owner_token()}, 60_000)
     count(("succeeded", database_now()), ("failed", database_now()), lags=(0.2, 3, 700_000))
-    return own
+    return schedule
 
 
 @pytest.mark.tier("ci")
@@ -162,22 +162,22 @@ def test_counters_are_refreshed_while_other_metrics_are_cached(client: Client) -
     assert again[state] == first[state] == 0
 
 
-def end(of: Schedule, state: str = "succeeded") -> Run:
+def end(schedule: Schedule, state: str = "succeeded") -> Run:
     """Insert a run that ends now, and let its node count it."""
     now = database_now()
     count((state, now))
-    return make_past_run(of, state, finished_at=now)
+    return make_past_run(schedule, state, finished_at=now)
 
 
 @pytest.mark.tier("ci")
 def test_runs_are_counted_by_schedule_from_when_it_has_a_series(client: Client) -> None:
-    own = make_schedule("close")
-    make_past_run(own)
+    schedule = make_schedule("close")
+    make_past_run(schedule)
     count(("succeeded", database_now()))
     assert read(client)[ended("close", "succeeded")] == 0
     for state in ("failed", "failed", "skipped"):
-        end(own, state)
-    make_past_run(own, "running")
+        end(schedule, state)
+    make_past_run(schedule, "running")
     for _again in range(3):
         found = read_later(client)
         assert [found[ended("close", each)] for each in OUTCOMES] == [0, 2, 0, 0, 1]
@@ -187,11 +187,11 @@ def test_runs_are_counted_by_schedule_from_when_it_has_a_series(client: Client) 
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize("before", ["running", "lost", None])
 def test_an_outcome_that_is_stored_late_is_counted_once(client: Client, before: str | None) -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     read(client)
-    pending = make_past_run(own, before) if before else None
+    pending = make_past_run(schedule, before) if before else None
     read_later(client)
-    Run.objects.filter(pk=(pending or make_past_run(own)).pk).update(
+    Run.objects.filter(pk=(pending or make_past_run(schedule)).pk).update(
         state="succeeded", finished_at=database_now() - 5 * MINUTE, late=before == "lost"
     )
     for _again in range(2):
@@ -200,19 +200,19 @@ def test_an_outcome_that_is_stored_late_is_counted_once(client: Client, before: 
 
 @pytest.mark.tier("ci")
 def test_counting_continues_after_the_clock_was_set_back(client: Client) -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     read(client)
     ScheduleCounts.objects.update(until=database_now() + DAY)
     read(client)
-    end(own)
+    end(schedule)
     assert read_later(client)[ended("close", "succeeded")] == 1
 
 
 @pytest.mark.tier("ci")
 def test_a_counter_stays_when_its_runs_are_pruned_or_start_again(client: Client) -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     read(client)
-    gone, again = end(own, "failed"), end(own, "failed")
+    gone, again = end(schedule, "failed"), end(schedule, "failed")
     assert read_later(client)[ended("close", "failed")] == 2
     gone.delete()
     Run.objects.filter(pk=again.pk).update(state="queued", finished_at=None)
@@ -245,10 +245,10 @@ def test_runs_without_a_series_are_counted_in_the_rest(client: Client, settings:
 
 @pytest.mark.tier("ci")
 def test_how_long_the_runs_of_a_schedule_took_is_added_up(client: Client) -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     read(client)
-    took = sum(end(own, state).duration_seconds or 0 for state in ("succeeded", "failed"))
-    end(own, "skipped")
+    took = sum(end(schedule, state).duration_seconds or 0 for state in ("succeeded", "failed"))
+    end(schedule, "skipped")
     name = 'distcron_run_seconds_total{schedule="close"}'
     assert took > 60
     assert read_later(client)[name] == pytest.approx(took)
@@ -257,12 +257,14 @@ def test_how_long_the_runs_of_a_schedule_took_is_added_up(client: Client) -> Non
 
 @pytest.mark.tier("ci")
 def test_how_long_runs_took_is_counted_up_to_each_bound(client: Client) -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     read(client)
     for seconds in (0.05, 0.05, 4, 20_000):
         ended_at = database_now()
-        make_past_run(own, started_at=ended_at - timedelta(seconds=seconds), finished_at=ended_at)
-    make_past_run(own, "skipped", started_at=None, finished_at=database_now())
+        make_past_run(
+            schedule, started_at=ended_at - timedelta(seconds=seconds), finished_at=ended_at
+        )
+    make_past_run(schedule, "skipped", started_at=None, finished_at=database_now())
     name = "distcron_run_duration_seconds"
     for _again in range(2):
         found = read_later(client)
@@ -280,21 +282,21 @@ def test_lost_leases_are_reported_by_node(client: Client) -> None:
 
 @pytest.mark.tier("ci")
 def test_a_schedule_that_is_paused_keeps_its_series(client: Client) -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     read(client)
-    end(own, "lost")
-    Schedule.objects.filter(pk=own.pk).update(state="paused")
+    end(schedule, "lost")
+    Schedule.objects.filter(pk=schedule.pk).update(state="paused")
     assert read_later(client)[ended("close", "lost")] == 1
 
 
 def test_a_schedule_reports_its_last_success_and_its_failures_since(client: Client) -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     ended = datetime(2026, 11, 30, 2, 0, 12, tzinfo=UTC)
-    make_past_run(own, finished_at=ended - DAY)
-    make_past_run(own, finished_at=ended)
+    make_past_run(schedule, finished_at=ended - DAY)
+    make_past_run(schedule, finished_at=ended)
     for _number in range(3):
-        make_past_run(own, "failed")
-    make_past_run(own, "skipped")
+        make_past_run(schedule, "failed")
+    make_past_run(schedule, "skipped")
     found = read(client)
     name = "distcron_schedule_last_success_timestamp_seconds"
     assert found[f'{name}{{schedule="close"}}'] == ended.timestamp()
@@ -302,10 +304,10 @@ def test_a_schedule_reports_its_last_success_and_its_failures_since(client: Clie
 
 
 def test_a_silenced_failure_is_not_counted(client: Client) -> None:
-    own = make_schedule("close")
-    make_past_run(own, "failed", fingerprint="ValueError in close")
+    schedule = make_schedule("close")
+    make_past_run(schedule, "failed", fingerprint="ValueError in close")
     FailureSilence.objects.create(
-        schedule=own,
+        schedule=schedule,
         fingerprint="ValueError in close",
         until=database_now() + DAY,
         reason="known",
@@ -317,13 +319,13 @@ def test_a_silenced_failure_is_not_counted(client: Client) -> None:
 def test_a_schedule_is_silent_from_the_second_scheduled_time_without_a_success(
     client: Client,
 ) -> None:
-    own = make_schedule("close", cron="0 9 * * mon-fri", timezone="UTC")
+    schedule = make_schedule("close", cron="0 9 * * mon-fri", timezone="UTC")
     long_ago = datetime(2026, 1, 1, tzinfo=UTC)
-    Schedule.objects.filter(pk=own.pk).update(
-        created_at=long_ago, planned_from=long_ago, state_at=None, next_run_at=own.next_run_at
+    Schedule.objects.filter(pk=schedule.pk).update(
+        created_at=long_ago, planned_from=long_ago, state_at=None, next_run_at=schedule.next_run_at
     )
     # A Friday: no runs are expected at the weekend.
-    make_past_run(own, finished_at=datetime(2026, 11, 27, 9, 0, 5, tzinfo=UTC))
+    make_past_run(schedule, finished_at=datetime(2026, 11, 27, 9, 0, 5, tzinfo=UTC))
     name = 'distcron_schedule_silent_timestamp_seconds{schedule="close"}'
     assert read(client)[name] == datetime(2026, 12, 1, 9, tzinfo=UTC).timestamp()
 
@@ -356,9 +358,9 @@ def test_schedules_beyond_the_limit_share_a_series_with_the_worst(
 def test_more_rows_cost_no_more_queries(client: Client, django_assert_max_num_queries: Any) -> None:
     def queries_after_adding(numbers):
         for number in numbers:
-            own = make_schedule(f"schedule-{number}")
+            schedule = make_schedule(f"schedule-{number}")
             for _run in range(3):
-                make_past_run(own, "failed")
+                make_past_run(schedule, "failed")
             make_node(f"web-{number}")
         ScheduleCounts.objects.all().delete()
         # On PostgreSQL, one of the statements turns off JIT compilation.
@@ -372,8 +374,8 @@ def test_more_rows_cost_no_more_queries(client: Client, django_assert_max_num_qu
 def test_overdue_schedules_are_counted(client: Client) -> None:
     now = database_now()
     for key, late in (("now", 1), ("late", 3600)):
-        own = make_schedule(key)
-        Schedule.objects.filter(pk=own.pk).update(next_run_at=now - timedelta(seconds=late))
+        schedule = make_schedule(key)
+        Schedule.objects.filter(pk=schedule.pk).update(next_run_at=now - timedelta(seconds=late))
     found = read(client)
     assert (found["distcron_schedules_due"], found["distcron_schedules_overdue"]) == (2, 1)
 

@@ -68,16 +68,16 @@ def rows(settings: Any) -> dict[str, Any]:
     settings.DISTCRON = {"LOCK_BACKEND": "memory"}
     get_backend().acquire({"name:export": new_owner_token()}, 60_000)
     member = make_node("web-1")
-    own = make_schedule("close")
-    finished = make_past_run(own)
+    schedule = make_schedule("close")
+    finished = make_past_run(schedule)
     RunOutput.objects.create(run=finished, output="25 closed\n", traceback="Traceback of billing")
-    return {"schedule": own, "run": finished, "lock": "name:export", "node": member}
+    return {"schedule": schedule, "run": finished, "lock": "name:export", "node": member}
 
 
-def page_url(name: str, of: str | None, rows: dict[str, Any]) -> str:
-    if of == "lock":
+def page_url(name: str, target: str | None, rows: dict[str, Any]) -> str:
+    if target == "lock":
         return f"{reverse(f'distcron:{name}')}?name=name%3Aexport"
-    return reverse(f"distcron:{name}", args=[rows[of].pk] if of else [])
+    return reverse(f"distcron:{name}", args=[rows[target].pk] if target else [])
 
 
 def assert_strict_headers(response: Any) -> None:
@@ -88,11 +88,11 @@ def assert_strict_headers(response: Any) -> None:
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.parametrize(("name", "of", "permission"), PAGES)
+@pytest.mark.parametrize(("name", "target", "permission"), PAGES)
 def test_page_needs_a_login_and_exactly_its_own_permission(
-    client: Client, rows: dict[str, Any], name: str, of: str | None, permission: str
+    client: Client, rows: dict[str, Any], name: str, target: str | None, permission: str
 ) -> None:
-    path = page_url(name, of, rows)
+    path = page_url(name, target, rows)
     anonymous = client.get(path)
     assert (anonymous.status_code, anonymous["Location"]) == (302, f"/login/?next={quote(path)}")
 
@@ -110,17 +110,17 @@ def test_page_needs_a_login_and_exactly_its_own_permission(
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.parametrize(("name", "of", "permission"), PAGES)
+@pytest.mark.parametrize(("name", "target", "permission"), PAGES)
 def test_page_changes_no_row_and_keeps_to_the_strict_policy(
-    admin_client: Client, rows: dict[str, Any], name: str, of: str | None, permission: str
+    admin_client: Client, rows: dict[str, Any], name: str, target: str | None, permission: str
 ) -> None:
     def stored() -> list[Any]:
         models = (Schedule, Run, Node, RunOutput, AuditEntry)
         return [list(model.objects.order_by("pk").values()) for model in models]
 
     before = stored()
-    page = admin_client.get(page_url(name, of, rows))
-    admin_client.get(page_url(name, of, rows), {"fragment": "live"})
+    page = admin_client.get(page_url(name, target, rows))
+    admin_client.get(page_url(name, target, rows), {"fragment": "live"})
 
     assert stored() == before
     assert_strict_headers(page)
@@ -352,12 +352,14 @@ def test_the_environment_is_named_on_each_page(admin_client: Client, settings: A
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize("path", ["/cron/", "/cron/queue/"])
 def test_no_link_leads_to_a_page_that_the_user_may_not_open(client: Client, path: str) -> None:
-    own = make_schedule("close", next_run_at=database_now() - timedelta(hours=1), queue="reports")
+    schedule = make_schedule(
+        "close", next_run_at=database_now() - timedelta(hours=1), queue="reports"
+    )
     make_schedule("idle", state="paused")
     make_schedule("soon", next_run_at=database_now() + timedelta(minutes=1))
-    make_past_run(own, "failed", node=make_node("web-1"), scheduled_at=database_now())
-    make_past_run(own, "running", node=make_node("web-1"))
-    make_past_run(own, "queued")
+    make_past_run(schedule, "failed", node=make_node("web-1"), scheduled_at=database_now())
+    make_past_run(schedule, "running", node=make_node("web-1"))
+    make_past_run(schedule, "queued")
     client.force_login(make_user("view_dashboard", username="siti", is_staff=False))
     text = client.get(path).content.decode()
     links = {link.partition("#")[0] for link in re.findall(r'<a[^>]* href="(/cron/[^"]*)"', text)}

@@ -28,12 +28,14 @@ HOUR, MINUTE = timedelta(hours=1), timedelta(minutes=1)
 
 
 def make_run_between(
-    of: Schedule, start: str, end: str | None, state: str = "succeeded", **given: Any
+    schedule: Schedule, start: str, end: str | None, state: str = "succeeded", **given: Any
 ) -> Run:
     """Insert a run that was due when it started, on a day in 2026."""
     began = utc(f"2026-03-05 {start}")
     ended = utc(f"2026-03-05 {end}") if end else None
-    return make_past_run(of, state, due_at=began, started_at=began, finished_at=ended, **given)
+    return make_past_run(
+        schedule, state, due_at=began, started_at=began, finished_at=ended, **given
+    )
 
 
 NOON = TimeRange(
@@ -46,14 +48,14 @@ NOON = TimeRange(
 
 @pytest.mark.tier("ci")
 def test_runs_of_a_day_are_paged_by_when_they_were_due(admin_client: Client) -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     wanted = [
-        make_past_run(own, due_at=utc("2026-03-05 23:59") - minutes * MINUTE).pk
+        make_past_run(schedule, due_at=utc("2026-03-05 23:59") - minutes * MINUTE).pk
         for minutes in range(70)
     ]
-    make_past_run(own, due_at=utc("2026-03-04 23:59:59"))
-    make_past_run(own, due_at=utc("2026-03-06 00:00"))
-    late = make_past_run(own, due_at=utc("2026-03-05 00:00")).pk  # written last, due first
+    make_past_run(schedule, due_at=utc("2026-03-04 23:59:59"))
+    make_past_run(schedule, due_at=utc("2026-03-06 00:00"))
+    late = make_past_run(schedule, due_at=utc("2026-03-05 00:00")).pk  # written last, due first
     path = "/cron/runs/?since=2026-03-05T00:00Z&until=2026-03-05T23:59:59.999999Z"
     found = []
     while path:
@@ -65,9 +67,9 @@ def test_runs_of_a_day_are_paged_by_when_they_were_due(admin_client: Client) -> 
 
 
 def test_a_page_back_is_the_page_before() -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     for minutes in range(120):
-        make_past_run(own, due_at=utc("2026-03-05 12:00") - minutes * MINUTE)
+        make_past_run(schedule, due_at=utc("2026-03-05 12:00") - minutes * MINUTE)
     runs = runs_matching(since=utc("2026-03-05 00:00"))
     first = run_page(runs)
     second = run_page(runs, before=first.older)
@@ -91,15 +93,15 @@ def test_an_old_day_is_found_by_an_index() -> None:
 
 
 def test_timeline_shows_only_runs_in_the_range() -> None:
-    own, holder = make_schedule("close"), make_node("web-1")
-    make_run_between(own, "10:00", "11:00", node=holder)
+    schedule, holder = make_schedule("close"), make_node("web-1")
+    make_run_between(schedule, "10:00", "11:00", node=holder)
     wanted = [
-        make_run_between(own, "08:00", "11:01", node=holder),
-        make_run_between(own, "11:30", None, "running", node=holder),
-        make_run_between(own, "11:59", "12:30", node=holder),
+        make_run_between(schedule, "08:00", "11:01", node=holder),
+        make_run_between(schedule, "11:30", None, "running", node=holder),
+        make_run_between(schedule, "11:59", "12:30", node=holder),
     ]
-    make_run_between(own, "12:00", "12:01", node=holder)
-    make_past_run(own, "skipped", due_at=utc("2026-03-05 11:10"))
+    make_run_between(schedule, "12:00", "12:01", node=holder)
+    make_past_run(schedule, "skipped", due_at=utc("2026-03-05 11:10"))
     (row,) = timeline.node_timeline(NOON).rows
     assert [bar.run_id for bar in row.bars] == [each.pk for each in wanted]
     by_schedule = timeline.schedule_timeline(NOON).rows
@@ -125,11 +127,11 @@ def test_runs_at_the_same_time_lie_above_each_other_and_only_those_of_one_schedu
 
 
 def test_nodes_of_one_name_share_a_row_and_an_idle_one_has_an_empty_one() -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     before, after = make_node("web-1", state="left"), make_node("web-1")
     make_node("web-2")
-    make_run_between(own, "11:00:01", "11:01", node=before)
-    make_run_between(own, "11:30", "11:31", node=after)
+    make_run_between(schedule, "11:00:01", "11:01", node=before)
+    make_run_between(schedule, "11:30", "11:31", node=after)
     rows = timeline.node_timeline(NOON).rows
     assert [(row.name, len(row.bars)) for row in rows] == [("web-1", 2), ("web-2", 0)]
 
@@ -137,10 +139,14 @@ def test_nodes_of_one_name_share_a_row_and_an_idle_one_has_an_empty_one() -> Non
 @pytest.mark.parametrize("by", ["node", "schedule"])
 def test_more_runs_than_fit_are_counted(by: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(timeline, "MAX_BARS", 3)
-    own, holder = make_schedule("close"), make_node("web-1")
+    schedule, holder = make_schedule("close"), make_node("web-1")
     for second in range(4):
         make_run_between(
-            own, "11:10", f"11:10:0{second}", "failed" if second == 2 else "succeeded", node=holder
+            schedule,
+            "11:10",
+            f"11:10:0{second}",
+            "failed" if second == 2 else "succeeded",
+            node=holder,
         )
     RunTotal.objects.create(
         node=holder, period="minute", start=utc("2026-03-05 11:10"), succeeded=3, failed=1
@@ -154,9 +160,9 @@ def test_more_runs_than_fit_are_counted(by: str, monkeypatch: pytest.MonkeyPatch
 
 def test_table_matches_the_chart(admin_client: Client) -> None:
     holder = make_node("web-1")
-    own = make_schedule("alpha", name="<b>Alpha</b>")
-    make_run_between(own, "11:05", "11:06", "failed", node=holder)
-    make_run_between(own, "11:05:30", "11:40", "lost", node=holder)
+    schedule = make_schedule("alpha", name="<b>Alpha</b>")
+    make_run_between(schedule, "11:05", "11:06", "failed", node=holder)
+    make_run_between(schedule, "11:05:30", "11:40", "lost", node=holder)
     html = admin_client.get("/cron/timeline/?until=2026-03-05T12:00Z").text
     chart, table = html.split('<svg class="dc-timeline"', 1)[1].split("<table", 1)
     bars = re.findall(r'<a href="([^"]+)"[^>]*><title>(.+?)</title>', chart)
@@ -192,9 +198,9 @@ def test_bad_day_leads_to_its_runs(admin_client: Client) -> None:
 
 
 def test_calendar_of_one_schedule_counts_its_own_runs(admin_client: Client) -> None:
-    own = make_schedule("alpha")
-    make_past_run(own, "failed")
-    make_past_run(own, "skipped")
+    schedule = make_schedule("alpha")
+    make_past_run(schedule, "failed")
+    make_past_run(schedule, "skipped")
     make_past_run(make_schedule("beta"), "failed")
     html = admin_client.get("/cron/calendar/?schedule=alpha").text
     assert "1 run, 1 failed" in html
@@ -246,9 +252,11 @@ def test_forecast_says_how_long_the_last_waits_for_a_slot(admin_client: Client) 
     due = database_now() - timedelta(hours=1)
     for number in range(15):
         # A schedule without runs counts like the others.
-        own = make_schedule(f"s-{number}")
+        schedule = make_schedule(f"s-{number}")
         if number:
-            make_past_run(own, due_at=due, started_at=due, finished_at=due + timedelta(seconds=12))
+            make_past_run(
+                schedule, due_at=due, started_at=due, finished_at=due + timedelta(seconds=12)
+            )
     html = admin_client.get("/cron/forecast/").text
     assert "delayed" in html and "about 1 min 24 s" in html
 
@@ -369,10 +377,10 @@ def test_latency_page_shows_the_start_delay(admin_client: Client) -> None:
 
 def test_failures_in_a_row_are_one_line_with_their_count(admin_client: Client) -> None:
     make_node("web-1")
-    own, mended = make_schedule("alpha"), make_schedule("beta")
-    make_past_run(own)
+    schedule, mended = make_schedule("alpha"), make_schedule("beta")
+    make_past_run(schedule)
     for number in range(5):
-        make_past_run(own, "failed", error=f"Boom {number}")
+        make_past_run(schedule, "failed", error=f"Boom {number}")
     make_past_run(mended, "failed", error="Once")
     make_past_run(mended)
     html = admin_client.get("/cron/").text
@@ -401,9 +409,9 @@ def test_many_overdue_schedules_are_one_line(admin_client: Client) -> None:
 
 def test_paused_and_recovered_schedules_are_healthy(admin_client: Client) -> None:
     make_node("web-1")
-    own = make_schedule("close")
-    make_past_run(own, "failed")
-    make_past_run(own)
+    schedule = make_schedule("close")
+    make_past_run(schedule, "failed")
+    make_past_run(schedule)
     Schedule.objects.filter(pk=make_schedule("paused").pk).update(state="paused", next_run_at=None)
     assert "Healthy" in admin_client.get("/cron/").text
 
@@ -418,11 +426,14 @@ def test_schedules_due_together_share_one_upcoming_line(admin_client: Client) ->
 
 
 def test_running_job_is_measured_by_its_schedule(admin_client: Client) -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     for _number in range(3):
-        make_past_run(own)
+        make_past_run(schedule)
     make_past_run(
-        own, "running", node=make_node("web-1"), started_at=database_now() - timedelta(minutes=5)
+        schedule,
+        "running",
+        node=make_node("web-1"),
+        started_at=database_now() - timedelta(minutes=5),
     )
     html = admin_client.get("/cron/").text
     assert re.search(r'class="dc-caution">[^<]*longer[^<]* 11\.9 s', html)

@@ -99,13 +99,13 @@ def test_slots_of_a_draining_node_are_not_free(admin_client: Client) -> None:
 def test_attempt_after_a_crash_is_not_late_for_it(admin_client: Client) -> None:
     due = database_now() - timedelta(hours=1)
     began, again = due + timedelta(seconds=2), due + timedelta(seconds=42)
-    own = make_past_run(
+    run = make_past_run(
         make_schedule("close"), due_at=due, first_started_at=began, started_at=again, recoveries=1
     )
-    assert own.lag_seconds == 2
+    assert run.lag_seconds == 2
     # A planned retry has a new due time.
-    own.due_at = due + timedelta(seconds=40)
-    assert own.lag_seconds == 2
+    run.due_at = due + timedelta(seconds=40)
+    assert run.lag_seconds == 2
     assert "2.0 s" in admin_client.get("/cron/runs/").text
 
 
@@ -119,37 +119,37 @@ def test_empty_project_shows_the_next_steps(admin_client: Client) -> None:
 @pytest.mark.parametrize("state", Run.State.values)
 def test_run_of_every_state_has_a_page_and_a_row(admin_client: Client, state: str) -> None:
     holder = make_node("web-1")
-    own = make_past_run(
+    run = make_past_run(
         make_schedule("close"),
         state,
         node=holder if state in ("claimed", "running", "lost") else None,
     )
-    assert f"dc-state--{state}" in page_html(admin_client, own)
+    assert f"dc-state--{state}" in page_html(admin_client, run)
     assert f"dc-state--{state}" in admin_client.get("/cron/runs/").text
 
 
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize("reason", [reason for reason in Run.Reason.values if reason])
 def test_every_reason_has_an_explanation(admin_client: Client, reason: str) -> None:
-    own = make_past_run(
+    run = make_past_run(
         make_schedule("close"), "skipped" if reason in ("misfire", "coalesced") else "failed"
     )
-    Run.objects.filter(pk=own.pk).update(reason=reason)
+    Run.objects.filter(pk=run.pk).update(reason=reason)
     assert str(Run.Reason(reason).label) in admin_client.get("/cron/runs/").text
-    assert page_html(admin_client, own)
+    assert page_html(admin_client, run)
 
 
 def test_lost_run_shows_its_cause_and_advice(admin_client: Client) -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     html = page_html(
-        admin_client, make_past_run(own, "lost", reason="node_died", node=make_node("web-4"))
+        admin_client, make_past_run(schedule, "lost", reason="node_died", node=make_node("web-4"))
     )
     assert "web-4 stopped" in html
     assert "unknown whether" in html
     assert "not restarted" in html
     assert "Check whether" in html
     assert f'href="{reverse("distcron:run_again", args=[Run.objects.get().pk])}"' in html
-    assert reverse("distcron:run_now", args=[own.pk]) + '"' not in html  # one way is enough
+    assert reverse("distcron:run_now", args=[schedule.pk]) + '"' not in html  # one way is enough
 
 
 def test_lost_run_that_was_repeated_once_says_so(admin_client: Client) -> None:
@@ -160,9 +160,11 @@ def test_lost_run_that_was_repeated_once_says_so(admin_client: Client) -> None:
 
 
 def test_run_skipped_for_overlap_links_the_blocking_run(admin_client: Client) -> None:
-    own = make_schedule("close")
-    active = make_past_run(own, "running", node=make_node("web-1"))
-    skipped = make_past_run(own, "skipped", reason="overlap", details={"blocked_by": active.pk})
+    schedule = make_schedule("close")
+    active = make_past_run(schedule, "running", node=make_node("web-1"))
+    skipped = make_past_run(
+        schedule, "skipped", reason="overlap", details={"blocked_by": active.pk}
+    )
     html = page_html(admin_client, skipped)
     assert "Skipped: the previous run" in html
     assert f'<a href="{active.get_absolute_url()}">Blocked by run #{active.pk}</a>' in html
@@ -174,13 +176,13 @@ def test_coalesced_row_says_how_many_occurrences_it_stands_for(admin_client: Cli
         "last_at": "2026-11-29T07:55:00+00:00",
         "count": 12,
     }
-    own = make_past_run(
+    run = make_past_run(
         make_schedule("close", timezone="Asia/Jakarta"),
         "skipped",
         reason="coalesced",
         details=details,
     )
-    html = page_html(admin_client, own)
+    html = page_html(admin_client, run)
     assert "12 scheduled times" in html
     assert 'datetime="2026-11-29T07:00:00.000Z" title="2026-11-29 07:00:00 UTC">' in html
     assert "14:00 WIB" in html
@@ -197,10 +199,10 @@ def test_run_with_odd_details_still_has_a_page(admin_client: Client, details: An
 
 
 def test_running_run_of_a_silent_node_shows_the_next_step(admin_client: Client) -> None:
-    own = make_past_run(
+    run = make_past_run(
         make_schedule("close"), "running", node=make_node("web-9", lease_seconds=-1)
     )
-    assert "web-9 is not responding" in page_html(admin_client, own)
+    assert "web-9 is not responding" in page_html(admin_client, run)
 
 
 def test_late_report_is_marked(admin_client: Client) -> None:
@@ -210,9 +212,9 @@ def test_late_report_is_marked(admin_client: Client) -> None:
 
 
 def test_refused_late_report_of_an_earlier_attempt_is_shown(admin_client: Client) -> None:
-    own = make_past_run(make_schedule("close"), "succeeded", attempt=2, fencing_token=8)
+    run = make_past_run(make_schedule("close"), "succeeded", attempt=2, fencing_token=8)
     Attempt.objects.create(
-        run=own,
+        run=run,
         number=1,
         node=make_node("web-3"),
         fencing_token=7,
@@ -221,7 +223,7 @@ def test_refused_late_report_of_an_earlier_attempt_is_shown(admin_client: Client
         late_state="failed",
         late_at=database_now(),
     )
-    html = page_html(admin_client, own)
+    html = page_html(admin_client, run)
     assert "web-3" in html
     assert has_terms(html, ("late “failed”", "ignored"))
 
@@ -234,14 +236,14 @@ def test_the_name_of_a_job_is_broken_between_its_parts(admin_client: Client) -> 
 
 def test_times_of_a_run_have_offsets_from_due(admin_client: Client) -> None:
     due = datetime(2026, 11, 29, 6, 0, tzinfo=UTC)
-    own = make_past_run(
+    run = make_past_run(
         make_schedule("close", timezone="America/New_York"),
         due_at=due,
         claimed_at=due + timedelta(milliseconds=61),
         started_at=due + timedelta(milliseconds=104),
         finished_at=due + timedelta(seconds=76, milliseconds=104),
     )
-    html = page_html(admin_client, own)
+    html = page_html(admin_client, run)
     assert '<b class="dc-offset">+61 ms</b>' in html
     assert '<b class="dc-offset">+104 ms</b>' in html
     assert "<dd>1 min 16 s</dd>" in html
@@ -272,10 +274,10 @@ def test_traceback_shows_the_frames_of_the_app_first(admin_client: Client) -> No
 
 
 def test_secret_arguments_are_masked(admin_client: Client) -> None:
-    own = make_past_run(
+    run = make_past_run(
         make_schedule("close"), arguments={"batch": 5, "auth": {"apiToken": "s3cr3t-value"}}
     )
-    html = page_html(admin_client, own)
+    html = page_html(admin_client, run)
     assert "s3cr3t-value" not in html
     # PostgreSQL reorders the keys of a JSON object.
     assert "auth=&#x27;••••&#x27;" in html
@@ -283,10 +285,10 @@ def test_secret_arguments_are_masked(admin_client: Client) -> None:
 
 
 def test_runs_of_a_deleted_schedule_are_still_shown(admin_client: Client) -> None:
-    own = make_schedule("close", name="Old export")
-    kept = make_past_run(own, node=make_node("web-1"))
-    deleted_id = own.pk
-    own.delete()
+    schedule = make_schedule("close", name="Old export")
+    kept = make_past_run(schedule, node=make_node("web-1"))
+    deleted_id = schedule.pk
+    schedule.delete()
     assert "Old export" in admin_client.get("/cron/runs/").text
     assert "(deleted)" in page_html(admin_client, kept)
     found = admin_client.get("/cron/runs/", {"schedule": deleted_id}).text
@@ -295,20 +297,20 @@ def test_runs_of_a_deleted_schedule_are_still_shown(admin_client: Client) -> Non
 
 def test_run_of_a_forgotten_node_shows_its_id(admin_client: Client) -> None:
     holder = make_node("web-1")
-    own = make_past_run(make_schedule("close"), node=holder)
+    run = make_past_run(make_schedule("close"), node=holder)
     short_id = str(holder.pk)[:8]
     holder_id = holder.pk
     holder.delete()
-    assert short_id in page_html(admin_client, own)
+    assert short_id in page_html(admin_client, run)
     found = admin_client.get("/cron/runs/", {"node": str(holder_id)}).text
-    assert f'href="{own.get_absolute_url()}"' in found
+    assert f'href="{run.get_absolute_url()}"' in found
 
 
 def test_invalid_schedule_shows_its_error(admin_client: Client) -> None:
-    own = make_schedule("close")
-    Schedule.objects.filter(pk=own.pk).mark_invalid("Job 'shop.export': not registered.")
-    own.refresh_from_db()
-    assert "Job &#x27;shop.export&#x27;: not registered." in page_html(admin_client, own)
+    schedule = make_schedule("close")
+    Schedule.objects.filter(pk=schedule.pk).mark_invalid("Job 'shop.export': not registered.")
+    schedule.refresh_from_db()
+    assert "Job &#x27;shop.export&#x27;: not registered." in page_html(admin_client, schedule)
     assert "Old" not in admin_client.get("/cron/schedules/", {"state": "active"}).text
 
 
@@ -324,29 +326,32 @@ def test_schedule_shows_its_rule_in_words_and_three_upcoming_runs(admin_client: 
 
 @pytest.mark.tier("ci")
 def test_schedule_with_a_broken_rule_still_has_a_page(admin_client: Client) -> None:
-    own = make_schedule("close")
-    Schedule.objects.filter(pk=own.pk).update(
+    schedule = make_schedule("close")
+    Schedule.objects.filter(pk=schedule.pk).update(
         cron="99 * * * *", timezone="Mars/Base", next_run_at=database_now()
     )
-    own.refresh_from_db()
-    assert "99 * * * *" in page_html(admin_client, own)
+    schedule.refresh_from_db()
+    assert "99 * * * *" in page_html(admin_client, schedule)
     assert admin_client.get("/cron/").status_code == 200
 
 
 def test_history_of_a_schedule_has_the_skipped_occurrences(admin_client: Client) -> None:
-    own = make_schedule("close")
-    make_past_run(own, "skipped", reason="overlap", details={"blocked_by": 1})
-    assert "was still active" in page_html(admin_client, own)
+    schedule = make_schedule("close")
+    make_past_run(schedule, "skipped", reason="overlap", details={"blocked_by": 1})
+    assert "was still active" in page_html(admin_client, schedule)
 
 
 def test_overview_lists_items_that_need_attention(admin_client: Client) -> None:
     make_node("web-1")
-    own = make_schedule("alpha")
-    make_past_run(own, "failed", reason="error", error="Boom of today")
+    schedule = make_schedule("alpha")
+    make_past_run(schedule, "failed", reason="error", error="Boom of today")
     make_past_run(
-        own, "failed", error="Boom of last week", finished_at=database_now() - timedelta(days=7)
+        schedule,
+        "failed",
+        error="Boom of last week",
+        finished_at=database_now() - timedelta(days=7),
     )
-    make_past_run(own, "lost", reason="node_died")
+    make_past_run(schedule, "lost", reason="node_died")
     late = make_schedule("beta", name="Late one")
     Schedule.objects.filter(pk=late.pk).update(next_run_at=database_now() - timedelta(minutes=9))
     paused = make_schedule("gamma", name="Paused one")
@@ -366,14 +371,14 @@ def test_overview_names_the_run_that_has_succeeded_since(admin_client: Client) -
         return " ".join(re.sub("<[^>]+>", " ", html).split())
 
     make_node("web-1")
-    own, other, gone = make_schedule("sync"), make_schedule("mail"), make_schedule("gone")
+    schedule, other, gone = make_schedule("sync"), make_schedule("mail"), make_schedule("gone")
     lost, failed, last = (
-        make_past_run(own, "lost"),
+        make_past_run(schedule, "lost"),
         make_past_run(other, "failed"),
         make_past_run(gone, "failed"),
     )
-    again = [make_past_run(each, "succeeded").pk for each in (own, other)]
-    for each in (own, other):
+    again = [make_past_run(each, "succeeded").pk for each in (schedule, other)]
+    for each in (schedule, other):
         make_past_run(each, "skipped", reason="overlap")
         make_past_run(each, "succeeded")
     gone.delete()
@@ -423,12 +428,12 @@ def test_node_without_a_lease_is_called_silent(admin_client: Client) -> None:
 @pytest.mark.tier("ci")
 def test_job_and_user_text_is_escaped(admin_client: Client) -> None:
     holder = make_node(HOSTILE[:60], alert=HOSTILE, host=HOSTILE)
-    own = make_schedule("close", name=HOSTILE, notes=HOSTILE, arguments={HOSTILE: HOSTILE})
-    Schedule.objects.filter(pk=own.pk).update(
+    schedule = make_schedule("close", name=HOSTILE, notes=HOSTILE, arguments={HOSTILE: HOSTILE})
+    Schedule.objects.filter(pk=schedule.pk).update(
         state="paused", state_reason=HOSTILE, state_by=HOSTILE
     )
     bad = make_past_run(
-        own,
+        schedule,
         "failed",
         node=holder,
         error=HOSTILE,
@@ -438,9 +443,9 @@ def test_job_and_user_text_is_escaped(admin_client: Client) -> None:
         triggered_by=HOSTILE,
     )
     RunOutput.objects.create(run=bad, output=HOSTILE, traceback=HOSTILE)
-    make_past_run(own, "running", node=holder, progress_message=HOSTILE)
+    make_past_run(schedule, "running", node=holder, progress_message=HOSTILE)
     paths = [f"/cron/{name}" for name in ("", "schedules/", "runs/", "nodes/", "locks/")]
-    paths += [bad.get_absolute_url(), own.get_absolute_url()]
+    paths += [bad.get_absolute_url(), schedule.get_absolute_url()]
     paths += [f"/cron/runs/?state={HOSTILE}&node={HOSTILE}", f"/cron/schedules/?q={HOSTILE}"]
     for path in paths:
         html = admin_client.get(path).text
@@ -449,34 +454,34 @@ def test_job_and_user_text_is_escaped(admin_client: Client) -> None:
 
 
 def test_control_characters_of_the_output_are_made_visible(admin_client: Client) -> None:
-    own = make_past_run(make_schedule("close"))
-    RunOutput.objects.create(run=own, output="\x1b[31mred\x1b[0m \u202egnp.exe\x07")
-    html = page_html(admin_client, own)
+    run = make_past_run(make_schedule("close"))
+    RunOutput.objects.create(run=run, output="\x1b[31mred\x1b[0m \u202egnp.exe\x07")
+    html = page_html(admin_client, run)
     assert "red \\x202egnp.exe\\x07" in html
 
 
 def test_redrawn_line_shows_its_last_state_except_in_the_download(admin_client: Client) -> None:
-    own, output = make_past_run(make_schedule("close"), attempt=2), "\rstep one\rstep two\n"
-    RunOutput.objects.create(run=own, output=output)
-    attempt = own.attempts.create(
-        number=1, fencing_token=1, ended_at=own.finished_at, output=output
+    run, output = make_past_run(make_schedule("close"), attempt=2), "\rstep one\rstep two\n"
+    RunOutput.objects.create(run=run, output=output)
+    attempt = run.attempts.create(
+        number=1, fencing_token=1, ended_at=run.finished_at, output=output
     )
     for path in (
-        own.get_absolute_url(),
-        reverse("admin:distcron_run_change", args=[own.pk]),
+        run.get_absolute_url(),
+        reverse("admin:distcron_run_change", args=[run.pk]),
         reverse("admin:distcron_attempt_change", args=[attempt.pk]),
     ):
         html = admin_client.get(path).text
         assert "step two" in html, path
         assert "step one" not in html, path
-    assert admin_client.get(reverse("distcron:run_output", args=[own.pk])).text == output
+    assert admin_client.get(reverse("distcron:run_output", args=[run.pk])).text == output
 
 
 def test_locks_page_shows_holder_and_time_left(admin_client: Client, settings: Any) -> None:
     settings.DISTCRON = {"LOCK_BACKEND": "memory", "NODE_NAME": "web-5"}
-    own = make_schedule("close", name="Close invoices")
+    schedule = make_schedule("close", name="Close invoices")
     token = new_owner_token()
-    get_backend().acquire({f"schedule:{own.pk}": token, "other": new_owner_token()}, 90_000)
+    get_backend().acquire({f"schedule:{schedule.pk}": token, "other": new_owner_token()}, 90_000)
     html = admin_client.get("/cron/locks/").text
     assert "Close invoices" in html
     assert "web-5" in html
@@ -492,12 +497,12 @@ def test_locks_are_unknown_while_redis_is_down(admin_client: Client, settings: A
     }
     settings.DISTCRON = {"LOCK_BACKEND": "redis"}
     alive = make_node("web-1")
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     answer = admin_client.get("/cron/locks/")
     assert answer.status_code == 200
     assert "Lock status is unavailable." in answer.text
-    active = make_past_run(own, "running", node=alive)
-    for path in ("/cron/", own.get_absolute_url(), active.get_absolute_url()):
+    active = make_past_run(schedule, "running", node=alive)
+    for path in ("/cron/", schedule.get_absolute_url(), active.get_absolute_url()):
         for query in ("", "?fragment=live"):
             html = admin_client.get(f"{path}{query}").text
             assert "Lock status is unavailable." in html, path

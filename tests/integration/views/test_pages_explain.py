@@ -23,14 +23,14 @@ def explained(client: Client, **asked: Any) -> str:
 
 
 def test_an_overlap_names_the_run_the_node_and_the_field_to_change(admin_client: Client) -> None:
-    own = make_schedule("close", cron="* * * * *")
+    schedule = make_schedule("close", cron="* * * * *")
     at = database_now().replace(second=0, microsecond=0) - timedelta(minutes=5)
-    Schedule.objects.filter(pk=own.pk).update(created_at=at - timedelta(days=1))
+    Schedule.objects.filter(pk=schedule.pk).update(created_at=at - timedelta(days=1))
     active = make_past_run(
-        own, "running", started_at=at - timedelta(minutes=1), node=make_node("web-1")
+        schedule, "running", started_at=at - timedelta(minutes=1), node=make_node("web-1")
     )
     skipped = make_past_run(
-        own,
+        schedule,
         "skipped",
         scheduled_at=at,
         reason="overlap",
@@ -44,7 +44,7 @@ def test_an_overlap_names_the_run_the_node_and_the_field_to_change(admin_client:
     assert "Skipped: the previous run" in html
     assert f'<a href="{active.get_absolute_url()}">Run #{active.pk}</a> was active from' in html
     assert "Recorded by web-2" in html
-    change = reverse("admin:distcron_schedule_change", args=[own.pk])
+    change = reverse("admin:distcron_schedule_change", args=[schedule.pk])
     assert re.search(rf'href="{change}\?next=/cron/explain/[^"]*#id_overlap"', html)
     assert "“<bdi>skip the new run</bdi>”" in html
 

@@ -20,10 +20,13 @@ def body(client: Client, path: str) -> str:
 
 
 def test_csv_has_the_filtered_runs_without_secrets_or_formulas(admin_client: Client) -> None:
-    own = make_schedule("close")
-    make_past_run(own)
+    schedule = make_schedule("close")
+    make_past_run(schedule)
     failed = make_past_run(
-        own, "failed", error="=HYPERLINK(1)", arguments={"batch": 5, "api_token": "hidden-value-1"}
+        schedule,
+        "failed",
+        error="=HYPERLINK(1)",
+        arguments={"batch": 5, "api_token": "hidden-value-1"},
     )
     rows = list(
         csv.DictReader(io.StringIO(body(admin_client, "/cron/runs/export.csv?state=failed")))
@@ -39,8 +42,8 @@ def test_json_has_every_run_once_up_to_the_limit(
 ) -> None:
     monkeypatch.setattr("distcron_app.queries.history.run_search.PAGE_SIZE", 2)
     monkeypatch.setattr("distcron_app.views.exports.PAGE_SIZE", 2)
-    own = make_schedule("close")
-    ids = [make_past_run(own).pk for _number in range(7)]
+    schedule = make_schedule("close")
+    ids = [make_past_run(schedule).pk for _number in range(7)]
     found = json.loads(body(admin_client, "/cron/runs/export.json"))
     assert [each["id"] for each in found["runs"]] == ids[::-1]
     monkeypatch.setattr(exports, "MAX_EXPORT_ROWS", 4)

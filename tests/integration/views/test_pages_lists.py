@@ -22,8 +22,8 @@ pytestmark = [
 ]
 
 
-def many_runs(of: Schedule, count: int) -> list[int]:
-    template = make_past_run(of)
+def many_runs(schedule: Schedule, count: int) -> list[int]:
+    template = make_past_run(schedule)
     template.delete()
     rows = []
     for _number in range(count):
@@ -81,12 +81,12 @@ def test_filters_autocomplete_existing_values(admin_client: Client, client: Clie
 
 @pytest.mark.tier("ci")
 def test_new_runs_do_not_move_the_pages(admin_client: Client) -> None:
-    own = make_schedule("close")
-    many_runs(own, 60)
+    schedule = make_schedule("close")
+    many_runs(schedule, 60)
     html = admin_client.get("/cron/runs/").text
     older = link(html, "next")
     expected = ids_of(admin_client.get(f"/cron/runs/{older}").text)
-    many_runs(own, 10)
+    many_runs(schedule, 10)
     assert ids_of(admin_client.get(f"/cron/runs/{older}").text) == expected
 
 
@@ -105,9 +105,9 @@ def test_a_search_that_finds_little_ends_and_continues_where_it_stopped(
 ) -> None:
     """Otherwise filtering by a rare job would scan the whole history."""
     monkeypatch.setattr("distcron_app.queries.history.run_search.MAX_SCANNED_RUNS", 4)
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     rare = [
-        make_past_run(own, job="shop.rare") if number == 5 else make_past_run(own)
+        make_past_run(schedule, job="shop.rare") if number == 5 else make_past_run(schedule)
         for number in range(11)
     ][5]
     path: str | None = f"?job=shop.rare{order}"
@@ -148,10 +148,10 @@ def test_filters_narrow_the_list(admin_client: Client, query: str, expected: lis
 
 
 def test_filter_takes_the_id_of_a_schedule_and_of_a_node(admin_client: Client) -> None:
-    own, holder = make_schedule("alpha"), make_node("web-1")
-    wanted = make_past_run(own, node=holder)
+    schedule, holder = make_schedule("alpha"), make_node("web-1")
+    wanted = make_past_run(schedule, node=holder)
     make_past_run(make_schedule("beta"))
-    for query in (f"schedule={own.pk}", f"node={holder.pk}"):
+    for query in (f"schedule={schedule.pk}", f"node={holder.pk}"):
         assert ids_of(admin_client.get(f"/cron/runs/?{query}").text) == [wanted.pk]
 
 
@@ -321,9 +321,9 @@ def test_queries_keep_to_the_budget_and_do_not_grow_with_the_rows(
         make_schedule(f"{name}-heavy", queue="heavy")
         Schedule.objects.filter(pk=make_schedule(f"{name}-held").pk).update(state="paused")
         for number in range(3):
-            own = make_schedule(f"{name}-{number}")
+            schedule = make_schedule(f"{name}-{number}")
             for state in Run.State.values:
-                make_past_run(own, state, node=holder)
+                make_past_run(schedule, state, node=holder)
 
     def queries() -> int:
         with CaptureQueriesContext(connection) as found:
@@ -335,20 +335,20 @@ def test_queries_keep_to_the_budget_and_do_not_grow_with_the_rows(
         return queries()
 
     grow("web-1")
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     now = database_now()
     failed = make_past_run(
-        own, "failed", node=make_node("web-1"), fingerprint="OSError", scheduled_at=now
+        schedule, "failed", node=make_node("web-1"), fingerprint="OSError", scheduled_at=now
     )
     RunOutput.objects.create(run=failed, output="x")
     skipped = make_past_run(
-        own,
+        schedule,
         "skipped",
         reason="overlap",
         details={"blocked_by": failed.pk},
         scheduled_at=now - timedelta(minutes=1),
     )
-    address = path.format(schedule=own, failed=failed, skipped=skipped)
+    address = path.format(schedule=schedule, failed=failed, skipped=skipped)
     queries()
     few = uncached_queries()
     grow("web-2")
@@ -364,12 +364,12 @@ def test_queries_keep_to_the_budget_and_do_not_grow_with_the_rows(
 def test_runs_are_never_counted(admin_client: Client) -> None:
     from django.db import connection
 
-    own = make_schedule("close")
-    many_runs(own, 60)
+    schedule = make_schedule("close")
+    many_runs(schedule, 60)
     with CaptureQueriesContext(connection) as queries:
         for path in [*PATHS, "/cron/runs/?state=failed", "/cron/runs/?sort=oldest"]:
             admin_client.get(path)
-        admin_client.get(own.get_absolute_url(), {"fragment": "live"})
+        admin_client.get(schedule.get_absolute_url(), {"fragment": "live"})
     of_runs = [query["sql"] for query in queries if "distcron_run" in query["sql"]]
     assert of_runs
     parts = [part for sql in of_runs for part in sql.split(" UNION ALL ")]
@@ -414,13 +414,13 @@ def test_region_has_no_form_control(admin_client: Client, path: str) -> None:
 
 
 def test_unchanged_region_returns_304(admin_client: Client) -> None:
-    own = make_past_run(make_schedule("close"))
-    path = own.get_absolute_url()
+    run = make_past_run(make_schedule("close"))
+    path = run.get_absolute_url()
     etag = admin_client.get(path, {"fragment": "live"})["ETag"]
     again = admin_client.get(path, {"fragment": "live"}, headers={"If-None-Match": etag})
     assert (again.status_code, again.content) == (304, b"")
     assert again["Content-Security-Policy"].startswith("default-src 'none'")
-    Run.objects.filter(pk=own.pk).update(result={"closed": 7})
+    Run.objects.filter(pk=run.pk).update(result={"closed": 7})
     changed = admin_client.get(path, {"fragment": "live"}, headers={"If-None-Match": etag})
     assert changed.status_code == 200
     assert changed["ETag"] != etag
@@ -433,30 +433,30 @@ def test_unchanged_region_returns_304(admin_client: Client) -> None:
 def test_run_page_is_polled_until_the_run_is_final(
     admin_client: Client, state: str, seconds: str
 ) -> None:
-    own = make_past_run(make_schedule("close"), state, node=make_node("web-1"))
-    answer = admin_client.get(own.get_absolute_url(), {"fragment": "live"})
+    run = make_past_run(make_schedule("close"), state, node=make_node("web-1"))
+    answer = admin_client.get(run.get_absolute_url(), {"fragment": "live"})
     assert answer["X-Distcron-Poll"] == seconds
 
 
 def test_new_runs_are_announced_and_not_inserted(admin_client: Client) -> None:
-    own = make_schedule("close")
-    first = make_past_run(own)
+    schedule = make_schedule("close")
+    first = make_past_run(schedule)
     page = admin_client.get("/cron/runs/?state=succeeded").text
     found = re.search(r'data-dc-poll="([^"]+)"', page)
     assert found
     poll = found[1].replace("&amp;", "&")
     assert "new run" not in admin_client.get(poll).text
     for _number in range(2):
-        make_past_run(own)
-    make_past_run(own, "failed")
+        make_past_run(schedule)
+    make_past_run(schedule, "failed")
     region = admin_client.get(poll).text
     assert ids_of(region) == [first.pk]
     assert '<a href="?state=succeeded">Show 2 new runs</a>' in region
 
 
 def test_more_new_runs_than_a_page_are_not_counted_to_the_end(admin_client: Client) -> None:
-    own = make_schedule("close")
-    first = make_past_run(own)
-    many_runs(own, PAGE_SIZE + 5)
+    schedule = make_schedule("close")
+    first = make_past_run(schedule)
+    many_runs(schedule, PAGE_SIZE + 5)
     region = admin_client.get("/cron/runs/", {"fragment": "live", "top": first.pk}).text
     assert "Show 50+ new runs" in region

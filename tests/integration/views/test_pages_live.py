@@ -34,30 +34,30 @@ def lines(client: Client, path: str) -> tuple[list[str], str]:
 
 
 def test_the_log_is_followed_by_its_lines(admin_client: Client) -> None:
-    own = make_past_run(make_schedule("close"), "running", node=make_node("web-1"))
-    output = RunOutput.objects.create(run=own, output="page 1 <b>\npag")
-    found, following = lines(admin_client, own.get_absolute_url())
+    run = make_past_run(make_schedule("close"), "running", node=make_node("web-1"))
+    output = RunOutput.objects.create(run=run, output="page 1 <b>\npag")
+    found, following = lines(admin_client, run.get_absolute_url())
     assert found == ["page 1 &lt;b&gt;", "pag"]
     assert lines(admin_client, following)[0] == ["pag"]
     etag = admin_client.get(following)["ETag"]
     assert admin_client.get(following, headers={"if-none-match": etag}).status_code == 304
     RunOutput.objects.filter(pk=output.pk).update(output="page 1 <b>\npage 2\npage 3\n")
     assert lines(admin_client, following)[0] == ["page 2", "page 3"]
-    Run.objects.filter(pk=own.pk).update(attempt=2)
+    Run.objects.filter(pk=run.pk).update(attempt=2)
     RunOutput.objects.filter(pk=output.pk).update(output="anew\n")
     answer = admin_client.get(following)
     assert ('data-dc-since="0"' in answer.text, "anew" in answer.text) == (True, True)
     assert answer["X-Distcron-Poll"] == "2"
-    Run.objects.filter(pk=own.pk).update(state="succeeded")
+    Run.objects.filter(pk=run.pk).update(state="succeeded")
     assert admin_client.get(following)["X-Distcron-Poll"] == "0"
 
 
 @pytest.mark.tier("ci")
 def test_the_log_is_read_by_level_text_and_number(admin_client: Client) -> None:
-    own = make_past_run(make_schedule("close"))
+    run = make_past_run(make_schedule("close"))
     text = "".join(f"INFO shop: line {number}\n" for number in range(1, 5001))
-    RunOutput.objects.create(run=own, output=f"{text}ERROR shop: no answer\n")
-    path = own.get_absolute_url()
+    RunOutput.objects.create(run=run, output=f"{text}ERROR shop: no answer\n")
+    path = run.get_absolute_url()
     assert len(lines(admin_client, path)[0]) == 2000
     assert lines(admin_client, f"{path}?level=warning")[0] == ["ERROR shop: no answer"]
     assert len(lines(admin_client, f"{path}?find=LINE 499")[0]) == 11
@@ -67,11 +67,11 @@ def test_the_log_is_read_by_level_text_and_number(admin_client: Client) -> None:
 
 
 def test_a_run_starts_with_the_arguments_of_another(admin_client: Client) -> None:
-    own = make_schedule(
+    schedule = make_schedule(
         "close", job="project.demo.greet", arguments={"name": "team", "language": "id"}
     )
-    other = make_past_run(own, "failed", arguments={"name": "board", "language": "en"})
-    path = f"{reverse('distcron:run_now', args=[own.pk])}?like={other.pk}"
+    other = make_past_run(schedule, "failed", arguments={"name": "board", "language": "en"})
+    path = f"{reverse('distcron:run_now', args=[schedule.pk])}?like={other.pk}"
     assert path in run_page_html(admin_client, other)
     shown = unescape(admin_client.get(path).text)
     arguments = re.search(r"<textarea[^>]*>([^<]+)", shown)
@@ -82,12 +82,12 @@ def test_a_run_starts_with_the_arguments_of_another(admin_client: Client) -> Non
 
 
 def test_the_output_so_far_needs_its_permission(client: Client) -> None:
-    own = make_past_run(make_schedule("close"), "running", node=make_node("web-1"))
-    RunOutput.objects.create(run=own, output="page 1\n")
+    run = make_past_run(make_schedule("close"), "running", node=make_node("web-1"))
+    RunOutput.objects.create(run=run, output="page 1\n")
     client.force_login(make_user(*VIEWS, username="siti", is_staff=False))
-    assert "page 1" not in run_page_html(client, own)
+    assert "page 1" not in run_page_html(client, run)
     for name in ("run_output", "run_log"):
-        assert client.get(reverse(f"distcron:{name}", args=[own.pk])).status_code == 403
+        assert client.get(reverse(f"distcron:{name}", args=[run.pk])).status_code == 403
 
 
 @pytest.mark.parametrize(
@@ -101,19 +101,19 @@ def test_the_output_so_far_needs_its_permission(client: Client) -> None:
 def test_the_output_has_a_caption(
     admin_client: Client, state: str, values: dict[str, Any], caption: str
 ) -> None:
-    own = make_past_run(make_schedule("close"), state, **{"started_at": database_now(), **values})
-    RunOutput.objects.create(run=own, output="page 1\n")
-    html = run_page_html(admin_client, own)
+    run = make_past_run(make_schedule("close"), state, **{"started_at": database_now(), **values})
+    RunOutput.objects.create(run=run, output="page 1\n")
+    html = run_page_html(admin_client, run)
     assert "page 1" in html
     assert caption in html
 
 
 def test_a_checkpoint_and_how_far_an_attempt_had_come_are_shown(admin_client: Client) -> None:
-    own = make_past_run(
+    run = make_past_run(
         make_schedule("close"), "queued", reason="recovery", attempt=1, checkpoint={"page": "<3>"}
     )
     Attempt.objects.create(
-        run=own,
+        run=run,
         number=1,
         fencing_token=1,
         ended_at=database_now(),
@@ -121,7 +121,7 @@ def test_a_checkpoint_and_how_far_an_attempt_had_come_are_shown(admin_client: Cl
         progress_percent=41.5,
         progress_message="Page <3>",
     )
-    html = run_page_html(admin_client, own)
+    html = run_page_html(admin_client, run)
     assert "its next attempt" in html
     assert "&quot;page&quot;: &quot;&lt;3&gt;&quot;" in html
     assert "Last progress: 41.5 %." in html
@@ -213,27 +213,27 @@ def test_no_list_reads_the_checkpoints(admin_client: Client) -> None:
 
 def test_the_lock_of_a_running_run_is_shown(admin_client: Client, settings: Any) -> None:
     settings.DISTCRON = {"LOCK_BACKEND": "memory", "NODE_NAME": "web-1"}
-    own = make_past_run(make_schedule("close"), "running", node=make_node("web-1"))
+    run = make_past_run(make_schedule("close"), "running", node=make_node("web-1"))
     assert (
-        "missing, although" in run_page_html(admin_client, own).partition('id="more-settings"')[0]
+        "missing, although" in run_page_html(admin_client, run).partition('id="more-settings"')[0]
     )
-    assert "The lock is missing.</span></summary>" in run_page_html(admin_client, own)
-    get_backend().acquire({f"schedule:{own.schedule_id}": own.owner_token}, 90_000)
-    html = run_page_html(admin_client, own)
+    assert "The lock is missing.</span></summary>" in run_page_html(admin_client, run)
+    get_backend().acquire({f"schedule:{run.schedule_id}": run.owner_token}, 90_000)
+    html = run_page_html(admin_client, run)
     assert ("held by this run" in html, "90 s" in html) == (True, True)
-    Run.objects.filter(pk=own.pk).update(state="succeeded")
-    assert "held by this run" not in run_page_html(admin_client, own)
+    Run.objects.filter(pk=run.pk).update(state="succeeded")
+    assert "held by this run" not in run_page_html(admin_client, run)
 
 
 def test_a_run_is_drawn_to_scale_with_its_attempts() -> None:
-    own = make_past_run(make_schedule("close"), "succeeded", attempt=2)
-    begin = own.due_at
-    own.first_started_at, own.started_at = begin, begin + timedelta(seconds=30)
-    own.finished_at = begin + timedelta(seconds=40)
+    run = make_past_run(make_schedule("close"), "succeeded", attempt=2)
+    begin = run.due_at
+    run.first_started_at, run.started_at = begin, begin + timedelta(seconds=30)
+    run.finished_at = begin + timedelta(seconds=40)
     ended = {"started_at": begin, "ended_at": begin + timedelta(seconds=10), "reason": "node_died"}
-    first = Attempt(run=own, number=1, **ended)
-    before = Attempt(run=own, number=0, **ended | {"started_at": begin - timedelta(days=3)})
-    drawn = run_line(own, [before, first], own.finished_at)
+    first = Attempt(run=run, number=1, **ended)
+    before = Attempt(run=run, number=0, **ended | {"started_at": begin - timedelta(days=3)})
+    drawn = run_line(run, [before, first], run.finished_at)
     shapes = re.findall(r'dc-line__(\w+)" x="(\d+)" y="\d+" width="(\d+)"', drawn)
     assert shapes == [("wait", "0", "1000"), ("bad", "0", "250"), ("good", "750", "250")]
     assert "<title>Attempt 2: succeeded</title>" in drawn

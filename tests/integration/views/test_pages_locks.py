@@ -26,10 +26,10 @@ TOKEN = "a" * 32
 @pytest.fixture
 def running(namespace: str) -> Run:
     """Return an active run whose schedule's lock is held."""
-    own = make_schedule("close", name="Close invoices")
-    Schedule.objects.filter(pk=own.pk).update(fencing_token=4712)
-    active = make_past_run(own, "running", node=make_node("web-2"), fencing_token=4712)
-    hold(f"schedule:{own.pk}", TOKEN, holder="web-2", namespace=namespace)
+    schedule = make_schedule("close", name="Close invoices")
+    Schedule.objects.filter(pk=schedule.pk).update(fencing_token=4712)
+    active = make_past_run(schedule, "running", node=make_node("web-2"), fencing_token=4712)
+    hold(f"schedule:{schedule.pk}", TOKEN, holder="web-2", namespace=namespace)
     return active
 
 
@@ -306,9 +306,9 @@ def test_the_schedule_page_hides_the_holder_without_permission(
 @pytest.mark.tier("ci")
 def test_the_schedule_page_stays_while_redis_is_down(admin_client: Client, settings: Any) -> None:
     settings.DISTCRON = {"LOCK_BACKEND": "redis"}
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     with override_settings(CACHES=NO_REDIS):
-        answers = [admin_client.get(own.get_absolute_url()) for _ in range(4)]
+        answers = [admin_client.get(schedule.get_absolute_url()) for _ in range(4)]
     for answer in answers:
         assert answer.status_code == 200
         assert "Lock unknown" in visible_text(answer.text)
@@ -350,18 +350,18 @@ def test_a_lock_that_was_lost_is_a_warning_beside_the_state(
     admin_client: Client, namespace: str, state: str, text: str
 ) -> None:
     details = {"lease_lost": "lock 'schedule:7' is held by another owner"}
-    own = make_past_run(make_schedule("close"), state, node=make_node("web-1"), details=details)
-    shown = visible_text(admin_client.get(own.get_absolute_url()).text)
+    run = make_past_run(make_schedule("close"), state, node=make_node("web-1"), details=details)
+    shown = visible_text(admin_client.get(run.get_absolute_url()).text)
     assert "lock was lost" in shown
     assert "held by another owner" in shown
     assert text in shown
 
 
 def test_a_job_that_stopped_for_its_lock_shows_advice(admin_client: Client, namespace: str) -> None:
-    own = make_past_run(
+    run = make_past_run(
         make_schedule("close"), "cancelled", node=make_node("web-1"), reason="lease_lost"
     )
-    shown = visible_text(admin_client.get(own.get_absolute_url()).text)
+    shown = visible_text(admin_client.get(run.get_absolute_url()).text)
     assert "its lease was lost." in shown
     assert "Run the schedule manually" in shown
 
@@ -370,9 +370,9 @@ def test_queries_of_the_page_do_not_grow_with_the_locks(
     admin_client: Client, namespace: str, django_assert_max_num_queries: Any
 ) -> None:
     for number in range(12):
-        own = make_schedule(f"s-{number}")
-        make_past_run(own, "running", node=make_node(f"web-{number}"))
-        hold(f"schedule:{own.pk}", TOKEN, holder=f"web-{number}", namespace=namespace)
+        schedule = make_schedule(f"s-{number}")
+        make_past_run(schedule, "running", node=make_node(f"web-{number}"))
+        hold(f"schedule:{schedule.pk}", TOKEN, holder=f"web-{number}", namespace=namespace)
         hold(f"name:{number}", TOKEN, holder="app", namespace=namespace)
     with django_assert_max_num_queries(7):
         page(admin_client)

@@ -19,11 +19,11 @@ PATH = "/cron/notifications/"
 
 
 def notification(
-    of: Schedule, recipient: str = "ops", event: str = "failed", **given: Any
+    schedule: Schedule, recipient: str = "ops", event: str = "failed", **given: Any
 ) -> Notification:
     """Insert a notification that was sent a minute ago."""
     now = database_now()
-    facts = {"key": of.key, "name": of.name, "timezone": of.timezone, "error": ""}
+    facts = {"key": schedule.key, "name": schedule.name, "timezone": schedule.timezone, "error": ""}
     values = {
         "at": now - timedelta(minutes=2),
         "planned_at": now - timedelta(minutes=2),
@@ -31,7 +31,7 @@ def notification(
         "facts": facts | given.pop("facts", {}),
     }
     return Notification.objects.create(
-        schedule=of, event=event, recipient=recipient, **(values | given)
+        schedule=schedule, event=event, recipient=recipient, **(values | given)
     )
 
 
@@ -48,24 +48,24 @@ def reader(client: Client) -> Client:
 
 
 def test_rows_show_the_event_recipient_and_response(reader: Client) -> None:
-    own = make_schedule("invoices")
-    failed = make_past_run(own, "failed")
+    schedule = make_schedule("invoices")
+    failed = make_past_run(schedule, "failed")
     notification(
-        own, "room", answer="HTTP 200: ok", facts={"run": failed.pk, "error": "OSError: <b>"}
+        schedule, "room", answer="HTTP 200: ok", facts={"run": failed.pk, "error": "OSError: <b>"}
     )
     html = reader.get(PATH).text
     (row,) = rows(html)
     assert row.startswith(f"Invoices : run failed #{failed.pk} OSError: &lt;b&gt;")
     assert row.endswith("room sent 1 min ago HTTP 200: ok")
-    assert own.get_absolute_url() in html and failed.get_absolute_url() in html
+    assert schedule.get_absolute_url() in html and failed.get_absolute_url() in html
 
 
 @pytest.mark.usefixtures("frozen_clock")
 def test_undelivered_notification_shows_its_error_and_next_retry(reader: Client) -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     later = database_now() + timedelta(minutes=5, seconds=30)
-    notification(own, "pager", sent_at=None, due_at=later, tries=3, error="HTTP 503: busy")
-    notification(own, "siti@example.com", sent_at=None, tries=12, error="550 User unknown")
+    notification(schedule, "pager", sent_at=None, due_at=later, tries=3, error="HTTP 503: busy")
+    notification(schedule, "siti@example.com", sent_at=None, tries=12, error="550 User unknown")
     given_up, put_off = rows(reader.get(PATH).text)
     assert given_up.endswith("undeliverable 12 attempts · 550 User unknown")
     assert put_off.endswith("retrying next attempt in 5 min 3 attempts · HTTP 503: busy")
@@ -86,10 +86,10 @@ def test_undelivered_notification_shows_its_error_and_next_retry(reader: Client)
     ],
 )
 def test_filters_narrow_the_list(reader: Client, query: str, recipients: list[str]) -> None:
-    own = make_schedule("close")
-    notification(own, "a")
-    notification(own, "b", "lost", sent_at=None, due_at=database_now())
-    notification(own, "c", sent_at=None, error="550 User unknown")
+    schedule = make_schedule("close")
+    notification(schedule, "a")
+    notification(schedule, "b", "lost", sent_at=None, due_at=database_now())
+    notification(schedule, "c", sent_at=None, error="550 User unknown")
     notification(make_schedule("other"), "d", facts={"run": 7})
     html = reader.get(f"{PATH}?{query}").text
     assert re.findall(r'href="\?recipient=(\w)"', html) == recipients
@@ -103,11 +103,11 @@ def test_an_unknown_schedule_is_named(reader: Client) -> None:
 
 @pytest.mark.tier("ci")
 def test_pages_continue_from_the_last_row(reader: Client) -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     for number in range(120):
-        notification(own, f"r{number}")
+        notification(schedule, f"r{number}")
     seen: list[str] = []
-    query = f"?schedule={own.key}"
+    query = f"?schedule={schedule.key}"
     while query:
         html = reader.get(f"{PATH}{query}").text
         seen += re.findall(r"recipient=r(\d+)", html)
@@ -117,10 +117,10 @@ def test_pages_continue_from_the_last_row(reader: Client) -> None:
 
 
 def test_notifications_of_a_deleted_schedule_have_no_link(reader: Client) -> None:
-    own = make_schedule("gone")
-    notification(own)
-    path = own.get_absolute_url()
-    Schedule.objects.filter(pk=own.pk).delete()
+    schedule = make_schedule("gone")
+    notification(schedule)
+    path = schedule.get_absolute_url()
+    Schedule.objects.filter(pk=schedule.pk).delete()
     html = reader.get(PATH).text
     assert rows(html)[0].startswith("Gone")
     assert path not in html
@@ -135,16 +135,16 @@ def test_it_needs_the_permission_to_see_schedules(client: Client) -> None:
 
 @pytest.mark.tier("ci")
 def test_run_page_links_to_its_notifications(client: Client) -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     failed, other = (
-        make_past_run(own, "failed"),
-        make_past_run(own, "failed", finished_at=database_now()),
+        make_past_run(schedule, "failed"),
+        make_past_run(schedule, "failed", finished_at=database_now()),
     )
     for each, recipient in ((failed, "a"), (other, "b")):
-        notification(own, recipient, at=each.finished_at, facts={"run": each.pk})
-    unreported = make_past_run(own, "failed", finished_at=None)
+        notification(schedule, recipient, at=each.finished_at, facts={"run": each.pk})
+    unreported = make_past_run(schedule, "failed", finished_at=None)
     client.force_login(make_user(*VIEWS, username="siti", is_staff=False))
-    link = f"{PATH}?schedule={own.pk}&amp;run={failed.pk}"
+    link = f"{PATH}?schedule={schedule.pk}&amp;run={failed.pk}"
     assert link in client.get(failed.get_absolute_url()).text
     assert PATH + "?" not in client.get(unreported.get_absolute_url()).text
     assert len(rows(client.get(link.replace("&amp;", "&")).text)) == 1
@@ -153,8 +153,8 @@ def test_run_page_links_to_its_notifications(client: Client) -> None:
 
 
 def test_schedule_page_links_to_its_notifications(reader: Client, settings: Any) -> None:
-    own = make_schedule("close", notify="siti@example.com")
-    assert f'{PATH}?schedule={own.pk}"' in reader.get(own.get_absolute_url()).text
+    schedule = make_schedule("close", notify="siti@example.com")
+    assert f'{PATH}?schedule={schedule.pk}"' in reader.get(schedule.get_absolute_url()).text
 
 
 def test_empty_page_explains_how_to_set_up_alerts(reader: Client) -> None:

@@ -68,12 +68,12 @@ def test_schedules_are_found_by_how_they_do_and_whose_they_are(
 
 
 def test_a_row_says_how_it_went_wrong_and_how_often(admin_client: Client) -> None:
-    own = make_schedule("close")
-    make_past_run(own)
+    schedule = make_schedule("close")
+    make_past_run(schedule)
     for _number in range(3):
-        make_past_run(own, "failed", error="SMTPTimeout: <no answer>")
-    make_past_run(own, "skipped")
-    make_past_run(own, "running")
+        make_past_run(schedule, "failed", error="SMTPTimeout: <no answer>")
+    make_past_run(schedule, "skipped")
+    make_past_run(schedule, "running")
     html = admin_client.get("/cron/schedules/").text
     assert "3 consecutive failures" in html
     assert html.count("dc-state--running") == 1
@@ -201,16 +201,18 @@ def test_the_export_of_selected_schedules_asks_for_permission(client: Client) ->
 
 @pytest.mark.tier("ci")
 def test_a_schedule_shows_slow_runs_and_skip_reasons(admin_client: Client) -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     due = database_now() - timedelta(hours=1)
     for seconds in (10, 10, 10, 10, 31):
-        make_past_run(own, due_at=due, started_at=due, finished_at=due + timedelta(seconds=seconds))
-    skipped = make_past_run(own, "skipped", reason="overlap", scheduled_at=due)
-    html = admin_client.get(own.get_absolute_url()).text
+        make_past_run(
+            schedule, due_at=due, started_at=due, finished_at=due + timedelta(seconds=seconds)
+        )
+    skipped = make_past_run(schedule, "skipped", reason="overlap", scheduled_at=due)
+    html = admin_client.get(schedule.get_absolute_url()).text
     assert "median: 10.0 s" in html
     assert "1 slow run (over 30.0 s)" in html
     assert f'href="/cron/explain/?schedule=close&amp;at={due:%Y-%m-%dT%H}' in html
-    only = admin_client.get(own.get_absolute_url(), {"show": "skipped"}).text
+    only = admin_client.get(schedule.get_absolute_url(), {"show": "skipped"}).text
     rows = only.split('dc-table--runs">')[1].split("</table>")[0]
     assert re.findall(r"/cron/runs/(\d+)/", rows) == [str(skipped.pk)]
 
@@ -222,48 +224,52 @@ def test_a_schedule_shows_slow_runs_and_skip_reasons(admin_client: Client) -> No
 def test_a_schedule_that_runs_very_often_is_counted_over_fewer_days(
     admin_client: Client, count: int, seconds: int, days: str
 ) -> None:
-    own, now = make_schedule("close"), database_now()
+    schedule, now = make_schedule("close"), database_now()
     for number in range(count):
-        make_past_run(own, scheduled_at=now - timedelta(seconds=seconds * number), finished_at=now)
-    assert f"{days} (UTC)" in admin_client.get(own.get_absolute_url()).text
+        make_past_run(
+            schedule, scheduled_at=now - timedelta(seconds=seconds * number), finished_at=now
+        )
+    assert f"{days} (UTC)" in admin_client.get(schedule.get_absolute_url()).text
 
 
 def test_an_open_page_of_a_schedule_counts_no_history(
     admin_client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     monkeypatch.delattr("distcron_app.views.schedules.daily_counts")
-    assert admin_client.get(own.get_absolute_url(), {"fragment": "live"}).status_code == 200
+    assert admin_client.get(schedule.get_absolute_url(), {"fragment": "live"}).status_code == 200
 
 
 # --- reverting a change -------------------------------------------------------------------
 
 
-def edited(own: Schedule, **changed: Any) -> AuditEntry:
+def edited(schedule: Schedule, **changed: Any) -> AuditEntry:
     """Change the schedule as the admin does, and return the audit entry."""
-    before = audit.snapshot(own)
+    before = audit.snapshot(schedule)
     for name, value in changed.items():
-        setattr(own, name, value)
-    own.save()
-    old, new = audit.changes(before, audit.snapshot(own))
-    return audit.record(actor="budi", via="admin", verb="change", target=own, before=old, after=new)
+        setattr(schedule, name, value)
+    schedule.save()
+    old, new = audit.changes(before, audit.snapshot(schedule))
+    return audit.record(
+        actor="budi", via="admin", verb="change", target=schedule, before=old, after=new
+    )
 
 
-def revert(client: Client, own: Schedule, entry: AuditEntry, **given: Any) -> Any:
-    path = reverse("distcron:revert", args=[own.pk, entry.pk])
-    form = {"idempotency_key": KEY, "seen_version": own.version, "reason": "too late"}
+def revert(client: Client, schedule: Schedule, entry: AuditEntry, **given: Any) -> Any:
+    path = reverse("distcron:revert", args=[schedule.pk, entry.pk])
+    form = {"idempotency_key": KEY, "seen_version": schedule.version, "reason": "too late"}
     return client.post(path, form | given)
 
 
 def test_a_revert_is_recorded_as_a_new_edit(admin_client: Client) -> None:
     calendar = Calendar.objects.create(name="Holidays", timezone="Asia/Jakarta")
-    own = make_schedule("close", calendar=calendar, starts_at=database_now())
-    old = Schedule.objects.get(pk=own.pk)
-    entry = edited(own, cron="0 5 * * *", calendar=None, starts_at=None, notes="new")
-    edited(own, owner="Finance")
-    answer = revert(admin_client, own, entry)
-    assert answer["Location"] == own.get_absolute_url()
-    now = Schedule.objects.get(pk=own.pk)
+    schedule = make_schedule("close", calendar=calendar, starts_at=database_now())
+    old = Schedule.objects.get(pk=schedule.pk)
+    entry = edited(schedule, cron="0 5 * * *", calendar=None, starts_at=None, notes="new")
+    edited(schedule, owner="Finance")
+    answer = revert(admin_client, schedule, entry)
+    assert answer["Location"] == schedule.get_absolute_url()
+    now = Schedule.objects.get(pk=schedule.pk)
     names = ("cron", "calendar", "starts_at", "notes", "next_run_at")
     assert [getattr(now, name) for name in names] == [getattr(old, name) for name in names]
     assert now.owner == "Finance"
@@ -273,60 +279,62 @@ def test_a_revert_is_recorded_as_a_new_edit(admin_client: Client) -> None:
 
 
 def test_a_revert_of_a_page_that_is_stale_changes_nothing(admin_client: Client) -> None:
-    own = make_schedule("close")
-    entry = edited(own, cron="0 5 * * *")
-    seen = own.version
-    edited(own, cron="0 6 * * *")
-    answer = revert(admin_client, own, entry, seen_version=seen)
-    assert answer["Location"] == reverse("distcron:revert", args=[own.pk, entry.pk])
-    assert Schedule.objects.get(pk=own.pk).cron == "0 6 * * *"
+    schedule = make_schedule("close")
+    entry = edited(schedule, cron="0 5 * * *")
+    seen = schedule.version
+    edited(schedule, cron="0 6 * * *")
+    answer = revert(admin_client, schedule, entry, seen_version=seen)
+    assert answer["Location"] == reverse("distcron:revert", args=[schedule.pk, entry.pk])
+    assert Schedule.objects.get(pk=schedule.pk).cron == "0 6 * * *"
 
 
 def test_a_secret_is_never_replaced_by_its_mask(admin_client: Client) -> None:
     greet = {"job": "project.demo.greet", "arguments": {"name": "team"}}
-    own = make_schedule("close", **greet)
-    entry = edited(own, notes="x")
+    schedule = make_schedule("close", **greet)
+    entry = edited(schedule, notes="x")
     AuditEntry.objects.filter(pk=entry.pk).update(
         before={"arguments": {"name": "team", "api_token": "••••"}}
     )
-    answer = revert(admin_client, own, entry)
+    answer = revert(admin_client, schedule, entry)
     assert answer.status_code == 409
     assert "secret values" in answer.text
-    assert Schedule.objects.get(pk=own.pk).arguments == {"name": "team"}
+    assert Schedule.objects.get(pk=schedule.pk).arguments == {"name": "team"}
 
 
 def test_a_revert_needs_the_permissions_to_edit_and_to_view_the_audit(client: Client) -> None:
-    own = make_schedule("close")
-    entry = edited(own, cron="0 5 * * *")
+    schedule = make_schedule("close")
+    entry = edited(schedule, cron="0 5 * * *")
     client.force_login(
         make_user("view_schedule", "view_auditentry", username="siti", is_staff=False)
     )
-    assert revert(client, own, entry).status_code == 403
+    assert revert(client, schedule, entry).status_code == 403
     client.force_login(
         make_user("view_schedule", "change_schedule", username="ratna", is_staff=False)
     )
-    assert revert(client, own, entry).status_code == 403
+    assert revert(client, schedule, entry).status_code == 403
     client.force_login(
         make_user(
             "view_schedule", "change_schedule", "view_auditentry", username="budi", is_staff=False
         )
     )
-    assert revert(client, own, entry).status_code == 302
+    assert revert(client, schedule, entry).status_code == 302
 
 
 def test_change_history_shows_a_pause_with_its_reason(admin_client: Client) -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     before, after = {"state": "active"}, {"state": "paused"}
     audit.record(
         actor="ratna",
         via="cli",
         verb="pause",
-        target=own,
+        target=schedule,
         reason="Stock",
         before=before,
         after=after,
     )
-    changes = admin_client.get(own.get_absolute_url()).content.decode().split(">Change history<")[1]
+    changes = (
+        admin_client.get(schedule.get_absolute_url()).content.decode().split(">Change history<")[1]
+    )
     assert "“<bdi>Stock</bdi>”" in changes
     assert "<del>" not in changes
 

@@ -169,10 +169,10 @@ def test_a_user_sees_their_own_change_on_cached_pages(
 def test_changes_by_another_process_are_seen_immediately(admin_client: Client) -> None:
     """Simulates a command or another web server, whose change this process cannot observe."""
     make_node("web-1")
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     waiting, failed = (
-        make_past_run(own, "queued"),
-        make_past_run(own, "failed", fingerprint="OSError in shop.send"),
+        make_past_run(schedule, "queued"),
+        make_past_run(schedule, "failed", fingerprint="OSError in shop.send"),
     )
     pages = {path: admin_client.get(path).text for path in ("/cron/", "/cron/queue/")}
     pages["/cron/failures/"] = admin_client.get("/cron/failures/").text
@@ -180,7 +180,7 @@ def test_changes_by_another_process_are_seen_immediately(admin_client: Client) -
     assert "shop.send" in pages["/cron/failures/"]
     operations.cancel_run(waiting, reason="wrong day", actor="siti", via="cli")
     operations.retry_run(failed, actor="siti", via="cli")
-    operations.pause([own], reason="vendor outage", actor="siti", via="cli")
+    operations.pause([schedule], reason="vendor outage", actor="siti", via="cli")
     assert "vendor outage" in admin_client.get("/cron/").text
     assert waiting.get_absolute_url() not in admin_client.get("/cron/queue/").text
     assert "shop.send" not in admin_client.get("/cron/failures/").text
@@ -246,18 +246,18 @@ def test_the_audit_is_filtered_and_paged_without_a_gap(admin_client: Client) -> 
 
 
 def test_the_audit_links_to_the_object_and_shows_the_changes(admin_client: Client) -> None:
-    own = make_schedule("close")
+    schedule = make_schedule("close")
     audit.record(
         actor="ratna",
         via="admin",
         verb="change",
-        target=own,
+        target=schedule,
         reason="<b>bank</b>",
         before={"cron": "0 2 * * *", "arguments": {"api_token": "old-secret"}},
         after={"cron": "0 3 * * *", "arguments": {"api_token": "new-secret"}},
     )
-    html = admin_client.get(f"/cron/audit/?object=schedule:{own.pk}").text
-    assert f'href="{own.get_absolute_url()}"' in html
+    html = admin_client.get(f"/cron/audit/?object=schedule:{schedule.pk}").text
+    assert f'href="{schedule.get_absolute_url()}"' in html
     assert "At 02:00 every day</bdi></del> → <ins><bdi>At 03:00 every day" in html
     assert "&lt;b&gt;bank&lt;/b&gt;" in html
     assert "secret" not in html

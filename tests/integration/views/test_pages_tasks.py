@@ -143,22 +143,22 @@ class TestOverview:
         ended(tasks.add, "succeeded", 1)
         Run.objects.filter(pk=enqueue(tasks.add, 1).pk).update(state="running", owner_token="a")
         pause(enqueue(tasks.echo).schedule)
-        own = make_past_run(make_schedule())
+        run = make_past_run(make_schedule())
 
         response = admin_client.get("/cron/")
 
         found = response.context["overview"]
         assert "sample_tasks" not in response.text
-        assert (found.successes, found.problem_count, found.is_healthy) == ([own], 0, True)
+        assert (found.successes, found.problem_count, found.is_healthy) == ([run], 0, True)
         totals = found.tasks
         counts = (totals.queued, totals.running, totals.succeeded, totals.failed, totals.paused)
         assert counts == (1, 1, 1, 1, 1)
 
     def test_tasks_hide_no_success_among_many_schedules(self, monkeypatch):
         monkeypatch.setattr(schedule_summary, "_MAX_SEARCHED_SCHEDULES", 1)
-        own = make_past_run(make_schedule())
+        run = make_past_run(make_schedule())
         ended(tasks.add, "succeeded", 1)
-        assert schedule_summary.recent_success_ids(2, 10) == [own.pk]
+        assert schedule_summary.recent_success_ids(2, 10) == [run.pk]
 
     def test_failing_tasks_come_after_a_failing_schedule(self, admin_client):
         make_node()

@@ -22,9 +22,9 @@ def page_html(client: Client, target: Run | Schedule) -> str:
 
 def planned(at: datetime, **given: Any) -> Schedule:
     """Insert a schedule whose next run is at ``at``."""
-    own = make_schedule("close", **{"cron": "0 2 * * *"} | given)
-    Schedule.objects.filter(pk=own.pk).update(next_run_at=at)
-    return own
+    schedule = make_schedule("close", **{"cron": "0 2 * * *"} | given)
+    Schedule.objects.filter(pk=schedule.pk).update(next_run_at=at)
+    return schedule
 
 
 def test_an_excluded_day_is_skipped_with_the_reason(admin_client: Client) -> None:
@@ -60,9 +60,9 @@ def test_a_jittered_schedule_shows_when_its_occurrences_are_due(admin_client: Cl
 
 
 def test_the_limit_says_how_many_runs_there_were(admin_client: Client) -> None:
-    own = make_schedule("close", max_runs=10)
-    Schedule.objects.filter(pk=own.pk).update(runs_planned=7)
-    html = page_html(admin_client, own)
+    schedule = make_schedule("close", max_runs=10)
+    Schedule.objects.filter(pk=schedule.pk).update(runs_planned=7)
+    html = page_html(admin_client, schedule)
     assert "<dd>7 of 10 runs</dd>" in html
     listed = html.partition("dc-list--times")[2].partition("</ol>")[0]
     assert listed.count("<li>") == 3
@@ -78,7 +78,7 @@ def test_non_default_policies_are_listed(admin_client: Client) -> None:
 
 
 def test_a_calendar_interval_is_described(admin_client: Client) -> None:
-    own = make_schedule(
+    schedule = make_schedule(
         "close",
         kind="calendar",
         cron="",
@@ -89,13 +89,13 @@ def test_a_calendar_interval_is_described(admin_client: Client) -> None:
         calendar_time=time(9),
     )
     words = "Every 2 weeks on Sunday at 09:00 from 31 January 2027"
-    assert f'<span class="dc-words">{words}</span>' in page_html(admin_client, own)
+    assert f'<span class="dc-words">{words}</span>' in page_html(admin_client, schedule)
 
 
 def test_a_run_skipped_by_a_calendar_says_which_day(admin_client: Client) -> None:
     details = {"why": "2027-01-01 is excluded: New Year"}
-    own = make_past_run(make_schedule("close"), "skipped", reason="calendar", details=details)
-    html = page_html(admin_client, own)
+    run = make_past_run(make_schedule("close"), "skipped", reason="calendar", details=details)
+    html = page_html(admin_client, run)
     assert "2027-01-01 is excluded: New Year" in html
     assert "calendar excludes" in html
 
@@ -103,21 +103,21 @@ def test_a_run_skipped_by_a_calendar_says_which_day(admin_client: Client) -> Non
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize("details", [None, [], {"why": 3}, {"why": ""}])
 def test_a_run_skipped_by_a_calendar_needs_no_details(admin_client: Client, details: Any) -> None:
-    own = make_past_run(make_schedule("close"), "skipped", reason="calendar", details=details)
-    assert "Skipped: the date" in page_html(admin_client, own)
+    run = make_past_run(make_schedule("close"), "skipped", reason="calendar", details=details)
+    assert "Skipped: the date" in page_html(admin_client, run)
 
 
 def test_a_run_skipped_while_paused_says_so(admin_client: Client) -> None:
-    own = make_past_run(make_schedule("close"), "skipped", reason="paused")
-    html = page_html(admin_client, own)
+    run = make_past_run(make_schedule("close"), "skipped", reason="paused")
+    html = page_html(admin_client, run)
     assert "paused when" in html
 
 
 @pytest.mark.parametrize("reason", ["calendar", "paused"])
 def test_the_filter_of_runs_finds_the_new_reasons(admin_client: Client, reason: str) -> None:
-    own = make_past_run(make_schedule("close"), "skipped", reason=reason)
+    run = make_past_run(make_schedule("close"), "skipped", reason=reason)
     html = admin_client.get("/cron/runs/?state=skipped&job=project.demo.heartbeat").text
-    assert own.get_absolute_url() in html
+    assert run.get_absolute_url() in html
     assert str(Run.Reason(reason).label) in html
 
 
@@ -136,7 +136,7 @@ def test_a_silent_node_does_not_count_for_zone_data(admin_client: Client) -> Non
 
 
 def test_runs_longer_than_the_period_are_marked(admin_client: Client) -> None:
-    own = make_schedule("close", cron="* * * * *")
+    schedule = make_schedule("close", cron="* * * * *")
     began = datetime(2027, 1, 1, tzinfo=UTC)
-    make_past_run(own, started_at=began, finished_at=began + timedelta(seconds=61))
-    assert "up to 61 s" in page_html(admin_client, own)
+    make_past_run(schedule, started_at=began, finished_at=began + timedelta(seconds=61))
+    assert "up to 61 s" in page_html(admin_client, schedule)

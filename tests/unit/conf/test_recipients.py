@@ -48,9 +48,9 @@ def problem(**keys: Any) -> str:
 def test_invalid_channel_is_rejected_without_showing_its_url(
     channels: Any, terms: list[str]
 ) -> None:
-    said = problem(NOTIFY_CHANNELS=channels)
-    assert_mentions(said, *terms)
-    assert "T0P53CRET" not in said
+    message = problem(NOTIFY_CHANNELS=channels)
+    assert_mentions(message, *terms)
+    assert "T0P53CRET" not in message
 
 
 @pytest.mark.parametrize(
@@ -88,8 +88,8 @@ def test_settings_show_no_secret_when_they_are_printed(settings: Any) -> None:
     ],
 )
 def test_schedule_recipients_are_validated(text: str, found: str) -> None:
-    said = recipients_problem(text, Config(notify_channels=(OPS,)))
-    assert said == found or (found and found in said)
+    message = recipients_problem(text, Config(notify_channels=(OPS,)))
+    assert message == found or (found and found in message)
 
 
 def test_recipients_default_to_the_settings() -> None:

@@ -431,14 +431,14 @@ def test_outline_matches_the_rule_on_every_day_of_four_years() -> None:
     days = [datetime(2026, 1, 1, tzinfo=UTC) + timedelta(days=day) for day in range(1461)]
     for _ in range(size(60, full=300)):
         text = oracle.random_rule(pick)
-        rule, said = oracle.Rule(text), outline(text)
+        rule, description = oracle.Rule(text), outline(text)
         for on in days:
             number = (on - oracle.EPOCH).days
-            assert is_day_described(said, on) == rule.matches_day(number), (text, on)
+            assert is_day_described(description, on) == rule.matches_day(number), (text, on)
         matching = next((day for day in range(40_000) if rule.matches_day(day)), None)
         if matching is not None:
             times = {minute for minute in range(1440) if rule.matches(matching * 1440 + minute)}
-            assert described_minutes(said.time) == times, text
+            assert described_minutes(description.time) == times, text
 
 
 @pytest.mark.tier("ci")
@@ -449,9 +449,9 @@ def test_descriptions_of_random_rules_match_a_year_of_runs() -> None:
     start = int(first.timestamp())
     for _ in range(size(60, full=300)):
         text = oracle.random_rule(pick)
-        said = outline(text)
-        bits = sum(1 << minute for minute in described_minutes(said.time))
-        expected = {int(on.timestamp()): bits for on in days if is_day_described(said, on)}
+        description = outline(text)
+        bits = sum(1 << minute for minute in described_minutes(description.time))
+        expected = {int(on.timestamp()): bits for on in days if is_day_described(description, on)}
         rule = Cron(expression=text, timezone="UTC")
         runs: dict[int, int] = {}
         for second, mask in zone_walk.masks(rule.rule, "UTC", start - 1, start + 365 * 86_400 - 1):

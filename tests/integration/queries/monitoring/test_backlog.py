@@ -29,7 +29,7 @@ def test_waiting_runs_are_counted_by_queue_and_priority_in_four_queries() -> Non
         close, "queued", queue="billing", reason="retry", attempt=1, due_at=now + timedelta(hours=1)
     )
     make_past_run(close, "running")
-    found = start_backfill(make_daily())
+    backfill = start_backfill(make_daily())
     Schedule.objects.filter(pk=close.pk).update(next_run_at=now - timedelta(seconds=3))
     with CaptureQueriesContext(connection) as queries:
         waits = backlog(now)
@@ -42,7 +42,7 @@ def test_waiting_runs_are_counted_by_queue_and_priority_in_four_queries() -> Non
     assert (waits.waiting, waits.oldest_at, waits.oldest[0]) == (2, oldest.due_at, oldest)
     assert names == ["Orders", "Orders"]
     assert waits.unclaimed == [close]
-    assert waits.backfills == [(found, 3)]
+    assert waits.backfills == [(backfill, 3)]
 
 
 def test_the_oldest_runs_come_from_every_queue() -> None:

@@ -127,10 +127,10 @@ def test_a_calendar_is_named(code: Code) -> None:
 
 def changed_here(**columns: Any) -> None:
     schedule = row()
-    said = schedule.code_values
+    code_values = schedule.code_values
     for name, value in columns.items():
         setattr(schedule, name, value)
-    schedule.compare_with_code(said)
+    schedule.compare_with_code(code_values)
     schedule.save()
 
 

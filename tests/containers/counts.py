@@ -52,6 +52,8 @@ class Counts:
             return [int(datetime.fromisoformat(x.split()[0]).timestamp()) for x in self.read(key)]
 
         expected = set(range(min(times()), max(times()) + 1, SECONDS)) - set(lost)
-        wait_for(lambda: expected <= set(times()), TIMEOUT, f"every time of {key}")
+        wait_for(
+            lambda: expected <= set(times()), TIMEOUT, f"a run for every scheduled time of {key}"
+        )
         found = times()
         assert sorted(found) == sorted(set(found))

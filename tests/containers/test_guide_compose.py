@@ -65,7 +65,7 @@ def interrupt_the_wait(project):
     options = {"cwd": project.path, "env": project.engine.env, "stdin": subprocess.DEVNULL}
     with subprocess.Popen(["sh", "-c", SCRIPT], start_new_session=True, **options) as script:
         try:
-            wait_for(lambda: is_in_maintenance(project), TIMEOUT, "the wait")
+            wait_for(lambda: is_in_maintenance(project), TIMEOUT, "maintenance mode")
         finally:
             os.killpg(script.pid, signal.SIGINT)
     return script.returncode
@@ -104,7 +104,9 @@ def test_a_good_release_waits_for_a_long_job_and_a_failed_wait_changes_nothing(p
     with ThreadPoolExecutor() as pool:
         script = pool.submit(deploy, project)
         try:
-            wait_for(lambda: is_in_maintenance(project) or script.done(), TIMEOUT, "the wait")
+            wait_for(
+                lambda: is_in_maintenance(project) or script.done(), TIMEOUT, "maintenance mode"
+            )
             assert running(project) == containers
         finally:
             (counts.path / "finish").touch()

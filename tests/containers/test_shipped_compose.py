@@ -94,7 +94,11 @@ def test_the_stack_serves_and_schedules_through_a_broken_release_and_a_kill(stac
 
     wait_for(lambda: hosts() == schedulers, TIMEOUT, "a run on each scheduler")
     health = ("inspect", "--format={{.State.Health.Status}}", *schedulers)
-    wait_for(lambda: set(engine.docker(*health).split()) == {"healthy"}, TIMEOUT, "their health")
+    wait_for(
+        lambda: set(engine.docker(*health).split()) == {"healthy"},
+        TIMEOUT,
+        "the schedulers to be healthy",
+    )
     compiled = stack.compose("exec", "-T", "scheduler", "ls", "distcron_app/__pycache__")
     assert "apps.cpython-313.pyc" in compiled
 

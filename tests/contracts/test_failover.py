@@ -200,10 +200,10 @@ def test_wakeup_continues_after_a_failover(trio):
     wait_for(lambda: not listener.ready.is_set(), what="the loss to be noticed")
     fail_over(trio, old)
     assert listener.ready.wait(FAILOVER_SECONDS)
-    wait_for(lambda: calls, what="the look after the reconnect")
+    wait_for(lambda: calls, what="the poll after reconnecting")
     seen = len(calls)
     wakeup.wake_nodes()
-    wait_for(lambda: len(calls) > seen, what="the announcement")
+    wait_for(lambda: len(calls) > seen, what="the wake-up message")
     listener.stop(timeout=60)
 
 
@@ -217,7 +217,7 @@ def test_cluster_continues_without_a_primary_of_other_slots(cluster):
     assert set(take(backend, "schedule:2")) == {"schedule:2"}
     assert backend.release(won.values()) == {"schedule:1"}
     cluster.detect_failures_after(500)
-    wait_for(lambda: _is_failed(owner, lost), what="the cluster to give the primary up")
+    wait_for(lambda: _is_failed(owner, lost), what="the cluster to mark the primary as failed")
     cluster.detect_failures_after(NEVER_MS)
     won = wait_for(
         lambda: result_or_none(lambda: take(backend, "schedule:1")), what="the other primaries"
@@ -335,7 +335,7 @@ def test_unserved_slot_is_found_again(lasting_cluster):
     with owner.client() as client:
         client.execute_command("CLUSTER ADDSLOTS", slot)
     wait_for(lambda: result_or_none(lambda: take(backend, "schedule:2")), what="the slot")
-    wait_for(lambda: lasting_cluster.is_complete(), what="all servers to know it")
+    wait_for(lambda: lasting_cluster.is_complete(), what="all servers to agree on the slots")
 
 
 def test_large_batch_after_script_flush_in_a_cluster(lasting_cluster):
@@ -357,7 +357,7 @@ def assert_wakeup_arrives():
     listener.start()
     assert listener.ready.wait(60)
     wakeup.wake_nodes()
-    wait_for(lambda: calls == [1], what="the announcement")
+    wait_for(lambda: calls == [1], what="the wake-up message")
     listener.stop(timeout=60)
 
 

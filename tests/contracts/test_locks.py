@@ -98,7 +98,7 @@ class RedisContract(LockContract):
                 take(backend, "schedule:2")
                 return client.smembers("{test:lock}-names") == {b"{test:lock}:schedule:2"}
 
-            wait_for(is_forgotten, what="one of the calls that look for what has ended")
+            wait_for(is_forgotten, what="expired locks to leave the index")
 
     def test_released_locks_leave_nothing_behind(self, backend, server, database):
         backend.release(take(backend, "schedule:1").values())

@@ -71,7 +71,7 @@ def test_lock_is_free_when_the_hold_ends_and_not_before(backend):
     earliest = Clock().monotonic() + 0.2
     with lock("report", ttl=60, level="tested", hold_at_least=0.2):
         pass
-    wait_for(is_free, what="the end of the hold")
+    wait_for(is_free, what="the minimum hold to end")
     assert Clock().monotonic() >= earliest
     wait_for(lambda: "distcron-lock-hold" not in [each.name for each in threading.enumerate()])
 
@@ -107,7 +107,7 @@ def test_renewal_does_not_shorten_the_hold(backend, stopped_clock):
     with lock("report", ttl=60, level="tested", hold_at_least=HOUR):
         stopped_clock.advance(20)
         wait_for(lambda: info().renewals > 1, what="a renewal")
-        wait_for(lambda: info().ttl_ms > 60_000, what="the hold")
+        wait_for(lambda: info().ttl_ms > 60_000, what="the minimum hold to extend the TTL")
     assert not is_free()
 
 

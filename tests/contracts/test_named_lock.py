@@ -509,7 +509,7 @@ class TestRedisFaults:
                 lambda: held._renew_at < stopped_clock.monotonic() + 1, what="a retry to be due"
             )
             stopped_clock.advance(1)
-            wait_for(lambda: held._lease.expires_at > end, what="the renewal after it")
+            wait_for(lambda: held._lease.expires_at > end, what="the next renewal")
             held.check()
             assert key()
         assert log_events(caplog) == [(logging.WARNING, "lock_renew_failed")]

@@ -338,7 +338,7 @@ def test_lock_whose_ttl_was_removed_stays_listed(backend, client):
         assert [each.name for each in backend.held()] == ["schedule:1", "schedule:3"]
         return client.scard("{test:lock}-names") == 2
 
-    wait_for(is_forgotten, what="one of the calls that look for what has ended")
+    wait_for(is_forgotten, what="expired locks to leave the index")
 
 
 def test_documented_acl_allows_all_that_locks_need(own_redis, client, use_redis):
@@ -469,7 +469,7 @@ def test_redis_that_loads_its_data_is_unavailable_and_then_keeps_the_locks(use_r
         server.kill9()
         starting = threading.Thread(target=server.start)
         starting.start()
-        wait_for(lambda: "BusyLoadingError" in _refusal(backend), what="an answer while it loads")
+        wait_for(lambda: "BusyLoadingError" in _refusal(backend), what="a BusyLoadingError")
         with server.client() as client:
             client.config_set("key-load-delay", 0)
         starting.join()

@@ -77,7 +77,9 @@ def take_everywhere(farm, backend, name="schedule:1", **options):
 
 
 def wait_until_up(backend):
-    wait_for(lambda: all(each.state == "up" for each in backend.members()), what="all instances")
+    wait_for(
+        lambda: all(each.state == "up" for each in backend.members()), what="all instances to be up"
+    )
 
 
 def script_count(server) -> int:
@@ -131,7 +133,7 @@ class TestMinority:
         farm.servers[0].pause()
         assert take(backend, "schedule:1") == {}
         farm.servers[0].resume()
-        wait_for(lambda: script_count(farm.servers[0]) == 2, what="the late vote and its end")
+        wait_for(lambda: script_count(farm.servers[0]) == 2, what="the late vote and its release")
         assert farm.values("schedule:1") == [None, "a", "a"]
 
     @pytest.mark.usefixtures("no_waiting")
@@ -144,7 +146,7 @@ class TestMinority:
         proxies[0].heal()
         assert set(backend.renew(won.values(), LONG)) == {"schedule:1"}
         backend.release(won.values())
-        wait_for(lambda: self._settles(farm, backend), what="the keys of r1 to go")
+        wait_for(lambda: self._settles(farm, backend), what="the keys on r1 to be deleted")
 
     def _settles(self, farm, backend) -> bool:
         backend.ping()

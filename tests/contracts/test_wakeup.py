@@ -51,9 +51,9 @@ def test_listener_survives_a_restart_of_redis(redis_of_one, listen):
     wait_for(lambda: not listener.ready.is_set(), what="the loss to be noticed")
     redis_of_one.start()
     assert listener.ready.wait(60)
-    wait_for(lambda: calls == [1], what="the look after the reconnect")
+    wait_for(lambda: calls == [1], what="the poll after reconnecting")
     wakeup.wake_nodes()
-    wait_for(lambda: calls == [1, 1], what="the announcement")
+    wait_for(lambda: calls == [1, 1], what="the wake-up message")
 
 
 def test_listener_started_before_redis_finds_it(redis_of_one, listen, caplog):
@@ -63,7 +63,7 @@ def test_listener_started_before_redis_finds_it(redis_of_one, listen, caplog):
     wait_for(lambda: "wakeup_disconnected" in caplog.text, what="the failed connect")
     redis_of_one.start()
     assert listener.ready.wait(60)
-    wait_for(lambda: calls == [1], what="the look after the connect")
+    wait_for(lambda: calls == [1], what="the poll after connecting")
 
 
 def test_failing_callback_does_not_end_the_listener(redis_of_one, listen):
@@ -89,7 +89,7 @@ def test_other_namespaces_are_not_woken(redis_of_one, listen, settings):
     wakeup.wake_nodes()
     settings.DISTCRON = {**settings.DISTCRON, "NAMESPACE": "distcron"}
     wakeup.wake_nodes()
-    wait_for(lambda: calls, what="the second announcement")
+    wait_for(lambda: calls, what="the second wake-up message")
     assert calls == [1]
 
 

@@ -329,7 +329,7 @@ def test_an_old_pod_stays_alive_and_finishes_its_job_beside_the_new_one(host):
         assert host.wait_for_runs("invoices")[0]["state"] == "succeeded"
         for _second in range(5):
             (host.path / "old-alive").unlink()
-            host.wait_for((host.path / "old-alive").exists, "a sign of life")
+            host.wait_for((host.path / "old-alive").exists, "the liveness file to be touched")
 
     assert_drains(host, roll_out)
     assert old.popen.wait(TIMEOUT) == 0

@@ -340,7 +340,7 @@ def test_a_typo_under_reload_is_reported_once_but_missing_migrations_are_retried
     host.manage("migrate")
     node, jobs = nodes(host), (host.path / "shop/jobs.py").read_text()
     host.append("shop/jobs.py", "def typo(:")
-    host.wait_for(lambda: "Save a Python file" in parent.output, "the wait")
+    host.wait_for(lambda: "Save a Python file" in parent.output, "the prompt to save a file")
     host.write("shop/jobs.py", jobs)
     host.wait_for(lambda: nodes(host) != node, "a new node")
     assert parent.output.count("SyntaxError") == 1

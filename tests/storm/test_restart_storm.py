@@ -103,7 +103,7 @@ def test_restarts_with_faults_double_nothing_and_leave_no_process(make_host):
             times = {each["at"] for each in releases.effects("tick", "surely")}
             return times.issuperset(range(min(times), int(ended_at), INTERVAL))
 
-        host.wait_for(has_no_gap, "every occurrence")
+        host.wait_for(has_no_gap, "a run for every scheduled time")
         assert [service.parent.stop() for service in (spared, victim)] == [0, 0]
         host.wait_for(lambda: not working_in(host.path), "all processes to exit")
 

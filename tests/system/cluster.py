@@ -515,7 +515,7 @@ class Cluster:
             return not self._open_runs()
 
         try:
-            wait_for(settled, PATIENCE_SECONDS, "the end of all runs")
+            wait_for(settled, PATIENCE_SECONDS, "all runs to finish")
         except AssertionError as error:
             raise AssertionError(f"{error}\n{self._open_runs()}") from error
 

@@ -22,7 +22,7 @@ def wait_for_begin(cluster: Cluster, schedule_id: int, count: int = 1) -> None:
             >= count
         ),
         PATIENCE_SECONDS,
-        "the begin of a job",
+        "a job to begin",
     )
 
 

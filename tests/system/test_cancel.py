@@ -17,7 +17,7 @@ def test_cooperative_job_is_cancelled_and_can_be_retried(cluster: Cluster) -> No
     node = cluster.start_node()
     cluster.add("cooperative", "wait_for_cancel", every=3600, first=next_second())
     run = cluster.wait_for_run("cooperative", state="running")
-    wait_for(cluster.marks, PATIENCE_SECONDS, "the begin of the job")
+    wait_for(cluster.marks, PATIENCE_SECONDS, "the job to begin")
 
     answer = ctl(cluster, "cancel", str(run["id"]), "--reason", "wrong data")
     asked_at = time.monotonic()
@@ -45,7 +45,7 @@ def test_a_run_queued_behind_an_active_one_starts_when_that_is_cancelled(
     cluster.start_nodes(2)
     cluster.add("busy", "wait_for_cancel", every=3600, first=next_second())
     first = cluster.wait_for_run("busy", state="running")
-    wait_for(cluster.marks, PATIENCE_SECONDS, "the begin of the job")
+    wait_for(cluster.marks, PATIENCE_SECONDS, "the job to begin")
 
     behind = ctl(cluster, "run", "busy", "--behind")["run"]
     cluster.pass_seconds(1.5)

@@ -102,7 +102,7 @@ def test_messages_lost_by_the_broker_are_resent(cluster: Cluster, broker: RedisS
     with broker.client() as redis:
         wait_for(lambda: redis.llen(QUEUE), PATIENCE_SECONDS, "the message")
         redis.flushall()
-        wait_for(lambda: redis.llen(QUEUE), PATIENCE_SECONDS, "the message once more")
+        wait_for(lambda: redis.llen(QUEUE), PATIENCE_SECONDS, "the message to be resent")
     (run,) = cluster.runs("handed")
     assert (run["state"], run["node_id"]) == ("claimed", None)
 

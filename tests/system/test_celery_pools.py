@@ -94,7 +94,7 @@ def test_duplicate_messages_change_nothing(cluster, broker, start_worker, stack,
         with psycopg.connect(cluster.database.url) as blocker:
             blocker.execute("SELECT 1 FROM distcron_run WHERE id = %s FOR UPDATE", [run["id"]])
             redis.lpush(QUEUE, *[copy_of(messages[str(run["id"])]) for _ in range(COPIES)])
-            wait(lambda: cluster.database.rows(WAITING), "a start that waits")
+            wait(lambda: cluster.database.rows(WAITING), "a blocked start query")
         running = cluster.wait_for_run(level, state="running")
         wait(lambda number=number: len(marks(cluster, "begin")) > number, "the job")
         redis.lpush(QUEUE, *[copy_of(messages[str(run["id"])]) for _ in range(COPIES)])

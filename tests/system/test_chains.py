@@ -83,7 +83,7 @@ def test_each_parent_run_triggers_its_follower_once_despite_node_crashes(
     wait_for(
         lambda: not any(node.is_running for node in doomed),
         PATIENCE_SECONDS,
-        "the death of every node that was to die",
+        "each node with a failpoint to die",
     )
     cluster.wait_for_run("parent-0", count=len(cluster.runs("parent-0")) + 2, state="succeeded")
     # Only the parents: a follower that is paused would skip what its parent's end has queued.
@@ -92,7 +92,7 @@ def test_each_parent_run_triggers_its_follower_once_despite_node_crashes(
         "WHERE key LIKE 'parent-%%' RETURNING id"
     )
     open_runs = "SELECT count(*) FROM distcron_run WHERE state IN ('queued', 'claimed', 'running')"
-    wait_for(lambda: cluster.database.value(open_runs) == 0, PATIENCE_SECONDS, "the end of all")
+    wait_for(lambda: cluster.database.value(open_runs) == 0, PATIENCE_SECONDS, "all runs to finish")
 
     events = {"succeeded": "succeeded", "failed": "failed", "lost": "failed", "skipped": "skipped"}
     wanted: dict[tuple[int, str], int] = {}

@@ -48,9 +48,7 @@ def deployment(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployment]
             yield host
         finally:
             host.stop()
-    wait_for(
-        lambda: not _processes_naming(str(folder)), PATIENCE_SECONDS, "the end of all processes"
-    )
+    wait_for(lambda: not _processes_naming(str(folder)), PATIENCE_SECONDS, "all processes to exit")
 
 
 @pytest.fixture

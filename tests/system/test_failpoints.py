@@ -52,7 +52,7 @@ def test_a_node_may_die_at_any_step_and_every_occurrence_has_an_outcome(
     wait_for(
         lambda: not any(node.is_running for node in doomed.values()),
         PATIENCE_SECONDS,
-        "the death of every node that was to die",
+        "each node with a failpoint to die",
     )
     cluster.pass_seconds(LEASE_SECONDS + 3)
 

@@ -38,7 +38,7 @@ def test_connections_dropped_while_idle_and_during_a_job_cost_nothing(
         "held", "hold", every=3600, arguments={"gate": str(cluster.gate())}, first=next_second()
     )
     run = cluster.wait_for_run("held", state="running")
-    wait_for(cluster.marks, PATIENCE_SECONDS, "the begin of the job")
+    wait_for(cluster.marks, PATIENCE_SECONDS, "the job to begin")
 
     assert postgres.terminate_backends() >= 2
     cluster.gate().touch()
@@ -88,7 +88,7 @@ def test_invalid_schedules_are_marked_and_valid_ones_run(cluster: Cluster) -> No
         wait_for(
             lambda key=key: cluster.schedule(key)["state"] == "invalid",  # type: ignore[misc]
             PATIENCE_SECONDS,
-            f"the verdict about {key}",
+            f"{key} to be marked invalid",
         )
     reasons = {
         key: cluster.schedule(key)["state_reason"] for key in ("bad-date", "bad-zone", "bad-job")

@@ -162,7 +162,7 @@ def test_quorum_schedules_wait_without_a_majority_and_others_continue(
             for now, then in zip(warning_counts(nodes, "quorum"), warnings_before, strict=True)
         ),
         PATIENCE_SECONDS,
-        "the word of every node",
+        "a warning from each node",
     )
     gone_at = datetime.now(UTC)
     wait_for(
@@ -171,7 +171,7 @@ def test_quorum_schedules_wait_without_a_majority_and_others_continue(
             == ["[locks_away] lock level quorum unavailable"] * 2
         ),
         PATIENCE_SECONDS,
-        "an alert of every node",
+        "an alert from each node",
     )
     cluster.pass_seconds(LEASE_SECONDS)
     wait_for(
@@ -194,7 +194,7 @@ def test_quorum_schedules_wait_without_a_majority_and_others_continue(
     wait_for(
         lambda: started_between(cluster, "quorum", back_at, datetime.now(UTC)),
         PATIENCE_SECONDS,
-        "runs of what waited",
+        "the quorum schedules to run again",
     )
 
     assert started_between(cluster, "quorum", gone_at, back_at) == []

@@ -57,7 +57,7 @@ def started(cluster: Cluster, key: str, job: str, **values: Any) -> dict[str, An
     """Add a schedule whose job has begun; return its run."""
     cluster.add(key, job, every=3600, first=next_second(), **values)
     run = cluster.wait_for_run(key, state="running")
-    wait_for(cluster.marks, PATIENCE_SECONDS, "the begin of the job")
+    wait_for(cluster.marks, PATIENCE_SECONDS, "the job to begin")
     return run
 
 
@@ -173,7 +173,9 @@ def test_stolen_lock_adds_a_warning_to_a_successful_run(
         client.set(lock, "0" * 32 + "|somebody else", px=60_000)
     node.wait_for_event("lease_lost", run=run["id"])
     wait_for(
-        lambda: cluster.run(run["id"])["details"], PATIENCE_SECONDS, "the note that it was lost"
+        lambda: cluster.run(run["id"])["details"],
+        PATIENCE_SECONDS,
+        "the run to record the lost lock",
     )
     cluster.gate().touch()
     done = cluster.wait_for_run("robbed", state="succeeded")

@@ -85,7 +85,7 @@ def test_database_outage_for_all_nodes_cancels_nothing(cluster, stack, tmp_path)
     cluster.pass_seconds(1.5 * LEASE_SECONDS)
     # A liveness probe must not restart the node, which would end its jobs as well.
     alive.unlink()
-    wait_for(alive.exists, PATIENCE_SECONDS, "a sign of life")
+    wait_for(alive.exists, PATIENCE_SECONDS, "the liveness file to be touched")
     database.accept()
     node.wait_for_event("database_back")
 

@@ -47,4 +47,8 @@ def test_an_open_transaction_delays_only_its_own_schedules(cluster, options):
             assert [node.wait() for node in nodes] == [0, 0]
             return
     query = "SELECT count(*) FROM distcron_run WHERE state = 'succeeded'"
-    wait_for(lambda: cluster.database.value(query) == count + 1, PATIENCE_SECONDS, "the others")
+    wait_for(
+        lambda: cluster.database.value(query) == count + 1,
+        PATIENCE_SECONDS,
+        "the other runs to succeed",
+    )

@@ -111,7 +111,11 @@ def test_maintenance_mode_stops_claims_and_lets_running_jobs_finish(cluster: Clu
     newcomer.wait_for_event("maintenance_on")
     before = [run["id"] for run in cluster.runs("quick")]
     cluster.gate().touch()
-    wait_for(lambda: cluster.run(held["id"])["state"] == "succeeded", PATIENCE_SECONDS, "its end")
+    wait_for(
+        lambda: cluster.run(held["id"])["state"] == "succeeded",
+        PATIENCE_SECONDS,
+        "the held run to succeed",
+    )
     cluster.pass_seconds(2.5)
     assert [run["id"] for run in cluster.runs("quick")] == before
 

@@ -65,7 +65,7 @@ def test_nodes_fall_back_to_the_database_and_alert_without_redis(
 
     disable(cluster.redis)
     gone_at = datetime.now(UTC)
-    wait_for(lambda: all(alerts(cluster)), PATIENCE_SECONDS, "an alert of every node")
+    wait_for(lambda: all(alerts(cluster)), PATIENCE_SECONDS, "an alert from each node")
     assert len(alerts(cluster)) == 2
     for alert in alerts(cluster):
         assert_mentions(alert.split(":")[0], "locks unavailable", "falling back")
@@ -76,7 +76,7 @@ def test_nodes_fall_back_to_the_database_and_alert_without_redis(
         assert len(node.events("locks_away")) >= 1
         node.wait_for_event("locks_back")
     assert (datetime.now(UTC) - back_at).total_seconds() < 5
-    wait_for(lambda: not any(alerts(cluster)), PATIENCE_SECONDS, "the end of the alerts")
+    wait_for(lambda: not any(alerts(cluster)), PATIENCE_SECONDS, "the alerts to clear")
     claims_with_redis(cluster)
 
     assert cluster.finish_and_check() == []

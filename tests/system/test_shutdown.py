@@ -31,7 +31,7 @@ def busy_node(cluster: Cluster, *options: str, delivery: str = "at_most_once") -
     cluster.add("quick", "touch", every=1)
     cluster.wait_for_run("held", state="running")
     cluster.wait_for_run("quick", state="succeeded")
-    wait_for(lambda: has_begun(cluster), PATIENCE_SECONDS, "the begin of the job")
+    wait_for(lambda: has_begun(cluster), PATIENCE_SECONDS, "the job to begin")
     return node
 
 
@@ -90,7 +90,11 @@ def test_container_probe_detects_a_stalled_loop(cluster: Cluster, tmp_path: Path
     os.utime(alive, (time.time() - 61,) * 2)
     assert subprocess.run(probe).returncode == 1
     node.send(signal.SIGCONT)
-    wait_for(lambda: subprocess.run(probe).returncode == 0, PATIENCE_SECONDS, "a sign of life")
+    wait_for(
+        lambda: subprocess.run(probe).returncode == 0,
+        PATIENCE_SECONDS,
+        "the liveness file to be touched",
+    )
 
 
 @pytest.mark.tier("ci")
@@ -194,7 +198,7 @@ def test_cooperative_job_has_a_known_outcome(
     node = cluster.start_node("--drain-seconds", "0.5")
     cluster.add("cooperative", "wait_for_cancel", every=3600, delivery=delivery)
     cluster.wait_for_run("cooperative", state="running")
-    wait_for(lambda: cluster.marks(), PATIENCE_SECONDS, "the begin of the job")
+    wait_for(lambda: cluster.marks(), PATIENCE_SECONDS, "the job to begin")
 
     assert node.terminate() == 0
     (run,) = cluster.runs("cooperative")

@@ -124,7 +124,11 @@ def test_a_node_cut_off_from_redis_and_the_others_run_each_occurrence_once(
     # A slow reply must not look like an outage to the other node.
     cluster.env["REDIS_URL"] += "?socket_timeout=30&socket_connect_timeout=30"
     (other,) = under_load(cluster, 1)
-    wait_for(lambda: cluster.runs(node_id=cut_off.ids()[0]), PATIENCE_SECONDS, "a run there")
+    wait_for(
+        lambda: cluster.runs(node_id=cut_off.ids()[0]),
+        PATIENCE_SECONDS,
+        "a run on the proxied node",
+    )
 
     proxy.refuse()
     cut_off.wait_for_event("locks_away", level="standard", waits=False)
@@ -337,7 +341,7 @@ def arrive_late(proxy: TcpProxy) -> None:
     """Delay a node's Redis requests at the next whole second until the others are done."""
     instant = next_second()
     held_back = [instant - timedelta(seconds=0.05), instant + timedelta(seconds=0.35)]
-    wait_for(lambda: datetime.now(UTC) >= held_back[0], what="the instant")
+    wait_for(lambda: datetime.now(UTC) >= held_back[0], what="the scheduled time to approach")
     proxy.partition()
     wait_for(lambda: datetime.now(UTC) >= held_back[1], what="the end of the job")
     proxy.heal()

@@ -87,7 +87,9 @@ class Storm:
         began = time.monotonic()
         for number in range(KILLS):
             at = began + (number + self._dice.random()) * STORM_SECONDS / KILLS
-            wait_for(lambda at=at: time.monotonic() >= at, STORM_SECONDS, "the moment")  # type: ignore[misc]
+            wait_for(
+                lambda at=at: time.monotonic() >= at, STORM_SECONDS, "the time of the next kill"
+            )  # type: ignore[misc]
             self._strike(self._dice.randrange(NODES))
 
     def _strike(self, place: int) -> None:
@@ -117,7 +119,7 @@ def wait_until_nothing_is_late(cluster: Cluster) -> None:
         "SELECT count(*) FROM distcron_schedule WHERE state = 'active' "
         "AND next_run_at < clock_timestamp() - interval '2 seconds'"
     )
-    wait_for(lambda: cluster.database.value(late) == 0, PATIENCE_SECONDS, "nothing to be late")
+    wait_for(lambda: cluster.database.value(late) == 0, PATIENCE_SECONDS, "no run to be overdue")
 
 
 def summary_line(evidence: Evidence, broken: Sequence[str], kills: collections.Counter[str]) -> str:

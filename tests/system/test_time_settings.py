@@ -104,7 +104,7 @@ def a_minute_ahead(clusters: list[Cluster]) -> datetime:
         is_ahead = first - datetime.now(UTC) > timedelta(seconds=3)
         return first if is_ahead and not more else None
 
-    found = wait_for(agreed, 90, "a minute ahead of all nodes")
+    found = wait_for(agreed, 90, "the nodes to agree on a future minute")
     assert found is not None
     assert (found.second, found.microsecond) == (0, 0)
     return found

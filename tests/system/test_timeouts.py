@@ -115,7 +115,7 @@ def test_cancelled_separate_process_gets_sigterm_if_it_does_not_check(cluster: C
         arguments={"seconds": 600},
     )
     run = cluster.wait_for_run("nap", state="running")
-    wait_for(cluster.marks, PATIENCE_SECONDS, "the begin of the job")
+    wait_for(cluster.marks, PATIENCE_SECONDS, "the job to begin")
     ctl(cluster, "cancel", str(run["id"]), "--reason", "enough")
     ended = cluster.wait_for_run("nap", state="cancelled")
     assert ended["reason"] == "cancelled"

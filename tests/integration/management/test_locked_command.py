@@ -263,7 +263,7 @@ def test_lost_lock_stops_the_command_and_its_children(start, folder):
     assert process.returncode == 8
     assert "'nightly': lost" in err and "expired" in err
     assert "Stopping the command.\n" in err
-    wait_for(lambda: not is_running(started), what="the end of what the command started")
+    wait_for(lambda: not is_running(started), what="the command's child to exit")
 
 
 @pytest.mark.tier("ci")

@@ -373,7 +373,11 @@ def test_a_process_that_was_declared_dead_continues_under_another_id(
     with monkeypatch.context() as patch, pytest.raises(NotYet, match="declared dead"):
         patch.setattr(Delivery, "start", start)
         execute(consumer, run)
-    wait_for(Node.objects.alive().filter(is_celery=True).exists, SECONDS, "another membership")
+    wait_for(
+        Node.objects.alive().filter(is_celery=True).exists,
+        SECONDS,
+        "the Celery worker to register again",
+    )
     assert execute(consumer, run) == "succeeded"
 
 
@@ -443,7 +447,7 @@ def test_due_runs_are_claimed_and_sent_without_a_node(
     publisher.start()
     run_id, owner_token = message(app)
     without_node = Run.objects.filter(pk=run_id, node=None)
-    wait_for(without_node.exists, SECONDS, "the end of the dispatch")
+    wait_for(without_node.exists, SECONDS, "the run to have no node")
     run = without_node.get()
     assert (run.schedule_id, run.state, run.attempt) == (schedule.pk, "claimed", 0)
     assert run.owner_token == owner_token

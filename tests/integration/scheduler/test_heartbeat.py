@@ -114,21 +114,29 @@ def test_the_lease_is_renewed_while_the_loop_turns(node: LiveNode) -> None:
 
 def test_a_heartbeat_reports_the_nodes_status(node: LiveNode) -> None:
     node.heartbeat.update_stats(running=3, alert="locks unavailable", claimed_last_hour=812)
-    wait_for(node.with_live_loop(lambda: node.row.running == 3), what="the vitals")
+    wait_for(
+        node.with_live_loop(lambda: node.row.running == 3), what="the node's stats to be stored"
+    )
     assert (node.row.alert, node.row.claimed_last_hour) == ("locks unavailable", 812)
     assert 10 < node.row.memory_mb < 10_000
 
 
 def test_a_node_that_was_declared_dead_notices_and_claims_nothing_more(node: LiveNode) -> None:
     Node.objects.filter(pk=node.node_id).update(state="dead")
-    wait_for(node.with_live_loop(lambda: node.heartbeat.fenced), what="the fence to be seen")
+    wait_for(
+        node.with_live_loop(lambda: node.heartbeat.fenced),
+        what="the node to notice that it is fenced",
+    )
     assert not node.heartbeat.may_claim
     assert node.changes
 
 
 def test_a_fresh_id_lifts_the_fence(node: LiveNode) -> None:
     Node.objects.filter(pk=node.node_id).update(state="dead")
-    wait_for(node.with_live_loop(lambda: node.heartbeat.fenced), what="the fence to be seen")
+    wait_for(
+        node.with_live_loop(lambda: node.heartbeat.fenced),
+        what="the node to notice that it is fenced",
+    )
     node.node_id = nodes.register(CONFIG)
     node.heartbeat.start(node.node_id)
     first = node.row.expires_at
@@ -159,7 +167,7 @@ def test_without_acknowledged_heartbeats_nothing_is_claimed(
     monkeypatch.undo()
     wait_for(
         node.with_live_loop(lambda: node.heartbeat.may_claim),
-        what="the heartbeat to heal",
+        what="the heartbeat to recover",
     )
     assert node.heartbeat.database_up_seconds < 0.8 * LEASE
 
@@ -214,7 +222,7 @@ def test_stolen_lease_is_reported_to_the_loop_once(node: LiveNode) -> None:
     assert set(lost) == {7}
     assert name in lost[7]
     written = node.with_live_loop(lambda: node.row.leases_lost == 1)
-    wait_for(written, what="the heartbeat to count it")
+    wait_for(written, what="the heartbeat to count the lost lease")
 
 
 @pytest.mark.parametrize("minutes", [0, 5])

@@ -181,7 +181,7 @@ def test_worker_exit_may_be_reported_before_its_socket_is_read(
     select = pool._selector.select
 
     def both_at_once(seconds: float) -> list[tuple[selectors.SelectorKey, int]]:
-        wait_for(lambda: len(select(0)) == 2, what="the two ends")
+        wait_for(lambda: len(select(0)) == 2, what="the worker's message and its exit")
         return sorted(select(0), key=lambda each: each[0].fileobj is not pool._server)
 
     pool.submit([assignment(7, "tests.kill_own_process")])
@@ -864,7 +864,7 @@ def test_runs_that_get_no_process_are_returned(make_pool, isolation):
     (returned,) = wait_for(
         lambda: [event for event in pool.poll(1) if isinstance(event, Returned)],
         timeout=60,
-        what="the recall",
+        what="a run to be returned",
     )
     assert [each.run_id for each in returned.assignments] == [2, 3]
     assert pool.run_ids == [1]

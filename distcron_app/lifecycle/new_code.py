@@ -11,8 +11,9 @@ from datetime import datetime
 from typing import Any
 
 from distcron_app.conf import Config
-from distcron_app.errors import InvalidArguments, UnknownJob
+from distcron_app.errors import InvalidArguments
 from distcron_app.jobs import registry
+from distcron_app.jobs.background_validation import check_arguments, is_undecided
 from distcron_app.models import Schedule
 
 # The fields of a schedule that ``awaits_new_code()`` reads, besides its job and arguments.
@@ -30,15 +31,15 @@ def is_newly_synced(synced_at: datetime | None, now: datetime, config: Config) -
 
 
 def refuses_arguments(job: str, arguments: Any) -> bool:
-    """Return whether this process has the job, and these arguments do not fit its parameters.
-
-    The job's validator is not called, because it could block the node's loop.
-    """
+    """Return whether this process has the job, and it rejects these arguments or still may."""
     try:
-        registry.get(job).without_own_checks().check(arguments)
+        found = registry.get(job)
+        if is_undecided(found, arguments):
+            return True
+        check_arguments(found, arguments)
     except InvalidArguments:
         return True
-    except UnknownJob:
+    except Exception:  # noqa: BLE001 - the worker reports the error of a job's validator
         return False
     return False
 

@@ -18,8 +18,9 @@ from distcron_app.database.instants import database_now
 from distcron_app.database.rejections import escaped, rejection, write_apart
 from distcron_app.database.rowlocks import first_unlocked, lock_available
 from distcron_app.db import atomic
-from distcron_app.errors import ConfigurationError
+from distcron_app.errors import ConfigurationError, UnknownJob
 from distcron_app.jobs import registry
+from distcron_app.jobs.background_validation import is_undecided
 from distcron_app.lifecycle import nodes
 from distcron_app.locks import get_level
 from distcron_app.models import Run, Schedule, ScheduleQuerySet
@@ -159,7 +160,10 @@ class Reactivator:
     def _plan(self, schedule: Schedule, after: datetime) -> bool:
         try:
             get_level(schedule.lock_level, config=self._config)
-        except ConfigurationError:
+            job = registry.get(schedule.job)
+        except (ConfigurationError, UnknownJob):
+            return False
+        if is_undecided(job, schedule.arguments):
             return False
         schedule.state, schedule.state_reason = Schedule.State.ACTIVE, ""
         schedule.plan_next(after)

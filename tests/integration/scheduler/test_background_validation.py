@@ -1,21 +1,33 @@
 """A node's loop does not run a job's validator, and waits for it only briefly."""
 
+import queue
+import sys
 import threading
 
 import pytest
-from django.db import connections
+from django.db import connections, models
 
 from distcron_app import job
+from distcron_app.clock import Clock
+from distcron_app.conf import get_config
 from distcron_app.errors import InvalidArguments
 from distcron_app.jobs import background_validation, registry
-from distcron_app.jobs.background_validation import check_arguments, validating_in_background
+from distcron_app.jobs.background_validation import (
+    check_arguments,
+    is_undecided,
+    validating_in_background,
+)
+from distcron_app.lifecycle.new_code import refuses_arguments
+from distcron_app.models import Schedule
+from distcron_app.scheduler.housekeeping.replanning import RECHECK_SECONDS, Reactivator
 from tests.cost import hang_guard
+from tests.factories import make_schedule
 from tests.services import wait_for
 
 
 def validated_by(validator, monkeypatch, *, wait_seconds):
     monkeypatch.setattr(background_validation, "WAIT_SECONDS", wait_seconds)
-    monkeypatch.setattr(background_validation, "_checks", {})
+    monkeypatch.setattr(background_validation, "_validators", {})
     monkeypatch.setattr(registry, "_jobs", dict(registry._jobs))
 
     @job(name="test.job", validate=validator)
@@ -36,7 +48,7 @@ def test_a_validator_still_decides_but_in_another_thread(monkeypatch):
         check_arguments(checked, {"limit": 1})
 
 
-def test_a_validator_that_hangs_blocks_nothing_and_is_not_started_again(monkeypatch):
+def test_a_validator_that_hangs_blocks_nothing_and_runs_once_at_a_time(monkeypatch):
     calls, ends = [], threading.Event()
     checked = validated_by(
         lambda limit: (calls.append(limit), ends.wait()), monkeypatch, wait_seconds=0
@@ -44,11 +56,67 @@ def test_a_validator_that_hangs_blocks_nothing_and_is_not_started_again(monkeypa
     with validating_in_background(), hang_guard():
         check_arguments(checked, {"limit": 1})
         check_arguments(checked, {"limit": 2})
+        check_arguments(checked, {"limit": 1})
         with pytest.raises(InvalidArguments):
             check_arguments(checked, {"limit": "many"})
-    ends.set()
-    background_validation._checks["test.job"].result(30)
-    assert calls == [1]
+        wait_for(lambda: calls)
+        assert (calls, is_undecided(checked, {"limit": 2})) == ([1], True)
+        ends.set()
+        wait_for(lambda: not is_undecided(checked, {"limit": 2}))
+    assert calls[:2] == [1, 2]
+
+
+def test_a_validator_that_exits_leaves_the_verdict_to_the_worker(monkeypatch):
+    checked = validated_by(lambda limit: sys.exit(), monkeypatch, wait_seconds=60)
+    with validating_in_background():
+        assert not any(is_undecided(checked, {"limit": limit}) for limit in (1, 2))
+        check_arguments(checked, {"limit": 1})
+
+
+@pytest.fixture
+def slow_validator(monkeypatch, frozen_clock):
+    """Return a function that lets the validator of ``test.job`` answer, and waits for that."""
+    answers = queue.Queue()
+
+    def validate(limit):
+        if not answers.get(timeout=60):
+            raise ValueError("The account is closed.")
+
+    checked = validated_by(validate, monkeypatch, wait_seconds=0)
+
+    def answer(is_valid):
+        frozen_clock.advance(1)
+        answers.put(is_valid)
+        wait_for(lambda: not is_undecided(checked, {"limit": 1}))
+
+    with validating_in_background():
+        yield answer
+
+
+@pytest.mark.django_db
+def test_an_invalid_schedule_stays_invalid_until_its_validator_accepts(
+    slow_validator, frozen_clock, monkeypatch
+):
+    monkeypatch.setattr(background_validation, "_MIN_KEEP_SECONDS", 30)
+    schedule = make_schedule()
+    values = {"job": "test.job", "arguments": {"limit": 1}, "state": "invalid"}
+    models.QuerySet(Schedule).update(**values, next_run_at=None)
+    reactivator, found = Reactivator(get_config(), Clock()), []
+    for is_valid in (False, True):
+        found.append(reactivator.reactivate())
+        slow_validator(is_valid)
+        frozen_clock.advance(RECHECK_SECONDS)
+        found.append(reactivator.reactivate())
+        frozen_clock.advance(60)
+    assert found == [(), (), (), (schedule.key,)]
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize("is_valid", [False, True])
+def test_a_synced_run_waits_unless_its_validator_accepts(slow_validator, is_valid):
+    assert refuses_arguments("test.job", {"limit": 1})
+    slow_validator(is_valid)
+    assert refuses_arguments("test.job", {"limit": 1}) is not is_valid
 
 
 @pytest.mark.django_db

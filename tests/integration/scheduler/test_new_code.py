@@ -1,14 +1,14 @@
 """Between ``migrate`` and ``restart``, old nodes leave the new code's work alone."""
 
 import dataclasses
+import threading
 from datetime import timedelta
 
 import pytest
 from django.db import models
 
 from distcron_app import job, lifecycle
-from distcron_app.jobs import registry
-from distcron_app.lifecycle.new_code import refuses_arguments
+from distcron_app.jobs import background_validation, registry
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import ChainLink, Node, Run, Schedule
 from distcron_app.queries.cluster.nodes import read_membership
@@ -180,28 +180,38 @@ def test_a_queued_run_waits_for_half_of_its_start_deadline(member, frozen_clock)
 
 
 @pytest.mark.parametrize("is_queued", [False, True])
-def test_a_claim_runs_none_of_the_projects_checks(member, frozen_clock, monkeypatch, is_queued):
+@pytest.mark.parametrize(("size", "claim_count"), [(1, 1), (2, 0), (3, 0)])
+def test_a_run_waits_if_the_projects_checks_refuse_it(
+    member, frozen_clock, monkeypatch, is_queued, size, claim_count
+):
     monkeypatch.setattr(registry, "_jobs", dict(registry._jobs))
-    calls = []
+    monkeypatch.setattr(background_validation, "WAIT_SECONDS", 60)
+    monkeypatch.setattr(background_validation, "_validators", {})
+    threads = set()
+
+    def refuse_if(condition):
+        threads.add(threading.current_thread().name)
+        if condition:
+            raise ValueError("Only the next release knows this size.")
 
     @dataclasses.dataclass
     class Row:
         size: int
 
         def __post_init__(self):
-            calls.append("dataclass")
+            refuse_if(self.size == 2)
 
-    @job(name="shop.checked", validate=lambda rows: calls.append("validator"))
+    @job(name="shop.checked", validate=lambda rows: refuse_if(rows[0].size == 3))
     def checked(rows: list[Row]):
         pass
 
-    values = {"job": "shop.checked", "arguments": {"rows": [{"size": 1}]}}
+    values = {"job": "shop.checked", "arguments": {"rows": [{"size": size}]}}
     schedule = synced(frozen_clock, values, ago=-3600 if is_queued else 1)
     if is_queued:
         lifecycle.queue_manual(schedule, by="test")
-    calls.clear()
-    claimed = (
-        member.dispatcher.claim_queued(member.row.pk, 4) if is_queued else member.tick().claimed
-    )
-    assert (len(claimed.runs), calls) == (1, [])
-    assert refuses_arguments("shop.checked", {"rows": [{"size": "large"}]})
+    threads.clear()
+    with background_validation.validating_in_background():
+        claimed = (
+            member.dispatcher.claim_queued(member.row.pk, 4) if is_queued else member.tick().claimed
+        )
+    assert (len(claimed.runs), threads) == (claim_count, {"validator"})

@@ -12,6 +12,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.test import TestCase, override_settings
 
 from distcron_app.conf import get_config
+from distcron_app.jobs.commands.command_line import keeping_argv
 from distcron_app.jobs.context import TIMEOUT, JobContext
 from distcron_app.jobs.execution import runner
 from distcron_app.jobs.execution.runner import Assignment, Outcome
@@ -26,6 +27,7 @@ def execute(assignment: Assignment, context: JobContext) -> tuple[Outcome, BaseE
         for connection in _in_transaction():
             stack.enter_context(_surviving_errors(connection))
         stack.enter_context(capture.installed())
+        stack.enter_context(keeping_argv())
         if (seconds := assignment.timeout_seconds) is not None:
             cause = assignment.timeout_cause
             timer = threading.Timer(seconds, lambda: context.cancel(cause, reason=TIMEOUT))

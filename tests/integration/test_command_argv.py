@@ -3,12 +3,14 @@
 import asyncio
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
 
 import pytest
 import sentry_sdk
 from django.core.management import BaseCommand, CommandError, get_commands
 from sentry_sdk.integrations.argv import ArgvIntegration
 
+from distcron_app import schedules, testing
 from distcron_app.jobs.builtin import management_command
 
 NODE = ["/srv/manage.py", "runscheduler", "--hot-restart"]
@@ -72,6 +74,18 @@ def test_a_secret_reaches_the_command_but_not_sentry(command, args, shown):
         management_command("report", args)
     assert command.token == "hunter22"
     assert [event["extra"]["sys.argv"][1:] for event in events] == [["report", *shown]]
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize("is_scheduled", [False, True])
+def test_the_test_helpers_leave_the_command_line_alone(command, monkeypatch, is_scheduled):
+    monkeypatch.setattr(sys, "argv", ["manage.py", "test"])
+    if is_scheduled:
+        schedules.run_once("manage.py report", timedelta(minutes=1), key="report")
+        testing.run_due(timedelta(minutes=1))
+    else:
+        testing.run_job("manage.py report")
+    assert command.argv == ["manage.py", "test"]
 
 
 def test_a_shared_thread_leaves_the_command_line_alone(command):

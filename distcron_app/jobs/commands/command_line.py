@@ -25,11 +25,24 @@ from distcron_app.private_apis import has_private
 # in its child processes.
 _IGNORED_OPTIONS = ("--pythonpath", "--settings")
 
+# A context variable would not do, because each attempt starts with an empty context.
+_thread = threading.local()
+
+
+@contextlib.contextmanager
+def keeping_argv() -> Iterator[None]:
+    """Leave ``sys.argv`` alone during the block. A project may look for "test" in it."""
+    previous, _thread.keeps_argv = getattr(_thread, "keeps_argv", False), True
+    try:
+        yield
+    finally:
+        _thread.keeps_argv = previous
+
 
 @contextlib.contextmanager
 def own_argv(name: str, args: Sequence[str]) -> Iterator[None]:
     """Put the command in ``sys.argv`` during the block, unless other jobs share the process."""
-    if _shares_process():
+    if getattr(_thread, "keeps_argv", False) or _shares_process():
         yield
         return
     original = sys.argv

@@ -128,9 +128,16 @@ class NodeAlert:
             yield recipient, error
 
     def report_growth(self, notified: dict[str, str], *, cause: str) -> Results:
-        """Warn the recipients in ``NOTIFY`` of a growing worker, each of them once."""
-        for recipient in self._expand(self.config.notify):
-            if recipient not in notified:
+        """Warn the recipients of failures in ``NOTIFY`` of a growing worker, each of them once.
+
+        Only people are warned. A program may expect the events that it was written for, and a
+        PagerDuty incident would never be resolved.
+        """
+        names = self.config.notify if "failed" in self.config.notify_on else ()
+        for recipient in self._expand(names):
+            channel = self.config.channels.get(recipient)
+            is_program = channel is not None and channel.format in ("facts", "pagerduty")
+            if recipient not in notified and not is_program:
                 error = self._send(recipient, {"event": "worker_growing", "error": cause}, after="")
                 if not error:
                     notified[recipient] = utc_now().isoformat()

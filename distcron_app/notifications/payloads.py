@@ -18,7 +18,7 @@ _TELEGRAM_LIMIT = 4096
 _TEAMS_LIMIT = 6000
 _PAGERDUTY_SUMMARY_BYTES = 1024
 _RECOVERIES = ("recovered", "node_recovered", "restart_recovered")
-_PAGERDUTY_SEVERITIES = {"late": "warning", "worker_growing": "warning", "test": "info"}
+_PAGERDUTY_SEVERITIES = {"late": "warning", "test": "info"}
 
 
 def payloads(channel: Channel, message: Message) -> Payloads:

@@ -113,7 +113,7 @@ def test_job_that_blocks_every_loop_is_kept_away_from_the_next(cluster):
 
 def test_a_growing_worker_is_reported_once_and_keeps_running(make_cluster, default_lease, stack):
     hook = stack.enter_context(webhook_server())
-    channels = {"ops": {"webhook": hook.url}}
+    channels = {"ops": {"webhook": hook.url, "format": "chat"}}
     cluster = make_cluster(config={"NOTIFY_CHANNELS": channels, "NOTIFY": ["ops"]})
     node = cluster.start_node()
     cluster.add("cache", "keep_memory", every=1, max_runs=4)
@@ -126,5 +126,5 @@ def test_a_growing_worker_is_reported_once_and_keeps_running(make_cluster, defau
     assert node.events("worker_growing") == [event]
     assert event["pid"] in node.workers()
     (post,) = wait(lambda: hook.posts, "the warning")
-    assert post["events"][0]["event"] == "worker_growing"
+    assert "keeps growing" in post["text"]
     assert "tests.system.app.keep_memory" in post["text"]

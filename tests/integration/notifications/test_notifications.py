@@ -22,6 +22,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.models import Notification, NotificationLook, Run, Schedule
+from distcron_app.notifications.node_alerts import NodeAlert
 from distcron_app.notifications.scanner import scan
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.views.cache import clear_caches
@@ -443,6 +444,29 @@ class TestNodes:
 
     def notifier(self) -> notifications.Notifier:
         return notifications.Notifier(config=get_config(), clock=Clock())
+
+    @pytest.mark.parametrize(
+        ("options", "events", "count"),
+        [
+            ({"format": "chat"}, ["failed"], 1),
+            ({"format": "chat"}, ["lost"], 0),
+            ({}, ["failed"], 0),
+            ({"format": "pagerduty", "routing_key": "a" * 32}, ["failed"], 0),
+        ],
+    )
+    def test_only_people_who_get_failures_are_warned_of_a_growing_worker(
+        self, settings, options, events, count
+    ):
+        with webhook_server() as hook:
+            channels = {"ops": {"webhook": hook.url, **options}}
+            settings.DISTCRON = {
+                "NOTIFY_CHANNELS": channels,
+                "NOTIFY": ["ops"],
+                "NOTIFY_ON": events,
+            }
+            alert = NodeAlert(key="growth", node="web-1", config=get_config())
+            list(alert.report_growth({}, cause="worker process 7 keeps growing"))
+            assert len(hook.posts) == count
 
     def test_a_growing_worker_is_reported_once(self, smtp: MailServer, frozen_clock: Any) -> None:
         notifier, counts = self.notifier(), []

@@ -122,10 +122,10 @@ def _submit(email: mail.EmailMessage) -> None:
         raise _Refused(f"{not_sent} {getattr(status.esp_response, 'text', '')[:500]}")
     if count != 0:
         return
-    if "post_office.backends.EmailBackend" not in class_paths(type(mailer)):
-        raise _Refused(not_sent)
-    # django-post-office returns 0 for a queued email. If it sends at once, 0 stands for any error.
-    if getattr(settings, "POST_OFFICE", {}).get("DEFAULT_PRIORITY") == "now":
+    # django-post-office returns 0 for a queued email, unless it sends at once. From any other
+    # backend, 0 is a failure but no refusal: the email may be queued, or may have timed out.
+    is_post_office = "post_office.backends.EmailBackend" in class_paths(type(mailer))
+    if not is_post_office or getattr(settings, "POST_OFFICE", {}).get("DEFAULT_PRIORITY") == "now":
         raise NotSent(not_sent)
 
 
@@ -150,14 +150,10 @@ def _is_refusal(error: Exception) -> bool:
 
 
 def _mailer() -> Any:
-    """Return the project's email backend, with a timeout, and set to raise its errors."""
+    """Return the project's email backend, adding a timeout if it has none."""
     mailer = create_mailer()
     if getattr(mailer, "timeout", 0) is None:
         mailer.timeout = http.TIMEOUT_SECONDS
-    # A silent backend returns 0 after a timeout too, which would look like a refusal. Django 6.1
-    # warns if the attribute is read from a backend that does not set it.
-    if getattr(mailer, "__dict__", {}).get("fail_silently"):
-        mailer.fail_silently = False
     return mailer
 
 

@@ -160,7 +160,6 @@ def http_errors(status):
 @pytest.mark.parametrize(
     "outcome",
     [
-        0,
         AnymailUnsupportedFeature("extra_headers"),
         NotImplementedError(),
         smtplib.SMTPDataError(550, b"invalid Message-ID"),
@@ -177,6 +176,7 @@ def test_a_refused_email_is_sent_without_the_headers(use_outcome, mailoutbox, ou
 @pytest.mark.parametrize(
     "outcome",
     [
+        0,
         TimeoutError(),
         requests.ConnectionError(),
         ValueError("the response is not JSON"),
@@ -199,6 +199,19 @@ def test_a_queued_email_counts_as_sent(use_outcome, mailoutbox, backend, outcome
     use_outcome(outcome, backend)
     send_email()
     assert mailoutbox == []
+
+
+class WithFallback(Silent):
+    """Uses a second provider if the first has failed."""
+
+    def send_messages(self, messages):
+        return super().send_messages(messages) or locmem.EmailBackend.send_messages(self, messages)
+
+
+def test_a_silent_backend_stays_silent(use_outcome, mailoutbox):
+    use_outcome(TimeoutError(), "WithFallback")
+    send_email()
+    assert [set(each.extra_headers) for each in mailoutbox] == [HEADERS]
 
 
 def test_a_failure_of_post_office_waits_for_the_retry(use_outcome, mailoutbox, settings):

@@ -80,7 +80,7 @@ class WriteLockUse:
             if not (takes_lock or sql.startswith("BEGIN")):
                 return execute()
             self._open.pop(connection, None)
-            self._pause_if_busy()
+            self._pause_if_busy(connection)
         began_at, cpu_seconds = _clock.monotonic(), time.thread_time()
         try:
             return execute()
@@ -134,13 +134,15 @@ class WriteLockUse:
         if self._open.get(connection) is transaction and not _is_in_transaction(connection):
             self.end(connection)
 
-    def _pause_if_busy(self) -> None:
+    def _pause_if_busy(self, connection: Any) -> None:
         now = _clock.monotonic()
         period, free_seconds = now - self._period_start, now - self._released_at
         if free_seconds < PAUSE_SECONDS:
             if period < PERIOD_SECONDS:
                 return
-            if self._busy_seconds > period / 2:
+            # A connection that is still reading, as in a loop over iterator(), cannot write after
+            # another one has.
+            if self._busy_seconds > period / 2 and not _is_reading(connection):
                 _clock.wait(threading.Event(), PAUSE_SECONDS - free_seconds)
         self._busy_seconds = 0.0
 
@@ -150,6 +152,16 @@ def lock_use(run_id: int | None) -> WriteLockUse | None:
     if run_id in measured_runs and measured_runs.get(run_id) is None:
         measured_runs[run_id] = WriteLockUse()
     return measured_runs.get(run_id)
+
+
+def _is_reading(connection: Any) -> bool:
+    """Return whether a query has rows left to fetch. SQLite then refuses to redefine a function."""
+    try:
+        for _definition in range(2):
+            connection.connection.create_function("distcron_probe", 0, int)
+    except connection.Database.Error:
+        return True
+    return False
 
 
 def _is_in_transaction(connection: Any) -> bool:

@@ -1,6 +1,7 @@
 """A job lets other writers have SQLite's write lock, and says if it has held the lock for long."""
 
 import contextlib
+import itertools
 import json
 import sqlite3
 
@@ -94,6 +95,23 @@ def test_a_loop_whose_first_statements_fail_pauses_too(run_job, frozen_clock, pa
 
     run_job(looping(frozen_clock, fail, inside=0.21, rolls_back=True))
     assert pauses == [0.12] * 3
+
+
+@pytest.mark.parametrize("options", [UNTOUCHED, RECOMMENDED], ids=["untouched", "recommended"])
+def test_a_loop_over_an_iterator_pauses_only_after_its_last_row(
+    run_job, frozen_clock, pauses, options
+):
+    Group.objects.bulk_create(Group(name=str(number)) for number in range(30))
+    during = []
+
+    def loop():
+        for _group in itertools.islice(Group.objects.iterator(chunk_size=2), 20):
+            looping(frozen_clock, write, inside=0.21, times=1)()
+        during.extend(pauses)
+        looping(frozen_clock, write, inside=0.21)()
+
+    assert (run_job(loop, options).state, during) == ("succeeded", [])
+    assert len(pauses) >= 3
 
 
 def test_a_loop_of_single_statements_pauses_too(run_job, frozen_clock, pauses):

@@ -1,5 +1,6 @@
 """The backend keeps the contract of Django's tasks framework."""
 
+import dataclasses
 import json
 import math
 import sys
@@ -16,9 +17,10 @@ from distcron_app import lifecycle
 from distcron_app.errors import RunStopped
 from distcron_app.jobs import registry
 from distcron_app.jobs.secrets import masking
+from distcron_app.jobs.tasks.django_tasks import CALL
 from distcron_app.models import Run, RunOutput
 from distcron_app.task_backend import Backend, calls
-from distcron_app.task_backend.framework import InvalidTask
+from distcron_app.task_backend.framework import InvalidTask, update
 from distcron_app.testing import frozen_clock, run_due, run_until
 from tests import sample_tasks as tasks
 
@@ -327,3 +329,17 @@ def test_transactional_task_keeps_its_exact_result(use_tasks, received_signals):
     use_tasks({"*": {"delivery": "transactional"}})
     assert finished(tasks.echo.enqueue(b=1, a=2.0)).return_value == [[], {"b": 1, "a": 2.0}]
     assert received_signals[-1][2:4] == ("SUCCESSFUL", "SUCCESSFUL")
+
+
+@pytest.mark.parametrize("had_context", [False, True])
+def test_a_waiting_call_gets_a_context_if_the_current_code_takes_one(had_context):
+    current = tasks.add if had_context else tasks.succeed_in_attempt
+    fields = {field.name: getattr(current, field.name) for field in dataclasses.fields(current)}
+    earlier = update(object.__new__(type(current)), **fields | {"takes_context": had_context})
+    current.enqueue(1)
+    stored = Run.objects.get().arguments
+    Run.objects.update(arguments=calls.dump(earlier, stored[CALL]["id"], (), [1], {}))
+
+    (run,) = run_due()
+    assert run.state == "succeeded"
+    assert current.get_result(stored[CALL]["id"]).task.takes_context is not had_context

@@ -61,6 +61,16 @@ def starts_here(model: Any, environment: Environment | None = None) -> Q:
     return Q(requested_in=environment.name) | follows_schedule
 
 
+def is_not_foreign_task(environment: Environment | None = None) -> Q:
+    """Return the condition that leaves out the tasks of the default environments, outside those.
+
+    A task's schedule runs everywhere. A call that was enqueued before the project had environments
+    is tied to none, so a copy of the database would otherwise execute it again.
+    """
+    environment = environment or current_environment()
+    return Q() if environment.runs("") else ~Q(trigger="task", requested_in=None)
+
+
 def is_own_run(environment: Environment | None = None) -> Q:
     """Return the condition for the runs whose ``belongs_to`` is this environment or none."""
     name = (environment or current_environment()).name

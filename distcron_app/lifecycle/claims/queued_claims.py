@@ -43,7 +43,7 @@ from distcron_app.models import (
     Run,
     Schedule,
 )
-from distcron_app.models.runs import unindexed
+from distcron_app.models.runs import holds_place, unindexed
 from distcron_app.models.schedule_fields import PAUSE_FIELDS
 
 _CANDIDATE_FIELDS = ("id", "schedule_id", "concurrency_key", "backfill_id", "trigger", "attempt")
@@ -189,7 +189,7 @@ class _Batch:
 
     def _count_as_active(self, run: Run) -> None:
         """Add a claimed run to the counts that the rest of the batch is checked against."""
-        added = 0 if run.attempt else 1
+        added = 0 if holds_place(run.trigger, run.attempt) else 1
         for scope in self.scopes.affected_by(_scope_of(run)):
             existing = self.counts[scope]
             self.counts[scope] = OpenRuns(

@@ -18,7 +18,7 @@ from distcron_app.database.exact_text import ExactText
 from distcron_app.database.plans import Unindexed
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.models import Run, RunQuerySet, Schedule
-from distcron_app.models.runs import IS_TASK, unindexed
+from distcron_app.models.runs import HOLDS_PLACE, IS_TASK, unindexed
 
 # A key in the details of a skipped chained run, with the overlap policy that caused the skip. The
 # policy is stored because the schedule's may change later.
@@ -235,7 +235,7 @@ def _runs_of(group: _Group, column: str, values: frozenset[Any]) -> RunQuerySet:
         # Avoid the index of concurrency keys, which contains a key's whole backlog.
         runs = runs.filter(unindexed(models.Q(concurrency_key__in=values)))
     if group == "retrying":
-        return runs.in_lines().filter(attempt__gt=0)
+        return runs.in_lines().filter(HOLDS_PLACE)
     if group == "waiting":
         automatic = runs.in_lines().filter(attempt=0, trigger__in=_QUEUED_BY_POLICY)
         return automatic.filter(unindexed(_IN_QUEUE)).not_held()

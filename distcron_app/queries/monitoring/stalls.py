@@ -24,6 +24,7 @@ from django.db.models import (
     When,
 )
 from django.db.models.functions import Coalesce, Least
+from django.db.models.lookups import LessThan
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
@@ -40,7 +41,7 @@ from distcron_app.lifecycle.arrays import array_literal, pk_in
 from distcron_app.lifecycle.attempts.execution import timeout_at
 from distcron_app.models import ChainLink, Incident, Node, Run, RunQuerySet, Schedule
 from distcron_app.models.nodes import merge_queues
-from distcron_app.models.runs import unindexed
+from distcron_app.models.runs import IS_TASK, unindexed
 from distcron_app.models.schedule_queryset import IS_OF_TASK
 from distcron_app.queries.chains.lost_parents import LostParent, lost_parents, without_parent
 from distcron_app.queries.cluster.nodes import Membership
@@ -242,7 +243,8 @@ def classify_schedules(members: Membership, config: Config | None = None) -> Ver
     This takes two queries, and more if those find schedules that may be stalled.
     """
     config = config or get_config()
-    rows = _read_candidates(members.assigned, members.now, config)
+    serving = _Serving(members.assigned, members.served, registry.has_tasks())
+    rows = _read_candidates(serving, members.now, config)
     unsynced = {
         each.pk: Stall(each.pk, Cause.UNSYNCED, None, unsynced=each)
         for each in (() if members.maintenance else unsynced_schedules(members, config))
@@ -345,12 +347,13 @@ def may_have_stalls(now: datetime, config: Config) -> bool:
     rows = _served_queues().rows()
     if not rows or any(unsynced for _queues, unsynced in rows):
         return True
-    return bool(_read_candidates(merge_queues([queues for queues, _unsynced in rows]), now, config))
+    served = merge_queues([queues for queues, _unsynced in rows])
+    return bool(_read_candidates(_Serving(served, served, registry.has_tasks()), now, config))
 
 
 @compiled
 def _served_queues() -> QuerySet[Any]:
-    return Node.objects.accepting().order_by().values_list("queues", "unsynced")
+    return Node.objects.accepting().not_paused().order_by().values_list("queues", "unsynced")
 
 
 def _add_node_alerts(stalls: dict[int, Stall], members: Membership) -> None:
@@ -403,6 +406,14 @@ def _add_unstarted_runs(stalls: dict[int, Stall], members: Membership) -> None:
                 stalls[pk] = stalls[pk]._replace(celery_queue=queue)
 
 
+class _Serving(NamedTuple):
+    """The queues that have any node, and those that have one that is not paused. None is all."""
+
+    assigned: frozenset[str] | None
+    served: frozenset[str] | None
+    has_tasks: bool
+
+
 def _limits(now: datetime, config: Config) -> dict[str, Any]:
     """Return the parameters of ``_candidates()``.
 
@@ -421,49 +432,45 @@ def _limits(now: datetime, config: Config) -> dict[str, Any]:
     }
 
 
-def _read_candidates(
-    served: frozenset[str] | None, now: datetime, config: Config
-) -> list[tuple[Any, ...]]:
+def _read_candidates(serving: _Serving, now: datetime, config: Config) -> list[tuple[Any, ...]]:
     """Return (cause, schedule id, run id or 0) for each schedule that may be stalled."""
     limits = _limits(now, config)
-    blocking = blocking_calls(limits["very_late"]) if registry.has_tasks() else ()
+    blocking = blocking_calls(limits["very_late"]) if serving.has_tasks else ()
     held_up = [(Cause.HELD_UP, run.schedule_id, run.pk) for run in blocking]
-    return _query_candidates(served, limits, config) + held_up
+    return _query_candidates(serving, limits, config) + held_up
 
 
 def _query_candidates(
-    served: frozenset[str] | None, limits: Mapping[str, Any], config: Config
+    serving: _Serving, limits: Mapping[str, Any], config: Config
 ) -> list[tuple[Any, ...]]:
     # If one schedule has many queued runs, check only the first ones. If any of its queued runs is
     # stalled, the first ones are stalled too.
     ids = leading_run_ids(limits["late"])
     levels, environment = tuple(config.strict_levels), current_environment()
     if ids is None:
-        return _all_candidates(served, levels, environment).rows(**limits)
+        return _all_candidates(serving, levels, environment).rows(**limits)
     if connection.vendor == "postgresql":
-        query = _candidates_in_array(served, levels, environment)
+        query = _candidates_in_array(serving, levels, environment)
         return query.rows(ids=array_literal(ids), **limits)
     leading, begun = Run.objects.filter(pk_in(ids)), Run.objects.active_by_index()
-    return Compiled(_candidates(served, levels, environment, leading, begun)).rows(**limits)
+    return Compiled(_candidates(serving, levels, environment, leading, begun)).rows(**limits)
 
 
 @compiled
 def _candidates_in_array(
-    served: frozenset[str] | None, levels: tuple[str, ...], environment: Environment
+    serving: _Serving, levels: tuple[str, ...], environment: Environment
 ) -> Any:
     leading = Run.objects.filter(pk_in(Placeholder("ids", TextField())))
-    return _candidates(served, levels, environment, leading, Run.objects.active_by_index())
+    return _candidates(serving, levels, environment, leading, Run.objects.active_by_index())
 
 
 @compiled
-def _all_candidates(
-    served: frozenset[str] | None, levels: tuple[str, ...], environment: Environment
-) -> Any:
-    return _candidates(served, levels, environment, Run.objects.all())
+def _all_candidates(serving: _Serving, levels: tuple[str, ...], environment: Environment) -> Any:
+    return _candidates(serving, levels, environment, Run.objects.all())
 
 
 def _candidates(
-    served: frozenset[str] | None,
+    serving: _Serving,
     levels: tuple[str, ...],
     environment: Environment,
     leading: RunQuerySet,
@@ -471,8 +478,8 @@ def _candidates(
 ) -> Any:
     """Return a query for the schedules and runs that may be stalled.
 
-    ``served`` are the queues that have a node, and ``levels`` the strict lock levels. Only the open
-    runs in ``leading`` are checked. With a backlog, ``begun`` has the active runs.
+    ``levels`` are the strict lock levels. Only the open runs in ``leading`` are checked. With a
+    backlog, ``begun`` has the active runs.
     """
     late = Placeholder("late", InstantField())
     very_late = Placeholder("very_late", InstantField())
@@ -512,17 +519,19 @@ def _candidates(
         _rows(Cause.LOST_PARENT, without_parent(here)),
         _rows(Cause.FOREIGN_LOCK, strict),
         _rows(Cause.FOREIGN_LOCK, strict_runs, run="pk"),
-        _rows(Cause.UNSERVED_QUEUE, Schedule.objects.unserved(served)),
-        _rows(Cause.UNSERVED_QUEUE, _unserved_tasks(overdue, served), run="pk"),
+        _rows(Cause.UNSERVED_QUEUE, Schedule.objects.unserved(serving.assigned)),
+        _rows(Cause.UNSERVED_QUEUE, _unserved_tasks(overdue, serving.assigned), run="pk"),
         _rows(Cause.UNCLAIMED, active.filter(next_run_at__lt=late)),
         _rows(Cause.TIMEOUT, runs.over_limit(), run="pk"),
-        _rows(Cause.NOT_STARTED, _unclaimed(overdue, late, begun), run="pk"),
+        _rows(Cause.NOT_STARTED, _unclaimed(overdue, late, begun, serving), run="pk"),
         _rows(Cause.NOT_STARTED, claimed, run="pk"),
         _rows(Cause.CLOCK_STEP, active.filter(planned_from__gt=ahead)),
         _rows(Cause.CLOCK_STEP, active.filter(pk__in=future.values("schedule"))),
         _rows(Cause.SKIPPED, _last_held_up(busy)),
         _rows(Cause.SKIPPED, _last_held_up(constrained)),
     ]
+    if serving.served != serving.assigned:
+        parts.append(_rows(Cause.NOT_STARTED, _unserved_tasks(overdue, serving.served), run="pk"))
     invalid = _rows(Cause.INVALID, here.filter(state=Schedule.State.INVALID))
     return invalid.union(*parts, all=True).order_by()
 
@@ -543,7 +552,9 @@ def _unserved_tasks(overdue: Any, served: frozenset[str] | None) -> Any:
     return overdue.tasks().exclude(queue__in=served)
 
 
-def _unclaimed(overdue: Any, late: Placeholder, active: RunQuerySet | None) -> Any:
+def _unclaimed(
+    overdue: Any, late: Placeholder, active: RunQuerySet | None, serving: _Serving
+) -> Any:
     """Return the ``overdue`` runs that have not started although no other run is in the way."""
     # If a run waited for an earlier run or during a pause, its grace period starts when that wait
     # ended.
@@ -552,8 +563,14 @@ def _unclaimed(overdue: Any, late: Placeholder, active: RunQuerySet | None) -> A
     # Use one index lookup for each state instead of NOT EXISTS, for which MySQL may read the whole
     # table.
     for state in (Run.State.SUCCEEDED, Run.State.CANCELLED, *Run.BROKEN_STATES):
-        ended_at = Coalesce(own.filter(state=state).last_finished("finished_at"), "due_at")
-        overdue = overdue.alias(**{f"{state}_at": ended_at}).filter(**{f"{state}_at__lt": late})
+        ended = own.filter(state=state)
+        ended_at = Coalesce(ended.last_finished("finished_at"), "due_at")
+        was_not_in_the_way = Q(LessThan(ended_at, late))
+        if serving.has_tasks:
+            # A task's calls can use several queues, and one of them can stall while another moves.
+            queue = Coalesce(ended.last_finished("queue"), "queue")
+            was_not_in_the_way |= Q(IS_TASK, ~Q(queue=queue), schedule__max_active=None)
+        overdue = overdue.filter(was_not_in_the_way)
     return overdue.startable(active)
 
 

@@ -18,6 +18,7 @@ from distcron_app.conf import Config
 from distcron_app.jobs import registry
 from distcron_app.lifecycle.policies.overlap import Scope, active_runs
 from distcron_app.models import Run, Schedule
+from distcron_app.models.runs import holds_place
 from distcron_app.queries.monitoring.queue_lines import (
     LONG_LINE,
     SAMPLE_SIZE,
@@ -239,7 +240,7 @@ def _within_limits(rows: Sequence[QueuedRun]) -> list[QueuedRun]:
     # A waiting retry keeps its place in its scope, so drop the new runs for which the retries among
     # these rows leave no room. Counting the retries in the database would mean reading a whole bulk
     # retry.
-    retries = Counter(row.scope for row in rows if row.attempt)
+    retries = Counter(row.scope for row in rows if holds_place(row.trigger, row.attempt))
     rows = [
         row
         for row in rows

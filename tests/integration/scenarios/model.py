@@ -657,9 +657,7 @@ class Model:
                 self._skip(each, "overlap")
 
     def _in_scope(self, scope: str) -> list[Run]:
-        """A task that waits for a retry stays active while it is paused."""
-        runs = (run for run in self.open_runs() if run.scope == scope)
-        return [run for run in runs if run.is_active or not run.is_held_by_pause]
+        return [run for run in self.open_runs() if run.scope == scope and not run.is_held_by_pause]
 
     def _active(self, scope: str) -> list[Run]:
         return [run for run in self._in_scope(scope) if run.is_active]

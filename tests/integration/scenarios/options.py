@@ -147,7 +147,7 @@ SUBJECTS = {
 OPTIONS = {name: option for options in SUBJECTS.values() for name, option in options.items()}
 
 # The subjects whose options a task can have, and those of its options that are fixed.
-_TASK_SUBJECTS = ("concurrency", "retries", "errors", "timeouts", "recovery", "pauses", "alerts")
+_TASK_SUBJECTS = ("concurrency", "retries", "errors", "timeouts", "recovery", "alerts")
 TASK_DEFAULTS = {"overlap": "allow", "environments": "*", "arguments": {"number": 0}}
 
 

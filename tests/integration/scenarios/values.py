@@ -213,7 +213,8 @@ class Run:
 
     @property
     def is_active(self) -> bool:
-        return self.is_open and self.attempt > 0
+        """A run stays active while it waits for a retry, unless it is a task."""
+        return self.state == "running" or (self.is_open and self.attempt > 0 and not self.is_task)
 
     @property
     def is_broken(self) -> bool:

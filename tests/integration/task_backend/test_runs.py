@@ -29,6 +29,7 @@ from distcron_app.testing import run_due
 from tests import sample_tasks as tasks
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.notifications.incidents import check
+from tests.integration.schedulerctl import ctl
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("use_tasks")]
 ADD, FAIL = "task-tests-sample_tasks-add", "task-tests-sample_tasks-fail"
@@ -216,6 +217,7 @@ def test_scheduled_task_goes_before_other_tasks(own_registry):
 
 @pytest.mark.parametrize("attempt", [0, 1])
 def test_task_that_has_left_the_code_waits_and_alerts(use_tasks, scan, frozen_clock, attempt):
+    use_tasks({"*": {"concurrency_key": "ledger"}})
     result = tasks.add.enqueue(1)
     Run.objects.update(attempt=attempt)
     registry.remove_task_jobs()
@@ -231,14 +233,64 @@ def test_task_that_has_left_the_code_waits_and_alerts(use_tasks, scan, frozen_cl
     assert tasks.add.get_result(result.id).return_value == 2
 
 
-def test_retry_of_a_task_that_has_left_the_code_frees_its_concurrency_key(use_tasks):
-    use_tasks({"*": {"concurrency_key": "ledger"}})
-    tasks.add.enqueue(1)
-    Run.objects.update(attempt=1)
-    registry.remove_task_jobs()
+LIMITS = pytest.mark.parametrize("limit", [{"max_active": 1}, {"concurrency_key": "ledger"}])
 
-    UnknownJobRuns(get_config(), Clock()).end()
-    assert Run.objects.get().reason == "job_not_found"
+
+@LIMITS
+@pytest.mark.every_database
+def test_a_waiting_retry_holds_up_no_other_call(use_tasks, limit):
+    use_tasks({"*": {"max_attempts": 2, "backoff_delays": [3600], **limit}})
+    tasks.maybe_fail.enqueue(True)
+    run_due()
+    later = tasks.maybe_fail.enqueue(False)
+
+    assert Run.objects.filter(attempt=0).startable().count() == 1
+    run_due()
+    later.refresh()
+    assert later.status == "SUCCESSFUL"
+    assert Run.objects.get(state="queued").attempt == 1
+
+
+@LIMITS
+@pytest.mark.every_database
+@pytest.mark.parametrize("attempts", [(1, 0), (0, 1), (1, 1)])
+def test_retries_and_new_calls_share_one_limit(use_tasks, limit, attempts):
+    use_tasks({"*": limit})
+    for attempt in attempts:
+        tasks.add.enqueue(1)
+        Run.objects.filter(pk=Run.objects.latest("pk").pk).update(attempt=attempt)
+
+    assert [len(claim_all()) for _ in range(2)] == [1, 0]
+
+
+@pytest.mark.every_database
+@pytest.mark.parametrize(("queue", "is_stalled"), [("mail", True), ("default", False)])
+def test_a_moving_task_excuses_only_the_calls_of_the_same_queue(frozen_clock, queue, is_stalled):
+    tasks.add.using(queue_name=queue).enqueue(1)
+    frozen_clock.advance(3600)
+    tasks.add.enqueue(1)
+    ended = Run.objects.filter(pk=Run.objects.latest("pk").pk)
+    ended.update(state="succeeded", finished_at=database_now())
+    make_node()
+
+    assert bool(stall_text(ADD)) is is_stalled
+
+
+@pytest.mark.parametrize("policy", [{}, {"max_active": 1}])
+def test_calls_for_a_paused_node_alert_although_other_calls_run(
+    use_tasks, scan, frozen_clock, policy
+):
+    use_tasks({"*": policy})
+    tasks.add.using(queue_name="mail").enqueue(1)
+    frozen_clock.advance(3600)
+    tasks.add.enqueue(1)
+    Run.objects.filter(queue="default").update(state="succeeded", finished_at=timezone.now())
+    make_node(queues=["default"])
+    make_node("mailer", queues=["mail"], environment="")
+    assert ctl("pause-node", "mailer", "--yes", "--reason", "test").code == 0
+
+    assert stall_text(ADD).endswith("Node mailer is paused.")
+    assert check() == ["blocked"]
 
 
 def test_queue_without_a_node_alerts_although_other_calls_run(scan, frozen_clock):
@@ -288,6 +340,24 @@ def test_task_runs_and_alerts_where_it_was_enqueued(
 
     assert [run.requested_in for run in run_due()] == [requested_in]
     assert len(failing_runs()) == 1
+
+
+@pytest.mark.every_database
+@pytest.mark.parametrize(("environment", "starts"), [("live", True), ("staging", False)])
+def test_call_from_before_the_environments_runs_only_in_the_default_ones(
+    settings, use_tasks, frozen_clock, environment, starts
+):
+    tasks.add.enqueue(1)
+    config = {"ENVIRONMENT": environment, "DEFAULT_ENVIRONMENTS": ["live"]}
+    settings.DISTCRON = settings.DISTCRON | config
+    use_tasks()
+    Schedule.objects.update(environments="*")
+    frozen_clock.advance(3600)
+    make_node()
+
+    assert Run.objects.get().starts_here is starts
+    assert bool(stall_text(ADD)) is starts
+    assert len(run_due()) == starts
 
 
 def test_node_of_an_earlier_release_is_reported():

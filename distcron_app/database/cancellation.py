@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import contextlib
 import selectors
+import sys
 import threading
+import traceback
 import weakref
 from collections.abc import Callable, Sequence
 from typing import Any, Literal
@@ -19,6 +21,7 @@ from django.db.backends.signals import connection_created
 
 from distcron_app.clock import Clock
 from distcron_app.database.pooler import brief_connection
+from distcron_app.private_apis import has_private
 
 _ACTIVE = 1  # PQTRANS_ACTIVE, in both psycopg and psycopg2
 _SECOND_CONNECTION_SECONDS = 1
@@ -41,6 +44,8 @@ _MYSQL_RUNNING = """
 SELECT 1 FROM information_schema.processlist
 WHERE CONNECTION_ID() <> %s AND command = 'Query' AND db = DATABASE() AND time > 0
 """
+# The modules in which a thread waits for a statement on MySQL.
+_SQL_MODULES = ("django.db.backends.", "MySQLdb", "pymysql", "mysql.")
 _SUPPORTED_VENDORS = ("postgresql", "mysql", "sqlite")
 # Windows has no poll(), and elsewhere select() refuses high descriptors.
 _Selector = getattr(selectors, "PollSelector", selectors.SelectSelector)
@@ -144,11 +149,24 @@ def _cancel_and_confirm(tracked: Sequence[Any]) -> None:
     has_ended, started = threading.Event(), _clock.monotonic()
     _unconfirmed.add(has_ended)
     try:
-        results = [_try(_cancel, connection) for connection in tracked]
+        # MySQL's drivers do not say whether a connection is busy, so all of them are cancelled. A
+        # failure, as without a free connection, matters only if a thread is waiting for an answer.
+        is_idle = any(each.vendor == "mysql" for each in tracked) and not _is_any_thread_in_sql()
+        results = [_try(_cancel, each) or (is_idle and each.vendor == "mysql") for each in tracked]
         if all(results) and all(_try(_has_stopped, each, started) for each in tracked):
             _unconfirmed.discard(has_ended)
     finally:
         has_ended.set()
+
+
+def _is_any_thread_in_sql() -> bool:
+    if not has_private(sys, "_current_frames"):
+        return True
+    return any(
+        str(frame.f_globals.get("__name__")).startswith(_SQL_MODULES)
+        for top in sys._current_frames().values()
+        for frame, _line in traceback.walk_stack(top)
+    )
 
 
 def _try(step: Callable[..., bool], *arguments: Any) -> bool:

@@ -10,7 +10,7 @@ from distcron_app.database import cancellation
 from distcron_app.database.cancellation import may_have_left_statement
 from tests.cost import hang_guard
 from tests.integration.concurrency import count_running
-from tests.services import HOST, wait_for
+from tests.services import HOST, free_port, wait_for
 from tests.services.hosted import DeafProxy, KeylessProxy, OwnIdProxy
 from tests.services.postgres import pgbouncer
 from tests.services.proxy import TcpProxy
@@ -123,3 +123,20 @@ def test_a_session_that_has_ended_has_no_statement(connect, unrelated):
         wait_for(lambda: not cursor.execute(sql, [session]))
     cancellation._cancel_and_confirm([other])
     assert not may_have_left_statement()
+
+
+@pytest.mark.databases("mysql")
+@pytest.mark.parametrize("is_busy", [False, True])
+def test_a_refused_second_connection_matters_only_during_a_statement(connect, is_busy):
+    other = connect()
+    port = other.settings_dict["PORT"]
+    with ThreadPoolExecutor(1) as thread:
+        if is_busy:
+            thread.submit(other.cursor().execute, "SELECT SLEEP(100) AS napping")
+            wait_for(lambda: count_running("AS napping$"))
+        other.settings_dict["PORT"] = free_port()
+        cancellation._cancel_and_confirm([other])
+        is_left = may_have_left_statement()
+        other.settings_dict["PORT"] = port
+        cancellation._cancel(other)
+    assert is_left == is_busy

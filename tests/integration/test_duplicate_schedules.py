@@ -42,6 +42,23 @@ def filtered_job(filters: dict):
     pass
 
 
+class Weights:
+    """Cannot be compared, like a NumPy array."""
+
+    def __eq__(self, other):
+        raise ValueError("The truth value is ambiguous.")
+
+    __hash__ = object.__hash__
+
+
+@job(name="tests.weighted")
+def weighted_job(weights=Weights()):  # noqa: B008
+    pass
+
+
+WEIGHTED = {"job": "tests.weighted", "arguments": {"weights": [1, 2]}}
+
+
 def filtered(key):
     return {"job": "tests.filtered", "arguments": {"filters": {key: 30}}}
 
@@ -52,6 +69,7 @@ def echo(text):
 
 SAME = {
     "identical": ({}, {}),
+    "odd default": (WEIGHTED, WEIGHTED),
     "alias": ({"cron": "@daily"}, {"cron": "0 0 * * *"}),
     "names": ({"cron": "0 2 * * mon-fri"}, {"cron": "0 2 * * 1,2,3,4,5"}),
     "lines": ({"cron": "0 2,14 * * *"}, {"cron": "0 14 * * *\n0 2 * * *"}),

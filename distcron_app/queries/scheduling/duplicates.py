@@ -30,6 +30,7 @@ from distcron_app.database.exact_json import same_value
 from distcron_app.database.instants import InstantField
 from distcron_app.errors import TimetableError, UnknownJob
 from distcron_app.jobs import registry
+from distcron_app.jobs.arguments import json_problem
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
 from distcron_app.jobs.conversion import to_json
 from distcron_app.models import Schedule
@@ -237,7 +238,9 @@ def _defaults(job: str) -> dict[str, Any]:
         parameters = registry.get(job).parameters
     except UnknownJob:
         return {}
-    return {each.name: to_json(each.default) for each in parameters if not each.is_required}
+    defaults = {each.name: to_json(each.default) for each in parameters if not each.is_required}
+    # A default that is not JSON equals no stored value, and comparing it may raise.
+    return {name: value for name, value in defaults.items() if not json_problem({name: value})}
 
 
 def _given(job: str, arguments: Any, defaults: Mapping[str, Any]) -> Any:

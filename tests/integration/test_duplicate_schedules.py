@@ -90,6 +90,8 @@ SAME = {
 }
 INTENDED = {
     "arguments": ({}, {"arguments": {"batch": 6}}),
+    "secret": (filtered("password"), filtered("password")),
+    "secret option": (command(args=["--token=abcdef"]), command(args=["--token=abcdef"])),
     "queue": ({}, {"queue": "eu"}),
     "environments": ({"environments": "a"}, {"environments": "b"}),
     "first paused": ({"state": "paused"}, {}),

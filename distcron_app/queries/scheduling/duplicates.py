@@ -2,7 +2,8 @@
 
 Two active schedules are duplicates if they have the same job, arguments, queue and timing, and if
 their environments and their start and end dates overlap. Other options are ignored, because the job
-runs twice whatever they are. A schedule whose pause will end by itself counts as active.
+runs twice whatever they are. A schedule whose pause will end by itself counts as active. Schedules
+with a secret argument are not compared, because the warning would confirm a guess at its value.
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.arguments import json_problem
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
 from distcron_app.jobs.conversion import to_json
+from distcron_app.jobs.secrets.masking import masked_arguments
 from distcron_app.models import Schedule
 from distcron_app.models.schedule_fields import TIMETABLE_FIELDS
 from distcron_app.models.timetables import timetable_of
@@ -263,6 +265,8 @@ def _pair(
 
     def groups(row: Outline) -> list[list[Outline]]:
         """Return the earlier schedules that do this work at its next time, or at its interval."""
+        if _has_secret(row):
+            return []
         try:
             first = _timetable(row).next_after(now)
         except TimetableError:
@@ -283,6 +287,13 @@ def _pair(
         else:
             for group in own:
                 group.append(row)
+
+
+def _has_secret(row: Outline) -> bool:
+    if not isinstance(row.arguments, dict):
+        return False
+    declared = registry.declared_secrets(row.job, row.arguments)
+    return masked_arguments(row.arguments, declared) != row.arguments
 
 
 def _coincide(one: Outline, other: Outline, now: datetime) -> bool:

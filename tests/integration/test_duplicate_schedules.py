@@ -77,7 +77,7 @@ SAME = {
     "calendar": ({}, CALENDAR | {"calendar_every": 1}),
     "interval and cron": ({"cron": "0 * * * *"}, HOURLY | {"interval_anchor": EPOCH}),
     "intervals": (HOURLY | {"interval_anchor": EPOCH}, HOURLY),
-    **{f"key {key}": (filtered(key), filtered(key)) for key in ("gte", "in", "has_key")},
+    **{f"key {key}": (filtered(key), filtered(key)) for key in ("gte", "in", "contained_by")},
     "one-offs": (ONCE, ONCE),
     "default": ({"arguments": {}}, {"arguments": {"batch": 100}}),
     "no options": (command(), command(args=[])),

@@ -9,11 +9,12 @@ import ast
 import functools
 import inspect
 import sys
+from collections.abc import Iterator
 from datetime import date
 
 
 def is_literal(day: date, module: str) -> bool:
-    """Return whether the module has this date as ``datetime(2090, 1, 31)`` or ``"2090-01-31"``."""
+    """Return whether a definition has this date as ``date(2090, 1, 31)`` or ``"2090-01-31"``."""
     return f"{day.year}-{day.month:02}-{day.day:02}" in _literal_dates(module)
 
 
@@ -23,7 +24,31 @@ def _literal_dates(module: str) -> frozenset[str]:
         tree = ast.parse(inspect.getsource(sys.modules[module]))
     except (KeyError, OSError, SyntaxError, TypeError, ValueError):
         return frozenset()
-    return frozenset(filter(None, map(_as_iso_date, ast.walk(tree))))
+    return frozenset(filter(None, map(_as_iso_date, _used_by_definitions(tree))))
+
+
+def _used_by_definitions(tree: ast.Module) -> Iterator[ast.AST]:
+    """Yield the code that may define a schedule, with the constants and functions that it names."""
+    named: dict[str, list[ast.AST]] = {}
+    pending: list[ast.AST] = []
+    for statement in tree.body:
+        if isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef):
+            named.setdefault(statement.name, []).extend(statement.body)
+            pending += statement.decorator_list
+        elif isinstance(statement, ast.Assign | ast.AnnAssign) and "job" not in _names(statement):
+            for name in _names(statement, ast.Store):
+                named.setdefault(name, []).append(statement)
+        else:
+            pending.append(statement)
+    for code in pending:
+        yield from ast.walk(code)
+        for name in _names(code):
+            pending += named.pop(name, ())
+
+
+def _names(code: ast.AST, context: type[ast.AST] = ast.Load) -> set[str]:
+    found = (each for each in ast.walk(code) if isinstance(each, ast.Name))
+    return {each.id for each in found if isinstance(each.ctx, context)}
 
 
 def _as_iso_date(node: ast.AST) -> str:

@@ -4,3 +4,5 @@ from django.dispatch import Signal
 
 # Sent in the thread that leaves a ``lock()`` block whose lock was lost.
 lock_lost = Signal()
+# Sent in the thread whose call is skipped, because its ``lock(busy="skip")`` is taken.
+lock_skipped = Signal()

@@ -250,6 +250,7 @@ class NamedLock:
                 if self.busy == "raise":
                     raise
                 logger.info("lock_busy name=%r holder=%r skipped=1", self.name, error.holder)
+                lock_signals.lock_skipped.send(sender=None)
                 return None  # type: ignore[return-value]
             try:
                 return function(*args, **kwargs)

@@ -10,9 +10,10 @@ from typing import Any
 from distcron_app.database.sqlite_turns import measured_runs
 from distcron_app.jobs.context import current_context
 from distcron_app.jobs.output.capture import write
-from distcron_app.lock_signals import lock_lost
+from distcron_app.lock_signals import lock_lost, lock_skipped
 
 LOCK_LOST = "lock_lost"
+LOCK_SKIPPED = "lock_skipped"
 RESULT_CUT = "result_cut"
 
 _by_run: dict[int, Caveats] = {}
@@ -53,9 +54,16 @@ def _note_lost_lock(**_kwargs: object) -> None:
     _add(LOCK_LOST)
 
 
+def _note_skipped_lock(**_kwargs: object) -> None:
+    # A skip is normal, but a retry may be skipped only because its own killed attempt has the lock.
+    if (context := current_context()) and context.attempt > 1:
+        _add(LOCK_SKIPPED)
+
+
 def _add(code: str) -> None:
     if (context := current_context()) and (caveats := _by_run.get(context.run_id)):
         caveats.codes |= {code}
 
 
 lock_lost.connect(_note_lost_lock)
+lock_skipped.connect(_note_skipped_lock)

@@ -16,6 +16,10 @@ def describe_caveats(run: Run) -> str:
             "A lock that the job had taken with lock() was lost, so other code may have run at the "
             "same time."
         ),
+        caveats.LOCK_SKIPPED: _(
+            "This attempt skipped a function because its lock() was taken. If an earlier attempt "
+            "was killed, it keeps that lock until the TTL ends, and the work may not be done."
+        ),
         caveats.RESULT_CUT: _(
             "The result was too large or not JSON serializable, so only a part of it was stored."
         ),

@@ -1,11 +1,14 @@
 """A run that has lost a lock or a part of its result is not just "completed successfully"."""
 
+from datetime import timedelta
+
 import pytest
 from asgiref.sync import sync_to_async
 
-from distcron_app import job, schedules
+from distcron_app import JobContext, job, schedules
 from distcron_app.database.instants import database_now
 from distcron_app.locks import get_backend, lock
+from distcron_app.models import Run
 from distcron_app.queries.run_explanations import explain_run
 from distcron_app.testing import run_due
 from tests.integration.runs.public_jobs import DAILY, NINE
@@ -37,6 +40,22 @@ def test_the_page_and_the_cli_say_that_a_lock_was_lost(admin_client, function):
     for text in (admin_client.get(f"/cron/runs/{run.pk}/").text, ctl("show", str(run.pk)).out):
         assert "lock() was lost" in " ".join(text.split())
         assert SUCCESS not in text
+
+
+@pytest.mark.parametrize("attempt", [1, 2])
+def test_only_a_retry_says_that_a_busy_lock_made_it_skip_its_work(attempt):
+    @job(name="pay")
+    def pay(ctx: JobContext):
+        if ctx.attempt < attempt:
+            raise OSError("killed")
+        with lock("books"):
+            lock("books", busy="skip")(print)()
+
+    schedules.create_or_update("pay", "pay", DAILY, max_attempts=2, backoff_delays=[1])
+    run_due(NINE)
+    run_due(NINE + timedelta(minutes=1))
+    run = Run.objects.get(state="succeeded")
+    assert ("skipped a function" in explain_run(run, database_now()).warning) is (attempt == 2)
 
 
 @pytest.mark.parametrize("delivery", ["at_most_once", "transactional"])

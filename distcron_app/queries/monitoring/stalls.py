@@ -24,7 +24,6 @@ from django.db.models import (
     When,
 )
 from django.db.models.functions import Coalesce, Least
-from django.db.models.lookups import LessThan
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
@@ -41,12 +40,13 @@ from distcron_app.lifecycle.arrays import array_literal, pk_in
 from distcron_app.lifecycle.attempts.execution import timeout_at
 from distcron_app.models import ChainLink, Incident, Node, Run, RunQuerySet, Schedule
 from distcron_app.models.nodes import merge_queues
-from distcron_app.models.runs import IS_TASK, unindexed
+from distcron_app.models.runs import unindexed
 from distcron_app.models.schedule_queryset import IS_OF_TASK
 from distcron_app.queries.chains.lost_parents import LostParent, lost_parents, without_parent
 from distcron_app.queries.cluster.nodes import Membership
 from distcron_app.queries.monitoring.held_up_tasks import blocking_calls
 from distcron_app.queries.monitoring.moving_queues import awaiting_turn
+from distcron_app.queries.monitoring.moving_tasks import have_different_queues, moving_calls
 from distcron_app.queries.monitoring.queue_lines import leading_run_ids
 from distcron_app.queries.monitoring.unsynced import unsynced_schedules
 from distcron_app.queries.scheduling.reasons import translate_reason
@@ -95,6 +95,8 @@ class Lateness(enum.Enum):
 
 _PROBLEMS = {Cause.INVALID: Problem.INVALID, Cause.UNCLAIMED: Problem.OVERDUE}
 _WAITING = (Cause.UNCLAIMED, Cause.NOT_STARTED)
+# The cause of a candidate that is NOT_STARTED if its task moves only on the nodes of other queues.
+_ANY_OVERDUE_TASK = 0
 _EXPECTED_IN_MAINTENANCE = (Cause.UNSERVED_QUEUE, Cause.FOREIGN_LOCK, Cause.HELD_UP, *_WAITING)
 _DESCRIPTIONS = {
     Cause.UNSYNCED: gettext_lazy(
@@ -243,7 +245,8 @@ def classify_schedules(members: Membership, config: Config | None = None) -> Ver
     This takes two queries, and more if those find schedules that may be stalled.
     """
     config = config or get_config()
-    serving = _Serving(members.assigned, members.served, registry.has_tasks())
+    nodes = (*members.alive, *members.waiting)
+    serving = _Serving.of(members.assigned, [node.queues for node in nodes])
     rows = _read_candidates(serving, members.now, config)
     unsynced = {
         each.pk: Stall(each.pk, Cause.UNSYNCED, None, unsynced=each)
@@ -254,11 +257,22 @@ def classify_schedules(members: Membership, config: Config | None = None) -> Ver
     candidates = defaultdict[int, list[tuple[int, int]]](list)
     for cause, pk, run_id in sorted(rows):
         candidates[cause].append((pk, run_id))
+    _excuse_moving_tasks(candidates, nodes, _limits(members.now, config)["late"])
     _excuse_deploys(candidates, members, config)
     stalls = unsynced | _confirm(candidates, members, config)
     excuse = Lateness.IN_MAINTENANCE if members.maintenance else Lateness.IN_TURN
     unclaimed = (pk for pk, _run in candidates[Cause.UNCLAIMED])
     return Verdicts(stalls, {pk: Lateness.STALLED if pk in stalls else excuse for pk in unclaimed})
+
+
+def _excuse_moving_tasks(
+    candidates: dict[int, list[tuple[int, int]]], nodes: Collection[Node], late: datetime
+) -> None:
+    """Keep among the NOT_STARTED ``candidates`` only the calls that their task is not reaching."""
+    rows = sorted({*candidates[Cause.NOT_STARTED], *candidates.pop(_ANY_OVERDUE_TASK, ())})
+    if rows and registry.has_tasks():
+        moving = moving_calls([run_id for _pk, run_id in rows], nodes, late)
+        candidates[Cause.NOT_STARTED] = [row for row in rows if row[1] not in moving]
 
 
 def _excuse_deploys(
@@ -347,13 +361,13 @@ def may_have_stalls(now: datetime, config: Config) -> bool:
     rows = _served_queues().rows()
     if not rows or any(unsynced for _queues, unsynced in rows):
         return True
-    served = merge_queues([queues for queues, _unsynced in rows])
-    return bool(_read_candidates(_Serving(served, served, registry.has_tasks()), now, config))
+    queue_lists = [queues for queues, _unsynced in rows]
+    return bool(_read_candidates(_Serving.of(merge_queues(queue_lists), queue_lists), now, config))
 
 
 @compiled
 def _served_queues() -> QuerySet[Any]:
-    return Node.objects.accepting().not_paused().order_by().values_list("queues", "unsynced")
+    return Node.objects.accepting().order_by().values_list("queues", "unsynced")
 
 
 def _add_node_alerts(stalls: dict[int, Stall], members: Membership) -> None:
@@ -407,11 +421,14 @@ def _add_unstarted_runs(stalls: dict[int, Stall], members: Membership) -> None:
 
 
 class _Serving(NamedTuple):
-    """The queues that have any node, and those that have one that is not paused. None is all."""
+    """The queues that have a node (None is all), and whether nodes for tasks differ in them."""
 
-    assigned: frozenset[str] | None
-    served: frozenset[str] | None
-    has_tasks: bool
+    queues: frozenset[str] | None
+    has_split_tasks: bool
+
+    @classmethod
+    def of(cls, queues: frozenset[str] | None, by_node: Collection[list[str]]) -> _Serving:
+        return cls(queues, registry.has_tasks() and have_different_queues(by_node))
 
 
 def _limits(now: datetime, config: Config) -> dict[str, Any]:
@@ -435,7 +452,7 @@ def _limits(now: datetime, config: Config) -> dict[str, Any]:
 def _read_candidates(serving: _Serving, now: datetime, config: Config) -> list[tuple[Any, ...]]:
     """Return (cause, schedule id, run id or 0) for each schedule that may be stalled."""
     limits = _limits(now, config)
-    blocking = blocking_calls(limits["very_late"]) if serving.has_tasks else ()
+    blocking = blocking_calls(limits["very_late"]) if registry.has_tasks() else ()
     held_up = [(Cause.HELD_UP, run.schedule_id, run.pk) for run in blocking]
     return _query_candidates(serving, limits, config) + held_up
 
@@ -519,26 +536,27 @@ def _candidates(
         _rows(Cause.LOST_PARENT, without_parent(here)),
         _rows(Cause.FOREIGN_LOCK, strict),
         _rows(Cause.FOREIGN_LOCK, strict_runs, run="pk"),
-        _rows(Cause.UNSERVED_QUEUE, Schedule.objects.unserved(serving.assigned)),
-        _rows(Cause.UNSERVED_QUEUE, _unserved_tasks(overdue, serving.assigned), run="pk"),
+        _rows(Cause.UNSERVED_QUEUE, Schedule.objects.unserved(serving.queues)),
+        _rows(Cause.UNSERVED_QUEUE, _unserved_tasks(overdue, serving.queues), run="pk"),
         _rows(Cause.UNCLAIMED, active.filter(next_run_at__lt=late)),
         _rows(Cause.TIMEOUT, runs.over_limit(), run="pk"),
-        _rows(Cause.NOT_STARTED, _unclaimed(overdue, late, begun, serving), run="pk"),
+        _rows(Cause.NOT_STARTED, _unclaimed(overdue, late, begun), run="pk"),
         _rows(Cause.NOT_STARTED, claimed, run="pk"),
         _rows(Cause.CLOCK_STEP, active.filter(planned_from__gt=ahead)),
         _rows(Cause.CLOCK_STEP, active.filter(pk__in=future.values("schedule"))),
         _rows(Cause.SKIPPED, _last_held_up(busy)),
         _rows(Cause.SKIPPED, _last_held_up(constrained)),
     ]
-    if serving.served != serving.assigned:
-        parts.append(_rows(Cause.NOT_STARTED, _unserved_tasks(overdue, serving.served), run="pk"))
+    if serving.has_split_tasks:
+        calls = overdue.tasks().exclude(schedule__state_at__gt=late).startable(begun)
+        parts.append(_rows(_ANY_OVERDUE_TASK, calls, run="pk"))
     invalid = _rows(Cause.INVALID, here.filter(state=Schedule.State.INVALID))
     return invalid.union(*parts, all=True).order_by()
 
 
-def _rows(cause: Cause, queryset: Any, run: str = "") -> Any:
+def _rows(cause: int, queryset: Any, run: str = "") -> Any:
     columns = {
-        "stall_cause": Value(cause.value),
+        "stall_cause": Value(int(cause)),
         "stall_schedule": F("schedule_id" if queryset.model is Run else "pk"),
         "stall_run": F(run) if run else Value(0, BigIntegerField()),
     }
@@ -552,9 +570,7 @@ def _unserved_tasks(overdue: Any, served: frozenset[str] | None) -> Any:
     return overdue.tasks().exclude(queue__in=served)
 
 
-def _unclaimed(
-    overdue: Any, late: Placeholder, active: RunQuerySet | None, serving: _Serving
-) -> Any:
+def _unclaimed(overdue: Any, late: Placeholder, active: RunQuerySet | None) -> Any:
     """Return the ``overdue`` runs that have not started although no other run is in the way."""
     # If a run waited for an earlier run or during a pause, its grace period starts when that wait
     # ended.
@@ -563,14 +579,8 @@ def _unclaimed(
     # Use one index lookup for each state instead of NOT EXISTS, for which MySQL may read the whole
     # table.
     for state in (Run.State.SUCCEEDED, Run.State.CANCELLED, *Run.BROKEN_STATES):
-        ended = own.filter(state=state)
-        ended_at = Coalesce(ended.last_finished("finished_at"), "due_at")
-        was_not_in_the_way = Q(LessThan(ended_at, late))
-        if serving.has_tasks:
-            # A task's calls can use several queues, and one of them can stall while another moves.
-            queue = Coalesce(ended.last_finished("queue"), "queue")
-            was_not_in_the_way |= Q(IS_TASK, ~Q(queue=queue), schedule__max_active=None)
-        overdue = overdue.filter(was_not_in_the_way)
+        ended_at = Coalesce(own.filter(state=state).last_finished("finished_at"), "due_at")
+        overdue = overdue.alias(**{f"{state}_at": ended_at}).filter(**{f"{state}_at__lt": late})
     return overdue.startable(active)
 
 

@@ -263,34 +263,49 @@ def test_retries_and_new_calls_share_one_limit(use_tasks, limit, attempts):
     assert [len(claim_all()) for _ in range(2)] == [1, 0]
 
 
-@pytest.mark.every_database
-@pytest.mark.parametrize(("queue", "is_stalled"), [("mail", True), ("default", False)])
-def test_a_moving_task_excuses_only_the_calls_of_the_same_queue(frozen_clock, queue, is_stalled):
-    tasks.add.using(queue_name=queue).enqueue(1)
-    frozen_clock.advance(3600)
-    tasks.add.enqueue(1)
-    ended = Run.objects.filter(pk=Run.objects.latest("pk").pk)
-    ended.update(state="succeeded", finished_at=database_now())
-    make_node()
-
-    assert bool(stall_text(ADD)) is is_stalled
-
-
-@pytest.mark.parametrize("policy", [{}, {"max_active": 1}])
-def test_calls_for_a_paused_node_alert_although_other_calls_run(
-    use_tasks, scan, frozen_clock, policy
-):
-    use_tasks({"*": policy})
+def overdue_beside_an_end(frozen_clock, node_queues, **ended):
+    """Leave a call in the queue "mail" overdue, while another has just ended on a new node."""
     tasks.add.using(queue_name="mail").enqueue(1)
     frozen_clock.advance(3600)
     tasks.add.enqueue(1)
-    Run.objects.filter(queue="default").update(state="succeeded", finished_at=timezone.now())
-    make_node(queues=["default"])
+    values = {"state": "succeeded", "finished_at": database_now()} | ended
+    node = make_node(queues=node_queues)
+    Run.objects.filter(queue="default").update(node=node, **values)
+
+
+@pytest.mark.every_database
+@pytest.mark.parametrize("policy", [{}, {"max_active": 1}, {"concurrency_key": "add-{a}"}])
+@pytest.mark.parametrize(("queues", "alerts"), [(["default"], ["blocked"]), ([], [])])
+def test_a_moving_task_excuses_only_the_calls_that_its_node_serves(
+    use_tasks, scan, frozen_clock, policy, queues, alerts
+):
+    use_tasks({"*": policy})
+    overdue_beside_an_end(frozen_clock, queues)
+    make_node("mailer", queues=["mail"])
+
+    assert (bool(stall_text(ADD)), check()) == (bool(alerts), alerts)
+
+
+def test_calls_for_a_paused_node_name_it(frozen_clock):
+    overdue_beside_an_end(frozen_clock, ["default"])
     make_node("mailer", queues=["mail"], environment="")
     assert ctl("pause-node", "mailer", "--yes", "--reason", "test").code == 0
 
     assert stall_text(ADD).endswith("Node mailer is paused.")
-    assert check() == ["blocked"]
+
+
+@pytest.mark.every_database
+@pytest.mark.parametrize(("ago", "is_stalled"), [(1, False), (100, True)])
+def test_calls_that_fail_into_a_backoff_count_as_progress(frozen_clock, ago, is_stalled):
+    for _ in range(2):
+        tasks.add.enqueue(1)
+    frozen_clock.advance(3600)
+    make_node()
+    now = database_now()
+    retry = {"attempt": 1, "started_at": now - timedelta(seconds=ago), "due_at": now + DAY}
+    Run.objects.filter(pk=Run.objects.earliest("pk").pk).update(**retry)
+
+    assert bool(stall_text(ADD)) is is_stalled
 
 
 def test_queue_without_a_node_alerts_although_other_calls_run(scan, frozen_clock):

@@ -8,9 +8,12 @@ from __future__ import annotations
 import ast
 import functools
 import inspect
+import re
 import sys
 from collections.abc import Iterator
 from datetime import date
+
+_DATE_CALL = re.compile(r"\b(date|datetime|fromisoformat|ZoneInfo)$")
 
 
 def is_literal(day: date, module: str) -> bool:
@@ -28,14 +31,14 @@ def _literal_dates(module: str) -> frozenset[str]:
 
 
 def _used_by_definitions(tree: ast.Module) -> Iterator[ast.AST]:
-    """Yield the code that may define a schedule, with the constants and functions that it names."""
+    """Yield the code that runs on import, with only the constants and functions that it names."""
     named: dict[str, list[ast.AST]] = {}
     pending: list[ast.AST] = []
     for statement in tree.body:
         if isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef):
-            named.setdefault(statement.name, []).extend(statement.body)
+            named.setdefault(statement.name, []).extend([statement.args, *statement.body])
             pending += statement.decorator_list
-        elif isinstance(statement, ast.Assign | ast.AnnAssign) and "job" not in _names(statement):
+        elif _is_constant(statement):
             for name in _names(statement, ast.Store):
                 named.setdefault(name, []).append(statement)
         else:
@@ -44,6 +47,14 @@ def _used_by_definitions(tree: ast.Module) -> Iterator[ast.AST]:
         yield from ast.walk(code)
         for name in _names(code):
             pending += named.pop(name, ())
+
+
+def _is_constant(statement: ast.stmt) -> bool:
+    """Return whether a statement only gives a name to a value, and so defines no schedule."""
+    if not (isinstance(statement, ast.Assign | ast.AnnAssign) and _names(statement, ast.Store)):
+        return False
+    calls = (each for each in ast.walk(statement) if isinstance(each, ast.Call))
+    return all(_DATE_CALL.search(ast.unparse(call.func)) for call in calls)
 
 
 def _names(code: ast.AST, context: type[ast.AST] = ast.Load) -> set[str]:

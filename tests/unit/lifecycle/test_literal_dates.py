@@ -15,10 +15,15 @@ USED = [
     "DAY: str = '2090-01-31'\nSTART = parse(DAY)\n" + DEFINITION.format("pass"),
     "def first(): return date(2090, 1, 31)\nSTART = first()\n" + DEFINITION.format("pass"),
     "work = job(schedule=every(7, start='2090-01-31'))(other)",
+    "work = distcron_app.job(schedule=every(7, start='2090-01-31'))(other)",
+    "work = make_job('a', datetime(2090, 1, 31))",
+    "def make(end=date(2090, 1, 31)): pass\nmake()",
+    "DATES['end'] = '2090-01-31'",
     "for each in jobs:\n    job(schedule=every(7, start='2090-01-31'))(each)",
 ]
 UNUSED = [
     "FREEZE = '2090-01-31'\nSTART = now()\n" + DEFINITION.format("return FREEZE"),
+    "FREEZE = dt.date(2090, 1, 31)\nSTART = now()\n" + DEFINITION.format("return FREEZE"),
     "START = now()\n" + DEFINITION.format("return date(2090, 1, 31)"),
 ]
 

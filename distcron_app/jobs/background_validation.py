@@ -20,14 +20,15 @@ from distcron_app.clock import Clock
 from distcron_app.jobs.registry import Job
 
 WAIT_SECONDS = 0.5
-# A verdict is kept for this multiple of the time that it took, within the following bounds. A slow
-# validator is therefore rarely waited for, and its verdict outlasts the pause between two rechecks
-# of an invalid schedule.
-_KEEP_FACTOR = 50
-_MIN_KEEP_SECONDS, _MAX_KEEP_SECONDS = 1.0, 30.0
+# A validator that takes longer counts as hung, and the job's checks are then left to the workers.
+HUNG_SECONDS = 8.0
+_QUICK_SECONDS = 0.05
+# A slow verdict must outlast the pause between two rechecks of an invalid schedule.
+_KEEP_QUICK_SECONDS, _KEEP_SLOW_SECONDS = 1.0, 30.0
 
 _clock = Clock()
-_is_in_loop = contextvars.ContextVar("distcron_in_node_loop", default=False)
+# How long the caller waits for a verdict. It is None outside a node's loop.
+_wait_seconds = contextvars.ContextVar[float | None]("distcron_validator_wait", default=None)
 
 
 @dataclasses.dataclass(slots=True)
@@ -46,9 +47,15 @@ class _Validator:
         self._checks: dict[str, _Check] = {}
         self._pending: deque[_Check] = deque()
         self._mutex = threading.Lock()
+        self._started_at = 0.0
+        self.was_slow = False
 
-    def request(self, job: Job, arguments: object) -> _Check:
-        """Return the check of these arguments. Wait briefly if it is new and starts at once."""
+    @property
+    def is_hung(self) -> bool:
+        return bool(self._pending) and _clock.monotonic() - self._started_at >= HUNG_SECONDS
+
+    def request(self, job: Job, arguments: object, wait_seconds: float) -> _Check:
+        """Return the check of these arguments. Wait for it if it is new and starts at once."""
         now, key = _clock.monotonic(), repr(arguments)
         self._checks = {name: each for name, each in self._checks.items() if each.expires_at > now}
         if key in self._checks:
@@ -58,15 +65,16 @@ class _Validator:
             self._pending.append(check)
             is_first = len(self._pending) == 1
         if is_first:
+            self._started_at = now
             # A daemon thread, because a validator that hangs must not keep the node from exiting.
             threading.Thread(target=self._work, name="validator", daemon=True).start()
-            check.done.wait(WAIT_SECONDS)
+            check.done.wait(wait_seconds)
         return check
 
     def _work(self) -> None:
         has_more = True
         while has_more:
-            check, started_at = self._pending[0], _clock.monotonic()
+            check = self._pending[0]
             try:
                 check.job.check(check.arguments)
             except Exception as error:  # noqa: BLE001 - raised in the caller
@@ -74,8 +82,8 @@ class _Validator:
             except BaseException:  # noqa: BLE001, S110 - the worker reports a validator that exits
                 pass
             now = _clock.monotonic()
-            seconds = max(_MIN_KEEP_SECONDS, _KEEP_FACTOR * (now - started_at))
-            check.expires_at = now + min(seconds, _MAX_KEEP_SECONDS)
+            self.was_slow, self._started_at = now - self._started_at > _QUICK_SECONDS, now
+            check.expires_at = now + (_KEEP_SLOW_SECONDS if self.was_slow else _KEEP_QUICK_SECONDS)
             with self._mutex:
                 self._pending.popleft()
                 has_more = bool(self._pending)
@@ -87,27 +95,33 @@ _validators: dict[str, _Validator] = {}
 
 
 @contextlib.contextmanager
-def validating_in_background() -> Iterator[None]:
-    """Make this module's functions use another thread during the block."""
-    token = _is_in_loop.set(True)
+def validating_in_background(*, exits_when_idle: bool = False) -> Iterator[None]:
+    """Make this module's functions use another thread during the block.
+
+    A node that ``exits_when_idle`` would lose a late verdict, so it waits for each one.
+    """
+    token = _wait_seconds.set(HUNG_SECONDS if exits_when_idle else WAIT_SECONDS)
     try:
         yield
     finally:
-        _is_in_loop.reset(token)
+        _wait_seconds.reset(token)
 
 
-def is_undecided(job: Job, arguments: object) -> bool:
-    """Return whether the project's code is still checking these arguments for a node's loop."""
-    check = _request(job, arguments)
-    return check is not None and not check.done.is_set()
+def is_undecided(job: Job, arguments: object, *, is_urgent: bool = False) -> bool:
+    """Return whether the project's code is still checking these arguments for a node's loop.
+
+    A caller that ``is_urgent`` may have many checks, so it does not wait for a slow validator.
+    """
+    check = _request(job, arguments, is_urgent=is_urgent)
+    return not (check is None or check.done.is_set() or _validators[job.name].is_hung)
 
 
 def check_arguments(job: Job, arguments: object) -> None:
     """Raise what ``job.check()`` raises.
 
-    Arguments that are ``is_undecided()`` count as valid. The worker checks them for each run.
+    Arguments without a verdict count as valid. The worker checks them for each run.
     """
-    check = _request(job, arguments)
+    check = _request(job, arguments, is_urgent=False)
     if check is None:
         job.check(arguments)
     elif not check.done.is_set():
@@ -116,8 +130,11 @@ def check_arguments(job: Job, arguments: object) -> None:
         raise check.error
 
 
-def _request(job: Job, arguments: object) -> _Check | None:
+def _request(job: Job, arguments: object, *, is_urgent: bool) -> _Check | None:
     """Return the check in the background, or None if the caller may run it itself."""
-    if not _is_in_loop.get() or job.without_own_checks() == job:
+    seconds = _wait_seconds.get()
+    if seconds is None or job.without_own_checks() == job:
         return None
-    return _validators.setdefault(job.name, _Validator()).request(job, arguments)
+    validator = _validators.setdefault(job.name, _Validator())
+    may_skip_wait = is_urgent and validator.was_slow and seconds < HUNG_SECONDS
+    return validator.request(job, arguments, 0.0 if may_skip_wait else seconds)

@@ -34,7 +34,7 @@ def refuses_arguments(job: str, arguments: Any) -> bool:
     """Return whether this process has the job, and it rejects these arguments or still may."""
     try:
         found = registry.get(job)
-        if is_undecided(found, arguments):
+        if is_undecided(found, arguments, is_urgent=True):
             return True
         check_arguments(found, arguments)
     except InvalidArguments:

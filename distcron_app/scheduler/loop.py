@@ -58,6 +58,8 @@ from distcron_app.scheduler.workers.events import GROWTH_MARK, describe_fault, d
 class Scheduler:
     """One node. ``pool`` must already be started. ``parent`` is given under ``--hot-restart``."""
 
+    _exits_when_idle = False
+
     def __init__(
         self,
         *,
@@ -145,7 +147,10 @@ class Scheduler:
             self._pruner.start()
             self._liveness.ready()
             on_ready()
-            with short_sqlite_waits(), validating_in_background():
+            with (
+                short_sqlite_waits(),
+                validating_in_background(exits_when_idle=self._exits_when_idle),
+            ):
                 return self._loop(watchdog)
         except PoolBroken as error:
             self._log("pool_broken", error=str(error))

@@ -57,6 +57,8 @@ class OneShotScheduler(Scheduler):
     ``time_limit_seconds`` counts from the first claim, so that it cannot prevent recovery.
     """
 
+    _exits_when_idle = True
+
     def __init__(self, *, time_limit_seconds: float | None = None, **options: Any) -> None:
         super().__init__(**options)
         self._clock, self._config = self._session.clock, self._session.config

@@ -53,6 +53,8 @@ class _Stage(enum.Enum):
 class SleepingScheduler(Scheduler):
     """A node that sleeps when idle. ``sleeper_id`` is the node to wake, or None for a new one."""
 
+    _exits_when_idle = True
+
     def __init__(
         self, *, sleeper_id: UUID | None, on_sleep: Callable[[Sleep], None], **options: Any
     ) -> None:

@@ -95,9 +95,8 @@ def slow_validator(monkeypatch, frozen_clock):
 
 @pytest.mark.django_db
 def test_an_invalid_schedule_stays_invalid_until_its_validator_accepts(
-    slow_validator, frozen_clock, monkeypatch
+    slow_validator, frozen_clock
 ):
-    monkeypatch.setattr(background_validation, "_MIN_KEEP_SECONDS", 30)
     schedule = make_schedule()
     values = {"job": "test.job", "arguments": {"limit": 1}, "state": "invalid"}
     models.QuerySet(Schedule).update(**values, next_run_at=None)
@@ -130,3 +129,32 @@ def test_a_validators_connection_is_closed(monkeypatch):
     with validating_in_background():
         check_arguments(validated_by(query, monkeypatch, wait_seconds=60), {"limit": 1})
     wait_for(lambda: used[0].connection is None)
+
+
+@pytest.mark.django_db
+def test_a_hung_validator_holds_up_the_jobs_other_schedules_only_briefly(
+    slow_validator, frozen_clock
+):
+    assert all(refuses_arguments("test.job", {"limit": limit}) for limit in (1, 2))
+    frozen_clock.advance(background_validation.HUNG_SECONDS)
+    assert not any(refuses_arguments("test.job", {"limit": limit}) for limit in (1, 2))
+    for _ in range(2):
+        slow_validator(True)
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize(("exits_when_idle", "expected"), [(False, [0.5, 0, 0]), (True, [8] * 3)])
+def test_claims_wait_for_a_slow_validator_once_unless_the_node_will_exit(
+    frozen_clock, monkeypatch, exits_when_idle, expected
+):
+    validated_by(lambda limit: frozen_clock.advance(0.3), monkeypatch, wait_seconds=0.5)
+    request, waits = background_validation._Validator.request, {}
+
+    def record(self, job, arguments, seconds):
+        waits.setdefault(arguments["limit"], seconds)
+        return request(self, job, arguments, 60)
+
+    monkeypatch.setattr(background_validation._Validator, "request", record)
+    with validating_in_background(exits_when_idle=exits_when_idle):
+        assert not any(refuses_arguments("test.job", {"limit": limit}) for limit in range(3))
+    assert list(waits.values()) == expected

@@ -23,7 +23,7 @@ WAIT_SECONDS = 0.5
 # A validator that takes longer counts as hung, and the job's checks are then left to the workers.
 HUNG_SECONDS = 8.0
 _QUICK_SECONDS = 0.05
-# A slow verdict must outlast the pause between two rechecks of an invalid schedule.
+# A late verdict must outlast the pause between two rechecks of an invalid schedule.
 _KEEP_QUICK_SECONDS, _KEEP_SLOW_SECONDS = 1.0, 30.0
 
 _clock = Clock()
@@ -35,6 +35,7 @@ _wait_seconds = contextvars.ContextVar[float | None]("distcron_validator_wait", 
 class _Check:
     job: Job
     arguments: object
+    requested_at: float
     done: threading.Event = dataclasses.field(default_factory=threading.Event)
     error: Exception | None = None
     expires_at: float = float("inf")
@@ -60,7 +61,7 @@ class _Validator:
         self._checks = {name: each for name, each in self._checks.items() if each.expires_at > now}
         if key in self._checks:
             return self._checks[key]
-        check = self._checks[key] = _Check(job, arguments)
+        check = self._checks[key] = _Check(job, arguments, now)
         with self._mutex:
             self._pending.append(check)
             is_first = len(self._pending) == 1
@@ -83,7 +84,8 @@ class _Validator:
                 pass
             now = _clock.monotonic()
             self.was_slow, self._started_at = now - self._started_at > _QUICK_SECONDS, now
-            check.expires_at = now + (_KEEP_SLOW_SECONDS if self.was_slow else _KEEP_QUICK_SECONDS)
+            is_late = now - check.requested_at > _QUICK_SECONDS
+            check.expires_at = now + (_KEEP_SLOW_SECONDS if is_late else _KEEP_QUICK_SECONDS)
             with self._mutex:
                 self._pending.popleft()
                 has_more = bool(self._pending)

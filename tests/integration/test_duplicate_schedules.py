@@ -56,6 +56,12 @@ def weighted_job(weights=Weights()):  # noqa: B008
     pass
 
 
+@job(name="tests.with_pin", secret=["digits"])
+def job_with_pin(digits: str):
+    pass
+
+
+WITH_PIN = {"job": "tests.with_pin", "arguments": {"digits": "1234"}}
 WEIGHTED = {"job": "tests.weighted", "arguments": {"weights": [1, 2]}}
 
 
@@ -91,6 +97,7 @@ SAME = {
 INTENDED = {
     "arguments": ({}, {"arguments": {"batch": 6}}),
     "secret": (filtered("password"), filtered("password")),
+    "declared secret": (WITH_PIN, WITH_PIN),
     "secret option": (command(args=["--token=abcdef"]), command(args=["--token=abcdef"])),
     "queue": ({}, {"queue": "eu"}),
     "environments": ({"environments": "a"}, {"environments": "b"}),

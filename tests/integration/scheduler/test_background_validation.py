@@ -158,3 +158,19 @@ def test_claims_wait_for_a_slow_validator_once_unless_the_node_will_exit(
     with validating_in_background(exits_when_idle=exits_when_idle):
         assert not any(refuses_arguments("test.job", {"limit": limit}) for limit in range(3))
     assert list(waits.values()) == expected
+
+
+@pytest.mark.django_db
+def test_a_quick_verdict_that_waited_behind_a_slow_one_lasts_until_the_recheck(
+    frozen_clock, monkeypatch
+):
+    ends = threading.Event()
+    checked = validated_by(lambda limit: ends.wait(60), monkeypatch, wait_seconds=0)
+    with validating_in_background():
+        assert all(is_undecided(checked, {"limit": limit}) for limit in (1, 2))
+        frozen_clock.advance(1)
+        ends.set()
+        wait_for(lambda: not is_undecided(checked, {"limit": 2}))
+        ends.clear()
+        frozen_clock.advance(RECHECK_SECONDS)
+        assert not is_undecided(checked, {"limit": 2})

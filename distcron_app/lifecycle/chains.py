@@ -35,7 +35,7 @@ from distcron_app.lifecycle.policies.overlap import (
     replace_runs,
 )
 from distcron_app.models import ChainLink, ChainStart, Run, Schedule
-from distcron_app.models.runs import HOLDS_PLACE, IS_JITTER_PENDING
+from distcron_app.models.runs import IS_JITTER_PENDING
 from distcron_app.models.schedule_fields import PAUSE_FIELDS
 
 # This limit ends endless chains. Validation rejects cycles, but links that were written without
@@ -375,7 +375,7 @@ def _follower_runs(followers: Iterable[Schedule]) -> list[_FollowerRuns]:
     is_waiting = Q(state=Run.State.QUEUED, attempt=0, reason=Run.Reason.OVERLAP)
     is_held_back = Q(IS_JITTER_PENDING, state=Run.State.QUEUED)
     in_queue = is_waiting & ~Q(trigger=Run.Trigger.MANUAL)
-    is_active = ~Q(state=Run.State.QUEUED) | HOLDS_PLACE
+    is_active = ~Q(state=Run.State.QUEUED) | Q(attempt__gt=0)
     aggregates = {
         "ahead": Count("id", filter=~is_waiting & ~is_held_back),
         "first": Min("id", filter=~is_waiting & ~is_held_back),

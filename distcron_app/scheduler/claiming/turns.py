@@ -111,7 +111,8 @@ class Turns:
 def _by_scope(due: Sequence[QueuedRun]) -> list[list[QueuedRun]]:
     """Group the runs by concurrency key, or else by schedule.
 
-    In each group, retries go first, because a waiting retry still counts towards the group's limit.
+    In each group, retries go first. A schedule's waiting retry still counts towards the group's
+    limit, and a task's would otherwise starve behind new calls.
     """
     scopes: dict[tuple[int, str], list[QueuedRun]] = {}
     for row in due:

@@ -16,7 +16,7 @@ from distcron_app.jobs import registry
 from distcron_app.lifecycle.repairs.clock_steps import rewind_open_runs
 from distcron_app.lifecycle.repairs.unknown_jobs import UnknownJobRuns
 from distcron_app.locks import new_owner_token, wakeup
-from distcron_app.models import Notification, NotificationLook, Run, Schedule
+from distcron_app.models import ChainLink, Notification, NotificationLook, Run, Schedule
 from distcron_app.models.failing import latest_task_failures
 from distcron_app.notifications import scanner, wake_times
 from distcron_app.queries.cluster import node_warnings
@@ -25,9 +25,11 @@ from distcron_app.queries.monitoring import queue_lines
 from distcron_app.queries.monitoring.health import failing_runs
 from distcron_app.queries.monitoring.stalls import classify_schedules
 from distcron_app.queries.monitoring.task_loads import read_task_loads
+from distcron_app.scheduler.due import QueuedRun
+from distcron_app.scheduler.due.queue import _within_limits
 from distcron_app.testing import run_due
 from tests import sample_tasks as tasks
-from tests.factories import make_node, make_run, make_schedule
+from tests.factories import make_manual_schedule, make_node, make_run, make_schedule
 from tests.integration.notifications.incidents import check
 from tests.integration.schedulerctl import ctl
 
@@ -261,6 +263,33 @@ def test_retries_and_new_calls_share_one_limit(use_tasks, limit, attempts):
         Run.objects.filter(pk=Run.objects.latest("pk").pk).update(attempt=attempt)
 
     assert [len(claim_all()) for _ in range(2)] == [1, 0]
+
+
+@pytest.mark.every_database
+@pytest.mark.parametrize("attempt", [0, 1], ids=["deferred", "retry"])
+@pytest.mark.parametrize("trigger", ["chain", "manual"])
+def test_a_waiting_call_does_not_keep_a_schedule_from_its_key(use_tasks, attempt, trigger):
+    use_tasks({"*": {"concurrency_key": "ledger"}})
+    tasks.add.using(run_after=database_now() + DAY).enqueue(1)
+    Run.objects.update(attempt=attempt)
+    follower = make_manual_schedule(key="follower", concurrency_key="ledger")
+    ChainLink.objects.create(schedule=make_manual_schedule(key="parent"), follower=follower)
+
+    schedules.run_now("parent" if trigger == "chain" else "follower")
+    run_due()
+    assert follower.runs.get().state == "succeeded"
+
+
+@LIMITS
+def test_a_poll_offers_a_new_call_beside_a_retry_that_is_almost_due(limit):
+    now = database_now()
+    common = {"schedule_id": 1, "now": now, "priority": 0, "lock_level": "standard", "job": "task"}
+    common |= {"concurrency_key": limit.get("concurrency_key", ""), "overlap": "allow"}
+    common |= {"max_active": 1, "is_jitter_pending": False, "trigger": "task", "recoveries": 0}
+    new = QueuedRun(pk=1, due_at=now, attempt=0, **common)
+    retry = QueuedRun(pk=2, due_at=now + timedelta(seconds=1), attempt=1, **common)
+
+    assert new in _within_limits([new, retry])
 
 
 def overdue_beside_an_end(frozen_clock, node_queues, **ended):

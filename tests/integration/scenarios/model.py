@@ -431,7 +431,7 @@ class Model:
     def _request(
         self, schedule: Schedule, origin: str, at: datetime, arguments: dict | None, behind: bool
     ) -> bool:
-        ahead = [e for e in self._in_scope(schedule.scope(arguments)) if not _waits_in_backfill(e)]
+        ahead = [e for e in self._blocking(schedule.scope(arguments)) if not _waits_in_backfill(e)]
         if ahead and not behind:
             return True
         child = self._repeated_child(schedule, at) if origin == "run --at" else None
@@ -614,7 +614,7 @@ class Model:
     def _apply_overlap(self, run: Run, *, may_skip: bool = True) -> bool:
         """Return whether the run may start at once."""
         policy, limit = run.schedule.overlap, run.schedule.max_active
-        others = [each for each in self._in_scope(run.scope) if each is not run]
+        others = [each for each in self._blocking(run.scope) if each is not run]
         ahead = [
             each
             for each in others
@@ -658,6 +658,10 @@ class Model:
 
     def _in_scope(self, scope: str) -> list[Run]:
         return [run for run in self.open_runs() if run.scope == scope and not run.is_held_by_pause]
+
+    def _blocking(self, scope: str) -> list[Run]:
+        """A queued task is in no other run's way."""
+        return [run for run in self._in_scope(scope) if run.is_active or not run.is_task]
 
     def _active(self, scope: str) -> list[Run]:
         return [run for run in self._in_scope(scope) if run.is_active]

@@ -20,7 +20,7 @@ from distcron_app.clock import Clock
 from distcron_app.jobs.registry import Job
 
 WAIT_SECONDS = 0.5
-# A validator that takes longer counts as hung, and the job's checks are then left to the workers.
+# A validator that takes longer counts as hung, and claims then leave its checks to the workers.
 HUNG_SECONDS = 8.0
 _QUICK_SECONDS = 0.05
 # A late verdict must outlast the pause between two rechecks of an invalid schedule.
@@ -112,10 +112,13 @@ def validating_in_background(*, exits_when_idle: bool = False) -> Iterator[None]
 def is_undecided(job: Job, arguments: object, *, is_urgent: bool = False) -> bool:
     """Return whether the project's code is still checking these arguments for a node's loop.
 
-    A caller that ``is_urgent`` may have many checks, so it does not wait for a slow validator.
+    A caller that ``is_urgent`` may have many checks, so it does not wait for a slow validator,
+    and it gives up on one that is hung.
     """
     check = _request(job, arguments, is_urgent=is_urgent)
-    return not (check is None or check.done.is_set() or _validators[job.name].is_hung)
+    if check is None or check.done.is_set():
+        return False
+    return not (is_urgent and _validators[job.name].is_hung)
 
 
 def check_arguments(job: Job, arguments: object) -> None:

@@ -138,6 +138,7 @@ def test_a_hung_validator_holds_up_the_jobs_other_schedules_only_briefly(
     assert all(refuses_arguments("test.job", {"limit": limit}) for limit in (1, 2))
     frozen_clock.advance(background_validation.HUNG_SECONDS)
     assert not any(refuses_arguments("test.job", {"limit": limit}) for limit in (1, 2))
+    assert is_undecided(registry.get("test.job"), {"limit": 1})
     for _ in range(2):
         slow_validator(True)
 

@@ -139,6 +139,15 @@ def test_occurrences_between_triggers_run_one_after_the_other(cluster):
     assert outcomes(cluster, "often") == [("succeeded", "")] * 3
 
 
+def test_a_trigger_waits_for_the_slow_validator_of_an_invalid_schedule(cluster):
+    cluster.add("checked", "slowly_validated", every=HOUR, first=ago(10))
+    cluster.database.rows(
+        "UPDATE distcron_schedule SET state = 'invalid', next_run_at = NULL RETURNING id"
+    )
+    trigger(cluster)
+    assert cluster.schedule("checked")["state"] == "active"
+
+
 def test_waiting_for_the_trigger_costs_no_run(cluster):
     arguments = {"gate": str(cluster.gate())}
     pk = cluster.add("late", "hold", every=HOUR, first=ago(300), arguments=arguments)

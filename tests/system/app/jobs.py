@@ -116,6 +116,11 @@ def nap(context: JobContext, seconds: float) -> str:
         return "slept"
 
 
+@job(validate=lambda: threading.Event().wait(1.5) or None)
+def slowly_validated() -> None:
+    """Have a validator that takes longer than a node's loop normally waits."""
+
+
 @job
 def slow_query() -> None:
     connection.cursor().execute("SELECT pg_sleep(600)")

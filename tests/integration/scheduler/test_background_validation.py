@@ -144,6 +144,15 @@ def test_a_hung_validator_holds_up_the_jobs_other_schedules_only_briefly(
 
 
 @pytest.mark.django_db
+def test_a_validator_that_keeps_answering_is_not_hung(slow_validator, frozen_clock):
+    assert all(refuses_arguments("test.job", {"limit": limit}) for limit in (1, 2))
+    frozen_clock.advance(background_validation.HUNG_SECONDS)
+    slow_validator(True)
+    assert refuses_arguments("test.job", {"limit": 2})
+    slow_validator(True)
+
+
+@pytest.mark.django_db
 @pytest.mark.parametrize(("exits_when_idle", "expected"), [(False, [0.5, 0, 0]), (True, [8] * 3)])
 def test_claims_wait_for_a_slow_validator_once_unless_the_node_will_exit(
     frozen_clock, monkeypatch, exits_when_idle, expected

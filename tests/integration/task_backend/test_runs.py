@@ -324,10 +324,13 @@ def test_calls_for_a_paused_node_name_it(frozen_clock):
 
 
 @pytest.mark.every_database
-@pytest.mark.parametrize(("ago", "is_stalled"), [(1, False), (100, True)])
-def test_calls_that_fail_into_a_backoff_count_as_progress(frozen_clock, ago, is_stalled):
-    for _ in range(2):
-        tasks.add.enqueue(1)
+@pytest.mark.parametrize(
+    ("ago", "queue", "is_stalled"),
+    [(1, "default", False), (100, "default", True), (1, "mail", True)],
+)
+def test_calls_that_fail_into_a_backoff_count_as_progress(frozen_clock, ago, queue, is_stalled):
+    tasks.add.using(queue_name=queue).enqueue(1)
+    tasks.add.enqueue(1)
     frozen_clock.advance(3600)
     make_node()
     now = database_now()

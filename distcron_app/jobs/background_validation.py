@@ -10,6 +10,8 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import dataclasses
+import logging
+import math
 import threading
 from collections import deque
 from collections.abc import Iterator
@@ -19,9 +21,12 @@ from django.db import connections
 from distcron_app.clock import Clock
 from distcron_app.jobs.registry import Job
 
+logger = logging.getLogger("distcron.jobs")
+
 WAIT_SECONDS = 0.5
-# A validator that takes longer counts as hung, and claims then leave its checks to the workers.
-HUNG_SECONDS = 8.0
+# A call that takes longer counts as hung. A loop that waits this long stays within the watchdog's
+# limit.
+HUNG_SECONDS = 40.0
 _QUICK_SECONDS = 0.05
 # A late verdict must outlast the pause between two rechecks of an invalid schedule.
 _KEEP_QUICK_SECONDS, _KEEP_SLOW_SECONDS = 1.0, 30.0
@@ -31,14 +36,14 @@ _clock = Clock()
 _wait_seconds = contextvars.ContextVar[float | None]("distcron_validator_wait", default=None)
 
 
-@dataclasses.dataclass(slots=True)
+@dataclasses.dataclass(slots=True, eq=False)
 class _Check:
     job: Job
     arguments: object
     requested_at: float
     done: threading.Event = dataclasses.field(default_factory=threading.Event)
     error: Exception | None = None
-    expires_at: float = float("inf")
+    expires_at: float = math.inf
 
 
 class _Validator:
@@ -47,18 +52,25 @@ class _Validator:
     def __init__(self) -> None:
         self._checks: dict[str, _Check] = {}
         self._pending: deque[_Check] = deque()
+        self._abandoned: list[_Check] = []
         self._mutex = threading.Lock()
         self._started_at = 0.0
         self.was_slow = False
 
-    @property
-    def is_hung(self) -> bool:
-        return bool(self._pending) and _clock.monotonic() - self._started_at >= HUNG_SECONDS
+    def is_hung(self, check: _Check) -> bool:
+        """Return whether this unfinished check, or one that is ahead of it, is hung."""
+        return check in self._abandoned or _clock.monotonic() - self._started_at >= HUNG_SECONDS
 
-    def request(self, job: Job, arguments: object, wait_seconds: float) -> _Check:
-        """Return the check of these arguments. Wait for it if it is new and starts at once."""
+    def request(self, job: Job, arguments: object, wait_seconds: float, grace: float) -> _Check:
+        """Return the check of these arguments. Wait for it if it is new and starts at once.
+
+        A verdict is used for ``grace`` seconds after it has expired.
+        """
         now, key = _clock.monotonic(), repr(arguments)
-        self._checks = {name: each for name, each in self._checks.items() if each.expires_at > now}
+        self._abandon_hung_call(now)
+        self._checks = {
+            name: each for name, each in self._checks.items() if each.expires_at + grace > now
+        }
         if key in self._checks:
             return self._checks[key]
         check = self._checks[key] = _Check(job, arguments, now)
@@ -68,14 +80,33 @@ class _Validator:
         if is_first:
             self._started_at = now
             # A daemon thread, because a validator that hangs must not keep the node from exiting.
-            threading.Thread(target=self._work, name="validator", daemon=True).start()
+            threading.Thread(
+                target=self._work, args=[self._pending], name="validator", daemon=True
+            ).start()
             check.done.wait(wait_seconds)
         return check
 
-    def _work(self) -> None:
+    def _abandon_hung_call(self, now: float) -> None:
+        """Leave a hung call to its thread, so that later checks start in a new one."""
+        self._abandoned = [each for each in self._abandoned if not each.done.is_set()]
+        # A thread cannot be stopped, so each one that is still hung doubles the limit.
+        limit = HUNG_SECONDS * 2 ** len(self._abandoned)
+        with self._mutex:
+            if not self._pending or now - self._started_at < limit:
+                return
+            hung, *behind = self._pending
+            self._pending = deque()
+        self._abandoned.append(hung)
+        # The other arguments get their turn before the hung ones are checked again.
+        hung.expires_at = now + _KEEP_SLOW_SECONDS
+        for check in behind:
+            check.expires_at = -math.inf
+        logger.warning("validator_hung job=%s seconds=%d", hung.job.name, now - self._started_at)
+
+    def _work(self, pending: deque[_Check]) -> None:
         has_more = True
         while has_more:
-            check = self._pending[0]
+            check = pending[0]
             try:
                 check.job.check(check.arguments)
             except Exception as error:  # noqa: BLE001 - raised in the caller
@@ -83,12 +114,14 @@ class _Validator:
             except BaseException:  # noqa: BLE001, S110 - the worker reports a validator that exits
                 pass
             now = _clock.monotonic()
-            self.was_slow, self._started_at = now - self._started_at > _QUICK_SECONDS, now
             is_late = now - check.requested_at > _QUICK_SECONDS
             check.expires_at = now + (_KEEP_SLOW_SECONDS if is_late else _KEEP_QUICK_SECONDS)
             with self._mutex:
-                self._pending.popleft()
-                has_more = bool(self._pending)
+                has_more = False
+                if pending is self._pending:
+                    self.was_slow, self._started_at = now - self._started_at > _QUICK_SECONDS, now
+                    pending.popleft()
+                    has_more = bool(pending)
             check.done.set()
         connections.close_all()
 
@@ -118,7 +151,7 @@ def is_undecided(job: Job, arguments: object, *, is_urgent: bool = False) -> boo
     check = _request(job, arguments, is_urgent=is_urgent)
     if check is None or check.done.is_set():
         return False
-    return not (is_urgent and _validators[job.name].is_hung)
+    return not (is_urgent and _validators[job.name].is_hung(check))
 
 
 def check_arguments(job: Job, arguments: object) -> None:
@@ -126,7 +159,8 @@ def check_arguments(job: Job, arguments: object) -> None:
 
     Arguments without a verdict count as valid. The worker checks them for each run.
     """
-    check = _request(job, arguments, is_urgent=False)
+    # The verdict that ``is_undecided()`` has just seen must not expire before this call.
+    check = _request(job, arguments, grace=_KEEP_QUICK_SECONDS)
     if check is None:
         job.check(arguments)
     elif not check.done.is_set():
@@ -135,11 +169,13 @@ def check_arguments(job: Job, arguments: object) -> None:
         raise check.error
 
 
-def _request(job: Job, arguments: object, *, is_urgent: bool) -> _Check | None:
+def _request(
+    job: Job, arguments: object, *, is_urgent: bool = False, grace: float = 0.0
+) -> _Check | None:
     """Return the check in the background, or None if the caller may run it itself."""
     seconds = _wait_seconds.get()
     if seconds is None or job.without_own_checks() == job:
         return None
     validator = _validators.setdefault(job.name, _Validator())
     may_skip_wait = is_urgent and validator.was_slow and seconds < HUNG_SECONDS
-    return validator.request(job, arguments, 0.0 if may_skip_wait else seconds)
+    return validator.request(job, arguments, 0.0 if may_skip_wait else seconds, grace)

@@ -13,6 +13,7 @@ from distcron_app.conf import get_config
 from distcron_app.errors import InvalidArguments
 from distcron_app.jobs import background_validation, registry
 from distcron_app.jobs.background_validation import (
+    HUNG_SECONDS,
     check_arguments,
     is_undecided,
     validating_in_background,
@@ -97,9 +98,7 @@ def slow_validator(monkeypatch, frozen_clock):
 def test_an_invalid_schedule_stays_invalid_until_its_validator_accepts(
     slow_validator, frozen_clock
 ):
-    schedule = make_schedule()
-    values = {"job": "test.job", "arguments": {"limit": 1}, "state": "invalid"}
-    models.QuerySet(Schedule).update(**values, next_run_at=None)
+    schedule = make_invalid(1)
     reactivator, found = Reactivator(get_config(), Clock()), []
     for is_valid in (False, True):
         found.append(reactivator.reactivate())
@@ -131,38 +130,119 @@ def test_a_validators_connection_is_closed(monkeypatch):
     wait_for(lambda: used[0].connection is None)
 
 
+@pytest.fixture
+def hung_calls(monkeypatch, frozen_clock):
+    """Return the calls of a validator that hangs for a limit below 10, and accepts the others."""
+    calls, ends = [], threading.Event()
+
+    def validate(limit):
+        calls.append(limit)
+        if limit < 10:
+            ends.wait(60)
+
+    validated_by(validate, monkeypatch, wait_seconds=0)
+    with validating_in_background():
+        yield calls
+    ends.set()
+
+
+def make_invalid(limit):
+    schedule = make_schedule(key=f"limit-{limit}")
+    values = {"job": "test.job", "arguments": {"limit": limit}, "state": "invalid"}
+    models.QuerySet(Schedule).filter(pk=schedule.pk).update(**values, next_run_at=None)
+    return schedule
+
+
 @pytest.mark.django_db
-def test_a_hung_validator_holds_up_the_jobs_other_schedules_only_briefly(
-    slow_validator, frozen_clock
-):
-    assert all(refuses_arguments("test.job", {"limit": limit}) for limit in (1, 2))
-    frozen_clock.advance(background_validation.HUNG_SECONDS)
-    assert not any(refuses_arguments("test.job", {"limit": limit}) for limit in (1, 2))
-    assert is_undecided(registry.get("test.job"), {"limit": 1})
-    for _ in range(2):
-        slow_validator(True)
+def test_claims_wait_for_a_slow_refusal_but_not_for_a_hung_validator(hung_calls, frozen_clock):
+    for seconds in (30, 10):
+        assert all(refuses_arguments("test.job", {"limit": limit}) for limit in (1, 10))
+        frozen_clock.advance(seconds)
+
+    assert not refuses_arguments("test.job", {"limit": 1})
+    wait_for(lambda: not refuses_arguments("test.job", {"limit": 10}))
+    assert not refuses_arguments("test.job", {"limit": 1})
+    assert hung_calls == [1, 10]
+
+
+@pytest.mark.django_db
+def test_a_hung_call_keeps_only_its_own_schedule_invalid(hung_calls, frozen_clock, caplog):
+    make_invalid(1)
+    reactivator = Reactivator(get_config(), Clock())
+    assert reactivator.reactivate() == ()
+    repaired = make_invalid(10)
+    assert reactivator.reactivate() == ()
+
+    frozen_clock.advance(HUNG_SECONDS)
+    wait_for(lambda: not is_undecided(registry.get("test.job"), {"limit": 10}))
+
+    assert reactivator.reactivate() == (repaired.key,)
+    assert caplog.messages == ["validator_hung job=test.job seconds=40"]
+
+
+def test_a_hung_call_is_repeated_at_growing_intervals(hung_calls, frozen_clock):
+    for _ in range(360):
+        assert is_undecided(registry.get("test.job"), {"limit": 1})
+        frozen_clock.advance(10)
+
+    wait_for(lambda: len(hung_calls) >= 7)
+    assert hung_calls == [1] * 7
+
+
+def test_a_hung_call_that_returns_leaves_the_later_checks_alone(monkeypatch, frozen_clock):
+    calls, threads, ends = [], {}, {limit: threading.Event() for limit in (1, 2)}
+
+    def validate(limit):
+        threads[limit] = threading.current_thread()
+        calls.append(limit)
+        ends[limit].wait(60)
+
+    checked = validated_by(validate, monkeypatch, wait_seconds=0)
+    with validating_in_background():
+        for _ in range(2):
+            assert all(is_undecided(checked, {"limit": limit}) for limit in (1, 2))
+            frozen_clock.advance(HUNG_SECONDS)
+        wait_for(lambda: len(calls) == 2)
+        for limit in (1, 2):
+            ends[limit].set()
+            wait_for(lambda limit=limit: not threads[limit].is_alive())
+        assert not any(is_undecided(checked, {"limit": limit}) for limit in (1, 2))
+    assert sorted(calls) == [1, 2]
+
+
+def test_a_refusal_does_not_expire_between_the_two_questions(slow_validator, frozen_clock):
+    checked = registry.get("test.job")
+    assert is_undecided(checked, {"limit": 1})
+    slow_validator(False)
+    frozen_clock.advance(29.9)
+    assert not is_undecided(checked, {"limit": 1})
+    frozen_clock.advance(0.2)
+
+    with pytest.raises(InvalidArguments, match="closed"):
+        check_arguments(checked, {"limit": 1})
 
 
 @pytest.mark.django_db
 def test_a_validator_that_keeps_answering_is_not_hung(slow_validator, frozen_clock):
     assert all(refuses_arguments("test.job", {"limit": limit}) for limit in (1, 2))
-    frozen_clock.advance(background_validation.HUNG_SECONDS)
+    frozen_clock.advance(HUNG_SECONDS - 2)
     slow_validator(True)
+    frozen_clock.advance(2)
     assert refuses_arguments("test.job", {"limit": 2})
     slow_validator(True)
 
 
 @pytest.mark.django_db
-@pytest.mark.parametrize(("exits_when_idle", "expected"), [(False, [0.5, 0, 0]), (True, [8] * 3)])
+@pytest.mark.parametrize(("exits_when_idle", "expected"), [(False, [0.5, 0, 0]), (True, [40] * 3)])
 def test_claims_wait_for_a_slow_validator_once_unless_the_node_will_exit(
     frozen_clock, monkeypatch, exits_when_idle, expected
 ):
     validated_by(lambda limit: frozen_clock.advance(0.3), monkeypatch, wait_seconds=0.5)
     request, waits = background_validation._Validator.request, {}
 
-    def record(self, job, arguments, seconds):
+    def record(self, job, arguments, seconds, grace):
         waits.setdefault(arguments["limit"], seconds)
-        return request(self, job, arguments, 60)
+        return request(self, job, arguments, 60, grace)
 
     monkeypatch.setattr(background_validation._Validator, "request", record)
     with validating_in_background(exits_when_idle=exits_when_idle):

@@ -59,16 +59,18 @@ def terminate_all_processes(node):
 @fault("nodes")
 def fill_log(node):
     """The log cannot grow, as on a full disk."""
-    process = node.process
 
-    def limit(size):
-        with contextlib.suppress(ProcessLookupError):
-            if process.is_running:
-                resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (size, resource.RLIM_INFINITY))
+    def limit(pids, size):
+        for pid in pids:
+            with contextlib.suppress(ProcessLookupError):
+                resource.prlimit(pid, resource.RLIMIT_FSIZE, (size, resource.RLIM_INFINITY))
 
-    limit(0)
+    limit([node.process.pid] if node.process.is_running else [], 0)
     yield 5
-    limit(resource.RLIM_INFINITY)
+    # A process that has started meanwhile has inherited the limit. The second pass reaches any
+    # that was forked during the first.
+    for _ in range(2):
+        limit(node.pids(), resource.RLIM_INFINITY)
 
 
 @fault("nodes")

@@ -168,6 +168,14 @@ def find_lost_before_beginning(fleet, history):
     return found
 
 
+def has_met_full_disk(run, history):
+    """Return whether the job could not write because its worker inherited the log's size limit."""
+    start, end = run["started_at"].timestamp(), run["finished_at"].timestamp()
+    return "File too large" in run["error"] and any(
+        each.kind == "fill_log" and each.start <= end and start <= each.end for each in history
+    )
+
+
 def find_violations(host, planned, history):
     runs = scheduled_runs(host)
     rows = Counter(occurrence for run in runs for occurrence in covered(run))
@@ -192,6 +200,7 @@ def find_violations(host, planned, history):
             (run["id"], run["error"])
             for run in runs
             if (run["delivery"], run["reason"]) == ("transactional", "error")
+            and not has_met_full_disk(run, history)
         ],
         "forbidden_overlaps": [
             overlap

@@ -57,10 +57,6 @@ class _Validator:
         self._started_at = 0.0
         self.was_slow = False
 
-    def is_hung(self, check: _Check) -> bool:
-        """Return whether this unfinished check, or one that is ahead of it, is hung."""
-        return check in self._abandoned or _clock.monotonic() - self._started_at >= HUNG_SECONDS
-
     def request(self, job: Job, arguments: object, wait_seconds: float, grace: float) -> _Check:
         """Return the check of these arguments. Wait for it if it is new and starts at once.
 
@@ -78,30 +74,37 @@ class _Validator:
             self._pending.append(check)
             is_first = len(self._pending) == 1
         if is_first:
-            self._started_at = now
-            # A daemon thread, because a validator that hangs must not keep the node from exiting.
-            threading.Thread(
-                target=self._work, args=[self._pending], name="validator", daemon=True
-            ).start()
+            self._start_thread(now)
             check.done.wait(wait_seconds)
         return check
 
+    def _start_thread(self, now: float) -> None:
+        self._started_at = now
+        # A daemon thread, because a validator that hangs must not keep the node from exiting.
+        threading.Thread(
+            target=self._work, args=[self._pending], name="validator", daemon=True
+        ).start()
+
     def _abandon_hung_call(self, now: float) -> None:
-        """Leave a hung call to its thread, so that later checks start in a new one."""
+        """Leave a hung call to its thread, and continue the checks behind it in a new one.
+
+        A thread cannot be stopped, so two delays grow to keep their number small. Each different
+        set of hung arguments doubles the limit, and each hung thread doubles the pause before
+        hung arguments are checked again.
+        """
         self._abandoned = [each for each in self._abandoned if not each.done.is_set()]
-        # A thread cannot be stopped, so each one that is still hung doubles the limit.
-        limit = HUNG_SECONDS * 2 ** len(self._abandoned)
+        limit = HUNG_SECONDS * 2 ** len({repr(each.arguments) for each in self._abandoned})
         with self._mutex:
-            if not self._pending or now - self._started_at < limit:
+            seconds = now - self._started_at
+            if not self._pending or seconds < limit:
                 return
             hung, *behind = self._pending
-            self._pending = deque()
+            self._pending = deque(behind)
+        hung.expires_at = now + _KEEP_SLOW_SECONDS * 2 ** len(self._abandoned)
         self._abandoned.append(hung)
-        # The other arguments get their turn before the hung ones are checked again.
-        hung.expires_at = now + _KEEP_SLOW_SECONDS
-        for check in behind:
-            check.expires_at = -math.inf
-        logger.warning("validator_hung job=%s seconds=%d", hung.job.name, now - self._started_at)
+        logger.warning("validator_hung job=%s seconds=%d", hung.job.name, seconds)
+        if behind:
+            self._start_thread(now)
 
     def _work(self, pending: deque[_Check]) -> None:
         has_more = True
@@ -145,13 +148,10 @@ def validating_in_background(*, exits_when_idle: bool = False) -> Iterator[None]
 def is_undecided(job: Job, arguments: object, *, is_urgent: bool = False) -> bool:
     """Return whether the project's code is still checking these arguments for a node's loop.
 
-    A caller that ``is_urgent`` may have many checks, so it does not wait for a slow validator,
-    and it gives up on one that is hung.
+    A caller that ``is_urgent`` may have many checks, so it does not wait for a slow validator.
     """
     check = _request(job, arguments, is_urgent=is_urgent)
-    if check is None or check.done.is_set():
-        return False
-    return not (is_urgent and _validators[job.name].is_hung(check))
+    return check is not None and not check.done.is_set()
 
 
 def check_arguments(job: Job, arguments: object) -> None:

@@ -154,15 +154,37 @@ def make_invalid(limit):
 
 
 @pytest.mark.django_db
-def test_claims_wait_for_a_slow_refusal_but_not_for_a_hung_validator(hung_calls, frozen_clock):
+def test_a_hung_call_keeps_only_its_own_synced_run_waiting(hung_calls, frozen_clock):
     for seconds in (30, 10):
         assert all(refuses_arguments("test.job", {"limit": limit}) for limit in (1, 10))
         frozen_clock.advance(seconds)
 
-    assert not refuses_arguments("test.job", {"limit": 1})
     wait_for(lambda: not refuses_arguments("test.job", {"limit": 10}))
-    assert not refuses_arguments("test.job", {"limit": 1})
-    assert hung_calls == [1, 10]
+    assert refuses_arguments("test.job", {"limit": 1})
+    wait_for(lambda: sorted(hung_calls) == [1, 10])
+
+
+@pytest.mark.django_db
+def test_a_synced_run_behind_a_second_hung_call_waits_for_its_own_verdict(hung_calls, frozen_clock):
+    for seconds in (HUNG_SECONDS, 30, HUNG_SECONDS):
+        assert refuses_arguments("test.job", {"limit": 1})
+        frozen_clock.advance(seconds)
+
+    assert refuses_arguments("test.job", {"limit": 10})
+    frozen_clock.advance(HUNG_SECONDS)
+    wait_for(lambda: not refuses_arguments("test.job", {"limit": 10}))
+    wait_for(lambda: sorted(hung_calls) == [1, 1, 10])
+
+
+def test_arguments_behind_two_hung_calls_get_their_turn(hung_calls, frozen_clock):
+    checked = registry.get("test.job")
+    for _ in range(3):
+        assert all(is_undecided(checked, {"limit": limit}) for limit in (1, 2, 10))
+        frozen_clock.advance(HUNG_SECONDS)
+
+    assert is_undecided(checked, {"limit": 1})
+    wait_for(lambda: not is_undecided(checked, {"limit": 10}))
+    wait_for(lambda: set(hung_calls) == {1, 2, 10})
 
 
 @pytest.mark.django_db
@@ -187,6 +209,20 @@ def test_a_hung_call_is_repeated_at_growing_intervals(hung_calls, frozen_clock):
 
     wait_for(lambda: len(hung_calls) >= 7)
     assert hung_calls == [1] * 7
+
+
+def test_a_hung_call_that_has_returned_no_longer_extends_the_limit(
+    slow_validator, frozen_clock, caplog
+):
+    checked = registry.get("test.job")
+    for _ in range(2):
+        assert is_undecided(checked, {"limit": 1})
+        frozen_clock.advance(HUNG_SECONDS)
+        assert is_undecided(checked, {"limit": 1})
+        slow_validator(True)
+        frozen_clock.advance(60)
+
+    assert caplog.messages == ["validator_hung job=test.job seconds=40"] * 2
 
 
 def test_a_hung_call_that_returns_leaves_the_later_checks_alone(monkeypatch, frozen_clock):
@@ -223,13 +259,14 @@ def test_a_refusal_does_not_expire_between_the_two_questions(slow_validator, fro
 
 
 @pytest.mark.django_db
-def test_a_validator_that_keeps_answering_is_not_hung(slow_validator, frozen_clock):
+def test_a_validator_that_keeps_answering_is_not_hung(slow_validator, frozen_clock, caplog):
     assert all(refuses_arguments("test.job", {"limit": limit}) for limit in (1, 2))
     frozen_clock.advance(HUNG_SECONDS - 2)
     slow_validator(True)
     frozen_clock.advance(2)
     assert refuses_arguments("test.job", {"limit": 2})
     slow_validator(True)
+    assert not caplog.messages
 
 
 @pytest.mark.django_db

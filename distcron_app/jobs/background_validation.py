@@ -24,16 +24,14 @@ from distcron_app.jobs.registry import Job
 logger = logging.getLogger("distcron.jobs")
 
 WAIT_SECONDS = 0.5
-# A call that takes longer counts as hung. A loop that waits this long stays within the watchdog's
-# limit.
+# A call that takes longer counts as hung.
 HUNG_SECONDS = 40.0
 _QUICK_SECONDS = 0.05
 # A late verdict must outlast the pause between two rechecks of an invalid schedule.
 _KEEP_QUICK_SECONDS, _KEEP_SLOW_SECONDS = 1.0, 30.0
 
 _clock = Clock()
-# How long the caller waits for a verdict. It is None outside a node's loop.
-_wait_seconds = contextvars.ContextVar[float | None]("distcron_validator_wait", default=None)
+_in_background = contextvars.ContextVar("distcron_validates_in_background", default=False)
 
 
 @dataclasses.dataclass(slots=True, eq=False)
@@ -136,13 +134,13 @@ _validators: dict[str, _Validator] = {}
 def validating_in_background(*, exits_when_idle: bool = False) -> Iterator[None]:
     """Make this module's functions use another thread during the block.
 
-    A node that ``exits_when_idle`` would lose a late verdict, so it waits for each one.
+    A node that ``exits_when_idle`` would lose a late verdict, so it calls validators itself.
     """
-    token = _wait_seconds.set(HUNG_SECONDS if exits_when_idle else WAIT_SECONDS)
+    token = _in_background.set(not exits_when_idle)
     try:
         yield
     finally:
-        _wait_seconds.reset(token)
+        _in_background.reset(token)
 
 
 def is_undecided(job: Job, arguments: object, *, is_urgent: bool = False) -> bool:
@@ -173,9 +171,8 @@ def _request(
     job: Job, arguments: object, *, is_urgent: bool = False, grace: float = 0.0
 ) -> _Check | None:
     """Return the check in the background, or None if the caller may run it itself."""
-    seconds = _wait_seconds.get()
-    if seconds is None or job.without_own_checks() == job:
+    if not _in_background.get() or job.without_own_checks() == job:
         return None
     validator = _validators.setdefault(job.name, _Validator())
-    may_skip_wait = is_urgent and validator.was_slow and seconds < HUNG_SECONDS
-    return validator.request(job, arguments, 0.0 if may_skip_wait else seconds, grace)
+    seconds = 0.0 if is_urgent and validator.was_slow else WAIT_SECONDS
+    return validator.request(job, arguments, seconds, grace)

@@ -269,11 +269,18 @@ def test_a_validator_that_keeps_answering_is_not_hung(slow_validator, frozen_clo
     assert not caplog.messages
 
 
+def test_a_node_that_will_exit_calls_the_validator_itself(monkeypatch):
+    threads = []
+    validated_by(
+        lambda limit: threads.append(threading.current_thread()), monkeypatch, wait_seconds=0
+    )
+    with validating_in_background(exits_when_idle=True):
+        assert not refuses_arguments("test.job", {"limit": 1})
+    assert threads == [threading.current_thread()]
+
+
 @pytest.mark.django_db
-@pytest.mark.parametrize(("exits_when_idle", "expected"), [(False, [0.5, 0, 0]), (True, [40] * 3)])
-def test_claims_wait_for_a_slow_validator_once_unless_the_node_will_exit(
-    frozen_clock, monkeypatch, exits_when_idle, expected
-):
+def test_claims_wait_for_a_slow_validator_once(frozen_clock, monkeypatch):
     validated_by(lambda limit: frozen_clock.advance(0.3), monkeypatch, wait_seconds=0.5)
     request, waits = background_validation._Validator.request, {}
 
@@ -282,9 +289,9 @@ def test_claims_wait_for_a_slow_validator_once_unless_the_node_will_exit(
         return request(self, job, arguments, 60, grace)
 
     monkeypatch.setattr(background_validation._Validator, "request", record)
-    with validating_in_background(exits_when_idle=exits_when_idle):
+    with validating_in_background():
         assert not any(refuses_arguments("test.job", {"limit": limit}) for limit in range(3))
-    assert list(waits.values()) == expected
+    assert list(waits.values()) == [0.5, 0, 0]
 
 
 @pytest.mark.django_db

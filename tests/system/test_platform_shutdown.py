@@ -60,6 +60,7 @@ def test_every_kind_of_worker_finishes_its_job(make_cluster, order, method):
     add_builtin(
         cluster, "command", "distcron.management_command", {"command": "hold", "args": [gate]}
     )
+    cluster.wait_for_run("loop", state="running")  # Its job leaves no trace record.
     wait_for_jobs(cluster, 4)
 
     signal_all(cluster, node, order)

@@ -139,12 +139,15 @@ def test_occurrences_between_triggers_run_one_after_the_other(cluster):
     assert outcomes(cluster, "often") == [("succeeded", "")] * 3
 
 
-def test_a_trigger_waits_for_the_slow_validator_of_an_invalid_schedule(cluster):
+@pytest.mark.parametrize(("mode", "last_event"), [("--once", "left"), ("--sleep", "sleeping")])
+def test_a_node_that_exits_waits_for_the_slow_validator_of_an_invalid_schedule(
+    cluster, mode, last_event
+):
     cluster.add("checked", "slowly_validated", every=HOUR, first=ago(10))
     cluster.database.rows(
         "UPDATE distcron_schedule SET state = 'invalid', next_run_at = NULL RETURNING id"
     )
-    trigger(cluster)
+    cluster.launch_node(mode).wait_for_event(last_event)
     assert cluster.schedule("checked")["state"] == "active"
 
 

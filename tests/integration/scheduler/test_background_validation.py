@@ -280,7 +280,7 @@ def test_a_node_that_will_exit_calls_the_validator_itself(monkeypatch):
 
 
 @pytest.mark.django_db
-def test_claims_wait_for_a_slow_validator_once(frozen_clock, monkeypatch):
+def test_only_claims_stop_waiting_for_a_slow_validator(frozen_clock, monkeypatch):
     validated_by(lambda limit: frozen_clock.advance(0.3), monkeypatch, wait_seconds=0.5)
     request, waits = background_validation._Validator.request, {}
 
@@ -291,7 +291,8 @@ def test_claims_wait_for_a_slow_validator_once(frozen_clock, monkeypatch):
     monkeypatch.setattr(background_validation._Validator, "request", record)
     with validating_in_background():
         assert not any(refuses_arguments("test.job", {"limit": limit}) for limit in range(3))
-    assert list(waits.values()) == [0.5, 0, 0]
+        assert not is_undecided(registry.get("test.job"), {"limit": 3})
+    assert list(waits.values()) == [0.5, 0, 0, 0.5]
 
 
 @pytest.mark.django_db

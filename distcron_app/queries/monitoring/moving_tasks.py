@@ -29,9 +29,13 @@ def moving_calls(run_ids: Collection[int], nodes: Collection[Node], since: datet
     for pk, schedule_id, queue in runs.values_list("pk", "schedule_id", "queue"):
         lines.setdefault((schedule_id, queue), []).append(pk)
     moving: set[int] = set()
+    # Usually there is no new retry at all, which saves a query for each task.
+    has_retries = bool(lines) and _has_new_retry(since)
     for (schedule_id, queue), ids in lines.items():
         others = [node.pk for node in nodes if not node.serves(queue)]
-        if _has_ended(schedule_id, since, others) or _has_new_retry(schedule_id, queue, since):
+        if _has_ended(schedule_id, since, others) or (
+            has_retries and _has_new_retry(since, schedule=schedule_id, queue=queue)
+        ):
             moving.update(ids)
     return moving
 
@@ -42,6 +46,7 @@ def _has_ended(schedule_id: int, since: datetime, without_nodes: Collection[UUID
     return ended.exclude(node__in=without_nodes).exists()
 
 
-def _has_new_retry(schedule_id: int, queue: str, since: datetime) -> bool:
-    is_new = unindexed(Q(schedule=schedule_id, queue=queue, started_at__gte=since))
-    return Run.objects.in_lines().filter(is_new, attempt__gt=0).exists()
+def _has_new_retry(since: datetime, **line: object) -> bool:
+    is_new = unindexed(Q(started_at__gte=since, **line))
+    # exists() would drop the index's order, and PostgreSQL might then read the whole table.
+    return bool(Run.objects.in_lines().filter(is_new, attempt__gt=0).values("pk")[:1])

@@ -13,6 +13,7 @@ from distcron_app.queries.cluster.nodes import read_membership, running_tasks
 from distcron_app.queries.history.runs import newest_runs
 from distcron_app.queries.monitoring.backlog import backlog
 from distcron_app.queries.monitoring.moving_queues import awaiting_turn
+from distcron_app.queries.monitoring.moving_tasks import moving_calls
 from distcron_app.testing import frozen_clock
 from tests import sample_tasks
 from tests.factories import make_node, make_run, make_schedule
@@ -65,6 +66,17 @@ def test_a_moving_queue_is_recognized_without_reading_the_tasks(call):
 
     add_finished(call, 10 * COUNT)
     copy_rows(call, range(10 * COUNT), {})
+    assert rows_read(check) < COUNT
+
+
+def test_a_stalled_task_is_recognized_without_reading_the_history_or_the_backlog(call):
+    add_finished(call, 10 * COUNT)
+    copy_rows(call, range(5 * COUNT), {})
+    pk = call.get().pk
+
+    def check():
+        assert moving_calls([pk], [], ago(60)) == set()
+
     assert rows_read(check) < COUNT
 
 

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable
 from datetime import datetime
 from uuid import UUID
 
-from django.db.models import Q
+from django.db.models import Case, Q
 
 from distcron_app.database.bulk import inline_ids
 from distcron_app.models import Node, Run
@@ -34,7 +34,8 @@ def moving_calls(run_ids: Collection[int], nodes: Collection[Node], since: datet
     for (schedule_id, queue), ids in lines.items():
         others = [node.pk for node in nodes if not node.serves(queue)]
         if _has_ended(schedule_id, since, others) or (
-            has_retries and _has_new_retry(since, schedule=schedule_id, queue=queue)
+            has_retries
+            and _has_new_retry(since, Q(schedule=schedule_id), unindexed(Q(queue=queue)))
         ):
             moving.update(ids)
     return moving
@@ -46,7 +47,7 @@ def _has_ended(schedule_id: int, since: datetime, without_nodes: Collection[UUID
     return ended.exclude(node__in=without_nodes).exists()
 
 
-def _has_new_retry(since: datetime, **line: object) -> bool:
-    is_new = unindexed(Q(started_at__gte=since, **line))
+def _has_new_retry(since: datetime, *conditions: Q | Case) -> bool:
+    is_new = unindexed(Q(started_at__gte=since))
     # exists() would drop the index's order, and PostgreSQL might then read the whole table.
-    return bool(Run.objects.in_lines().filter(is_new, attempt__gt=0).values("pk")[:1])
+    return bool(Run.objects.in_lines().filter(is_new, *conditions, attempt__gt=0).values("pk")[:1])

@@ -340,6 +340,18 @@ def test_calls_that_fail_into_a_backoff_count_as_progress(frozen_clock, ago, que
     assert bool(stall_text(ADD)) is is_stalled
 
 
+def test_another_tasks_retry_is_no_progress(frozen_clock):
+    tasks.echo.enqueue(1)
+    tasks.add.enqueue(1)
+    frozen_clock.advance(3600)
+    make_node()
+    now = database_now()
+    retry = {"attempt": 1, "started_at": now, "due_at": now + DAY}
+    Run.objects.filter(pk=Run.objects.earliest("pk").pk).update(**retry)
+
+    assert stall_text(ADD)
+
+
 def test_queue_without_a_node_alerts_although_other_calls_run(scan, frozen_clock):
     tasks.add.using(queue_name="gpu").enqueue(1)
     frozen_clock.advance(3600)

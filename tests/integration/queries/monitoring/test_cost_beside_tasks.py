@@ -69,7 +69,12 @@ def test_a_moving_queue_is_recognized_without_reading_the_tasks(call):
     assert rows_read(check) < COUNT
 
 
-def test_a_stalled_task_is_recognized_without_reading_the_history_or_the_backlog(call):
+@pytest.mark.parametrize("has_other_retry", [False, True])
+def test_a_stalled_task_is_recognized_without_reading_the_history_or_the_backlog(
+    call, has_other_retry
+):
+    if has_other_retry:
+        make_run(state="queued", trigger="task", attempt=1, started_at=ago(5))
     add_finished(call, 10 * COUNT)
     copy_rows(call, range(5 * COUNT), {})
     pk = call.get().pk

@@ -9,6 +9,7 @@ from uuid import UUID
 from django.db.models import Case, Q
 
 from distcron_app.database.bulk import inline_ids
+from distcron_app.db import connection
 from distcron_app.models import Node, Run
 from distcron_app.models.runs import IS_TASK, unindexed
 
@@ -34,8 +35,7 @@ def moving_calls(run_ids: Collection[int], nodes: Collection[Node], since: datet
     for (schedule_id, queue), ids in lines.items():
         others = [node.pk for node in nodes if not node.serves(queue)]
         if _has_ended(schedule_id, since, others) or (
-            has_retries
-            and _has_new_retry(since, Q(schedule=schedule_id), unindexed(Q(queue=queue)))
+            has_retries and _has_new_retry(since, _of_task(schedule_id), unindexed(Q(queue=queue)))
         ):
             moving.update(ids)
     return moving
@@ -45,6 +45,11 @@ def _has_ended(schedule_id: int, since: datetime, without_nodes: Collection[UUID
     states = (*Run.ENDED_STATES, *Run.BROKEN_STATES)
     ended = Run.objects.filter(schedule=schedule_id, state__in=states, finished_at__gte=since)
     return ended.exclude(node__in=without_nodes).exists()
+
+
+def _of_task(schedule_id: int) -> Q | Case:
+    # Without statistics, SQLite would search the task's whole history by this condition.
+    return (unindexed if connection.vendor == "sqlite" else Q)(Q(schedule=schedule_id))
 
 
 def _has_new_retry(since: datetime, *conditions: Q | Case) -> bool:

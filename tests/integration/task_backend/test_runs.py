@@ -5,6 +5,7 @@ from datetime import timedelta
 import pytest
 from asgiref.sync import async_to_sync
 from django.db import OperationalError, connections
+from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from distcron_app import job, lifecycle, schedules
@@ -23,6 +24,7 @@ from distcron_app.queries.cluster import node_warnings
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring import queue_lines
 from distcron_app.queries.monitoring.health import failing_runs
+from distcron_app.queries.monitoring.moving_tasks import moving_calls
 from distcron_app.queries.monitoring.stalls import classify_schedules
 from distcron_app.queries.monitoring.task_loads import read_task_loads
 from distcron_app.scheduler.due import QueuedRun
@@ -350,6 +352,19 @@ def test_another_tasks_retry_is_no_progress(frozen_clock):
     Run.objects.filter(pk=Run.objects.earliest("pk").pk).update(**retry)
 
     assert stall_text(ADD)
+
+
+@pytest.mark.databases("sqlite")
+def test_sqlite_finds_a_tasks_retry_in_the_queues_index_without_statistics():
+    tasks.add.enqueue(1)
+    pk, now, connection = Run.objects.get().pk, database_now(), connections[db_alias()]
+    make_run(state="queued", trigger="task", attempt=1, started_at=now)
+    with CaptureQueriesContext(connection) as queries:
+        assert moving_calls([pk], [], now - DAY) == set()
+
+    with connection.cursor() as cursor:
+        cursor.execute(f"EXPLAIN QUERY PLAN {queries[-1]['sql']}")
+        assert "distcron_run_queue" in str(cursor.fetchall())
 
 
 def test_queue_without_a_node_alerts_although_other_calls_run(scan, frozen_clock):

@@ -1,13 +1,16 @@
-"""The health check for schedules that are limited to other environments."""
+"""The health checks for schedules and tasks that belong to other environments."""
 
 from __future__ import annotations
 
+from django.db.models import Count
 from django.utils.translation import gettext as _
 
 from distcron_app.conf import current_environment
 from distcron_app.conf.environments import unnamed_fix, unnamed_problem
-from distcron_app.models import Schedule
-from distcron_app.queries.findings import OK, PROBLEM, Finding
+from distcron_app.jobs import registry
+from distcron_app.models import Run, Schedule
+from distcron_app.queries.cluster.nodes import Membership
+from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
 
 
 def check_environment() -> list[Finding]:
@@ -29,4 +32,29 @@ def check_environment() -> list[Finding]:
             consequence=_("These schedules are not running."),
             fix=f"{unnamed_problem()} {unnamed_fix()}",
         )
+    ]
+
+
+def check_stranded_tasks(members: Membership) -> list[Finding]:
+    """Warn of queued tasks of another environment that has no node, for example after a rename."""
+    if not registry.has_tasks():
+        return []
+    nodes = (*members.alive, *members.waiting)
+    served = {current_environment().name, *(node.environment or "" for node in nodes)}
+    queued = Run.objects.in_lines().tasks().filter(requested_in__isnull=False)
+    counts = queued.order_by("requested_in").values_list("requested_in").annotate(Count("pk"))
+    return [
+        Finding(
+            code="schedules.stranded",
+            level=WARNING,
+            subject=name,
+            text=_("queued tasks of an environment that has no node: %(count)d") % {"count": count},
+            consequence=_("They do not run in this environment."),
+            fix=_(
+                "If you renamed the environment, run a node with the old ENVIRONMENT until they "
+                "have finished. If this database is a copy, cancel them."
+            ),
+        )
+        for name, count in counts
+        if name not in served
     ]

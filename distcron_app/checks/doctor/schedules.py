@@ -11,7 +11,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.checks.doctor.calendars import check_calendars
 from distcron_app.checks.doctor.deployment import check_deployed_code
-from distcron_app.checks.doctor.environments import check_environment
+from distcron_app.checks.doctor.environments import check_environment, check_stranded_tasks
 from distcron_app.conf import Config
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import DatabaseNow
@@ -70,6 +70,7 @@ def check_schedules(config: Config) -> list[Finding]:
         *_transactional(live),
         *evaluate_lost(_lost_names(Run.objects.without_tasks())),
         *_lost_tasks(),
+        *check_stranded_tasks(members),
         *evaluate_celery(_waiting_in_celery()),
         *evaluate_retention(_growing_keys()),
         *_piled_up_one_offs(config),

@@ -9,6 +9,7 @@ from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from distcron_app import job, lifecycle, schedules
+from distcron_app.checks.doctor.schedules import check_schedules
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
@@ -432,6 +433,27 @@ def test_call_from_before_the_environments_runs_only_in_the_default_ones(
     assert Run.objects.get().starts_here is starts
     assert bool(stall_text(ADD)) is starts
     assert len(run_due()) == starts
+
+
+@pytest.mark.every_database
+@pytest.mark.parametrize(
+    ("environment", "node_environment", "expected"),
+    [("production", "production", ["live"]), ("production", "live", []), ("live", "staging", [])],
+)
+def test_doctor_warns_of_calls_whose_environment_has_no_node(
+    settings, use_tasks, environment, node_environment, expected
+):
+    settings.DISTCRON = settings.DISTCRON | {
+        "ENVIRONMENT": "live",
+        "DEFAULT_ENVIRONMENTS": ["live"],
+    }
+    use_tasks()
+    tasks.add.enqueue(1)
+    settings.DISTCRON = settings.DISTCRON | {"ENVIRONMENT": environment}
+    make_node(environment=node_environment)
+
+    findings = check_schedules(get_config())
+    assert [each.subject for each in findings if each.code == "schedules.stranded"] == expected
 
 
 def test_node_of_an_earlier_release_is_reported():

@@ -52,7 +52,7 @@ def check_stranded_tasks(members: Membership) -> list[Finding]:
             consequence=_("They do not run in this environment."),
             fix=_(
                 "If you renamed the environment, run a node with the old ENVIRONMENT until they "
-                "have finished. If this database is a copy, cancel them."
+                "have finished. If this database is a copy, no action is needed."
             ),
         )
         for name, count in counts

@@ -35,6 +35,7 @@ from tests import sample_tasks as tasks
 from tests.factories import make_manual_schedule, make_node, make_run, make_schedule
 from tests.integration.notifications.incidents import check
 from tests.integration.schedulerctl import ctl
+from tests.integration.sleepers import make_sleeper
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("use_tasks")]
 ADD, FAIL = "task-tests-sample_tasks-add", "task-tests-sample_tasks-fail"
@@ -437,23 +438,29 @@ def test_call_from_before_the_environments_runs_only_in_the_default_ones(
 
 @pytest.mark.every_database
 @pytest.mark.parametrize(
-    ("environment", "node_environment", "expected"),
-    [("production", "production", ["live"]), ("production", "live", []), ("live", "staging", [])],
+    ("environment", "make", "node_environment", "warns"),
+    [
+        ("production", make_node, "production", True),
+        ("production", make_node, "live", False),
+        ("production", make_sleeper, "live", False),
+        ("live", make_node, "staging", False),
+    ],
 )
 def test_doctor_warns_of_calls_whose_environment_has_no_node(
-    settings, use_tasks, environment, node_environment, expected
+    settings, use_tasks, environment, make, node_environment, warns
 ):
-    settings.DISTCRON = settings.DISTCRON | {
-        "ENVIRONMENT": "live",
-        "DEFAULT_ENVIRONMENTS": ["live"],
-    }
+    config = {"ENVIRONMENT": "live", "DEFAULT_ENVIRONMENTS": ["live"]}
+    settings.DISTCRON = settings.DISTCRON | config
     use_tasks()
     tasks.add.enqueue(1)
+    run_due()
+    tasks.add.enqueue(2)
     settings.DISTCRON = settings.DISTCRON | {"ENVIRONMENT": environment}
-    make_node(environment=node_environment)
+    make(environment=node_environment)
 
-    findings = check_schedules(get_config())
-    assert [each.subject for each in findings if each.code == "schedules.stranded"] == expected
+    found = [each for each in check_schedules(get_config()) if each.code == "schedules.stranded"]
+    expected = ("warning", "live", "queued tasks of an environment that has no node: 1")
+    assert [(each.level, each.subject, each.text) for each in found] == [expected] * warns
 
 
 def test_node_of_an_earlier_release_is_reported():

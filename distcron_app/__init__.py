@@ -32,7 +32,7 @@ __all__ = [
     "once",
 ]
 
-__version__ = "0.9.0"
+__version__ = "0.10.0"
 
 # Put this finder first. Otherwise a leftover directory of a moved package would be imported as a
 # namespace package.

@@ -1,4 +1,4 @@
-"""Data and API names recorded from each release, and the project that recorded them."""
+"""Each release's stored data, the last one's documented API, and the project that records them."""
 
 import dataclasses
 import functools
@@ -7,6 +7,13 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 RECORDS = Path(__file__).parent / "released"
+DOCUMENTED_API = Path(__file__).parent / "documented.txt"
+
+TASK_POLICIES = {
+    "*.flaky": {"max_attempts": 2, "backoff": "fixed", "backoff_delays": "3600"},
+    "*.resume": {"delivery": "at_least_once"},
+    "*.limited": {"concurrency_key": "customer-{customer}"},
+}
 
 # Sent while recording, and again by the tests.
 IDEMPOTENT_REQUEST = {
@@ -47,14 +54,17 @@ class Release:
         return dict(self.rows)["distcron.Node"]["version"]
 
     @property
-    def checksums(self):
-        """The SHA-256 of each migration, by file name."""
-        lines = self.read("migrations.sha256").splitlines()
-        return {name: checksum for checksum, name in map(str.split, lines)}
+    def migrations(self):
+        """The names of the release's migrations, which its databases have recorded."""
+        return self.read("migrations.txt").split()
 
     @property
     def last_migration(self):
-        return ("distcron", max(self.checksums).removesuffix(".py"))
+        return ("distcron", max(self.migrations))
 
 
-RELEASES = [Release(path.name) for path in sorted(RECORDS.iterdir()) if path.is_dir()]
+# From the oldest to the newest.
+RELEASES = sorted(
+    (Release(path.name) for path in RECORDS.iterdir() if path.is_dir()),
+    key=lambda release: (release.last_migration, release.version),
+)

@@ -15,7 +15,7 @@ import time
 from datetime import UTC, datetime
 from pathlib import Path
 
-from tests.compatibility import RECORDS, RELEASES, ROOT
+from tests.compatibility import DOCUMENTED_API, RECORDS, RELEASES, ROOT
 
 RECORDED_AT = datetime(2025, 3, 12, 9, 0, tzinfo=UTC)
 
@@ -27,7 +27,7 @@ def main():
     commit = git("rev-parse", "--verify", revision).decode().strip()
     if any(commit.startswith(release.commit) for release in RELEASES):
         parser.error("This commit is already recorded, and records never change.")
-    archive = git("archive", commit, "distcron_app", "docs/reference", "pyproject.toml")
+    archive = git("archive", commit, "distcron_app", "docs", "README.md", "pyproject.toml")
     with tempfile.TemporaryDirectory() as directory:
         subprocess.run(["tar", "-x"], input=archive, cwd=directory, check=True)
         Path(directory, "record").mkdir()
@@ -48,6 +48,7 @@ def main():
         code = "from tests.compatibility.scenario import record; record()"
         command = [sys.executable, "-m", "django", "shell", "--no-imports", "-c", code]
         subprocess.run(command, cwd=directory, env=environment, check=True)
+        shutil.move(Path(directory, "record", DOCUMENTED_API.name), DOCUMENTED_API)
         print(shutil.move(Path(directory, "record"), RECORDS / commit[:8]))
 
 

@@ -1,7 +1,6 @@
 """Use the released code until every model has rows, then dump them. Run by ``record``."""
 
 import contextlib
-import hashlib
 import io
 import json
 import os
@@ -22,12 +21,14 @@ from django.utils import timezone
 
 import distcron_app
 from distcron_app import cron, models, schedules
+from distcron_app.lifecycle.claims.queued_claims import claim_queued
 from distcron_app.lifecycle.restarts import request_for_all
+from distcron_app.lifecycle.task_runs import with_result_id
+from distcron_app.locks.base import new_owner_token
 from distcron_app.models import Run, Schedule
 from distcron_app.operations.tokens import create_token
-from tests.compatibility import IDEMPOTENT_REQUEST, ROOT
-from tests.compatibility.api import describe_api
-from tests.compatibility.layouts import admin_layouts
+from tests.compatibility import DOCUMENTED_API, IDEMPOTENT_REQUEST, ROOT, tasks
+from tests.compatibility.api import documented_api
 
 # A neutral host name, because nodes and crontab imports store it.
 NODE = """
@@ -46,14 +47,18 @@ def record():
     call_command("migrate", verbosity=0)
     user = User.objects.create(username="operator", is_staff=True, is_superuser=True)
     _, token = create_token(user, "deploy script", actor="operator", via="cli")
+    with running_node("production", ended_by=signal.SIGKILL):
+        wait_for_state(tasks.interrupted.enqueue("lost"), "running")
     create_schedules()
     with running_node("production", ended_by=signal.SIGKILL):
         create_history()
         with running_node("staging", ended_by=signal.SIGTERM):
             wait_until(models.ParallelIncident.objects.exclude(alerted_at=None).exists)
             wait_until(lambda: not models.Notification.objects.filter(sent_at=None))
-        production = models.Node.objects.get(environment="production")
-        ctl("pause-node", str(production.pk), "--reason", "New kernel", "--yes")
+        create_task_calls()
+        production = models.Node.objects.alive().get(environment="production")
+    claim_task_call(production)
+    ctl("pause-node", str(production.pk), "--reason", "New kernel", "--yes")
     request_for_all(drain_seconds=600)
     client = Client(headers={"Authorization": f"Bearer {token}"})
     assert client.post("/cron/api/schedules/monthly/run", **IDEMPOTENT_REQUEST).status_code == 200
@@ -67,15 +72,12 @@ def record():
 
     write("rows.json", dump_rows())
     write("api-token.txt", f"{token}\n")
-    write("admin.json", admin_layouts())
+    write("task-results.json", json.dumps(tasks.read_results(), indent=1) + "\n")
     write("export.json", ctl("export", "--json"))
     write("export.yaml", ctl("export"))
-    write("api.txt", "".join(f"{line}\n" for line in sorted(describe_api())))
-    checksums = [
-        f"{hashlib.sha256(path.read_bytes()).hexdigest()}  {path.name}\n"
-        for path in sorted(package.glob("migrations/0*.py"))
-    ]
-    write("migrations.sha256", "".join(checksums))
+    write(DOCUMENTED_API.name, "".join(f"{line}\n" for line in sorted(documented_api())))
+    migrations = sorted(path.stem for path in package.glob("migrations/0*.py"))
+    write("migrations.txt", "".join(f"{name}\n" for name in migrations))
 
 
 @contextlib.contextmanager
@@ -160,6 +162,7 @@ def create_schedules():
 
 
 def create_history():
+    wait_until(Run.objects.filter(state="lost").exists)
     wait_until(models.NotificationLook.objects.exists)
     # Only scheduled runs cause notifications.
     failing = Schedule.objects.get(key="failing")
@@ -188,6 +191,40 @@ def create_history():
     ctl("prune", "--yes")
 
 
+def create_task_calls():
+    """Leave calls in each state but "claimed" and "lost". The first argument names the case."""
+    values = {"text": "Café 🌙 \x00", "z": [1, 2.5, None, 2**70], "a": {"password": "hunter2"}}
+    wait_for_state(tasks.echo.enqueue("succeeded", **values), "succeeded")
+    wait_for_state(tasks.limited.enqueue("limited", customer=7), "succeeded")
+    wait_for_state(tasks.fail.enqueue("failed"), "failed")
+    retrying = tasks.flaky.enqueue("retrying")
+    wait_until(run_of(retrying).filter(state="queued", attempt=1).exists)
+    later = tasks.echo.using(run_after=timezone.now() + timedelta(days=1), priority=30)
+    later.using(queue_name="slow").enqueue("deferred", **values)
+    ctl("cancel", str(run_of(later.enqueue("cancelled")).get().pk), "--reason", "Not needed")
+    ctl("pause", tasks.paused.module_path, "--reason", "Vendor outage")
+    tasks.paused.enqueue("paused")
+    wait_for_state(tasks.interrupted.enqueue("interrupted"), "running")
+    wait_for_state(tasks.resume.enqueue("recoverable"), "running")
+    wait_until(lambda: not models.Notification.objects.filter(sent_at=None))
+
+
+def claim_task_call(node):
+    """Leave a call that the killed node had claimed, and one that waits."""
+    run = run_of(tasks.echo.enqueue("claimed")).get()
+    claim_queued({run.pk: new_owner_token()}, node.pk)
+    assert Run.objects.get(pk=run.pk).state == "claimed"
+    tasks.echo.enqueue("queued", 1, two=2)
+
+
+def run_of(result):
+    return with_result_id(result.id)
+
+
+def wait_for_state(result, state):
+    wait_until(run_of(result).filter(state=state).exists)
+
+
 def dump_rows():
     """Return the stored values of all tables as JSON, one row per line."""
     lines = []
@@ -200,11 +237,7 @@ def dump_rows():
             rows = [dict(zip(columns, row, strict=True)) for row in cursor.fetchall()]
         assert rows, f"No rows of {model.__name__}."
         lines += [json.dumps([model._meta.label, row], default=timestamp_text) for row in rows]
-    text = "[\n" + ",\n".join(lines) + "\n]\n"
-    # Tracebacks contain the paths of the release, this checkout and Python.
-    for path in (Path.cwd(), ROOT, sys.base_prefix + "/lib"):
-        text = text.replace(str(path), "/srv/app")
-    return text
+    return "[\n" + ",\n".join(lines) + "\n]\n"
 
 
 def timestamp_text(value):
@@ -231,4 +264,7 @@ def wait_until(condition):
 
 
 def write(name, text):
+    # Tracebacks contain the paths of the release, this checkout and Python.
+    for path in (Path.cwd(), ROOT, sys.base_prefix + "/lib"):
+        text = text.replace(str(path), "/srv/app")
     Path("record", name).write_text(text, encoding="utf-8")

@@ -5,6 +5,8 @@ import os
 
 import pymysql
 
+from tests.compatibility import TASK_POLICIES
+
 pymysql.version_info = (2, 2, 7, "final", 0)
 pymysql.install_as_MySQLdb()
 
@@ -23,6 +25,13 @@ INSTALLED_APPS = [
 SILENCED_SYSTEM_CHECKS = [f"admin.E{number}" for number in (403, 406, 408, 409, 410)]
 DATABASES = {"default": json.loads(os.environ["COMPATIBILITY_DATABASE"])}
 EMAIL_BACKEND = "django.core.mail.backends.locmem.EmailBackend"
+TASKS = {
+    "default": {
+        "BACKEND": "distcron_app.task_backend.Backend",
+        "QUEUES": ["default", "slow"],
+        "OPTIONS": {"POLICIES": TASK_POLICIES},
+    }
+}
 DISTCRON = {
     "ENVIRONMENT": os.environ.get("COMPATIBILITY_ENVIRONMENT", "production"),
     "LOCK_DIRECTORY": os.path.abspath("locks"),

@@ -269,7 +269,7 @@ class TestLayouts:
         assert re.search(r'class="field-state_listed[^>]*><a ', page.text)
 
     @ci
-    @pytest.mark.parametrize("site", [str(each) for each in RELEASES])
+    @pytest.mark.parametrize("site", [str(each) for each in RELEASES if str(each) in SITES])
     def test_every_page_opens_with_the_layout_of_a_release(self, admin_client, site):
         run = make_run(timed("holidays"), "failed", node=make_node())
         Attempt.objects.create(run=run, number=1, fencing_token=1, ended_at=run.due_at)

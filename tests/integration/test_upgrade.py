@@ -18,7 +18,7 @@ from django.urls import reverse
 
 from distcron_app import lifecycle
 from distcron_app.models import IdempotencyKey, Run, Schedule
-from tests.compatibility import IDEMPOTENT_REQUEST, RELEASES, ROOT, jobs  # noqa: F401
+from tests.compatibility import IDEMPOTENT_REQUEST, RELEASES, ROOT, TASK_POLICIES, jobs, tasks  # noqa: F401
 from tests.integration.schemas import insert_released_rows, migrate, rebuild_tables, released_apps
 from tests.services import wait_for
 from tests.sizes import size
@@ -32,12 +32,13 @@ def release(request):
 
 
 @pytest.fixture(autouse=True)
-def _use_recorded_settings(settings):
+def _use_recorded_settings(settings, use_tasks):
     settings.DISTCRON = {
         **settings.DISTCRON,
         "ENVIRONMENT": "production",
         "MANAGEMENT_COMMANDS": ["check"],
     }
+    use_tasks(OPTIONS={"MODULES": [tasks.__name__], "POLICIES": TASK_POLICIES})
 
 
 @pytest.fixture
@@ -111,12 +112,11 @@ def test_recorded_rows_cover_every_released_model(release):
 
 def upgrade_cases():
     """CI upgrades the oldest release, which passes every migration, and on PostgreSQL the last."""
-    releases = sorted(RELEASES, key=lambda each: each.last_migration)
     if connection.vendor != "postgresql":
-        return [(each, "plain") for each in size(releases[:1], full=releases)]
+        return [(each, "plain") for each in size(RELEASES[:1], full=RELEASES)]
     layouts = ["plain", "partitioned"]
-    ends = [(releases[0], "partitioned"), (releases[-1], "plain")]
-    return size(ends, full=list(product(releases, layouts)))
+    ends = [(RELEASES[0], "partitioned"), (RELEASES[-1], "plain")]
+    return size(ends, full=list(product(RELEASES, layouts)))
 
 
 @pytest.mark.tier("ci")
@@ -131,7 +131,8 @@ def test_released_database_migrates_and_a_node_runs_it(release, released_schema,
     migrate()
 
     assert_rows_are_intact(release)
-    queued, failed = Run.objects.get(state="queued"), Run.objects.get(schedule__key="failing")
+    job_runs = Run.objects.exclude(trigger="task")
+    queued, failed = job_runs.get(state="queued"), job_runs.get(schedule__key="failing")
     new_runs = Run.objects.filter(pk__gt=Run.objects.latest("pk").pk)
     succeeded = new_runs.filter(state="succeeded").values_list("schedule__key", flat=True)
     expected = {"nightly", "follower", "interval"}
@@ -144,6 +145,8 @@ def test_released_database_migrates_and_a_node_runs_it(release, released_schema,
     if Schedule.objects.filter(environments="production"):
         ctl("run", "command")
         expected |= {"command", "production"}
+    if has_task_calls(release):
+        ctl("resume", "tests.compatibility.tasks.paused")
 
     run_node_until(
         lambda: expected <= set(succeeded.all()) and not Run.objects.filter(finished_at=None),
@@ -160,16 +163,49 @@ def test_released_database_migrates_and_a_node_runs_it(release, released_schema,
     # The stored retry_on still matches, and failures are still grouped together.
     retried = new_runs.get(schedule__key="failing")
     assert (retried.attempt, retried.fingerprint) == (2, failed.fingerprint)
+    if has_task_calls(release):
+        assert_open_task_calls_have_ended(release)
 
-    # During a rolling upgrade, old nodes delete rows without knowing about newer tables.
-    for name in ("Run", "Schedule", "Node", "Calendar"):
-        assert released_apps(release).get_model("distcron", name).objects.all().delete()[0] > 0
+
+def has_task_calls(release):
+    return release.path("task-results.json").exists()
+
+
+def assert_open_task_calls_have_ended(release):
+    recorded = json.loads(release.read("task-results.json"))
+    outcomes = {
+        case: (result["status"], result["value"])
+        for case, result in tasks.read_results().items()
+        if result != recorded[case]
+    }
+    assert outcomes == {
+        "queued": ("SUCCESSFUL", [[1], {"two": 2}]),
+        "claimed": ("SUCCESSFUL", [[], {}]),
+        "deferred": ("SUCCESSFUL", [[], recorded["deferred"]["kwargs"]]),
+        "paused": ("SUCCESSFUL", "paused"),
+        "retrying": ("SUCCESSFUL", 2),
+        "recoverable": ("SUCCESSFUL", 2),
+        "interrupted": ("FAILED", None),
+    }
 
 
 @pytest.mark.every_database
-def test_released_code_can_insert_into_the_current_schema(release):
+@pytest.mark.parametrize("release", list(filter(has_task_calls, RELEASES)), ids=str)
+def test_released_task_calls_give_the_results_that_they_gave(release):
+    insert_released_rows(release)
+    states = set(Run.objects.filter(trigger="task").values_list("state", flat=True))
+    assert states == set(Run.State.values) - {"skipped"}  # No task is ever skipped.
+    assert tasks.read_results() == json.loads(release.read("task-results.json"))
+
+
+@pytest.mark.every_database
+def test_last_release_can_write_to_the_current_schema():
+    """Its nodes keep working during an upgrade, without knowing about newer tables and columns."""
+    release = RELEASES[-1]
     insert_released_rows(release)
     assert_rows_are_intact(release)
+    for name in ("Run", "Schedule", "Node", "Calendar"):
+        assert released_apps(release).get_model("distcron", name).objects.all().delete()[0] > 0
 
 
 @pytest.mark.tier("ci")

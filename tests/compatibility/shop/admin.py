@@ -243,6 +243,7 @@ SITES = {
         },
     )
     for release in RELEASES
+    if release.path("admin.json").exists()
 } | {
     each.__name__: make_site(each.__name__, Schedule=each)
     for each in (

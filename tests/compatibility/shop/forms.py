@@ -12,6 +12,7 @@ from tests.compatibility import RELEASES
 RELEASED_FIELDS = {
     name
     for release in RELEASES
+    if release.path("admin.json").exists()
     for section in json.loads(release.read("admin.json"))["Schedule"]["fieldsets"]
     for name in flatten(section["fields"])
 }

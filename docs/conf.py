@@ -26,8 +26,7 @@ project = "distcron"
 extensions = ["myst_parser"]
 root_doc = "README"
 include_patterns = ["*.md", "docs/**.md", "benchmarks/*.md", "deploy/*.md", "tests/README.md"]
-# These three pages only forward the links of released messages and Prometheus rules.
-exclude_patterns = [".*", "build", "docs/doctor.md", "docs/monitoring.md", "docs/runbooks.md"]
+exclude_patterns = [".*", "build"]
 myst_heading_anchors = 6
 smartquotes = False  # it would turn --once into a dash
 highlight_language = "text"

@@ -6,10 +6,7 @@ Register a function with ``@job``, and optionally schedule it with ``cron()``, `
 a retry, or ``GiveUp`` to prevent one.
 """
 
-import sys
-
 from distcron_app import lazy
-from distcron_app.compat import MovedModuleFinder
 from distcron_app.errors import GiveUp, RetryLater
 from distcron_app.jobs.context import JobContext, ParentRun, current_context
 from distcron_app.jobs.definitions import after, cron, every, once
@@ -34,7 +31,4 @@ __all__ = [
 
 __version__ = "0.10.0"
 
-# Put this finder first. Otherwise a leftover directory of a moved package would be imported as a
-# namespace package.
-sys.meta_path.insert(0, MovedModuleFinder())
 lazy.exports(__name__, {})

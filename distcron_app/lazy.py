@@ -101,23 +101,16 @@ def resolve(value: Any) -> Any:
 
 
 def exports(package_name: str, names: Mapping[str, Iterable[str]]) -> None:
-    """Import a package's submodules, and the ``names`` of each, when they are first accessed.
-
-    Call this at the end of the package's ``__init__.py``, because it passes other names on to the
-    ``__getattr__`` that the package has defined by then.
-    """
+    """Import a package's submodules, and the ``names`` of each, when they are first accessed."""
     namespace = vars(sys.modules[package_name])
     sources = {name: f"{package_name}.{module}" for module in names for name in names[module]}
     _declared.update(sources.values())
-    fallback = namespace.get("__getattr__")
 
     def get_attribute(name: str) -> Any:
         if name in sources:
             return namespace.setdefault(name, getattr(_import(sources[name]), name))
         if name.isidentifier() and name[0] != "_" and find_spec(f"{package_name}.{name}"):
             return import_module(f"{package_name}.{name}")
-        if fallback:
-            return fallback(name)
         raise AttributeError(f"module {package_name!r} has no attribute {name!r}")
 
     namespace.update(__getattr__=get_attribute, __dir__=lambda: sorted({*namespace, *sources}))

@@ -1,6 +1,5 @@
 """The ``DISTCRON`` setting: defaults, validation and typed access."""
 
-from distcron_app import compat
 from distcron_app.conf.channels import EVENTS, NOBODY, Channel, is_email_address
 from distcron_app.conf.config import current_environment, get_config, setting_errors
 from distcron_app.conf.defaults import Config
@@ -23,5 +22,3 @@ __all__ = [
     "is_email_address",
     "setting_errors",
 ]
-
-compat.add_aliases(__name__)

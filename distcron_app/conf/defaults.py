@@ -9,7 +9,6 @@ import tempfile
 
 from django.conf import settings
 
-from distcron_app import compat
 from distcron_app.conf.channels import Channel
 from distcron_app.conf.validators import (
     STANDARD,
@@ -20,7 +19,6 @@ from distcron_app.platforms import user_id
 _DEPLOY_GRACE_PERIODS = 10
 
 
-@compat.old_members
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Config:
     """The settings of one deployment. Field names are the keys of ``DISTCRON`` in lower case."""

@@ -1,6 +1,5 @@
 """The forms of schedules and holiday calendars, with their fields and widgets."""
 
-from distcron_app import compat
 from distcron_app.forms.arguments import ArgumentsPanel, build_panel
 from distcron_app.forms.cron_field import CronField
 from distcron_app.forms.overrides import RESET_PREFIX, OverrideForm
@@ -27,5 +26,3 @@ __all__ = [
     "first_valid_zone",
     "zone_clock_text",
 ]
-
-compat.add_aliases(__name__)

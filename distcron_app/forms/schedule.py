@@ -16,7 +16,6 @@ from django.utils.text import capfirst, slugify
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app import compat
 from distcron_app.conf import NOBODY, get_config
 from distcron_app.errors import UnknownJob
 from distcron_app.forms import chains, commands
@@ -69,7 +68,6 @@ def _uses(schedules: models.QuerySet[Schedule] | None = None) -> dict[str, int]:
     return dict(rows.order_by().values_list("job").annotate(Count("pk")))
 
 
-@compat.old_members
 class ScheduleForm(BaseScheduleForm, TimingForm):
     """Add or change a schedule."""
 

@@ -15,7 +15,6 @@ from django.utils import timezone
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app import compat
 from distcron_app.clock import utc_now
 from distcron_app.errors import TimetableError
 from distcron_app.forms.pickers import DateTimePicker, PickedDateTimeField
@@ -78,7 +77,6 @@ _DEFAULTED = [
 _FREE_TEXT = {"name", "notes", "owner", "cron", "retry_on", "give_up_on"}
 
 
-@compat.old_members
 class TimingForm(EndingRepeatForm):
     """The timing of a schedule. Dates and times are entered in the schedule's time zone."""
 

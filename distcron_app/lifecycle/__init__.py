@@ -25,7 +25,6 @@ compare-and-set in the transaction that inserts the run, and (schedule, schedule
 first still holds after history is pruned, the second after an edit moves ``next_run_at`` back.
 """
 
-from distcron_app import compat
 from distcron_app.lifecycle.arrays import array_literal, pk_in
 from distcron_app.lifecycle.attempts.outcome import (
     FinishResult,
@@ -202,5 +201,3 @@ __all__ = [
     "store_checkpoints",
     "store_live_output",
 ]
-
-compat.add_aliases(__name__)

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from distcron_app import compat
 from distcron_app.conf import current_environment
 from distcron_app.jobs.context import ParentRun
 
@@ -81,7 +80,6 @@ class PlannedRow(NamedTuple):
     concurrency_key: str = ""
 
 
-@compat.old_members
 class Decision(NamedTuple):
     """The changes that a node wants to write for one due schedule, read at ``version``.
 
@@ -202,12 +200,6 @@ class ClaimedRun(NamedTuple):
         if timeout is None:
             return None, ""
         return timeout, f"it exceeded its timeout of {timeout} s"
-
-
-compat.flatten_field(ClaimedRun, "schedule", ScheduleSnapshot)
-# Faster constructors for code that is executed once per run.
-new_claimed_run = compat.constructor(ClaimedRun)
-new_decision = compat.constructor(Decision)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)

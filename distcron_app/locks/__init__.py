@@ -1,6 +1,5 @@
 """Distributed locks: the backends, the lock levels built from them, and the public ``lock()``."""
 
-from distcron_app import compat
 from distcron_app.locks.base import (
     Lease,
     LockBackend,
@@ -52,5 +51,3 @@ __all__ = [
     "schedule_lock_name",
     "scope_lock_name",
 ]
-
-compat.add_aliases(__name__)

@@ -13,7 +13,6 @@ Foreign keys of history rows have no database constraint, so deleting a schedule
 takes no longer than any other, and its history keeps the names it had.
 """
 
-from distcron_app import compat
 from distcron_app.models.audit import AuditEntry
 from distcron_app.models.backfills import Backfill, BackfillProgress, BackfillQuerySet
 from distcron_app.models.calendars import (
@@ -102,5 +101,3 @@ __all__ = [
     "served_queues",
     "timetable_of",
 ]
-
-compat.add_aliases(__name__)

@@ -10,7 +10,6 @@ from django.db import models
 from django.db.models import Case, Count, Exists, F, Max, Min, OuterRef, Q, When
 from django.utils.translation import gettext_lazy as _
 
-from distcron_app import compat
 from distcron_app.clock import EPOCH
 from distcron_app.conf import Environment, current_environment
 from distcron_app.conf.environments import STAMP_LENGTH
@@ -103,7 +102,6 @@ class NotificationQuerySet(PrimaryQuerySet["Notification"]):
         return self.waiting().filter(is_tried if state == Notification.State.PUT_OFF else ~is_tried)
 
 
-@compat.old_members
 class Notification(PrimaryModel):
     """One event of a schedule for one recipient: a channel name or an email address.
 

@@ -12,7 +12,6 @@ from django.db.models import F, Q
 from django.db.models.functions import Coalesce, Concat
 from django.db.models.lookups import IsNull
 
-from distcron_app import compat
 from distcron_app.conf import Environment, current_environment
 from distcron_app.database.bulk import update_rows
 from distcron_app.database.instants import DatabaseNow, InstantField
@@ -37,7 +36,6 @@ _PLAN_RESULT = ("next_run_at", "planned_zones", "cron_canonical", "state", "stat
 
 # PrimaryQuerySet is repeated as a base, because django-stubs finds the model only in a direct base
 # class.
-@compat.old_members
 class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
     """Schedule filters, and writes that do not count as edits."""
 

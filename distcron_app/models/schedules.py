@@ -14,7 +14,6 @@ from django.db import models, router
 from django.db.models import Q
 from django.utils.translation import pgettext
 
-from distcron_app import compat
 from distcron_app import timetable as time_rules
 from distcron_app.clock import utc_now
 from distcron_app.conf import current_environment
@@ -61,7 +60,6 @@ else:
     chain_text = deferred("distcron_app.timetable.text.chains")
 
 
-@compat.old_members
 class Schedule(Policies):
     """A job with its arguments, scheduled times and policies."""
 

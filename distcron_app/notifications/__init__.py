@@ -7,7 +7,6 @@ calls ``Notifier.poll()``, which starts threads for anything slow. ``pings`` rep
 switch. ``storing`` writes the text that a database may reject.
 """
 
-from distcron_app import compat
 from distcron_app.notifications.messages import Message, compose, compose_test_message
 from distcron_app.notifications.notifier import Notifier
 from distcron_app.notifications.outbox import deliver, prune_notifications
@@ -27,5 +26,3 @@ __all__ = [
     "rescan_from",
     "send",
 ]
-
-compat.add_aliases(__name__)

@@ -16,7 +16,6 @@ from django.db.models import QuerySet
 from django.urls import get_script_prefix, set_script_prefix
 from django.utils.translation import gettext as _
 
-from distcron_app import compat
 from distcron_app.clock import Clock
 from distcron_app.conf import Config, Environment, current_environment
 from distcron_app.database.compiled import compiled
@@ -55,7 +54,6 @@ def _due(environment: Environment) -> QuerySet[Notification]:
     return Notification.objects.due().here(environment).own(environment)
 
 
-@compat.old_members
 class Notifier:
     """Polls for notification work with cheap queries, and starts threads for the slow parts.
 

@@ -7,7 +7,7 @@ permissions; user interfaces call them through ``actions``, which does.
 
 from typing import TYPE_CHECKING
 
-from distcron_app import compat, lazy
+from distcron_app import lazy
 
 if TYPE_CHECKING:
     from distcron_app.operations.actor import REASON_LENGTH
@@ -140,7 +140,6 @@ __all__ = [
     "spreadable",
 ]
 
-compat.add_aliases(__name__)
 lazy.exports(
     __name__,
     {

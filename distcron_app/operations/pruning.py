@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from distcron_app import compat, lifecycle
+from distcron_app import lifecycle
 from distcron_app.database.bulk import MAX_ROWS
 from distcron_app.db import atomic
 from distcron_app.lifecycle import audit
@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser
 
 
-@compat.old_arguments(goes_on="should_continue")
 def prune_history(
     limits: lifecycle.PruneOptions,
     *,

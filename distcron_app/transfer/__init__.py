@@ -9,7 +9,7 @@ export documents, and validate and save the entries of every source.
 
 from typing import TYPE_CHECKING
 
-from distcron_app import compat, lazy
+from distcron_app import lazy
 from distcron_app.timetable.crontab import disabled_lines
 
 if TYPE_CHECKING:
@@ -56,7 +56,6 @@ __all__ = [
     "to_yaml",
 ]
 
-compat.add_aliases(__name__)
 lazy.exports(
     __name__,
     {

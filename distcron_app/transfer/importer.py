@@ -14,7 +14,6 @@ from django.core.exceptions import NON_FIELD_ERRORS, ValidationError
 from django.db import DatabaseError, models
 from django.utils.translation import gettext as _
 
-from distcron_app import compat
 from distcron_app.database.bulk import update_rows
 from distcron_app.database.instants import database_now
 from distcron_app.database.rejections import cause_of
@@ -86,7 +85,6 @@ class FieldError:
         return self.message if is_whole else field_error(Schedule, self.field, self.message)
 
 
-@compat.old_members
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class ImportEntry:
     """One schedule read from an import source.
@@ -130,7 +128,6 @@ class ImportEntry:
     starts_among: Collection[str] | None = dataclasses.field(default=None, compare=False)
 
 
-@compat.old_members
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class ImportResult:
     """The outcome for one entry, with the schedule ``before`` and ``after`` the import.
@@ -215,7 +212,6 @@ class _Lookups:
         return name, calendar
 
 
-@compat.old_arguments(goes_on="should_continue")
 def import_schedules(
     wanted: Sequence[ImportEntry],
     author: Actor,

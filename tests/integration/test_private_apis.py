@@ -33,7 +33,7 @@ from django.db.migrations.state import ProjectState
 from django.db.utils import ConnectionHandler
 from packaging.version import Version
 
-from distcron_app import compat, job, private_apis
+from distcron_app import job, private_apis
 from distcron_app.database.compiled import Compiled
 from distcron_app.database.query_caches import exclude_from_query_caches
 from distcron_app.database.reuse import hooks
@@ -157,13 +157,6 @@ def commit_of_an_atomic_block(monkeypatch):
         pass
     wrapper.connection.close()
     assert called == [False]
-
-
-@listed(CONTRACTS, "sys.meta_path")
-def meta_path(monkeypatch):
-    [finder] = [each for each in sys.meta_path if isinstance(each, compat.MovedModuleFinder)]
-    assert __import__("distcron_app.wording").wording.__spec__.loader is finder
-    assert finder.find_spec("wording", None) is None
 
 
 @listed(CONTRACTS, "CACHALOT_UNCACHABLE_APPS")

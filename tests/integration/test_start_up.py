@@ -15,7 +15,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 # A package stands for all of its modules.
 START_UP = {
-    *("apps", "clock", "compat", "errors", "formatting", "language", "lazy", "private_apis"),
+    *("apps", "clock", "errors", "formatting", "language", "lazy", "private_apis"),
     *("admin", "conf", "database", "db", "jobs", "models", "platforms", "urls"),
     *("checks.environments", "checks.middleware", "checks.settings", "checks.tasks"),
     *(

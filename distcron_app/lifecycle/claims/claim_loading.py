@@ -14,7 +14,6 @@ from distcron_app.lifecycle.types import (
     ClaimedRun,
     EndedAttempt,
     ScheduleSnapshot,
-    new_claimed_run,
 )
 from distcron_app.models import (
     Attempt,
@@ -97,7 +96,7 @@ def _to_claimed_run(run: Run, parent: ParentRun | None, earlier: EndedAttempt | 
     values = {name: getattr(schedule, column) for name, column in _FROM_SCHEDULE.items()}
     values |= {name: getattr(run, name) for name in _FROM_RUN}
     values["schedule_id"] = run.schedule_id or 0
-    return new_claimed_run(
+    return ClaimedRun(
         run_id=run.pk,
         scheduled_at=run.scheduled_time,
         due_at=run.due_at,

@@ -44,7 +44,6 @@ from distcron_app.lifecycle.types import (
     PlannedRow,
     ScheduleSnapshot,
     SkippedRun,
-    new_claimed_run,
 )
 from distcron_app.models import ChainLink, Run, Schedule
 
@@ -249,7 +248,7 @@ def _with_followers(skipped: Mapping[int, NewRun]) -> list[int]:
 
 
 def _claimed(run_id: int, run: NewRun, claim: _Claim) -> ClaimedRun:
-    return new_claimed_run(
+    return ClaimedRun(
         run_id=run_id,
         scheduled_at=run.scheduled_at,
         due_at=run.due_at,

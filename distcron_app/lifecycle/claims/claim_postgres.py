@@ -16,7 +16,6 @@ from distcron_app.lifecycle.claims.definitions import definition_digest_sql
 from distcron_app.lifecycle.types import (
     ClaimedRun,
     Decision,
-    new_claimed_run,
 )
 from distcron_app.models import Run, Schedule
 
@@ -60,7 +59,7 @@ def _ordinary_run(decision: Decision, run_id: int, *, may_start: bool) -> Claime
     starts = may_start and snapshot.delivery == Schedule.Delivery.AT_LEAST_ONCE
     state, attempt = (Run.State.RUNNING, 1) if starts else (Run.State.CLAIMED, 0)
     fencing_token = decision.seen_fencing_token + 1
-    return new_claimed_run(
+    return ClaimedRun(
         run_id, at, at, state, attempt, fencing_token, decision.owner_token, schedule=snapshot
     )
 

@@ -12,7 +12,6 @@ from collections.abc import Callable, Sequence
 from datetime import datetime
 from typing import Any
 
-from distcron_app import compat
 from distcron_app.database.instants import database_now
 from distcron_app.db import atomic, connection
 from distcron_app.lifecycle.history.partitions import (
@@ -80,7 +79,6 @@ def expired_partitions() -> list[Partition]:
     return [each for each in partitions() or () if each.end <= limit]
 
 
-@compat.old_arguments(goes_on="should_continue")
 def drop_partitions(
     should_continue: Callable[[str, int], bool] = lambda _name, _percent: True,
 ) -> list[Partition]:

@@ -10,7 +10,6 @@ from uuid import UUID
 
 from django.db.models import QuerySet
 
-from distcron_app import compat
 from distcron_app.conf import Environment, current_environment
 from distcron_app.database.bulk import update_instances
 from distcron_app.database.compiled import compiled
@@ -143,7 +142,6 @@ def adopt(runs: Sequence[ClaimedRun], node_id: UUID) -> None:
         Run.objects.filter(pk__in=owned).update(node=node_id)
 
 
-@compat.old_arguments(unknown="final_state")
 def recover_owned(
     runs: Sequence[ClaimedRun], *, reason: str, final_state: str, detail: str
 ) -> Recovered:

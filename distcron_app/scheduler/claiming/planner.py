@@ -12,7 +12,6 @@ from distcron_app.conf import Config
 from distcron_app.errors import ConfigurationError, TimetableError, UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.lifecycle import Decision, Skip, nodes
-from distcron_app.lifecycle.types import new_decision
 from distcron_app.locks import new_owner_tokens
 from distcron_app.models import Run
 from distcron_app.scheduler.claiming.new_code import may_wait
@@ -107,7 +106,7 @@ class Planner:
 
 
 def _run_now(row: DueSchedule, next_run_at: datetime | None, owner_token: str) -> Decision:
-    return new_decision(
+    return Decision(
         schedule_id=row.pk,
         version=row.cached.version,
         digest=row.cached.digest,
@@ -125,7 +124,7 @@ def _apply_policies(row: DueSchedule, grace_seconds: float, owner_token: str) ->
     rules = row.rules
     planner = SchedulePlanner(row.pk, rules, row.timetable, row.exclusions, grace_seconds)
     step = planner.step(row.next_run_at, row.now, runs_left(rules.max_runs, row.runs_planned))
-    return new_decision(
+    return Decision(
         schedule_id=row.pk,
         version=row.cached.version,
         digest=row.cached.digest,

@@ -10,7 +10,6 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from distcron_app import compat
 from distcron_app.clock import Clock
 from distcron_app.jobs.context import JobContext
 from distcron_app.jobs.output import capture
@@ -33,7 +32,6 @@ class _RunState:
     pending: tuple[Any, ...] = ()
 
 
-@compat.old_members
 class ProgressReporter:
     """Watches the runs of one process and passes their messages to ``send``. Thread-safe."""
 

@@ -13,7 +13,6 @@ from django.db import connection, models  # noqa: TID251 - the sources are the p
 from django.utils import timezone
 from django.utils.translation import gettext as _
 
-from distcron_app import compat
 from distcron_app.clock import utc_now
 from distcron_app.database.bulk import batches, lock_rows, update_rows
 from distcron_app.database.instants import database_now
@@ -94,7 +93,6 @@ _QSchedule = _table(
 )
 
 
-@compat.old_members
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class SchedulerSource:
     """Another scheduler from which schedules can be imported.

@@ -57,7 +57,7 @@ class TestClaim:
             schedule.job,
             schedule.name,
         )
-        assert run.arguments == {"batch": 3}
+        assert run.schedule.arguments == {"batch": 3}
         schedule.refresh_from_db()
         assert (schedule.next_run_at, schedule.fencing_token) == (decision.next_run_at, 1)
 
@@ -190,7 +190,7 @@ class TestClaim:
         decisions = [decide(schedule) for schedule in schedules]
         lifecycle.claim(decisions[:2], make_node().pk)
         claimed = lifecycle.claim(decisions, node.pk)
-        assert {run.schedule_id for run in claimed.runs} == {s.pk for s in schedules[2:]}
+        assert {run.schedule.schedule_id for run in claimed.runs} == {s.pk for s in schedules[2:]}
 
     @both_claims
     def test_fencing_tokens_grow_with_every_claim(self, decide: Any) -> None:
@@ -222,7 +222,10 @@ class TestClaim:
         run = claimed_run(
             make_node(), name="🚀 𝔅illing", job="project.demo.greet", arguments={"name": "🚀"}
         )
-        assert (run.schedule_name, run.arguments) == ("🚀 𝔅illing", {"name": "🚀"})
+        assert (run.schedule.schedule_name, run.schedule.arguments) == (
+            "🚀 𝔅illing",
+            {"name": "🚀"},
+        )
         assert Run.objects.get().schedule_name == "🚀 𝔅illing"
 
     def test_read_back_finds_only_committed_claims(self) -> None:
@@ -260,7 +263,9 @@ def test_of_ten_threads_that_claim_the_same_batch_each_occurrence_has_one_winner
     for thread in threads:
         thread.join()
     assert errors == []
-    assert sorted(run.schedule_id for run in won) == [schedule.pk for schedule in schedules]
+    assert sorted(run.schedule.schedule_id for run in won) == [
+        schedule.pk for schedule in schedules
+    ]
     assert Run.objects.count() == 8
 
 
@@ -526,7 +531,7 @@ class TestRelease:
 
     def test_a_running_run_that_must_not_repeat_is_lost(self) -> None:
         run = started_run(make_node())
-        released = lifecycle.release(run.schedule_id)
+        released = lifecycle.release(run.schedule.schedule_id)
         assert (released.runs.lost, released.fencing_token) == ((run.run_id,), 2)
         row = Run.objects.get()
         assert (row.state, row.reason, row.fencing_token, row.owner_token) == (
@@ -538,7 +543,7 @@ class TestRelease:
 
     def test_the_late_report_of_the_holder_is_refused_and_noted(self) -> None:
         run = started_run(make_node())
-        lifecycle.release(run.schedule_id)
+        lifecycle.release(run.schedule.schedule_id)
         assert lifecycle.finish([report(run)]).rejected == {run.run_id}
         assert Run.objects.get().state == "lost"
         attempt = Attempt.objects.get()
@@ -550,14 +555,14 @@ class TestRelease:
 
     def test_a_running_run_that_may_repeat_is_queued_again(self) -> None:
         run = started_run(make_node(), delivery="at_least_once")
-        assert lifecycle.release(run.schedule_id).runs.requeued == (run.run_id,)
+        assert lifecycle.release(run.schedule.schedule_id).runs.requeued == (run.run_id,)
         (again,) = lifecycle.claim_queued({run.run_id: new_owner_token()}, make_node().pk).runs
         assert again.fencing_token == 3
 
     def test_a_claimed_run_can_no_longer_start_and_is_queued_again(self) -> None:
         node = make_node()
         run = claimed_run(node)
-        assert lifecycle.release(run.schedule_id).runs.requeued == (run.run_id,)
+        assert lifecycle.release(run.schedule.schedule_id).runs.requeued == (run.run_id,)
         assert lifecycle.start([run], node.pk) == set()
         assert Run.objects.get().state == "queued"
 
@@ -571,7 +576,7 @@ class TestRelease:
     def test_runs_of_other_schedules_are_left_alone(self) -> None:
         node = make_node()
         run, other = started_run(node), started_run(node)
-        lifecycle.release(run.schedule_id)
+        lifecycle.release(run.schedule.schedule_id)
         assert Run.objects.get(pk=other.run_id).state == "running"
 
 
@@ -584,7 +589,7 @@ class TestStops:
     def test_a_released_and_a_recovered_run_are(self) -> None:
         node = make_node()
         lost, repeated = started_run(node), started_run(node, delivery="at_least_once")
-        lifecycle.release(lost.schedule_id)
+        lifecycle.release(lost.schedule.schedule_id)
         kill_node(node)
         lifecycle.recover()
         assert lifecycle.stop_requests([lost, repeated]).gone == {lost.run_id, repeated.run_id}
@@ -669,7 +674,7 @@ class TestManual:
         assert (run.state, run.trigger, run.triggered_by) == ("queued", "manual", "operator")
         assert run.scheduled_at is None
         (claimed,) = lifecycle.claim_queued({run.pk: new_owner_token()}, make_node().pk).runs
-        assert (claimed.state, claimed.arguments) == ("claimed", {"batch": 2})
+        assert (claimed.state, claimed.schedule.arguments) == ("claimed", {"batch": 2})
         assert claimed.scheduled_at == run.due_at
 
     @pytest.mark.parametrize("state", ["queued", "claimed", "running"])

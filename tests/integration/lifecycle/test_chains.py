@@ -86,7 +86,7 @@ ENDINGS: dict[str, tuple[str, Callable[[lifecycle.ClaimedRun], object]]] = {
     ),
     "worker died": ("failed", lambda run: cut_off(run, "worker_died", "failed")),
     "shutdown": ("lost", lambda run: cut_off(run, "shutdown", "lost")),
-    "lock released": ("lost", lambda run: lifecycle.release(run.schedule_id)),
+    "lock released": ("lost", lambda run: lifecycle.release(run.schedule.schedule_id)),
     "late report": ("succeeded", lambda run: (lose(run), lifecycle.finish([report(run)]))),
     "task failed": ("failed", lambda run: finish_sent(report(run, "failed"))),
     "task lost": ("lost", lambda run: finish_sent(report(run, "lost", reason="timeout"))),

@@ -96,7 +96,7 @@ class TestOverlap:
         first, second = make_due_for(), make_due_for(overlap="queue_one")
         node = make_node()
         (run,) = claim(node, first, second).runs
-        assert run.schedule_id == first.pk
+        assert run.schedule.schedule_id == first.pk
         second.refresh_from_db()
         claim(node, second)
         assert run_of(second).details == {"blocked_by": run.run_id}
@@ -267,14 +267,14 @@ class TestOneTick:
         first, second = make_due_for(ago=2), make_due_for(ago=1)
         tick = member.tick()
         (run,) = tick.claimed.runs
-        assert (run.schedule_id, tick.wait_seconds) == (first.pk, 0)
+        assert (run.schedule.schedule_id, tick.wait_seconds) == (first.pk, 0)
         assert list(backend.inspect([scope_lock_name("invoices-acme")])) != []
         assert list(backend.inspect([schedule_lock_name(first.pk)])) == []
         # It was due before the run began, so it briefly waits behind that run.
         assert member.tick().claimed == lifecycle.Claimed()
         member.finish(run)
         (run,) = member.tick().claimed.runs
-        assert run.schedule_id == second.pk
+        assert run.schedule.schedule_id == second.pk
 
     def test_the_node_of_the_active_run_decides_about_the_others_without_any_slot(self) -> None:
         backend = MemoryLockBackend()
@@ -303,7 +303,7 @@ class TestOneTick:
         assert member.tick().claimed == lifecycle.Claimed()
         member.leases.release_runs([run.run_id])
         (run,) = member.tick().claimed.runs
-        assert run.schedule_id == second.pk != first.pk
+        assert run.schedule.schedule_id == second.pk != first.pk
 
     def test_queued_runs_of_a_scope_go_one_at_a_time(self) -> None:
         for _ in range(2):

@@ -63,7 +63,7 @@ def test_the_rows_are_the_same_either_way(
 
 
 def _anonymous(run: lifecycle.ClaimedRun, schedule: Schedule) -> dict[str, Any]:
-    assert (run.schedule_id, run.schedule_key) == (schedule.pk, schedule.key)
+    assert (run.schedule.schedule_id, run.schedule.schedule_key) == (schedule.pk, schedule.key)
     assert run.scheduled_at == run.due_at
     snapshot = run.schedule._replace(schedule_id=0, schedule_key="", schedule_name="")
     names = ("owner_token", "run_id", "scheduled_at", "due_at", "first_started_at")

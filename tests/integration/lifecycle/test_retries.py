@@ -70,7 +70,7 @@ def test_a_run_that_succeeds_in_the_second_attempt_has_succeeded() -> None:
 
 def test_a_report_that_was_superseded_queues_nothing() -> None:
     run = started(make_node())
-    lifecycle.release(run.schedule_id)
+    lifecycle.release(run.schedule.schedule_id)
     assert lifecycle.finish([failed(run)]).rejected == {run.run_id}
     assert Run.objects.get().state == "lost"
 

@@ -332,7 +332,7 @@ class Machine(RuleBasedStateMachine):
         if what == "cancel":
             lifecycle.request_cancel([run.run_id], cause="by siti")
         elif what == "release":
-            self.release(self.schedules.index(run.schedule_id))
+            self.release(self.schedules.index(run.schedule.schedule_id))
         else:
             self.expire_lease(process)
             nodes.declare_dead()
@@ -349,7 +349,7 @@ class Machine(RuleBasedStateMachine):
             return
         run_id = process.executing[0]
         if what == "release":
-            self.release(self.schedules.index(process.owned[run_id].schedule_id))
+            self.release(self.schedules.index(process.owned[run_id].schedule.schedule_id))
         else:
             self.expire_lease(process)
             nodes.declare_dead()
@@ -545,10 +545,10 @@ class Machine(RuleBasedStateMachine):
     ) -> None:
         for run in runs:
             assert run.run_id not in process.owned, "a node has two attempts of one run"
-            newest = self.tokens[run.schedule_id]
+            newest = self.tokens[run.schedule.schedule_id]
             # Runs that are read back were claimed earlier, and others may have claimed since.
             assert is_read_back or run.fencing_token > newest, "an old fencing token"
-            self.tokens[run.schedule_id] = max(newest, run.fencing_token)
+            self.tokens[run.schedule.schedule_id] = max(newest, run.fencing_token)
             process.owned[run.run_id] = run
             if run.state == Run.State.RUNNING:
                 self.record_job_start(process, run)

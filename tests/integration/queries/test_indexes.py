@@ -161,7 +161,7 @@ def test_starts_and_ends_are_written_by_key_when_no_run_was_open_lately() -> Non
     Run.objects.filter(pk__in=ids).update(state="claimed", owner_token="x")
     now = database_now()
     snapshot = ScheduleSnapshot(schedule.pk, schedule.key, "x", "x", {}, "at_most_once", 1)
-    claimed = [ClaimedRun(pk, now, now, "claimed", 0, 0, "x", *snapshot) for pk in ids]
+    claimed = [ClaimedRun(pk, now, now, "claimed", 0, 0, "x", snapshot) for pk in ids]
     with CaptureQueriesContext(
         connection,
     ) as found:

@@ -209,7 +209,7 @@ class TestFairness:
         Schedule.objects.filter(pk=other.pk).update(next_run_at=database_now())
         queued, tick = claimer.claim()
         (run,) = queued.runs + tick.claimed.runs
-        assert run.schedule_id == (other if goes_first else backlog).pk
+        assert run.schedule.schedule_id == (other if goes_first else backlog).pk
 
 
 @pytest.mark.parametrize(

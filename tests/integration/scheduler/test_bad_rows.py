@@ -150,7 +150,7 @@ def test_rows_that_went_bad_after_they_were_planned_stop_no_tick() -> None:
         plain.filter(pk=due_schedule(ago=1, **settings).pk).update(**values)
     member = Member(CountingBackend())
 
-    runs = {run.schedule_id: run for run in member.tick().claimed.runs}
+    runs = {run.schedule.schedule_id: run for run in member.tick().claimed.runs}
     assert good.pk in runs
     started = lifecycle.start(list(runs.values()), member.row.pk)
     again_due = database_now() - timedelta(seconds=1)
@@ -162,7 +162,7 @@ def test_rows_that_went_bad_after_they_were_planned_stop_no_tick() -> None:
     member.leases.release_runs([run.run_id for run in runs.values()])
     Run.objects.filter(state="queued").update(due_at=again_due)
     claimed = member.dispatcher.claim_queued(member.row.pk, 100).runs
-    assert good.pk in {run.schedule_id for run in claimed}
+    assert good.pk in {run.schedule.schedule_id for run in claimed}
 
 
 def failed(run: lifecycle.ClaimedRun) -> Finished:

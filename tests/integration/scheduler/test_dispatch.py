@@ -53,7 +53,7 @@ class TestOneTick:
         schedule = due_schedule(ago=1)
         at = schedule.next_run_at
         tick = Member(backend).tick()
-        assert [run.schedule_id for run in tick.claimed.runs] == [schedule.pk]
+        assert [run.schedule.schedule_id for run in tick.claimed.runs] == [schedule.pk]
         schedule.refresh_from_db()
         assert at is not None
         assert schedule.next_run_at == at + timedelta(seconds=60)
@@ -92,7 +92,7 @@ class TestOneTick:
         first, second = Member(backend), Member(backend)
         mine = first.tick(capacity=6).claimed.runs
         theirs = second.tick().claimed.runs
-        assert {run.schedule_id for run in mine + theirs} == schedules
+        assert {run.schedule.schedule_id for run in mine + theirs} == schedules
         assert len(mine) + len(theirs) == 10
 
     def test_each_node_claims_its_own_share_of_a_burst_first(
@@ -101,7 +101,7 @@ class TestOneTick:
         herd = {due_schedule(ago=1).pk for _ in range(CONFIG.slots + 2)}
         members = [(Member(backend), Shard(number, 2)) for number in range(2)]
         ticks = [member.dispatcher.tick(member.row.pk, 100, shard=at) for member, at in members]
-        parts = [{run.schedule_id for run in tick.claimed.runs} for tick in ticks]
+        parts = [{run.schedule.schedule_id for run in tick.claimed.runs} for tick in ticks]
         assert [len({pk % 2 for pk in part}) for part in parts] == [1, 1]
         assert parts[0] | parts[1] == herd
 
@@ -112,7 +112,7 @@ class TestOneTick:
         member, claimed = Member(backend), set()
         for _ in range(2):
             tick = member.dispatcher.tick(member.row.pk, 100, shard=Shard(0, 2))
-            claimed |= {run.schedule_id for run in tick.claimed.runs}
+            claimed |= {run.schedule.schedule_id for run in tick.claimed.runs}
         assert claimed == herd
 
     @pytest.mark.tier("ci")
@@ -125,7 +125,7 @@ class TestOneTick:
             due_schedule(ago=1)
         member = Member(backend)
         tick = member.dispatcher.tick(member.row.pk, 1, shard=Shard(number, 2))
-        assert [run.schedule_id for run in tick.claimed.runs] == [urgent.pk]
+        assert [run.schedule.schedule_id for run in tick.claimed.runs] == [urgent.pk]
 
     @pytest.mark.tier("ci")
     def test_an_upcoming_burst_is_read_before_it_is_due(
@@ -161,7 +161,7 @@ class TestOneTick:
         with CaptureQueriesContext(connection) as claim:
             tick = member.tick()
         (run,) = tick.claimed.runs
-        assert (run.schedule_id, run.scheduled_at) == (schedule.pk, at)
+        assert (run.schedule.schedule_id, run.scheduled_at) == (schedule.pk, at)
         assert Run.objects.get().claimed_at >= at
         looks = {query["sql"][:200] for query in look}
         assert looks
@@ -180,7 +180,7 @@ class TestOneTick:
             assert 0 < member.tick(capacity=0).wait_seconds < 1
         with CaptureQueriesContext(connection) as second:
             rest = member.tick().claimed.runs
-        assert {run.schedule_id for run in first.claimed.runs + rest} == herd
+        assert {run.schedule.schedule_id for run in first.claimed.runs + rest} == herd
         looks = [query for query in second if query["sql"].startswith('SELECT "distcron_schedule"')]
         assert looks == []
 
@@ -198,7 +198,7 @@ class TestOneTick:
         assert 0 < tick.wait_seconds < 1
         frozen_clock.advance(due_reading.HEAD_START.total_seconds())
         theirs = member.dispatcher.tick(member.row.pk, 100, shard=shard).claimed.runs
-        assert {run.schedule_id for run in own + theirs} == herd
+        assert {run.schedule.schedule_id for run in own + theirs} == herd
 
     def test_a_schedule_changed_after_the_prefetch_is_not_claimed(
         self, backend: CountingBackend, frozen_clock
@@ -290,7 +290,7 @@ class TestLocks:
         for schedule in (recent, stuck):
             backend.acquire({schedule_lock_name(schedule.pk): new_owner_token()}, 3_600_000)
         tick = Member(backend).tick()
-        assert [run.schedule_id for run in tick.claimed.runs] == [stuck.pk]
+        assert [run.schedule.schedule_id for run in tick.claimed.runs] == [stuck.pk]
         assert tick.lost_races == (recent.key,)
 
     def test_a_wiped_backend_loses_no_run(self, backend: CountingBackend) -> None:
@@ -413,7 +413,7 @@ class TestBadRows:
         for schedule, change in zip(broken, changes, strict=True):
             Schedule.objects.filter(pk=schedule.pk).update(**change, next_run_at=whole_second(-40))
         tick = Member(backend).tick()
-        assert {run.schedule_id for run in tick.claimed.runs} == {row.pk for row in good}
+        assert {run.schedule.schedule_id for run in tick.claimed.runs} == {row.pk for row in good}
         assert set(tick.invalid) == {schedule.key for schedule in broken}
         for schedule in broken:
             schedule.refresh_from_db()
@@ -456,7 +456,7 @@ class TestBadRows:
         periodic = [due_schedule(ago=1), due_schedule(ago=1)]
         member = Member(backend)
         tick = member.tick()
-        assert {run.schedule_id for run in tick.claimed.runs} == {
+        assert {run.schedule.schedule_id for run in tick.claimed.runs} == {
             once.pk,
             *(schedule.pk for schedule in periodic),
         }
@@ -619,7 +619,7 @@ class TestUnknownCommit:
         with pytest.raises(OperationalError):
             member.tick()
         (run,) = member.dispatcher.reconcile_claims(member.row.pk)
-        assert run.schedule_id == schedule.pk
+        assert run.schedule.schedule_id == schedule.pk
         name = schedule_lock_name(schedule.pk)
         assert backend.inspect([name])[name].owner_token == run.owner_token
         assert member.dispatcher.reconcile_claims(member.row.pk) == []
@@ -702,7 +702,7 @@ class TestLevels:
         self, member: Members, backend: CountingBackend, strict: CountingBackend
     ) -> None:
         schedules = {self.at(level).pk for level in ("standard", "quorum") for _ in range(3)}
-        assert {run.schedule_id for run in member.tick().claimed.runs} == schedules
+        assert {run.schedule.schedule_id for run in member.tick().claimed.runs} == schedules
         assert (backend.calls, strict.calls) == (["acquire"], ["acquire"])
         assert len(strict.held()) == len(backend.held()) == 3
 
@@ -712,7 +712,7 @@ class TestLevels:
         waiting, other = self.at("quorum"), self.at("standard")
         strict.is_unavailable = True
         tick = member.tick()
-        assert [run.schedule_id for run in tick.claimed.runs] == [other.pk]
+        assert [run.schedule.schedule_id for run in tick.claimed.runs] == [other.pk]
         assert tick.lost_races == ()
         assert member.dispatcher.gate.unavailable == {"quorum": "switched off by the test"}
         assert Schedule.objects.get(pk=waiting.pk).next_run_at == waiting.next_run_at
@@ -727,7 +727,7 @@ class TestLevels:
         strict.is_unavailable, strict.state = True, "open"
         member.dispatcher.gate.unavailable["quorum"] = "known from before"
         (run,) = member.tick(capacity=1).claimed.runs
-        assert run.schedule_id == other.pk
+        assert run.schedule.schedule_id == other.pk
 
     def test_waiting_schedules_are_claimed_when_their_strict_level_recovers(
         self, member: Members, strict: CountingBackend
@@ -738,7 +738,7 @@ class TestLevels:
         assert member.tick().claimed.runs == ()
         strict.is_unavailable, strict.state = False, "closed"
         member.clock.ahead = 1.0
-        assert [run.schedule_id for run in member.tick().claimed.runs] == [schedule.pk]
+        assert [run.schedule.schedule_id for run in member.tick().claimed.runs] == [schedule.pk]
         assert member.dispatcher.gate.unavailable == {}
 
     def test_a_restored_level_with_nothing_due_is_not_shown_as_unavailable(
@@ -759,7 +759,7 @@ class TestLevels:
         gate, guarded = (self.at(level, ago=25) for level in ("standard", "quorum"))
         for where, schedule in ((backend, gate), (strict, guarded)):
             where.acquire({schedule_lock_name(schedule.pk): new_owner_token()}, 3_600_000)
-        assert [run.schedule_id for run in member.tick().claimed.runs] == [gate.pk]
+        assert [run.schedule.schedule_id for run in member.tick().claimed.runs] == [gate.pk]
 
     def test_a_level_that_is_not_there_makes_the_row_invalid_and_stops_no_other(
         self, member: Members
@@ -767,7 +767,7 @@ class TestLevels:
         bad, good = self.at("money"), self.at("standard")
         tick = member.tick()
         assert tick.invalid == (bad.key,)
-        assert [run.schedule_id for run in tick.claimed.runs] == [good.pk]
+        assert [run.schedule.schedule_id for run in tick.claimed.runs] == [good.pk]
         bad.refresh_from_db()
         assert (bad.state, "money" in bad.state_reason) == ("invalid", True)
 
@@ -801,7 +801,7 @@ class TestLevels:
     ) -> None:
         self.at("standard")
         guarded = self.at("quorum")
-        runs = {run.schedule_id: run.run_id for run in member.tick().claimed.runs}
+        runs = {run.schedule.schedule_id: run.run_id for run in member.tick().claimed.runs}
         strict.is_unavailable = backend.is_unavailable = True
         member.clock.ahead = 4.0
         assert member.leases.renew() == {}
@@ -841,7 +841,7 @@ class TestLevels:
         # Sent at 6.5, result at 8.5; the next try would fail at 15.5, after expiry at 15.
         member.clock.ahead = 6.5
         assert set(member.leases.renew()) == {run.run_id}
-        assert run.schedule_id == guarded.pk
+        assert run.schedule.schedule_id == guarded.pk
 
 
 class TestMissedRuns:

@@ -80,7 +80,7 @@ class TestStandardLevel:
         lease = take(backend, name(schedule))
         member = Member(backend)
         (run,) = claim_within(0.8, lambda: member.tick().claimed, frozen_clock)
-        assert run.schedule_id == schedule.pk
+        assert run.schedule.schedule_id == schedule.pk
         assert member.leases.renew() == {}
         member.finish(run)
         assert backend.inspect([lease.name])[lease.name].owner_token == lease.owner_token

@@ -34,7 +34,7 @@ def test_overdue_schedules_of_other_nodes_stay_active_and_do_not_fill_the_batch(
     own = due_schedule(ago=1)
 
     assert member.tick(1).wait_seconds == 0
-    assert [run.schedule_id for run in member.tick(1).claimed.runs] == [own.pk]
+    assert [run.schedule.schedule_id for run in member.tick(1).claimed.runs] == [own.pk]
     assert not Schedule.objects.filter(state="invalid").exists()
 
 

@@ -75,7 +75,7 @@ def test_waiting_schedules_do_not_fill_the_batch(member, frozen_clock):
 
     runs = [run for _ in range(MIN_READ_ROWS + 2) for run in member.tick(1).claimed.runs]
 
-    assert [run.schedule_id for run in runs] == [own.pk]
+    assert [run.schedule.schedule_id for run in runs] == [own.pk]
 
 
 def test_a_queued_run_waits_only_if_it_has_the_new_arguments(member, frozen_clock):
@@ -140,7 +140,9 @@ def test_a_rare_run_fails_instead_of_being_skipped_silently(
     assert member.tick().claimed.runs == ()
     frozen_clock.advance(15)
     member.clock.ahead += 15
-    assert [run.schedule_id for run in member.tick().claimed.runs] == [schedule.pk] * claims
+    assert [run.schedule.schedule_id for run in member.tick().claimed.runs] == [
+        schedule.pk
+    ] * claims
 
 
 @pytest.mark.parametrize(

@@ -62,7 +62,7 @@ def flood(priority: int, count: int = MIN_READ_ROWS + 20, **values: Any) -> None
 
 def claimed(found: Member, capacity: int, reserved: int = 0) -> list[int]:
     tick = found.dispatcher.tick(found.row.pk, capacity, reserved=reserved)
-    return [run.priority for run in tick.claimed.runs]
+    return [run.schedule.priority for run in tick.claimed.runs]
 
 
 class TestPolling:
@@ -88,9 +88,9 @@ class TestPolling:
         reports = due_schedule(ago=1, queue="reports")
         other = due_schedule(ago=1, queue="default")
         tick = member(queues=("reports", "night")).tick()
-        assert [run.schedule_id for run in tick.claimed.runs] == [reports.pk]
+        assert [run.schedule.schedule_id for run in tick.claimed.runs] == [reports.pk]
         tick = member().tick()
-        assert [run.schedule_id for run in tick.claimed.runs] == [other.pk]
+        assert [run.schedule.schedule_id for run in tick.claimed.runs] == [other.pk]
 
     def test_queued_runs_go_by_queue_and_priority_then_by_age(self) -> None:
         for queue, priority, age in (("a", 0, 9), ("a", 5, 1), ("a", 5, 3), ("b", 50, 9)):
@@ -104,10 +104,10 @@ class TestPolling:
         found = member(queues=("a",))
         (oldest,) = found.dispatcher.claim_queued(found.row.pk, 1).runs
         (second,) = found.dispatcher.claim_queued(found.row.pk, 1).runs
-        assert [oldest.priority, second.priority] == [5, 5]
+        assert [oldest.schedule.priority, second.schedule.priority] == [5, 5]
         assert oldest.due_at < second.due_at
         (last,) = found.dispatcher.claim_queued(found.row.pk, 5).runs
-        assert last.priority == 0
+        assert last.schedule.priority == 0
 
     def test_queued_runs_that_are_still_to_come_do_not_fill_the_batch(self) -> None:
         soon = database_now() + timedelta(seconds=30)
@@ -117,7 +117,7 @@ class TestPolling:
         make_run(schedule=make_schedule(), state="queued", due_at=whole_second(-1))
         found = member(poll_seconds=60)
         (run,) = found.dispatcher.claim_queued(found.row.pk, 5).runs
-        assert run.priority == 0
+        assert run.schedule.priority == 0
         assert 0 < found.dispatcher.queued_wait_seconds <= 30
 
 

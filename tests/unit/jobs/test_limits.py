@@ -13,7 +13,7 @@ import pytest
 from distcron_app import job
 from distcron_app.errors import RunStopped, RunTimedOut
 from distcron_app.jobs.execution.runner import Outcome, execute
-from distcron_app.lifecycle import ClaimedRun
+from distcron_app.lifecycle import ClaimedRun, ScheduleSnapshot
 from distcron_app.scheduler.workers.node_side.timeouts import Deadlines
 from tests.clock import ManualClock
 from tests.unit.jobs.assignments import assignment
@@ -58,24 +58,16 @@ def claimed(
     limit: int | None, total: int | None, first_seconds_ago: float | None = None
 ) -> ClaimedRun:
     first = None if first_seconds_ago is None else NOW - timedelta(seconds=first_seconds_ago)
+    schedule = ScheduleSnapshot(1, "key", "name", "job", {}, "at_most_once", 1)
     return ClaimedRun(
         run_id=1,
-        schedule_id=1,
-        schedule_key="key",
-        schedule_name="name",
-        job="job",
-        arguments={},
-        delivery="at_most_once",
         scheduled_at=NOW,
         due_at=NOW,
         state="claimed",
         attempt=0,
-        recoveries=0,
-        max_attempts=1,
         fencing_token=1,
         owner_token="token",
-        run_timeout_seconds=limit,
-        total_timeout_seconds=total,
+        schedule=schedule._replace(run_timeout_seconds=limit, total_timeout_seconds=total),
         first_started_at=first,
     )
 

@@ -9,8 +9,8 @@ The parent process has no database connection, so the node relays requests and r
    instead. The old node then stores the error, and reports ``failed_restart`` for the alert.
 
 A request stays pending until its result is stored, so if this node dies, the next one takes it up.
-The parent keeps its old code through every deploy. A later release may therefore add keys to a
-message, but must still work with a parent that neither sends nor reads them.
+The parent keeps its code through every deploy, so after an upgrade of distcron, these messages pass
+between two releases.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class ParentLink:
     """
 
     parent_id: UUID
-    started_at: float | None = None
+    started_at: float
     restart_id: int | None
     report: Callable[..., None]
     hide_secrets: Callable[[str], str]
@@ -124,7 +124,7 @@ class RestartRelay:
             self._has_begun = True
         if self.is_waiting or self._shutdown.is_draining:
             return
-        if link.started_at is not None and self._checked_id != self._session.node_id:
+        if self._checked_id != self._session.node_id:
             # A restart of all nodes creates no individual request for a node that is still loading
             # or was declared dead. After each registration, check whether this node has missed one.
             seconds = self._session.clock.monotonic() - link.started_at

@@ -2,8 +2,8 @@
 
 It runs the node's command again, in a mode that skips the system checks and only sends the
 messages. If the project does not load, this process sends them itself, with the settings that the
-parent has saved. The parent passes those in a JSON request. It may be of an older release, so any
-key that is added to the request must be optional.
+parent has saved. The parent passes those in a JSON request. It keeps its code through a hot
+restart, so after an upgrade of distcron, the request comes from another release.
 """
 
 from __future__ import annotations
@@ -152,9 +152,9 @@ def send_from_project() -> int:
         limit_connections()
         failure = request["failure"]
         failed_at = datetime.fromisoformat(failure["since"]) if failure else None
-        found = node_alerts.find_audiences(request.get("queues", ()), failed_at)
+        found = node_alerts.find_audiences(request["queues"], failed_at)
         request["audiences"] = [each.to_json() for each in found]
-        if failure and request.get("parent_id"):
+        if failure and request["parent_id"]:
             _fail_restarts(request)
     _send(request, get_valid_config(), load_error="")
     return _EXIT_HANDLED
@@ -162,13 +162,13 @@ def send_from_project() -> int:
 
 def _send(request: dict[str, Any], config: Config, *, load_error: str) -> None:
     log, failure = ParentLog(**request["log"]), request["failure"]
-    audiences = [node_alerts.Audience.from_json(each) for each in request.get("audiences", ())]
+    audiences = [node_alerts.Audience.from_json(each) for each in request["audiences"]]
     alert = node_alerts.NodeAlert(
         key=request["key"],
         node=log.node_name,
         config=config,
         audiences=audiences,
-        topic=request.get("topic", "node"),
+        topic=request["topic"],
     )
     state_file = request["state_file"]
     notified: dict[str, str] = {}
@@ -204,9 +204,9 @@ def _store(request: dict[str, Any], notified: dict[str, str]) -> None:
     _overwrite(request["state_file"], data)
     # Also write the state to the file's path. A cleanup of temporary files may have removed the
     # file that is open here, and the next runscheduler process finds the state only by that path.
-    if directory := request.get("state_directory"):
-        with contextlib.suppress(OSError), open(_open_state(directory, request["key"])) as file:
-            _overwrite(file.fileno(), data)
+    directory = request["state_directory"]
+    with contextlib.suppress(OSError), open(_open_state(directory, request["key"])) as file:
+        _overwrite(file.fileno(), data)
 
 
 def _overwrite(descriptor: int, data: bytes) -> None:

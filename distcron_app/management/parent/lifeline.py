@@ -39,7 +39,7 @@ class Role(NamedTuple):
     stopped_id: str = ""
     is_probe: bool = False
     parent_id: str = ""
-    parent_started_at: float | None = None
+    parent_started_at: float = 0.0
     restart_id: int | None = None
     release: tuple[ReleaseLink, ...] = ()
 
@@ -55,7 +55,7 @@ def take_role() -> Role:
         stopped_id=take_variable(STOP_VARIABLE),
         is_probe=bool(take_variable(PROBE_VARIABLE)),
         parent_id=hot.get("parent", ""),
-        parent_started_at=hot.get("started_at"),
+        parent_started_at=hot.get("started_at", 0.0),
         restart_id=hot.get("restart"),
         release=tuple(
             ReleaseLink(path=path, target=target) for path, target in hot.get("release", ())

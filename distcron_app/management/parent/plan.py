@@ -22,7 +22,7 @@ class HotRestartPlan(NamedTuple):
     alarm: AlarmPlan | None = None
     # The monotonic time at which the release links were read. The host's processes share that
     # clock.
-    started_at: float | None = None
+    started_at: float = 0.0
 
 
 class Plan(NamedTuple):

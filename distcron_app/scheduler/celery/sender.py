@@ -1,6 +1,6 @@
 """Distinguish this deployment's messages from those of others on the same Celery queue.
 
-The sender is sent as a header, because workers of earlier releases accept no further argument.
+The sender is sent as a header of the message.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class Sender(NamedTuple):
     database: str
     node_id: UUID
     sent_at: datetime
-    identity: str = ""  # Empty in messages from 0.3.0.
+    identity: str
 
     @classmethod
     def of(cls, node_id: UUID) -> Sender:
@@ -40,10 +40,13 @@ class Sender(NamedTuple):
 
     @classmethod
     def from_headers(cls, headers: Any) -> Sender | None:
-        """Parse the sender header. Return None if it is missing, as with earlier releases."""
+        """Parse the sender header, or return None.
+
+        Celery hides the header if a tracing library, such as Sentry's, has added nested headers.
+        """
         try:
-            environment, database, node_id, at, *more = headers[_HEADER].split(",")
-            return cls(environment, database, UUID(node_id), datetime.fromisoformat(at), *more[:1])
+            environment, database, node_id, at, identity = headers[_HEADER].split(",")
+            return cls(environment, database, UUID(node_id), datetime.fromisoformat(at), identity)
         except (AttributeError, KeyError, TypeError, ValueError):
             return None
 

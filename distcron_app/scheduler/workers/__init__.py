@@ -6,13 +6,12 @@ or a separate process, which can be killed on its own.
 
 Code belongs to the process that runs it: ``node_side``, ``fork_server`` or ``worker_side``. The
 modules here, and ``fork_safety``, serve several processes. ``spawning`` must keep its path, because
-the nodes of earlier releases name it in the command that starts a worker.
+a node names it in the command that starts a worker, even after an upgrade in place.
 """
 
 from distcron_app.scheduler.workers.events import (
     Broken,
     Checkpointed,
-    Delayed,
     Died,
     Ended,
     OverLimit,
@@ -33,7 +32,6 @@ from distcron_app.scheduler.workers.progress import ProgressReporter
 __all__ = [
     "Broken",
     "Checkpointed",
-    "Delayed",
     "Died",
     "Ended",
     "OverLimit",

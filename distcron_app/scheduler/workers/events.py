@@ -28,14 +28,6 @@ class Ended(NamedTuple):
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
-class Delayed:
-    """An obsolete event, kept so that imports work. A run now starts when its worker is ready."""
-
-    run_ids: tuple[int, ...]
-    until: float
-
-
-@dataclasses.dataclass(frozen=True, slots=True)
 class Progressed:
     """A running job reported its progress."""
 

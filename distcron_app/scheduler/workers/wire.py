@@ -1,9 +1,10 @@
 """The format in which assignments and outcomes pass between a node and its workers.
 
-A spawned worker loads the code on disk, which may be of another release than its node's. The fields
-that releases send by position are therefore listed here, and those lists must never change. Any
-other field of ``Assignment`` or ``Outcome`` is sent by name if it differs from its default, and a
-process that does not know the name ignores it. Such a field needs a default and a JSON value.
+A spawned worker loads the code on disk, which is of another release than its node's during an
+upgrade in place. The fields that are sent by position are therefore listed here, and changing those
+lists changes the protocol. Any other field of ``Assignment`` or ``Outcome`` is sent by name if it
+differs from its default, and a process that does not know the name ignores it. Such a field needs a
+default and a JSON value.
 """
 
 from __future__ import annotations
@@ -32,13 +33,10 @@ _OPTIONAL_OUTCOME = (
     *("reason", "result", "error", "fingerprint", "output", "traceback", "committed"),
     *("exceptions", "retry_seconds", "is_logged", "needs_main_thread"),
 )
-# The fields that the nodes and workers of every release know.
+# The fields that identify the protocol; see ``worker_options``.
 COMMON_FIELDS = (*_BASIC_ASSIGNMENT, *_OPTIONAL_ASSIGNMENT, *_BASIC_OUTCOME, *_OPTIONAL_OUTCOME)
-# Release 0.7.0 appends these fields to an outcome.
+# An outcome that has any further field ends with these, and then with its named fields.
 _LOGGED_ERRORS = ("logged_error_count", "first_logged_error")
-# Release 0.7.0 does not know the "extras" command, which carries fields by name. For this
-# assignment field, it uses a command of the same name that lists the runs that have it set.
-_FAIL_ON_LOGGED_ERROR = "fail_on_logged_error"
 
 _ASSIGNMENT = (*_BASIC_ASSIGNMENT, *_OPTIONAL_ASSIGNMENT)
 _OUTCOME = (*_BASIC_OUTCOME, *_OPTIONAL_OUTCOME, *_LOGGED_ERRORS)
@@ -94,8 +92,6 @@ def assignment_commands(batch: Collection[Assignment]) -> Iterator[tuple[str, li
     extras = {each.run_id: named for each in batch if (named := _assignments.extras(each))}
     if extras:
         yield "extras", list(extras.items())
-    if run_ids := [pk for pk, named in extras.items() if _FAIL_ON_LOGGED_ERROR in named]:
-        yield _FAIL_ON_LOGGED_ERROR, run_ids
     if batch:
         yield "run", [_encode_assignment(each) for each in batch]
 
@@ -113,7 +109,7 @@ def _encode_assignment(assignment: Assignment) -> list[Any]:
 class AssignmentReader:
     """Turns the result of ``assignment_commands`` back into assignments, in a worker."""
 
-    COMMANDS = frozenset({"extras", _FAIL_ON_LOGGED_ERROR, "run"})
+    COMMANDS = frozenset({"extras", "run"})
 
     def __init__(self) -> None:
         # The named fields for the next "run" command, by run id.
@@ -123,10 +119,8 @@ class AssignmentReader:
         """Take one of ``COMMANDS``, and return the assignments that it completes."""
         if command == "run":
             return [self._decode(values) for values in payload]
-        if command == _FAIL_ON_LOGGED_ERROR:
-            payload = [(run_id, {command: True}) for run_id in payload]
         for run_id, named in payload:
-            self._extras.setdefault(run_id, {}).update(_assignments.known(named))
+            self._extras[run_id] = _assignments.known(named)
         return []
 
     def _decode(self, values: list[Any]) -> Assignment:
@@ -139,15 +133,13 @@ class AssignmentReader:
         return Assignment(**fields, **self._extras.pop(fields["run_id"], {}))
 
 
-def encode_outcome(
-    outcome: Outcome, *, with_logged_errors: bool = True, with_extras: bool = True
-) -> list[Any]:
-    """Return an outcome's JSON values. The flags leave out what an older node cannot read."""
-    extras = _outcomes.extras(outcome) if with_logged_errors else {}
+def encode_outcome(outcome: Outcome) -> list[Any]:
+    """Return an outcome's JSON values."""
+    extras = _outcomes.extras(outcome)
     values = _outcomes.positional(outcome, is_whole=bool(extras))
     if extras:
         values += [getattr(outcome, name) for name in _LOGGED_ERRORS]
-        if with_extras and extras.keys() - _LOGGED_ERRORS:
+        if extras.keys() - _LOGGED_ERRORS:
             values.append(extras)
     return values
 

@@ -34,10 +34,10 @@ def start_parent(request, settings, tmp_path, monkeypatch, mailoutbox):
         plan = alert_sender.plan_alarm(get_config(), Invocation(["python"], {}), log)
         request.addfinalizer(lambda: os.close(plan.state_file))
 
-        def send(error=None, *, without=(), **fields):
+        def send(error=None, **fields):
             failure = error and {"error": error, "code": 1, "since": "2090-01-01T00:00:00Z"}
             fields = {**plan.request, "failure": failure, "state_file": plan.state_file, **fields}
-            text = json.dumps({key: fields[key] for key in fields if key not in without})
+            text = json.dumps({"audiences": [], **fields})
             monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
             mailoutbox.clear()
             alert_sender.send_from_project()
@@ -87,11 +87,6 @@ def test_without_the_database_it_uses_the_list_of_the_parent(start_parent):
 
     with connection.execute_wrapper(refuse):
         assert start_parent()("boom", audiences=[[0, "siti@example.com", ""]]) == ["siti"]
-
-
-def test_it_accepts_the_request_of_a_parent_of_0_6_0(start_parent):
-    make_with_recipient("due")
-    assert start_parent()("boom", without=("queues", "state_directory")) == ["due"]
 
 
 def test_the_next_command_sends_the_recovery_after_a_cleanup_of_temporary_files(start_parent):

@@ -580,11 +580,9 @@ def test_a_database_is_recognized_under_another_label_and_address() -> None:
     sender = Sender.of(uuid4())._replace(environment="web", database="a pooler")
     connection.close()
     assert Sender.from_headers(sender.headers()).is_in_this_environment()
-    ((name, text),) = sender.headers().items()
-    assert Sender.from_headers({name: text.rpartition(",")[0]}) == sender._replace(identity="")
 
 
-def test_a_message_has_the_arguments_of_earlier_releases_and_names_its_sender(
+def test_a_message_has_its_run_and_token_and_names_its_sender(
     publisher: CeleryPublisher, app: Celery
 ) -> None:
     due()

@@ -27,7 +27,7 @@ class HotLoop(Loop):
         self.reports = []
         self.link = ParentLink(
             parent_id=PARENT,
-            started_at=started_at,
+            started_at=Clock().monotonic() if started_at is None else started_at,
             restart_id=restart_id,
             report=lambda **fields: self.reports.append(fields),
             hide_secrets=lambda text: text.replace("hunter2", "••••"),

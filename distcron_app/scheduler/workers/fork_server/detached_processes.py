@@ -112,7 +112,7 @@ class SparedProcesses:
 
 
 class SpareRequests:
-    """Reports a worker's detached processes. A no-op under an earlier release's fork server."""
+    """Reports a worker's detached processes. A no-op on Windows, which has no fork server."""
 
     def __init__(self) -> None:
         self._pipe = int(os.environ.pop(_PIPE_VARIABLE, -1))

@@ -156,7 +156,7 @@ class Worker(abc.ABC):
 
     def _report_statements(self, event: StatementEvent) -> None:
         # Announce the attempt rather than its failure, because a kill may come first.
-        if self._options.reports_cancelling and event not in ("began", "ended"):
+        if event not in ("began", "ended"):
             self._events.send_first(["cancelling", event == "cancelling"])
         # A process that has not imported the locks holds none, and a fresh worker need not load
         # them.
@@ -195,8 +195,7 @@ class Worker(abc.ABC):
     def _check_descriptors(self, assignment: Assignment, outcome: Outcome) -> Outcome:
         """Ask to be replaced if no descriptors are left, and add the cause to a failed outcome."""
         has_failed = outcome.state == "failed"
-        may_report = self._options.reports_leaks and not self._leaking
-        if may_report and self._leaks.is_exhausted(has_failed=has_failed):
+        if not self._leaking and self._leaks.is_exhausted(has_failed=has_failed):
             culprit = self._leaks.culprit()
             others = {each.schedule_key for each in self._contexts.copy().values()}
             self._leaking = [culprit] if culprit else sorted({assignment.schedule_key, *others})
@@ -210,12 +209,7 @@ class Worker(abc.ABC):
         self._events.put(self._ended_event(outcome))
 
     def _ended_event(self, outcome: Outcome) -> list[Any]:
-        values = encode_outcome(
-            outcome,
-            with_logged_errors=self._options.reports_logged_errors,
-            with_extras=self._options.reports_extras,
-        )
-        return ["ended", *values]
+        return ["ended", *encode_outcome(outcome)]
 
 
 class SharedWorker(Worker):

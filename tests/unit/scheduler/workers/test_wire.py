@@ -1,4 +1,4 @@
-"""The messages between a node and its workers stay as released, whatever the records become."""
+"""The messages between a node and its workers keep their format, whatever the records become."""
 
 import json
 import runpy
@@ -26,7 +26,6 @@ OPTIONAL = {
         run_id=9, attempt=2, schedule_key="load", state="failed", reason="error", scheduled_at=NINE
     ),
 }
-# As release 0.7.0 sends them.
 BASIC_VALUES = [1, 2, "key", "job", {"a": "é"}, NINE_TEXT, 3, 4, "o", "d"]
 EARLIER = {"number": 1, "node": "", "reason": "node_died", "checkpoint": {"page": 3}}
 OPTIONAL_VALUES = [
@@ -84,7 +83,7 @@ def received(wire, sent):
     [(BASIC, BASIC_VALUES), (BASIC | OPTIONAL, BASIC_VALUES + OPTIONAL_VALUES)],
     ids=["basic", "optional"],
 )
-def test_an_assignment_has_its_released_format(wire, fields, values):
+def test_an_assignment_keeps_its_format(wire, fields, values):
     assignment = wire.Assignment(**fields)
     assert commands(wire, assignment) == [["run", [values]]]
     assert received(wire, [["run", [values]]]) == [assignment]
@@ -105,13 +104,11 @@ def test_a_worker_ignores_a_field_of_a_later_release(later_release):
     assert received(current, sent) == [current.Assignment(**BASIC, fail_on_logged_error=True)]
 
 
-def test_fail_on_logged_error_also_travels_as_release_0_7_0_has_it(wire):
-    batch = [
-        wire.Assignment(**BASIC | {"run_id": pk}, fail_on_logged_error=pk != 2) for pk in (1, 2, 3)
-    ]
-    released = [each for each in commands(wire, *batch) if each[0] != "extras"]
-    assert released[0] == ["fail_on_logged_error", [1, 3]]
-    assert received(wire, released) == batch
+def test_named_fields_precede_their_runs(wire):
+    assignment = wire.Assignment(**BASIC, fail_on_logged_error=True)
+    sent = [["extras", [[1, {"fail_on_logged_error": True}]]], ["run", [BASIC_VALUES]]]
+    assert commands(wire, assignment) == sent
+    assert received(wire, sent) == [assignment]
 
 
 def test_a_later_attempt_does_not_inherit_named_fields():
@@ -130,7 +127,7 @@ def test_a_later_attempt_does_not_inherit_named_fields():
     ],
     ids=["basic", "details", "logged"],
 )
-def test_an_outcome_has_its_released_format(wire, fields, values):
+def test_an_outcome_keeps_its_format(wire, fields, values):
     outcome = wire.Outcome(**fields)
     assert as_json(wire.encode_outcome(outcome)) == values
     assert wire.decode_outcome(values) == outcome
@@ -141,5 +138,3 @@ def test_a_new_field_of_an_outcome_reaches_only_a_node_that_can_read_it(later_re
     values = as_json(later_release.encode_outcome(outcome))
     assert later_release.decode_outcome(values) == outcome
     assert current.decode_outcome(values) == current.Outcome(**ENDED, **LOGGED)
-    assert len(later_release.encode_outcome(outcome, with_extras=False)) == 17
-    assert later_release.encode_outcome(outcome, with_logged_errors=False) == ENDED_VALUES

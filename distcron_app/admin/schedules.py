@@ -466,7 +466,7 @@ class ScheduleAdmin(ScheduleListAdmin):
         if command := form.data.get(forms.CRONTAB_COMMAND):
             message = _("The command after the cron expression was not saved: %s")
             warnings.append(message % command[:200])
-        for warning in filter(None, [*warnings, versions.old_node_warning(obj)]):
+        for warning in warnings:
             self.message_user(request, warning, messages.WARNING)
 
     def save_formset(self, request: HttpRequest, form: Any, formset: Any, change: bool) -> None:

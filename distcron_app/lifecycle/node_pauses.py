@@ -22,7 +22,7 @@ def begin(node: Node, *, until: datetime | None, reason: str, by: str) -> NodePa
     """Pause all nodes with this node's name and environment, replacing any earlier pause."""
     values = {"until": until, "reason": reason, "by": by, "at": database_now()}
     pause, _created = NodePause.objects.update_or_create(
-        name=node.name, environment=node.environment, defaults=values
+        name=node.name, environment=node.environment_stamp, defaults=values
     )
     return pause
 

@@ -152,11 +152,8 @@ def was_drained(node_id: UUID) -> bool:
 
 def replace_sleepers(config: Config) -> None:
     """Mark as dead the sleeping nodes that were killed on this host and have this node's queues."""
-    is_killed = Q(pk__in=wakeup_pipes.read_pipes().abandoned)
-    # Find a sleeping node of release 0.6.0 or earlier by its name and host instead. Its wake-up
-    # pipe is not named after its id, and its row has no environment.
-    is_killed |= Q(environment=None, name=config.label, host=socket.gethostname())
-    same = Node.objects.filter(is_killed, wakes_at__isnull=False)
+    killed = wakeup_pipes.read_pipes().abandoned
+    same = Node.objects.filter(pk__in=killed, wakes_at__isnull=False)
     for pk, queues in same.values_list("pk", "queues"):
         if queues == list(config.queues):
             _asleep(pk).update(state=Node.State.DEAD, wakes_at=None, expires_at=DatabaseNow())
@@ -365,7 +362,7 @@ def drain(node_id: UUID, within_seconds: float) -> None:
 
 
 def retire(node_id: UUID) -> None:
-    """Mark a node as replaced by a hot restart. Older releases see it as draining."""
+    """Mark a node as replaced by a hot restart. It drains, and claims nothing more."""
     node = Node.objects.filter(pk=node_id, state__in=Node.MEMBER_STATES, retired_at=None)
     node.update(state=Node.State.DRAINING, retired_at=DatabaseNow())
 

@@ -43,7 +43,6 @@ def report_released(lease: Lease) -> None:
 
 def report_statements(event: str) -> None:
     """Report an event of this worker's ``StatementCanceller``."""
-    # The fork server of 0.8.0 takes this for the release of a lock that it does not know.
     _send(event, None)
 
 

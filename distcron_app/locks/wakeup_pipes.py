@@ -49,8 +49,7 @@ class Pipes:
 
     held: frozenset[uuid.UUID]
     abandoned: frozenset[uuid.UUID]
-    # Whether a pipe without a node id has a reader. That is a node that never sleeps, or a node of
-    # release 0.6.0.
+    # Whether a pipe without a node id has a reader. That is a node that never sleeps.
     has_unnamed: bool
 
 
@@ -222,7 +221,7 @@ def _create_pipe(node_id: uuid.UUID | None) -> tuple[str, int]:
     if group is not None:
         # Set the permissions at every start, because the lock directory may have been private when
         # this directory was created.
-        _share(directory, group, 0o2770)
+        _share(directory, group, 0o770)
     remove_abandoned([None])
     # Give each process its own pipe name, even for the same node, because the parent process
     # removes the node's previous pipe.
@@ -247,10 +246,6 @@ def _share(path: str, group: int, mode: int) -> None:
             if os.fstat(descriptor).st_gid != group:
                 os.fchown(descriptor, -1, group)
             if stat.S_IMODE(os.fstat(descriptor).st_mode) != mode:
-                # Set the mode in two steps, first without the setgid bit. systemd's
-                # RestrictSUIDSGID refuses that bit, and the other permissions must apply even then.
-                # Only release 0.6.0 needs the bit.
-                os.fchmod(descriptor, mode & ~stat.S_ISGID)
                 os.fchmod(descriptor, mode)
     finally:
         os.close(descriptor)

@@ -18,10 +18,7 @@ class NodePauseQuerySet(PrimaryQuerySet["NodePause"]):
         return self.filter(Q(until=None) | Q(until__gt=DatabaseNow()))
 
     def of_outer_node(self) -> NodePauseQuerySet:
-        """Return the active pause of the node in the outer query, for use as a subquery.
-
-        A node whose release does not support pauses stores no environment, so no pause matches it.
-        """
+        """Return the active pause of the node in the outer query, for use as a subquery."""
         return self.on().filter(name=OuterRef("name"), environment=OuterRef("environment"))
 
 

@@ -75,7 +75,7 @@ class NodeQuerySet(PrimaryQuerySet["Node"]):
         return self.filter(~models.Exists(NodePause.objects.of_outer_node()))
 
     def here(self) -> NodeQuerySet:
-        """Return the nodes of this process's environment, and those that do not report theirs."""
+        """Return the nodes whose ``environment_stamp`` is this process's."""
         name = current_environment().stamp
         return self.filter(models.Q(environment=name) | models.Q(environment=None))
 
@@ -104,11 +104,13 @@ class Node(PrimaryModel):
     A node gets a new id at each start, except that ``--once`` reuses a stopped row, and ``--sleep``
     reuses its own. The name is only a label.
 
-    A sleeping node is stored as stopped, so that it has no share of the work and older releases
-    ignore it. It has ``wakes_at``, and its lease lasts a little longer than that. If a node is dead
-    and still has ``wakes_at``, another node could not reach it and has replaced it. The sleeping
-    node may still be alive: its own host can tell from its wake-up pipe, and other hosts find out
-    when it next wakes.
+    A sleeping node is stored as stopped, so that it has no share of the work. It has ``wakes_at``,
+    and its lease lasts a little longer than that. If a node is dead and still has ``wakes_at``,
+    another node could not reach it and has replaced it. The sleeping node may still be alive: its
+    own host can tell from its wake-up pipe, and other hosts find out when it next wakes.
+
+    Every node fills in ``jobs``, ``drain_seconds``, ``environment`` and ``settings_digests``. They
+    can be None in the stored rows of releases before 0.9.0, which remain until they are pruned.
     """
 
     class State(Choices):
@@ -144,7 +146,7 @@ class Node(PrimaryModel):
     is_celery = models.BooleanField(_("Celery worker"), default=False, db_default=False)
     # An empty list means all queues.
     queues = models.JSONField(_("queues"), default=list, blank=True)
-    # The names in the node's job registry; None if its release does not report them.
+    # The names in the node's job registry.
     jobs = models.JSONField(_("jobs"), null=True, blank=True, editable=False)
     slots = models.PositiveIntegerField(_("slots"), default=0)
     running = models.PositiveIntegerField(_("running"), default=0)
@@ -155,13 +157,11 @@ class Node(PrimaryModel):
     claimed_last_hour = models.PositiveIntegerField(_("claimed in the last hour"), default=0)
     # How often the node has lost its lease since its process started.
     leases_lost = models.PositiveIntegerField(_("leases lost"), default=0, db_default=0)
-    # The node's drain period; None if its release does not report it.
     drain_seconds = models.FloatField(null=True, editable=False)
     # When a draining node asks its remaining jobs to stop.
     drain_until = InstantField(_("drain deadline"), null=True, blank=True)
     wakes_at = InstantField(_("asleep until"), null=True, blank=True)
     alert = models.CharField(_("alert"), max_length=300, blank=True)
-    # None if the node's release does not report its environment.
     environment = models.CharField(max_length=100, null=True, editable=False)  # noqa: DJ001
     # The real path of the directory that has the settings module.
     directory = models.CharField(max_length=500, default="", db_default="", editable=False)
@@ -176,7 +176,7 @@ class Node(PrimaryModel):
     follows_code = models.BooleanField(default=False, db_default=False, editable=False)
     # The schedules in the node's code that are not synced; see lifecycle/unsynced.py.
     unsynced = models.JSONField(null=True, editable=False)
-    # Checksums of the node's settings, from conf/digests.py; None if its release stores none.
+    # Checksums of the node's settings, from conf/digests.py.
     settings_digests = models.JSONField(null=True, editable=False)
 
     objects = NodeQuerySet.as_manager()  # type: ignore[misc]
@@ -211,10 +211,16 @@ class Node(PrimaryModel):
             return False
         return self.wakes_at is None or self.pk not in wakeup_pipes.read_pipes().abandoned
 
+    @property
+    def environment_stamp(self) -> str:
+        """Return ``environment``. A stored row without one counts as in this process's."""
+        stored: str | None = self.environment
+        return current_environment().stamp if stored is None else stored
+
     @annotatable
     def is_here(self) -> bool:
         """Return whether the node is among ``Node.objects.here()``."""
-        return self.environment in (None, current_environment().stamp)
+        return self.environment_stamp == current_environment().stamp
 
     @annotatable
     def takes_runs(self) -> bool:
@@ -255,7 +261,7 @@ class Node(PrimaryModel):
     def may_run(self, job: str, queue: str) -> bool:
         """Return whether the node serves ``queue`` and has ``job`` in its registry.
 
-        A node that does not report its jobs is assumed to have them all.
+        A stored row without ``jobs`` is assumed to have them all.
         """
         return self.serves(queue) and (self.jobs is None or job in self.jobs)
 

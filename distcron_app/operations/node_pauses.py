@@ -5,19 +5,13 @@ from __future__ import annotations
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from distcron_app.errors import DistcronError
 from distcron_app.lifecycle import audit, node_pauses
 from distcron_app.models import Node
 from distcron_app.models.node_pauses import NodePause
 from distcron_app.operations.actor import Actor, audit_key, check_until, idempotent, require_reason
-from distcron_app.queries.cluster.node_pauses import pause_refusal
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser
-
-
-class PauseRefused(DistcronError):
-    """The node would not obey a pause. Nothing was changed."""
 
 
 def pause_node(
@@ -34,8 +28,7 @@ def pause_node(
 
     Their running jobs finish. If they are already paused, the pause gets the new ``reason`` and
     ``until``. Return False if the idempotency key was already used. Raise ValueError if ``reason``
-    is empty or ``until`` has passed, and PauseRefused if one of the nodes runs an older distcron,
-    which ignores pauses.
+    is empty or ``until`` has passed.
     """
     require_reason(reason)
     check_until(until)
@@ -43,8 +36,6 @@ def pause_node(
     key = audit_key(f"pause_node:{node.name}", 0, idempotency_key)
 
     def begin() -> bool:
-        if refusal := pause_refusal(node):
-            raise PauseRefused(refusal)
         pause = node_pauses.begin(node, until=until, reason=author.reason, by=author.name)
         after = {"environment": pause.environment, "until": audit.json_value(until)}
         author.record("pause_node", pause, after=after, idempotency_key=key)

@@ -72,7 +72,6 @@ class NodesPage(Page):
                 )
             ],
             "replaced": replaced,
-            "ignored_pauses": warning_texts(cluster, node_warnings.IGNORED_PAUSE),
             "version": distcron_app.__version__,
             "old_code": find_old_code(cluster),
             "zone_data_warning": "".join(warning_texts(cluster, node_warnings.ZONE_DATA)),
@@ -96,7 +95,7 @@ def _node_row(node: Node, cluster: Membership, task_count: int) -> _NodeRow:
         label=label,
         is_alive=is_alive,
         is_paused=node.pk in cluster.paused and state != "draining",
-        can_pause=node.environment is not None and node in cluster.claiming,
+        can_pause=node in cluster.claiming,
         task_count=task_count,
         is_lapsed=state == "dead" and node.is_registered,
         has_other_version=is_alive and node.version != distcron_app.__version__,

@@ -3,7 +3,6 @@
 import contextlib
 import json
 import os
-import socket
 from datetime import date, timedelta
 
 import pytest
@@ -164,16 +163,6 @@ def test_a_new_node_replaces_only_the_killed_sleeper_with_its_queues():
 
     nodes.replace_sleepers(get_config())
     assert list(Node.objects.registered()) == list(Node.objects.expired()) == [missing]
-
-
-def test_a_new_node_replaces_its_namesake_of_a_release_without_named_pipes():
-    same = {"host": socket.gethostname(), "environment": None}
-    old = make_sleeper(**same)
-    for difference in ({"name": "other"}, {"host": "other"}, {"environment": ""}):
-        Node.objects.filter(pk=make_sleeper(**same).pk).update(**difference)
-
-    nodes.replace_sleepers(get_config())
-    assert list(Node.objects.filter(state="dead")) == [old]
 
 
 def test_a_replaced_sleeper_counts_only_on_its_own_host_until_it_wakes(admin_client):

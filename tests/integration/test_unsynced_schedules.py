@@ -377,8 +377,6 @@ def test_an_ordinary_deploy_raises_nothing(code, frozen_clock):
     ("other", "expected"),
     [
         ({"unsynced": {}}, []),
-        ({"unsynced": None}, []),
-        ({"unsynced": None, "queues": ["reports"]}, []),
         ({"unsynced": {}, "queues": ["reports"]}, ["backup"]),
         ({"unsynced": {}, "state": "draining"}, ["backup"]),
         ({"unsynced": {}, "environment": "staging"}, ["backup"]),

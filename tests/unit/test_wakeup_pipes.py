@@ -85,13 +85,10 @@ def test_the_group_of_a_shared_directory_can_send(listen, directory):
     directory.chmod(0o2770)
     pipe = Path(listen()[0].path)
     modes = [stat.S_IMODE(path.stat().st_mode) for path in (pipe.parent, pipe)]
-    assert modes == [0o2770, 0o660]
+    assert modes == [0o770, 0o660]
 
 
-@pytest.mark.parametrize("may_setgid", [True, False])
-def test_a_directory_that_was_private_is_shared_at_the_next_start(
-    listen, directory, monkeypatch, may_setgid
-):
+def test_a_directory_that_was_private_is_shared_at_the_next_start(listen, directory, monkeypatch):
     listen()[0].close()
     group = 4242 if os.geteuid() == 0 else max([os.getegid(), *os.getgroups()])
     os.chown(directory, -1, group)
@@ -99,7 +96,7 @@ def test_a_directory_that_was_private_is_shared_at_the_next_start(
 
     def restricted(descriptor, mode, fchmod=os.fchmod):
         """Like systemd's RestrictSUIDSGID."""
-        if mode & stat.S_ISGID and not may_setgid:
+        if mode & stat.S_ISGID:
             raise PermissionError
         fchmod(descriptor, mode)
 

@@ -26,7 +26,6 @@ from distcron_app.management.cli.output.width import wrap
 from distcron_app.models import Schedule, default_timezone
 from distcron_app.operations.actor import Actor
 from distcron_app.parsing.datetimes import parse_datetime, to_utc
-from distcron_app.queries.cluster.versions import old_node_warning
 from distcron_app.queries.scheduling.duplicates import Outline, find_duplicates
 from distcron_app.queries.scheduling.schedules import (
     interval_warning,
@@ -82,7 +81,6 @@ def warn_about_cron(console: Console, result: ImportResult) -> None:
     if result.after and result.after.kind == Schedule.Kind.CRON and isinstance(expression, str):
         for warning in cron_warnings(expression):
             console.info(f"⚠ {warning}", "yellow")
-    warn_about_old_nodes(console, result)
 
 
 def warn_about_job(console: Console, result: ImportResult) -> None:
@@ -104,12 +102,6 @@ def warn_about_duplicates(console: Console, schedules: Iterable[Schedule | Outli
         console.info(f"⚠ {each}", "yellow")
     if more := len(duplicates[_MAX_DUPLICATES:]):
         console.info(f"⚠ {_('%d more') % more}", "yellow")
-
-
-def warn_about_old_nodes(console: Console, result: ImportResult) -> None:
-    """Warn if a live node runs a release that is too old to read the schedule."""
-    if result.after and result.is_accepted and (warning := old_node_warning(result.after)):
-        console.info(f"⚠ {warning}", "yellow")
 
 
 def warn_about_zones(console: Console, result: ImportResult) -> None:

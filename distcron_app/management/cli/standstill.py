@@ -100,8 +100,6 @@ def _warn_of_pauses(console: Console, members: nodes.Membership) -> None:
             at = times.format_datetime(pause.until, console.options.zone or settings.TIME_ZONE)
             line += " · " + _("until") + f" {at}"
         console.info(line, "yellow")
-    for line in node_warnings.warning_texts(members, node_warnings.IGNORED_PAUSE):
-        console.info(line, "yellow")
 
 
 def warn_of_sleep(

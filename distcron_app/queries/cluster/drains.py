@@ -14,16 +14,13 @@ _MAX_NAMED = 10
 def describe_drain_limit(node: Node) -> str:
     """Return a sentence on when a draining node stops and kills its jobs.
 
-    An older node does not report its drain period, so this process's setting is used instead.
+    A stored row from before 0.7.0 has no drain period, so this process's setting is used instead.
     """
     seconds = get_config().drain_seconds if node.drain_seconds is None else node.drain_seconds
-    text = _(
+    return _(
         "Jobs that are still running after %(seconds)g s are asked to stop, and are killed "
         "%(grace)g s later."
     ) % {"seconds": seconds, "grace": CANCEL_GRACE_SECONDS}
-    if node.drain_seconds is None:
-        text += " " + _("This node does not report its drain period, which may differ.")
-    return text
 
 
 def describe_predecessors(node: Node) -> str:

@@ -37,7 +37,7 @@ def find_pause(text: str) -> NodePause | None:
     if pause := pauses.filter(name=text, environment=current_environment().stamp).first():
         return pause
     if node := find_named(text):
-        own = pauses.filter(name=node.name, environment=node.environment)
+        own = pauses.filter(name=node.name, environment=node.environment_stamp)
         return own.first() or NodePause(name=node.name)
     return None
 
@@ -46,15 +46,9 @@ def describe_unknown(text: str) -> str:
     return _("No node in this environment is named “%s”. Check the name, or use its ID.") % text
 
 
-def pause_refusal(node: Node) -> str:
-    """Return why the node's name cannot be paused, or ""."""
-    older = Node.objects.alive().accepting().filter(name=node.name, environment=None)
-    return describe_older(node.name) if node.environment is None or older.exists() else ""
-
-
 def queues_left_unserved(node: Node, members: Membership) -> list[str]:
     """Return the queues whose work would be left without a node if this node's name were paused."""
-    peers = [each for each in members.claiming if each.environment in (node.environment, None)]
+    peers = [each for each in members.claiming if each.environment_stamp == node.environment_stamp]
     served = merge_queues([each.queues for each in peers if each.name != node.name])
     if served is None:
         return []
@@ -74,12 +68,3 @@ def active_runs(node: Node) -> QuerySet[Run]:
     """Return the active runs of every node with this node's name, including retired ones."""
     nodes = Node.objects.scheduling().filter(name=node.name, environment=node.environment)
     return Run.objects.filter(state__in=Run.ACTIVE_STATES, node__in=nodes)
-
-
-def describe_older(name: str) -> str:
-    """Explain that the node of this name is too old to obey a pause."""
-    message = _(
-        "Node %s runs an older version of distcron, which ignores pauses. Upgrade it, or stop it "
-        "through its process manager."
-    )
-    return message % name

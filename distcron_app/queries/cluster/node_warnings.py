@@ -16,7 +16,6 @@ from distcron_app.conf.config import get_valid_config
 from distcron_app.conf.digests import settings_digests
 from distcron_app.jobs import registry
 from distcron_app.locks.wakeup_pipes import can_wake_host
-from distcron_app.queries.cluster.node_pauses import describe_older
 from distcron_app.queries.cluster.nodes import Membership, unserved_queues
 from distcron_app.queries.cluster.old_code import find_old_code, is_foreign
 from distcron_app.queries.cluster.versions import (
@@ -38,6 +37,8 @@ WAKEUP = "nodes.wakeup"
 PAUSED = "nodes.paused"
 IGNORED_PAUSE = "nodes.ignored_pause"
 UNSERVED_QUEUE = "schedules.queue"
+# Only doctor reports NO_TASKS and IGNORED_PAUSE, which are among its documented codes. Both name a
+# node that should have been stopped before the upgrade.
 _RUNS_TASKS = [0, 9]
 
 
@@ -60,8 +61,7 @@ def _mixed_versions(members: Membership) -> Iterator[Finding]:
         return
     if len({node.version for node in members.live if not node.retired_at}) <= 1:
         # The schedulers all report the same version, so the difference is only among Celery
-        # workers, or between the two releases that both report 0.1.0. Report OK, as earlier
-        # releases did, because a warning would change the exit code of doctor --strict.
+        # workers. That does not fail doctor --strict.
         yield Finding(code=VERSIONS, level=OK, text=text)
     else:
         yield Finding(
@@ -190,7 +190,11 @@ def _ignored_pauses(members: Membership) -> Iterator[Finding]:
             code=IGNORED_PAUSE,
             level=WARNING,
             subject=name,
-            text=describe_older(name),
+            text=_(
+                "Node %s runs an older version of distcron, which ignores pauses. Upgrade it, or "
+                "stop it through its process manager."
+            )
+            % name,
             consequence=_("The node keeps starting runs."),
             fix=_("Upgrade the remaining nodes."),
             is_advice=True,

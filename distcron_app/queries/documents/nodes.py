@@ -9,7 +9,6 @@ from distcron_app.lifecycle.nodes import computed_state
 from distcron_app.models import Node
 from distcron_app.models.node_pauses import NodePause
 from distcron_app.queries.cluster.node_warnings import (
-    IGNORED_PAUSE,
     ZONE_DATA,
     version_groups,
     warning_texts,
@@ -92,12 +91,13 @@ _OLD_CODE = Document[OldCode](
 )
 _VERSION = Document[VersionGroup](
     version=(STRING, lambda group: group.version),
-    first_release=(BOOLEAN, lambda group: group.is_first_release),
+    # Always false. The key is part of the published schema.
+    first_release=(BOOLEAN, lambda _group: False),
     nodes=(array(STRING), lambda group: list(group.names)),
 )
 NODE_WARNINGS = Document[Membership](
     pauses=(array(_PAUSE), lambda members: _PAUSE.serialize_all(members.pauses)),
-    warnings=(array(STRING), lambda members: warning_texts(members, ZONE_DATA, IGNORED_PAUSE)),
+    warnings=(array(STRING), lambda members: warning_texts(members, ZONE_DATA)),
     old_code=(array(_OLD_CODE), lambda members: _OLD_CODE.serialize_all(find_old_code(members))),
     mixed_versions=(BOOLEAN, lambda members: is_mixed(version_groups(members))),
     versions=(array(_VERSION), lambda members: _VERSION.serialize_all(version_groups(members))),

@@ -44,11 +44,6 @@ def _agreed(members: Membership, config: Config) -> Iterator[tuple[str, Entry, d
     """
     running = (node for node in members.alive if node.takes_runs)
     nodes = [node for node in (*running, *members.waiting) if node.is_here]
-    if any(node.unsynced is None for node in nodes):
-        # A node of an earlier release does not report unsynced schedules. Report nothing while such
-        # a node is running, because it would close the alert of a schedule that is not in the
-        # database.
-        return
     reports = {node: _report(node) for node in nodes}
     reported = {key: entry for report in reports.values() for key, entry in report.items()}
     allowance = timedelta(seconds=config.deploy_allowance_seconds)

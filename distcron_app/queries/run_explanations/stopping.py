@@ -9,10 +9,7 @@ from django.utils.translation import ngettext
 
 from distcron_app.lifecycle.attempts.execution import Limits, is_forced, limits_of, placement_of
 from distcron_app.models import Node, Run
-from distcron_app.queries.cluster.versions import version_numbers
 from distcron_app.queries.run_explanations.output import escape_control_characters
-
-_FORCES_STOPS = [0, 5]  # The first version whose nodes can force a job to stop.
 
 
 def kill_grace_seconds(run: Run) -> int | None:
@@ -106,16 +103,10 @@ def _has_outlasted_grace(run: Run, now: datetime) -> bool:
 
 def _restart_advice(run: Run, node: Node) -> str:
     placement = placement_of(run)
-    if node.is_celery and not (placement and placement.kind == "celery_process"):
-        message = _(
-            "This Celery worker cannot force a job to stop. To end the job, kill process %(pid)d "
-            "on %(host)s, and make sure that the worker is restarted."
-        )
-    elif placement is None and version_numbers(node.version) < _FORCES_STOPS:
-        message = _(
-            "This node's version of distcron cannot force a job to stop. To end the job, restart "
-            "the node, which is process %(pid)d on %(host)s."
-        )
-    else:
+    if not node.is_celery or (placement and placement.kind == "celery_process"):
         return ""
+    message = _(
+        "This Celery worker cannot force a job to stop. To end the job, kill process %(pid)d "
+        "on %(host)s, and make sure that the worker is restarted."
+    )
     return message % {"pid": node.pid, "host": escape_control_characters(node.host)}

@@ -63,14 +63,8 @@ class PauseNode(_NodeView):
     template = "distcron_app/actions/pause_node.html"
 
     def confirmation_context(self) -> dict[str, Any]:
-        refusal = node_pauses.pause_refusal(self.target)
         unserved = node_pauses.queues_left_unserved(self.target, self.membership)
-        return {
-            "subject": self.target.name,
-            "is_possible": not refusal,
-            "refusal": refusal,
-            "warning": node_pauses.describe_unserved(unserved),
-        }
+        return {"subject": self.target.name, "warning": node_pauses.describe_unserved(unserved)}
 
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
         actions.PAUSE_NODE.perform(self.target, **options)

@@ -2,13 +2,12 @@
 
 import io
 import json
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import jsonschema
 import pytest
 from django.core.management import call_command
 from django.urls import reverse
-from django.utils import translation
 
 from distcron_app.checks.doctor import OK, WARNING
 from distcron_app.checks.doctor.nodes import check_nodes
@@ -18,12 +17,11 @@ from distcron_app.operations.tokens import create_token
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.documents.nodes import NODE_LIST
 from tests.factories import make_node, make_user
+from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db
 
-FIRST = {"version": "0.1.0", "jobs": None}
-SECOND = {"version": "0.1.0", "jobs": []}
-NEW = {"version": "0.2.0", "jobs": []}
+OLD, NEW = {"version": "0.9.0"}, {"version": "0.10.0"}
 
 
 def nodes(*flags):
@@ -42,13 +40,9 @@ def doctor_findings():
 @pytest.mark.parametrize(
     ("a", "b", "listed", "level"),
     [
-        (NEW, FIRST, "first 0.1.0 (b), 0.2.0 (a)", WARNING),
-        (NEW, SECOND, "second 0.1.0 (b), 0.2.0 (a)", WARNING),
-        (NEW | {"version": "0.10.0"}, NEW, "0.2.0 (b), 0.10.0 (a)", WARNING),
-        (NEW, SECOND | {"state": "draining"}, "second 0.1.0 (b), 0.2.0 (a)", WARNING),
-        # These fleets pass "doctor --strict" in both 0.1.0 releases.
-        (SECOND, FIRST, "first 0.1.0 (b), second 0.1.0 (a)", OK),
-        (NEW, SECOND | {"is_celery": True}, "second 0.1.0 (b), 0.2.0 (a)", OK),
+        (NEW, OLD, "0.9.0 (b), 0.10.0 (a)", WARNING),
+        (NEW, OLD | {"state": "draining"}, "0.9.0 (b), 0.10.0 (a)", WARNING),
+        (NEW, OLD | {"is_celery": True}, "0.9.0 (b), 0.10.0 (a)", OK),
     ],
 )
 def test_mixed_versions_are_reported_with_their_nodes(a, b, listed, level):
@@ -64,10 +58,9 @@ def test_mixed_versions_are_reported_with_their_nodes(a, b, listed, level):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.parametrize("release", [FIRST, SECOND, NEW])
-def test_stopped_and_expired_nodes_do_not_count(release):
-    make_node(name="a", **release)
-    make_node(name="b", **release)
+def test_stopped_and_expired_nodes_do_not_count():
+    make_node(name="a", **NEW)
+    make_node(name="b", **NEW)
     past = database_now() - timedelta(minutes=1)
     make_node(name="stopped", version="0.0.1", state="left")
     make_node(name="expired", version="0.0.2", expires_at=past)
@@ -83,8 +76,8 @@ def test_stopped_and_expired_nodes_do_not_count(release):
 
 def test_command_and_api_return_the_same_groups(client):
     make_node(name="a", **NEW)
-    make_node(name="b", **SECOND, is_celery=True)
-    make_node(name="c", **FIRST)
+    make_node(name="b", **OLD, is_celery=True)
+    make_node(name="c", **OLD)
     make_node(name="d", version="0.0.3", expires_at=database_now(), is_celery=True)
     _, token = create_token(make_user("distcron.view_node"), "test", actor="test", via="cli")
     response = client.get(reverse("distcron:api_nodes"), HTTP_AUTHORIZATION=f"Bearer {token}")
@@ -93,26 +86,38 @@ def test_command_and_api_return_the_same_groups(client):
         jsonschema.validate(document, NODE_LIST)
         assert (document["mixed_versions"], document["warnings"]) == (True, [])
         assert document["versions"] == [
-            {"version": "0.1.0", "first_release": True, "nodes": ["c"]},
-            {"version": "0.1.0", "first_release": False, "nodes": ["b"]},
-            {"version": "0.2.0", "first_release": False, "nodes": ["a"]},
+            {"version": "0.9.0", "first_release": False, "nodes": ["b", "c"]},
+            {"version": "0.10.0", "first_release": False, "nodes": ["a"]},
         ]
 
 
 def test_long_lists_of_names_are_shortened_in_text_only():
-    make_node(name="old", **FIRST)
+    make_node(name="old", **OLD)
     for name in "abcde":
         make_node(name=name, **NEW)
 
-    assert "0.2.0 (a, b, c, +2)" in nodes()
+    assert "0.10.0 (a, b, c, +2)" in nodes()
     assert json.loads(nodes("--json"))["versions"][1]["nodes"] == list("abcde")
 
 
-def test_report_is_translated():
-    make_node(name="a", **FIRST)
-    make_node(name="b", **SECOND)
+@pytest.mark.tier("ci")
+@pytest.mark.parametrize(
+    "stale",
+    [
+        {"state": "left"},
+        {"heartbeat_age_seconds": 600},
+        {"state": "left", "wakes_at": datetime(2090, 1, 1, tzinfo=UTC)},
+    ],
+    ids=["stopped", "killed", "asleep"],
+)
+def test_a_stored_row_of_an_early_release_breaks_no_page_or_command(admin_client, stale):
+    unset = dict.fromkeys(("jobs", "drain_seconds", "environment", "unsynced", "settings_digests"))
+    node = make_node(name="a", version="0.1.0", **unset, **stale)
+    make_node(name="b")
 
-    with translation.override("id"):
-        (finding,) = doctor_findings()
-
-    assert finding.text == "node dengan versi berbeda: 0.1.0 pertama (a), 0.1.0 kedua (b)"
+    for command in ("status", "nodes --all", "doctor"):
+        assert ctl(*command.split(), "--json").data
+    assert "0.1.0" in nodes("--all")
+    assert admin_client.get(reverse("distcron:nodes")).status_code == 200
+    for page in ("distcron:drain_node", "distcron:pause_node", "admin:distcron_node_change"):
+        assert admin_client.get(reverse(page, args=[node.pk])).status_code == 200

@@ -7,7 +7,7 @@ import pytest
 from distcron_app import cron, every
 from distcron_app.models import AuditEntry, Schedule
 from tests.code import Code
-from tests.factories import make_invoice_schedule, make_node, make_user
+from tests.factories import make_invoice_schedule, make_user
 from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db
@@ -147,13 +147,3 @@ def test_list_says_where_a_schedule_is_defined(code: Code) -> None:
     assert gone["defined_in"] == "shop.jobs:42"
     assert gone["left_code_at"].endswith("Z")
     assert "was shop.jobs:42" in ctl("list", "--wide").lines[2]
-
-
-@pytest.mark.parametrize(("version", "warns"), [("0.3.0", True), ("0.4.0", False)])
-def test_sync_warns_if_a_node_cannot_read_the_timing(code, version, warns):
-    make_node(version=version)
-    code.define(cron("0 9 L-3 * *"))
-
-    answer = ctl("sync")
-
-    assert (answer.code, "until they are upgraded" in answer.error) == (0, warns)

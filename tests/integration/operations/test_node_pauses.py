@@ -10,8 +10,8 @@ from distcron_app import lifecycle
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import node_pauses, nodes
-from distcron_app.management.cli.exits import NOT_FOUND, REFUSED, TIMED_OUT
-from distcron_app.models import AuditEntry, Node, Schedule
+from distcron_app.management.cli.exits import NOT_FOUND, TIMED_OUT
+from distcron_app.models import Node, Schedule
 from distcron_app.models.node_pauses import NodePause
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring.stalls import Cause, classify_schedules, may_have_stalls
@@ -141,17 +141,10 @@ def test_a_pause_without_a_node_is_shown_and_can_be_ended(admin_client):
     assert ctl("resume-node", "web-1", "--json").data["changed"]
 
 
-def test_an_older_node_is_refused_and_reported_if_it_starts_later(admin_client):
-    node(lease_seconds=600)
-    pause()
-    older = node(environment=None)
-
-    assert read_membership().claiming == [older]
-    assert "ignores pauses" in admin_client.get("/cron/nodes/").text
-    assert "ignores pauses" in ctl("nodes").error
-    assert pause().code == REFUSED
-    client_for(make_user("drain_node"))("POST nodes/web-1/pause", {"reason": "x"}, status=409)
-    assert AuditEntry.objects.filter(verb="pause_node").count() == 1
+def test_a_stored_row_without_an_environment_pauses_its_name_here():
+    node(environment=None, state="left")
+    assert pause("--yes").code == 0
+    assert node_pauses.is_paused(node().pk)
 
 
 def test_waiting_includes_the_jobs_of_a_retired_predecessor():

@@ -129,10 +129,9 @@ def test_forced_stop_follows_a_cancellation_and_its_grace_period():
     assert lifecycle.queue_retry(job.run.pk).details is None
 
 
-@pytest.mark.parametrize("node", [{"version": "0.4.0"}, {"is_celery": True}])
-def test_process_is_named_if_it_cannot_force_a_stop(node):
+def test_celery_process_is_named_if_it_cannot_force_a_stop():
     job = hung()
-    Node.objects.update(pid=777, host="web-2", **node)
+    Node.objects.update(pid=777, host="web-2", is_celery=True)
     cancel(job)
     assert "process 777 on web-2" in advice(job)
     assert "process 777 on web-2" in force(job).error

@@ -27,7 +27,7 @@ from distcron_app.management.cli.output.import_report import (
     ImportSource,
     show_report,
 )
-from distcron_app.management.cli.schedule_fields import warn_about_old_nodes, warn_about_zones
+from distcron_app.management.cli.schedule_fields import warn_about_zones
 from distcron_app.models.schedule_batches import in_transaction
 from distcron_app.operations.actor import Actor
 from distcron_app.parsing import decode_text
@@ -77,7 +77,6 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         raise Exit(PARTIAL, _("Nothing was imported. Fix the errors, or add --skip-invalid."))
     for item in plan:
         warn_about_zones(console, item)
-        warn_about_old_nodes(console, item)
     if review_plan(console, options, source, plan):
         plan = in_transaction(functools.partial(_apply, console, source, plan, actor))
         show_report(console, source, plan, dry_run=False)

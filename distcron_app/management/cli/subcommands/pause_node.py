@@ -20,7 +20,7 @@ from distcron_app.management.cli.arguments import (
     seconds,
 )
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
-from distcron_app.management.cli.exits import NOT_FOUND, REFUSED, TIMED_OUT, Exit
+from distcron_app.management.cli.exits import NOT_FOUND, TIMED_OUT, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize, until_option
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.console import Console
@@ -62,8 +62,6 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     node = node_pauses.find_named(options["node"])
     if node is None:
         raise Exit(NOT_FOUND, node_pauses.describe_unknown(options["node"]))
-    if refusal := node_pauses.pause_refusal(node):
-        raise Exit(REFUSED, refusal)
     dry_run, zone_name = options["dry_run"], console.options.zone or settings.TIME_ZONE
     until = until_option(options["until"], zone_name) if options["until"] else None
     if unserved := node_pauses.queues_left_unserved(node, read_membership()):

@@ -15,8 +15,6 @@ from distcron_app.management.cli.arguments import add_dry_run, add_user
 from distcron_app.management.cli.exits import FAILED, NOT_FOUND, REFUSED, Exit
 from distcron_app.management.cli.lookup import actor_name, permitted_user
 from distcron_app.management.cli.output.console import Cell, Column, Console
-from distcron_app.models import Schedule
-from distcron_app.queries.cluster.versions import old_node_warning
 from distcron_app.queries.documents.schedules import LINK_CHANGE
 from distcron_app.queries.json_schema import BOOLEAN, STRING, Schemas, array, record
 from distcron_app.transfer.sync import SyncActor, SyncReport, SyncResult, defined_keys, sync
@@ -89,7 +87,6 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         console.json("sync", dry_run=options["dry_run"], schedules=data)
     else:
         _show(console, report, dry_run=options["dry_run"])
-    _warn_about_old_nodes(console, report)
     for entry in report.entries:
         for problem in SyncReport(entries=(entry,)).problems:
             if entry.outcome in ("refused", "unusable", "left"):
@@ -102,13 +99,6 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         raise Exit(FAILED, _skipped_message(report))
     if report.has("refused"):
         raise Exit(REFUSED, _skipped_message(report))
-
-
-def _warn_about_old_nodes(console: Console, report: SyncReport) -> None:
-    keys = {entry.key for entry in report.entries}
-    for schedule in Schedule.objects.filter(cron__icontains="L-").order_by("key"):
-        if schedule.key in keys and (warning := old_node_warning(schedule)):
-            console.info(f"⚠ {warning}", "yellow")
 
 
 def _check_adopted(keys: Sequence[str]) -> None:

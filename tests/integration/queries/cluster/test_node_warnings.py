@@ -19,7 +19,6 @@ PHRASES = {
     "versions": "run different versions",
     "old_code": "old code is still running",
     "wakeup": "cannot be woken",
-    "ignored_pause": "ignores pauses",
 }
 ASLEEP = {"state": "left", "wakes_at": NOW + timedelta(minutes=30), "lease_seconds": 3600}
 CELERY = {"is_celery": True}
@@ -56,11 +55,9 @@ def warning_codes(text):
         pytest.param(ZONES | VERSION | CODE | RETIRED, set(), id="retired"),
         pytest.param(ZONES | VERSION | CODE | EXPIRED, set(), id="expired"),
         pytest.param(VERSION | CELERY | EXPIRED, set(), id="expired-celery"),
-        pytest.param({"name": "held", "environment": None}, {"ignored_pause"}, id="ignored-pause"),
     ],
 )
 def test_the_interfaces_agree(admin_client, admin_user, other, expected):
-    NodePause.objects.create(name="held", environment="", reason="disk", by="ops", at=NOW)
     make_node(**{"name": "web-2", "zone_data": "2026b", "environment": ""} | other)
     status, nodes = ctl("status"), ctl("nodes")
     findings = ctl("doctor", "--json").data["findings"]
@@ -74,10 +71,7 @@ def test_the_interfaces_agree(admin_client, admin_user, other, expected):
 
     # The JSON documents have keys of their own for versions and old code, and none for wake-ups.
     for document in (client_for(admin_user)("GET nodes"), ctl("nodes", "--json").data):
-        assert warning_codes(" ".join(document["warnings"])) == expected & {
-            "zone_data",
-            "ignored_pause",
-        }
+        assert warning_codes(" ".join(document["warnings"])) == expected & {"zone_data"}
         assert document["mixed_versions"] == ("versions" in expected)
         assert bool(document["old_code"]) == ("old_code" in expected)
     assert warning_codes(" ".join(ctl("status", "--json").data["warnings"])) == expected & {

@@ -1,4 +1,8 @@
-"""The package is replaced in place, as pip does it, under a running node of the other release."""
+"""The upgrade from 0.9.0 without downtime, as docs/how-to/upgrading.md describes it.
+
+Two hosts share a database and a Redis. Each has its own copy of the package, which is replaced in
+place, as pip does it. The jobs record their runs in a file.
+"""
 
 import json
 import shutil
@@ -8,167 +12,190 @@ from pathlib import Path
 import pytest
 
 import distcron_app
+from tests.hosts.environments import BEAT
 from tests.hosts.hot_releases import Releases
-from tests.receivers import webhook_server
+from tests.services.redis import redis_server
 
 ROOT = Path(distcron_app.__file__).parents[1]
-RELEASED, CURRENT = "0.8.0", distcron_app.__version__
+RELEASED_COMMIT = "3ed6a9ef"
+RELEASED, CURRENT = "0.9.0", distcron_app.__version__
+INTERVAL_SECONDS = 3
+# Both nodes serve "default". Only the first sends the runs of "first-celery" to Celery, and only
+# the second those of "second-celery".
+COUNTED_QUEUES = ("default", "first-celery", "second-celery")
+CELERY_APP = """
+    import os
+    from celery import Celery
+
+    os.environ.setdefault("DJANGO_SETTINGS_MODULE", "mysite.settings")
+    app = Celery("mysite")
+    app.config_from_object("django.conf:settings", namespace="CELERY")
+    app.autodiscover_tasks()
+"""
 JOBS = """
-    import logging, os
+    import logging
     from django.contrib.auth.models import Group
     import distcron_app
-    from distcron_app.locks import lock
 
     @job
-    def version(ctx):
-        return [distcron_app.__version__, ctx.parent and ctx.parent.schedule_key]
+    def count(ctx):
+        record("count", ctx, version=distcron_app.__version__)
 
     @job
-    def logs():
+    def logs(ctx):
+        count(ctx)
         logging.getLogger("shop").error("the bank refused")
 
     @job
     def commits():
         Group.objects.create(name="committed")
+"""
 
-    @job
-    def dies():
-        with lock("export"):
-            os._exit(7)
-"""
-SCRIPT = """
-    import os, django
-    from django.core.management import call_command
-    os.environ["DJANGO_SETTINGS_MODULE"] = "mysite.settings"
-    django.setup()
-    call_command("runscheduler", "--fresh", "--log=json")
-"""
-LINK = """
-    from distcron_app.models import ChainLink, Schedule
-    rows = {each.key: each for each in Schedule.objects.all()}
-    ChainLink.objects.create(schedule=rows["leader"], follower=rows["follower"], event="succeeded")
-"""
+
+class Package:
+    """One host's copy of distcron. ``env`` makes a process import it."""
+
+    def __init__(self, directory, source):
+        self._directory = directory
+        self.env = {"PYTHONPATH": str(directory)}
+        (directory / "distcron_app").mkdir(parents=True)
+        self.install(source)
+
+    def install(self, source):
+        # Swap complete copies, because a process may start at any moment.
+        names = ("distcron_app", "staged", "replaced")
+        target, staged, replaced = (self._directory / name for name in names)
+        ignore = shutil.ignore_patterns("__pycache__")
+        shutil.copytree(source / "distcron_app", staged, ignore=ignore)
+        target.rename(replaced)
+        staged.rename(target)
+        shutil.rmtree(replaced)
 
 
 @pytest.fixture
-def webhook():
-    with webhook_server() as server:
-        yield server
+def released(tmp_path):
+    command = ["git", "archive", RELEASED_COMMIT, "distcron_app"]
+    archive = subprocess.run(command, cwd=ROOT, capture_output=True)
+    if archive.returncode:
+        pytest.skip("The release is not in this checkout's history.")
+    subprocess.run(["tar", "-x"], input=archive.stdout, cwd=tmp_path, check=True)
+    return tmp_path
 
 
 @pytest.fixture
 def releases(make_host, webhook):
-    settings = f"""
-        DISTCRON["NOTIFY_CHANNELS"] = {{"hook": {{"webhook": "{webhook.url}"}}}}
-        DISTCRON.update(NOTIFY=["hook"], NOTIFY_GATHER_SECONDS=1)
-    """
-    releases = Releases(make_host(database="postgresql", settings=settings))
-    releases.host.append("shop/jobs.py", JOBS)
-    return releases
+    with redis_server() as broker:
+        settings = f"""
+            CELERY_BROKER_URL = {broker.url!r}
+            EMAIL_BACKEND = "django.core.mail.backends.locmem.EmailBackend"
+            DISTCRON["CELERY_QUEUES"] = ["first-celery", "second-celery"]
+            DISTCRON["NOTIFY_CHANNELS"] = {{"hook": {{"webhook": "{webhook.url}"}}}}
+            DISTCRON.update(NOTIFY=["hook"], NOTIFY_GATHER_SECONDS=1)
+        """
+        files = {"mysite/celery.py": CELERY_APP, "mysite/__init__.py": "from .celery import app"}
+        host = make_host(
+            BEAT, database="postgresql", redis=True, migrate=False, settings=settings, files=files
+        )
+        releases = Releases(host)
+        host.append("shop/jobs.py", JOBS)
+        yield releases
+        host.close()
 
 
-@pytest.fixture
-def install(releases, tmp_path):
-    """A function that replaces the host's copy of the package with a version."""
-    archive = subprocess.run(["git", "archive", "f8fde8d0"], cwd=ROOT, capture_output=True)
-    if archive.returncode:
-        pytest.skip("The release is not in this checkout's history.")
-    sources = {RELEASED: tmp_path / "released", CURRENT: ROOT}
-    sources[RELEASED].mkdir()
-    subprocess.run(["tar", "-x"], input=archive.stdout, cwd=sources[RELEASED], check=True)
-    target = tmp_path / "site-packages/distcron_app"
-    target.mkdir(parents=True)
-    releases.host.env["PYTHONPATH"] = str(target.parent)
+def start_celery(host, queue, package):
+    name = f"celery-{len(host.processes)}"
+    command = f"celery -A mysite worker -c 1 -l INFO --without-mingle -Q {queue} -n {name}"
+    worker = host.spawn(*command.split(), env=package.env)
+    host.wait_for(lambda: " ready." in worker.output, "the Celery worker")
+    return worker
 
-    def install(version):
-        # Swap complete copies, because a process may start at any moment.
-        staged, ignore = tmp_path / "staged", shutil.ignore_patterns("__pycache__")
-        shutil.copytree(sources[version] / "distcron_app", staged, ignore=ignore)
-        target.rename(tmp_path / "replaced")
-        staged.rename(target)
-        shutil.rmtree(tmp_path / "replaced")
 
-    return install
+def wait_for_runs_on(releases, key, version):
+    """Wait until this version has executed two further runs of the schedule."""
+    before = len(releases.effects("count", key))
+
+    def count():
+        return [each["version"] for each in releases.effects("count", key)[before:]].count(version)
+
+    releases.host.wait_for(lambda: count() >= 2, f"runs of {key} on {version}")
+
+
+def version_findings(host):
+    findings = json.loads(host.manage("schedulerctl", "doctor", "--json", check=False).stdout)
+    return [each["text"] for each in findings["findings"] if each["code"] == "nodes.versions"]
 
 
 def alerts(webhook):
     return [event["event"] for post in webhook.posts for event in post["events"]]
 
 
-def version_of_a_run(host, key):
-    host.create_schedules(**{key: "shop.version"})
-    (run,) = host.wait_for_runs(key)
-    return run["result"][0]
-
-
-@pytest.mark.parametrize(
-    ("before", "after", "command"),
-    [
-        (RELEASED, CURRENT, ("manage.py", "runscheduler", "--fresh", "--log=json")),
-        (RELEASED, CURRENT, ("start.py",)),
-        (CURRENT, RELEASED, ("manage.py", "runscheduler", "--fresh", "--log=json")),
-    ],
-    ids=["upgrade", "call_command", "rollback"],
-)
-def test_a_fresh_node_serves_workers_of_the_other_release(
-    releases, install, webhook, before, after, command
+def test_the_upgrade_from_the_last_release_loses_and_doubles_no_run(
+    releases, released, webhook, tmp_path
 ):
     host = releases.host
-    install(before)
-    host.write("start.py", SCRIPT)
-    node = host.spawn(host.python, *command)
-    assert version_of_a_run(host, "first") == before
+    first, second = (Package(tmp_path / name, released) for name in ("first", "second"))
+    host.env.update(first.env)
+    host.manage("migrate")
+    releases.deploy()
+    parent = releases.start("--fresh", "--name=first", "--queues=default,first,first-celery")
+    second_flags = ("--name=second", "--queues=default,second-celery")
+    old_node = host.start_node(*second_flags, env=second.env)
+    # Each host's Celery worker receives the messages of the other host's node.
+    first_worker = start_celery(host, "second-celery", first)
+    second_worker = start_celery(host, "first-celery", second)
+    # With these policies, a slow machine delays runs instead of skipping them.
+    counted = {"job": "shop.count", "kind": "interval", "interval_seconds": INTERVAL_SECONDS}
+    counted |= {"overlap": "queue_all", "misfire": "run_all"}
+    host.create_schedules(**{queue: counted | {"queue": queue} for queue in COUNTED_QUEUES})
+    releases.begin("long", queue="first")
+    for key in COUNTED_QUEUES:
+        wait_for_runs_on(releases, key, RELEASED)
 
-    install(after)
-    idle = {"job": "shop.version", "kind": "manual"}
-    host.create_schedules(leader=idle, follower=idle)
-    host.shell(LINK)
-    host.manage("schedulerctl", "run", "leader")
+    # The old node starts workers that load the new code.
+    first.install(ROOT)
+    host.manage("migrate")
     host.create_schedules(
-        strict={"job": "shop.logs", "fail_on_logged_error": True},
-        lenient="shop.logs",
-        commits={"job": "shop.commits", "delivery": "transactional"},
-        dies={"job": "shop.dies", "kind": "interval", "interval_seconds": 1, "max_runs": 1},
-        slow={"job": "shop.hold", "run_timeout_seconds": 1},
+        strict={"job": "shop.logs", "queue": "first", "fail_on_logged_error": True},
+        commits={"job": "shop.commits", "queue": "first", "delivery": "transactional"},
+        slow={"job": "shop.hold", "queue": "first", "run_timeout_seconds": 1},
     )
-    ended = {}
-    for key in ("follower", "strict", "lenient", "commits", "dies", "slow"):
-        (ended[key],) = host.wait_for_runs(key)
-    assert {key for key, run in ended.items() if run["state"] == "succeeded"} == {
-        *("follower", "lenient", "commits")
-    }
-    assert ended["follower"]["result"] == [after, "leader"]
-    assert ended["strict"]["error"].startswith("LoggedError")
-    assert ended["slow"]["reason"] == "timeout"
-    shown = host.manage("schedulerctl", "show", str(ended["lenient"]["id"]), "--json")
-    assert json.loads(shown.stdout)["run"]["logged_error_count"] == 1
+    assert host.wait_for_runs("strict")[0]["error"].startswith("LoggedError")
+    assert [each["version"] for each in releases.effects("count", "strict")] == [CURRENT]
+    assert host.wait_for_runs("commits")[0]["state"] == "succeeded"
     assert host.query("SELECT id FROM auth_group WHERE name = 'committed'")
-    assert host.wait_for(lambda: alerts(webhook), "the alert for the scheduled run")
-    assert node.stop() == 0
-    assert "No module named" not in node.output
+    assert host.wait_for_runs("slow")[0]["reason"] == "timeout"
 
-
-@pytest.mark.parametrize("flags", [(), ("--fresh",), ("--sleep",)], ids=str)
-def test_a_released_parent_upgrades_and_rolls_back_its_node(releases, install, webhook, flags):
-    host = releases.host
-    install(RELEASED)
-    releases.deploy()
-    parent = releases.start(*flags)
-    releases.begin("old")
-
-    install(CURRENT)
+    # The old parent starts the new alert sender after a failed restart, and then a new node.
     releases.deploy("import sys; assert 'schedulerctl' in sys.argv")
-    releases.restart(code=1)
-    assert host.wait_for(lambda: alerts(webhook), "the alert") == ["restart_failed"]
+    releases.restart("first", code=1)
+    host.wait_for(lambda: "restart_failed" in alerts(webhook), "the alert")
     releases.deploy()
-    releases.restart()
-    assert version_of_a_run(host, "upgraded") == CURRENT
-    assert releases.finish("old")["release"] == 1
-    releases.begin("new")
+    releases.restart("first")
+    assert releases.finish("long")["release"] == 1
 
-    install(RELEASED)
-    releases.restart()
-    assert version_of_a_run(host, "rolled-back") == RELEASED
-    assert releases.finish("new")["release"] == 3
+    # Both versions work side by side, and each Celery worker serves a node of the other one.
+    assert first_worker.stop() == 0
+    start_celery(host, "second-celery", first)
+    wait_for_runs_on(releases, "second-celery", CURRENT)
+    wait_for_runs_on(releases, "first-celery", RELEASED)
+    for version in (RELEASED, CURRENT):
+        wait_for_runs_on(releases, "default", version)
+    (listed,) = version_findings(host)
+    assert f"{RELEASED} (" in listed
+    assert f"{CURRENT} (" in listed
+
+    assert old_node.stop() == second_worker.stop() == 0
+    second.install(ROOT)
+    host.start_node(*second_flags, env=second.env)
+    start_celery(host, "first-celery", second)
+    for key in COUNTED_QUEUES:
+        wait_for_runs_on(releases, key, CURRENT)
+    assert version_findings(host) == []
+
+    for key in COUNTED_QUEUES:
+        times = sorted(each["at"] for each in releases.effects("count", key))
+        assert times == list(range(times[0], times[-1] + 1, INTERVAL_SECONDS)), key
+    broken = {run["key"] for run in host.runs() if run["state"] in ("failed", "lost")}
+    assert broken == {"strict", "slow"}
     assert parent.stop() == 0
     assert "No module named" not in parent.output

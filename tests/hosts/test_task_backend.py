@@ -3,13 +3,10 @@
 import json
 import os
 import signal
-import subprocess
-import tarfile
-from io import BytesIO
 
 import pytest
 
-from tests.hosts.environments import ROOT, Environment
+from tests.hosts.environments import Environment
 
 EXTRAS = ("postgres",)
 BACKPORT = Environment("tasks-5.2", ("django-tasks", "PyMySQL"), EXTRAS, pinned=True)
@@ -292,30 +289,6 @@ def test_open_transaction_delays_no_other_task(make_shop, database):
     host.wait_for(lambda: recorded(host, "echo") == ["('other',)"], "the other task")
     (host.path / "finish").touch()
     host.wait_for(lambda: len(recorded(host, "echo")) == 2, "the committed task")
-
-
-def test_rollback_to_a_release_without_tasks_keeps_the_waiting_ones(make_shop, tmp_path):
-    host = make_shop(database="postgresql")
-    soon = "django.utils.timezone.now() + django.utils.timezone.timedelta(days=1)"
-    enqueue(host, "echo.enqueue(1)", f"echo.using(run_after={soon}).enqueue(2)")
-    archive = subprocess.run(
-        ["git", "archive", "f8fde8d0", "distcron_app"], cwd=ROOT, capture_output=True, check=True
-    )
-    with tarfile.open(fileobj=BytesIO(archive.stdout)) as files:
-        files.extraction_filter = getattr(tarfile, "data_filter", None)
-        files.extractall(tmp_path)
-    host.write("mysite/old.py", "from mysite.settings import *\ndel TASKS\n")
-    old = {"PYTHONPATH": str(tmp_path), "DJANGO_SETTINGS_MODULE": "mysite.old"}
-
-    host.manage("migrate", env=old)
-    host.create_schedules(tick="shop.tick")
-    node = host.start_node(env=old)
-    host.wait_for_runs("tick")
-    assert "cannot run tasks" in host.manage("schedulerctl", "doctor", check=False).stdout
-    assert node.stop() == 0
-
-    host.manage("runscheduler", "--once")
-    assert [run["state"] for run in host.runs()] == ["succeeded", "queued", "succeeded"]
 
 
 def test_library_on_the_backport_works_on_django_6(make_shop):

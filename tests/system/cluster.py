@@ -104,7 +104,7 @@ class Node:
         with open(self._log, "wb") as log, open(self._errors, "wb") as errors:
             self._process = subprocess.Popen(
                 [*parent, sys.executable, "manage.py", "runscheduler", "--name", name, *options],
-                cwd=env.get("DISTCRON_SYSTEM_CHECKOUT", ROOT),
+                cwd=ROOT,
                 env={**env, "DISTCRON_SYSTEM_NODE": str(self._log)},
                 stdin=subprocess.DEVNULL,
                 stdout=log,

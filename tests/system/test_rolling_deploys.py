@@ -1,11 +1,7 @@
 """Nodes with different code, and restarts while jobs run."""
 
-import subprocess
-
-import pytest
-
 from tests.services import wait_for
-from tests.system.cluster import PATIENCE_SECONDS, ROOT, manage
+from tests.system.cluster import PATIENCE_SECONDS, manage
 from tests.system.next_release import NEXT_RELEASE
 
 LINK_AND_TRIGGER = """
@@ -79,37 +75,3 @@ def test_rolling_restart_fails_or_repeats_each_job_that_it_cuts_off(make_cluster
     cluster.gate().touch()
     cluster.start_node()
     cluster.wait_for_run(count=2, state="succeeded", attempt=3)
-
-
-def test_upgrade_from_the_last_release_and_rollback_double_and_overlap_nothing(
-    make_cluster, default_lease, tmp_path
-):
-    archive = subprocess.run(["git", "archive", "f8fde8d0"], cwd=ROOT, capture_output=True)
-    if archive.returncode:
-        pytest.skip("The release is not in this checkout's history.")
-    subprocess.run(["tar", "-x"], input=archive.stdout, cwd=tmp_path, check=True)
-    cluster = make_cluster(config={"THREADS": 16})
-    old = cluster.start_nodes(2, DISTCRON_SYSTEM_CHECKOUT=str(tmp_path))
-    for number in range(20):
-        cluster.add(f"short-{number}", "touch", every=1)
-    for number, level in enumerate(["standard", "critical"] * 3):
-        # Longer than the interval, so that each lock is contended.
-        cluster.add(f"long-{number}", "nap", every=1, arguments={"seconds": 2.5}, lock_level=level)
-    for overlap in ("skip", "queue_one"):
-        delayed = {"overlap": overlap, "spread_seconds": 1}
-        cluster.add(f"delayed-{overlap}", "nap", every=2, arguments={"seconds": 0.2}, **delayed)
-
-    def replace(node, **environment):
-        cluster.pass_seconds(4)
-        successor = cluster.start_node(**environment)
-        cluster.pass_seconds(6)
-        assert node.terminate() == 0
-        return successor
-
-    new = [replace(node) for node in old]
-    old = [*old, *(replace(node, DISTCRON_SYSTEM_CHECKOUT=str(tmp_path)) for node in new)]
-    cluster.pass_seconds(4)
-    assert cluster.finish_and_check() == []
-    assert all(node.events("run_finished") for node in (*old, *new))
-    assert not any(node.events("locks_shared") for node in new)
-    assert len({cluster.node_row(node.ids()[0])["version"] for node in (*old, *new)}) == 2

@@ -15,7 +15,7 @@ def settings_digests(config: Config) -> dict[str, int]:
     """Return a checksum for each setting that all processes of an environment should share.
 
     URLs may be secrets, and a checksum would help to guess one, so only their presence counts.
-    Other releases compare the checksums too, so a value in a new form needs a new key.
+    During an upgrade, two releases compare the checksums, so a value in a new form needs a new key.
     """
     email_setting, email_path = email_backend()
     values = {

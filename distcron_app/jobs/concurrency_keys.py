@@ -128,8 +128,8 @@ def _defaults(job: str) -> dict[str, Any]:
     except UnknownJob:
         return {}
     # Convert a default that is a UUID, time or timedelta to its JSON text only if the job has
-    # convert=True. For other jobs, that would change the rendered key, which must be the same as on
-    # nodes of earlier releases.
+    # convert=True. For other jobs, that would change the rendered key, which must match the keys
+    # that are stored with their runs.
     return {
         param.name: to_json(param.default, field_values=entry.convert)
         for param in entry.parameters

@@ -94,7 +94,7 @@ class _SharedState:
             return self.stop
 
 
-# The order in which nodes and workers of every release exchange the fields of ``ParentRun``.
+# The order of the fields of ``ParentRun`` in the protocol between a node and its workers.
 _PARENT_WIRE = ("run_id", "attempt", "schedule_key", "state", "reason", "scheduled_at", "result")
 
 

@@ -2,8 +2,8 @@
 
 A run belongs to the environment in which it was requested or its parent ran. Any other run belongs
 to the environment of the node that claimed it. A run's chained runs, alerts and pings belong to the
-same environment. A row without an environment, such as one from an earlier release, belongs to
-every environment in which its schedule runs.
+same environment. A row without an environment, such as one that an early release stored, belongs
+to every environment in which its schedule runs.
 
 The conditions default to this process's environment. A ``compiled`` query must pass the environment
 explicitly.

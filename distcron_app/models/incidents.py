@@ -47,7 +47,8 @@ class BaseIncident(PrimaryModel):
 class Incident(BaseIncident):
     """The incident of the first environment that found the stall.
 
-    Nodes of older releases read only this table, not ParallelIncident.
+    The schedule is the primary key of the stored rows, so further environments use
+    ParallelIncident. Merging the two tables would take a data migration.
     """
 
     # The incident outlives its schedule, so that a resolution can be sent after a deletion.

@@ -22,8 +22,7 @@ class IsolatedSchedule(PrimaryModel):
         Schedule,
         primary_key=True,
         on_delete=models.CASCADE,
-        # There is no constraint, so that earlier releases, which do not know this table, can still
-        # delete the schedule.
+        # The stored table has no constraint, so only Django's cascade deletes the row.
         db_constraint=False,
         related_name="automatic_isolation",
     )

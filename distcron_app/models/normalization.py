@@ -1,4 +1,4 @@
-"""Normalization of schedule values to a form that nodes of every version can read."""
+"""Normalization of schedule values to the form in which they are stored and compared."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def _delays_in_seconds(text: str) -> str:
 
 
 _NORMALIZERS: dict[str, Callable[[str], str]] = {
-    "cron": lambda text: grammar.portable(text),
+    "cron": lambda text: grammar.stored_spelling(text),
     "timezone": lambda text: parsing.parse_zone(text),
     "backoff_delays": _delays_in_seconds,
     "environments": normalize_environments,

@@ -138,21 +138,20 @@ class Notification(PrimaryModel):
     )
     event = models.CharField(_("event"), max_length=10, choices=Event.pairs)
     # For a notification about a stalled schedule, the kind of problem: invalid, overdue or blocked.
-    # The alert is stored with the event "late" and its resolution with "recovered", because nodes
-    # of the first release cannot send a row with an unknown event.
+    # The alert is stored with the event "late" and its resolution with "recovered".
     problem = models.CharField(
         max_length=10, choices=Incident.Problem.pairs, blank=True, default="", db_default=""
     )
     at = InstantField(_("at"))
     recipient = models.CharField(_("recipient"), max_length=320)
     # The only environment that sends the notification. Empty if ENVIRONMENT is not set, and in rows
-    # written by older nodes.
+    # that early releases stored.
     environment = models.CharField(max_length=STAMP_LENGTH, blank=True, default="", db_default="")
     # A snapshot of the details, because the run may be pruned and the schedule deleted.
     facts = models.JSONField(_("details"), default=dict)
     # The job and the cause of the event. Events of one kind that agree in both count as one outage.
     # They are separate columns because webhooks receive everything in ``facts``. Both are empty in
-    # rows written by older nodes.
+    # rows that early releases stored.
     job_label = models.CharField(max_length=300, blank=True, default="", db_default="")
     cause = models.CharField(max_length=100, blank=True, default="", db_default="")
     # When a failure was resolved. It is None as long as no run has succeeded since the failure.

@@ -295,7 +295,7 @@ class Policies(PrimaryModel):
         max_length=500,
         blank=True,
         default="",
-        db_default="",  # nodes of an older release insert rows without this column
+        db_default="",
         help_text=_(
             "Email addresses, or channels from NOTIFY_CHANNELS. Leave blank to use the "
             "project setting."

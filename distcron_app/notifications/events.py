@@ -350,8 +350,7 @@ class _Search:
         """Return the failed and lost runs, and the skipped runs that count as failures."""
         failed = self._ended_runs().filter(state__in=Run.BROKEN_STATES).exclude(IS_AWAITED_TASK)
         # A one-off with overlap="skip" and max_queued above 0 is meant to wait for other runs, so
-        # count an overlap skip as a failure. It was skipped only because its queue was full, or
-        # because the node ran an old release in which one-offs do not wait.
+        # count an overlap skip as a failure. It was skipped only because its queue was full.
         waiting = self._schedules.filter(
             pk=OuterRef("schedule"), overlap=Schedule.Overlap.SKIP, max_queued__gt=0
         )

@@ -40,7 +40,7 @@ class Audience(NamedTuple):
     def to_json(self) -> list[Any]:
         """Return the JSON list that the node's parent process keeps.
 
-        The parent may pass it to a process of another release.
+        After an upgrade in place, the parent passes it to a process of the new release.
         """
         return [self.due_timestamp, self.notify, self.notify_on]
 

@@ -350,8 +350,7 @@ def _event_details(
         with in_own_language(settings.LANGUAGE_CODE):
             details |= describe_dropped(schedule, detected.dropped)
     if detected.cause == Run.CATCHING_UP:
-        # Store the advice as the error, because every format shows that field, even if an older
-        # node sends the message.
+        # Store the advice as the error, because every format shows that field.
         with in_own_language(settings.LANGUAGE_CODE):
             details["error"] = _(
                 "A catch-up or backfill started several runs in a row, so this one overlapped and "

@@ -11,9 +11,9 @@
             then a date must match the day field as well, as in "13 * &fri"
 
 The canonical form has only ascending ranges, steps that fit their range and three-letter
-names. Versions 6 to 8 of croniter expand that subset alike, and the first build of distcron 0.1.0
-reads all of it except W and L-3. An expression has at most MAX_TEXT characters, which bounds the
-cost of handling it. This module uses neither the settings nor the clock.
+names. Versions 6 to 8 of croniter expand that subset alike. An expression has at most MAX_TEXT
+characters, which bounds the cost of handling it. This module uses neither the settings nor the
+clock.
 """
 
 from __future__ import annotations
@@ -179,15 +179,15 @@ def canonical(expression: str, *, spread_key: str = "") -> str:
     raise TimetableError("cron", advice.message, token=expression[:40], cron_only=advice.cron_only)
 
 
-def portable(text: str) -> str:
-    """Return cron text (one expression per line) in a spelling that release 0.1.0 can read.
+def stored_spelling(text: str) -> str:
+    """Return cron text (one expression per line) as a schedule stores it.
 
-    Nodes of that version, including its first build, share the database during a deploy. Lines that
-    they already understand, and invalid lines, stay as typed. So do all lines if there are too
-    many.
+    An alias, an invalid line and a line that is canonical but for case, blanks and leading zeros
+    stay as typed. So do all lines if there are too many. A sync compares the result with stored
+    schedules, so another spelling would make them look changed.
     """
     lines = list(filter(None, map(str.strip, text.splitlines())))
-    return "\n".join(lines if len(lines) > MAX_CRON_LINES else map(_portable_line, lines))
+    return "\n".join(lines if len(lines) > MAX_CRON_LINES else map(_stored_line, lines))
 
 
 def equivalent(expression: str) -> str:
@@ -231,9 +231,9 @@ def _is_valid(expression: str) -> bool:
     return True
 
 
-def _portable_line(line: str) -> str:
+def _stored_line(line: str) -> str:
     try:
-        return _portable_expression(line)
+        return _stored_expression(line)
     except TimetableError:
         return line
 
@@ -241,7 +241,7 @@ def _portable_line(line: str) -> str:
 # Cached because each save normalizes its expression several times. Invalid text raises an error, so
 # it is never stored in this cache or in the others of this module.
 @functools.lru_cache(maxsize=4096)
-def _portable_expression(line: str) -> str:
+def _stored_expression(line: str) -> str:
     text = _canonical(line)
     if line.lower() in _ALIASES:
         return line

@@ -118,7 +118,7 @@ def test_the_command_line_and_the_form_read_the_usual_spellings():
     assert entry.dump(entry.check(entry.parse(data["arguments"]))) == stored
 
 
-def test_a_default_renders_the_concurrency_key_of_earlier_releases():
+def test_a_default_renders_the_concurrency_key_that_stored_runs_have():
     assert render_key("k-{pk}", "shop.text", {}) == f'k-"{PK}"'
     assert render_key("k-{pk}", "shop.converted", {}) == f"k-{PK}"
 

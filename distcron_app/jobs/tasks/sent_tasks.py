@@ -22,7 +22,7 @@ current_traceparent: ContextVar[str] = ContextVar("distcron_traceparent", defaul
 class SentTask:
     """The receipt for a sent task. It is the run's result until the task's outcome replaces it.
 
-    The fields with a default are stored only if they are set. Older nodes ignore them.
+    The fields with a default are stored only if they are set.
     """
 
     task: str

@@ -53,7 +53,7 @@ def record_executions(executions: Mapping[int, dict[str, Any]], tokens: Tokens) 
 def limits_of(run: Run) -> Limits:
     """Return the limits that a running attempt started with.
 
-    Without stored limits, return the schedule's. Older nodes never store them, even after an edit.
+    Without stored limits, return the schedule's.
     """
     if stored := _stored(run):
         return Limits._make(stored[name] for name in Limits._fields)

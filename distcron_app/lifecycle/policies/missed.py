@@ -1,7 +1,7 @@
 """Mark the misfires that lose work although none of the user's policies asked for that.
 
 A marked misfire raises an alert. The mark is set when the run is skipped, so later edits do not
-change it, and misfires from earlier releases have none.
+change it, and the misfires that early releases stored have none.
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ from distcron_app.queries.history.reruns import TAKEN_STATES
 
 # A run counts as dropped if it was skipped for overlap (IS_OVERLAPPED_CHILD), and its schedule's
 # overlap policy is not one that discards runs on purpose (WANTS_EVERY_CHILD). The schedule must be
-# checked because older nodes do not record the policy in the run.
+# checked because the runs that early releases stored do not record the policy.
 WANTS_EVERY_CHILD = ~Q(overlap__in=[Schedule.Overlap.QUEUE_ONE, Schedule.Overlap.REPLACE])
 IS_OVERLAPPED_CHILD = Q(
     unindexed(Q(trigger=Run.Trigger.CHAIN, reason=Run.Reason.OVERLAP)),

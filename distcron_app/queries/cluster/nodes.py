@@ -314,6 +314,7 @@ def cleanly_replaced(members: Membership) -> list[Node]:
     def has_successor(node: Node) -> bool:
         return any(
             other.started_at > node.started_at
+            # A row that an early release stored has no environment.
             and node.environment in (other.environment, None)
             and (other.name == node.name or _took_over(first_of_name[other.name], node))
             for other in nodes

@@ -86,7 +86,7 @@ def count_outcomes(totals: Counts, limit: int) -> OutcomeCounts:
     return OutcomeCounts(
         schedules=counts["schedules"],
         rest=counts["rest"],
-        # Rows written by older versions have neither "seconds" nor "durations".
+        # A row that an earlier release stored may lack the following keys.
         seconds=counts.get("seconds", {}),
         durations=DurationHistogram(**counts.get("durations", {})),
         tasks=counts.get("tasks", {}),

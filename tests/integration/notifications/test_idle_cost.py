@@ -62,7 +62,7 @@ def test_a_quiet_look_builds_no_search(schedule, frozen_clock, has_succeeded):
 
 
 def test_a_quiet_look_advances_the_cursor(schedule, kinds_after):
-    # Pruning, other environments and older nodes read its age.
+    # Pruning and other environments read its age.
     kinds_after(10)
     cursor = NotificationLook.objects.get()
     assert (cursor.until, cursor.checked_at) == (database_now(), database_now())

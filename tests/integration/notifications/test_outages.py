@@ -248,7 +248,7 @@ def test_pagerduty_gets_a_request_for_each_schedule(subjects_after, settings):
 
 
 @pytest.mark.tier("ci")
-def test_rows_of_older_nodes_are_neither_held_nor_merged(subjects_after):
+def test_stored_rows_without_a_cause_are_neither_held_nor_merged(subjects_after):
     fail(1)
     subjects_after(2)
     fail(4)

@@ -114,8 +114,7 @@ class TestBatches:
         assert claim(member, 8) == ()
         assert [lock.name for lock in backend.held()] == [first.lock_name]
 
-    def test_a_node_with_other_lock_names_cannot_claim_a_run_again(self, member):
-        """An earlier release locks the due time of such a run."""
+    def test_the_database_refuses_a_second_claim_of_a_run(self, member):
         queued = waiting(make_schedule(max_active=2), 4)
         assert ids(claim(member, 8)) == queued[:2]
         tokens = {pk: new_owner_token() for pk in queued}

@@ -116,7 +116,7 @@ def test_dropped_one_off_alerts_by_default(alerts, frozen_clock, options, hours,
 @pytest.mark.parametrize(
     ("kind", "reason", "expected"),
     [
-        ("once", "overlap", [("failed", "overlap")]),  # by a node of an earlier release
+        ("once", "overlap", [("failed", "overlap")]),
         ("once", "paused", [("failed", "paused")]),
         ("once", "edited", []),
         ("once", "calendar", []),

@@ -11,7 +11,7 @@ from croniter import croniter
 
 from distcron_app.errors import TimetableError
 from distcron_app.timetable import build, canonical, fields
-from distcron_app.timetable.grammar import FIELDS, equivalent, portable
+from distcron_app.timetable.grammar import FIELDS, equivalent, stored_spelling
 from distcron_app.timetable.text import describe
 from distcron_app.timetable.text.suggested_fixes import suggest_fix
 from distcron_app.timetable.text.warnings import cron_warnings
@@ -45,8 +45,8 @@ def occurrences(expression, count, start=START):
     ],
 )
 def test_new_spellings_are_stored_in_the_basic_grammar(typed, stored):
-    assert portable(typed) == stored
-    assert portable(stored) == stored
+    assert stored_spelling(typed) == stored
+    assert stored_spelling(stored) == stored
 
 
 @pytest.mark.parametrize(
@@ -189,7 +189,7 @@ def test_occurrences_agree_with_croniter():
         reference = croniter(expression, start)
         expected = [reference.get_next(datetime) for _ in range(8)]
         assert occurrences(expression, 8, start) == expected, expression
-        assert fields(portable(expression)) == fields(expression)
+        assert fields(stored_spelling(expression)) == fields(expression)
 
 
 def test_an_offset_that_skips_a_month_warns():

@@ -296,7 +296,7 @@ def test_deleting_the_schedule_closes_its_alert(schedule):
 
 
 @pytest.mark.tier("ci")
-def test_incident_rows_are_compatible_with_the_first_release(schedule):
+def test_a_stall_is_stored_with_the_events_late_and_recovered(schedule):
     mark_invalid(schedule)
     check()
     repair(schedule)

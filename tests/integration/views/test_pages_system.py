@@ -44,7 +44,7 @@ def test_a_node_is_shown_with_its_problems_and_remaining_runs(admin_client: Clie
     make_node("web-5", lease_seconds=-5)
     shown = visible_text(admin_client, "/cron/nodes/")
     rows = dict(zip(*[iter(re.split(r"(web-\d) \w{8} host", shown)[1:])] * 2, strict=True))
-    assert f"alive Drain… {__version__}" in rows["web-1"]
+    assert f"alive Pause… Drain… {__version__}" in rows["web-1"]
     assert "812 −11 ms 88 MB" in rows["web-1"]
     assert f"0.0.9 ≠ {__version__}" in rows["web-2"]
     assert "suspect Heartbeat overdue." in rows["web-3"]
@@ -81,7 +81,7 @@ def test_maintenance_is_started_and_ended_once_and_requires_permission(client: C
 
 def test_drain_says_how_to_keep_a_host_out_of_service(admin_client: Client) -> None:
     path = reverse("distcron:drain_node", args=[make_node("web-1").pk])
-    assert "stop the node through its process manager" in admin_client.get(path).text
+    assert "pause the node instead" in admin_client.get(path).text
 
 
 @pytest.mark.tier("ci")

@@ -104,6 +104,6 @@ def test_reporter_sleeps_while_no_job_runs(monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setattr("distcron_app.scheduler.workers.progress._POLL_SECONDS", 0.01)
     looked = threading.Event()
     reporter = ProgressReporter(lambda _message: None)
-    monkeypatch.setattr(reporter, "look", looked.set)
+    monkeypatch.setattr(reporter, "poll", looked.set)
     threading.Thread(target=reporter.watch, daemon=True).start()
     assert looked.wait(0.1) is False

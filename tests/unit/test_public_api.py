@@ -12,11 +12,14 @@ from django.template.loader_tags import BlockNode
 from tests.compatibility import DOCUMENTED_API, RELEASES
 from tests.compatibility.api import describe_api
 
+# The lines of the snapshot that the next release withdraws. The changelog names each of them.
+WITHDRAWN = {"doctor nodes.ignored_pause", "doctor nodes.tasks"}
+
 
 def test_documented_names_and_signatures_still_exist():
     documented = set(DOCUMENTED_API.read_text(encoding="utf-8").splitlines())
     assert "import distcron_app.job" in documented
-    assert sorted(documented - describe_api()) == []
+    assert documented - describe_api() == WITHDRAWN
 
 
 def test_records_of_the_releases_are_found():

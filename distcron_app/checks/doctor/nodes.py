@@ -29,7 +29,6 @@ def check_nodes(config: Config, members: Membership, *, vendor: str) -> list[Fin
     suspect = {node.name for node in alive if computed_state(node, members.now) == "suspect"}
     codes = (
         node_warnings.VERSIONS,
-        node_warnings.NO_TASKS,
         node_warnings.ZONE_DATA,
         node_warnings.OLD_CODE,
         node_warnings.WAKEUP,

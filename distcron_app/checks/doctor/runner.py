@@ -140,7 +140,7 @@ def _check_live_nodes(config: Config, info: DatabaseInfo, offset_ms: int) -> lis
         *check_nodes(config, members, vendor=info.vendor),
         *node_warnings.node_findings(members, node_warnings.OTHER_SETTINGS),
         *growth,
-        *node_warnings.node_findings(members, node_warnings.PAUSED, node_warnings.IGNORED_PAUSE),
+        *node_warnings.node_findings(members, node_warnings.PAUSED),
         *check_long_jobs(config, alive),
         *check_killed_drains(),
     ]

@@ -14,7 +14,6 @@ from django.utils.translation import gettext as _
 from distcron_app.conf import current_environment
 from distcron_app.conf.config import get_valid_config
 from distcron_app.conf.digests import settings_digests
-from distcron_app.jobs import registry
 from distcron_app.locks.wakeup_pipes import can_wake_host
 from distcron_app.queries.cluster.nodes import Membership, unserved_queues
 from distcron_app.queries.cluster.old_code import find_old_code, is_foreign
@@ -22,24 +21,18 @@ from distcron_app.queries.cluster.versions import (
     VersionGroup,
     group_by_version,
     shorten_names,
-    version_numbers,
     version_warning,
 )
 from distcron_app.queries.findings import OK, WARNING, Finding
 from distcron_app.queries.run_explanations import describe_unserved_queue
 
 VERSIONS = "nodes.versions"
-NO_TASKS = "nodes.tasks"
 ZONE_DATA = "nodes.zone_data"
 OLD_CODE = "nodes.old_code"
 OTHER_SETTINGS = "nodes.settings"
 WAKEUP = "nodes.wakeup"
 PAUSED = "nodes.paused"
-IGNORED_PAUSE = "nodes.ignored_pause"
 UNSERVED_QUEUE = "schedules.queue"
-# Only doctor reports NO_TASKS and IGNORED_PAUSE, which are among its documented codes. Both name a
-# node that should have been stopped before the upgrade.
-_RUNS_TASKS = [0, 9]
 
 
 def node_findings(members: Membership, *codes: str) -> list[Finding]:
@@ -69,24 +62,6 @@ def _mixed_versions(members: Membership) -> Iterator[Finding]:
             level=WARNING,
             text=text,
             consequence=_("Jobs that older nodes do not have must wait for an upgraded node."),
-            fix=_("Upgrade the remaining nodes."),
-        )
-
-
-def _without_task_support(members: Membership) -> Iterator[Finding]:
-    """Warn about nodes whose release predates the task backend, if this project uses it."""
-    nodes = [node for node in (*members.alive, *members.waiting) if node.takes_runs]
-    older = {node.name for node in nodes if version_numbers(node.version) < _RUNS_TASKS}
-    if older and registry.has_tasks():
-        yield Finding(
-            code=NO_TASKS,
-            level=WARNING,
-            subject=shorten_names(sorted(older)),
-            text=_("the node's release of distcron cannot run tasks"),
-            consequence=_(
-                "Tasks wait for an upgraded node. While this one runs, a failed task may send no "
-                "alert, and a waiting retry fails if no upgraded node is alive."
-            ),
             fix=_("Upgrade the remaining nodes."),
         )
 
@@ -181,26 +156,6 @@ def _paused(members: Membership) -> Iterator[Finding]:
             )
 
 
-def _ignored_pauses(members: Membership) -> Iterator[Finding]:
-    """Warn about nodes that have a paused name but ignore it, because their release is too old."""
-    paused = {pause.name for pause in members.pauses}
-    older = {node.name for node in members.claiming if node.environment is None}
-    for name in sorted(older & paused):
-        yield Finding(
-            code=IGNORED_PAUSE,
-            level=WARNING,
-            subject=name,
-            text=_(
-                "Node %s runs an older version of distcron, which ignores pauses. Upgrade it, or "
-                "stop it through its process manager."
-            )
-            % name,
-            consequence=_("The node keeps starting runs."),
-            fix=_("Upgrade the remaining nodes."),
-            is_advice=True,
-        )
-
-
 def _unserved_queues(members: Membership) -> Iterator[Finding]:
     for queue, count in unserved_queues(members.assigned):
         yield Finding(
@@ -215,12 +170,10 @@ def _unserved_queues(members: Membership) -> Iterator[Finding]:
 
 _CHECKS: dict[str, Callable[[Membership], Iterator[Finding]]] = {
     VERSIONS: _mixed_versions,
-    NO_TASKS: _without_task_support,
     ZONE_DATA: _mixed_zone_data,
     OLD_CODE: _old_code,
     OTHER_SETTINGS: _other_settings,
     WAKEUP: _unreachable_sleeper,
     PAUSED: _paused,
-    IGNORED_PAUSE: _ignored_pauses,
     UNSERVED_QUEUE: _unserved_queues,
 }

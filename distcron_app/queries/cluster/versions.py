@@ -29,11 +29,11 @@ def group_by_version(alive: Iterable[Node]) -> list[VersionGroup]:
             names.setdefault(node.version, set()).add(node.name)
     return [
         VersionGroup(version=version, names=tuple(sorted(names[version])))
-        for version in sorted(names, key=version_numbers)
+        for version in sorted(names, key=_version_numbers)
     ]
 
 
-def version_numbers(version: str) -> list[int]:
+def _version_numbers(version: str) -> list[int]:
     """Return the parts of a version, for comparisons."""
     return [int(part) for part in re.findall(r"\d+", version)]
 

@@ -21,7 +21,6 @@ from distcron_app.locks import new_owner_token, wakeup
 from distcron_app.models import ChainLink, Notification, NotificationLook, Run, Schedule
 from distcron_app.models.failing import latest_task_failures
 from distcron_app.notifications import scanner, wake_times
-from distcron_app.queries.cluster import node_warnings
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring import queue_lines
 from distcron_app.queries.monitoring.health import failing_runs
@@ -461,13 +460,6 @@ def test_doctor_warns_of_calls_whose_environment_has_no_node(
     found = [each for each in check_schedules(get_config()) if each.code == "schedules.stranded"]
     expected = ("warning", "live", "queued tasks of an environment that has no node: 1")
     assert [(each.level, each.subject, each.text) for each in found] == [expected] * warns
-
-
-def test_node_of_an_earlier_release_is_reported():
-    make_node("old", version="0.8.0")
-    make_node("new")
-    (finding,) = node_warnings.node_findings(read_membership(), node_warnings.NO_TASKS)
-    assert finding.subject == "old"
 
 
 def test_retry_is_called_although_its_earlier_attempts_cannot_be_read(use_tasks):

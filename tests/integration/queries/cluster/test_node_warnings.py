@@ -4,8 +4,6 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from distcron_app.checks.doctor import diagnose
-from distcron_app.models.node_pauses import NodePause
 from distcron_app.testing import frozen_clock
 from tests.factories import make_node
 from tests.integration.api_client import client_for
@@ -77,10 +75,3 @@ def test_the_interfaces_agree(admin_client, admin_user, other, expected):
     assert warning_codes(" ".join(ctl("status", "--json").data["warnings"])) == expected & {
         "zone_data"
     }
-
-
-def test_an_ignored_pause_does_not_fail_a_strict_doctor():
-    make_node("held", zone_data="2026b", environment=None)
-    NodePause.objects.create(name="held", environment="", reason="disk", by="ops", at=NOW)
-    (finding,) = [each for each in diagnose() if each.code == "nodes.ignored_pause"]
-    assert (finding.level, finding.subject, finding.is_advice) == ("warning", "held", True)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, ClassVar
 
@@ -64,6 +64,11 @@ class PublicEndpoint(View):
         """Call the handler of the request's method."""
         return super().dispatch(request, *args, **kwargs)
 
+    def refuse_unknown_query(self, known: Iterable[str] = ()) -> None:
+        """Raise ApiError for any other query parameter. Ignoring "?dry_run=1" would be unsafe."""
+        if problems := unknown_parameters(self.request.GET, known):
+            raise invalid_input(problems)
+
     def http_method_not_allowed(
         self, request: HttpRequest, *args: Any, **kwargs: Any
     ) -> HttpResponse:
@@ -77,9 +82,6 @@ class Endpoint(PublicEndpoint):
     permission: ClassVar[str]
     # Maps an HTTP method to the permission that it requires instead of ``permission``.
     method_permissions: ClassVar[Mapping[str, str]] = {}
-    # Whether a write ignores query parameters instead of rejecting them. Ignoring "?dry_run=1" is
-    # dangerous, so only endpoints that already did so in the first 0.1.0 release set this.
-    ignores_query: ClassVar[bool] = False
 
     # Whether a write request runs in one transaction and honours the Idempotency-Key header. False
     # for a view that commits in steps and has its own protection against repeated requests.
@@ -89,7 +91,8 @@ class Endpoint(PublicEndpoint):
     # overrides ``describe()`` instead.
     operation_id: ClassVar[str]
     response_schema: ClassVar[Schema]
-    # The form that validates the query or the body.
+    # The form that validates the query or the body. If it is set, ``get()`` must call
+    # ``valid_filters()``. Otherwise a read accepts only the query parameters in ``request_keys``.
     form: ClassVar[type[forms.Form] | None] = None
     # JSON Schemas of request parameters, which add to or replace those derived from ``form``.
     request_keys: ClassVar[Mapping[str, Schema]] = {}
@@ -111,6 +114,8 @@ class Endpoint(PublicEndpoint):
     def handle(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponseBase:
         self._authenticate()
         self.require(self.permission_for(request.method or ""))
+        if request.method in ("GET", "HEAD") and "GET" in self.methods() and self.form is None:
+            self.refuse_unknown_query(self.request_keys)
         if request.method not in _WRITE_METHODS or request.method not in self.methods():
             return super().handle(request, *args, **kwargs)
         body, call_handler = self._write_parameters(), super().handle
@@ -191,14 +196,12 @@ class Endpoint(PublicEndpoint):
         self.request.user = token.user
 
     def _write_parameters(self) -> dict[str, Any]:
-        body, query = read_body(self.request), self.request.GET.dict()
         if self.request.method == "DELETE":
             # Accept query parameters too, because many clients and proxies send no body with
-            # DELETE.
-            return query | body
-        if query and not self.ignores_query:
-            raise invalid_input(unknown_parameters(query, ()))
-        return body
+            # DELETE. The action's form refuses unknown ones.
+            return self.request.GET.dict() | read_body(self.request)
+        self.refuse_unknown_query()
+        return read_body(self.request)
 
 
 class ActionEndpoint(Endpoint):

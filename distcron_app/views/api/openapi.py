@@ -28,6 +28,7 @@ from distcron_app.views.api.schemas import ERROR, ID, PROBLEM, Operation, option
 
 _DESCRIPTION = (
     "Manage schedules and runs. Responses may gain keys and error codes. "
+    "An unknown query parameter is refused with status 400. "
     "Times without an offset are in the schedule's time zone, or the project's in filters."
 )
 _PATH_PARAMETERS = {
@@ -59,6 +60,7 @@ class OpenApiDocument(PublicEndpoint):
     """The OpenAPI document. It needs no token, because it contains nothing about the project."""
 
     def get(self, request: HttpRequest) -> HttpResponse:
+        self.refuse_unknown_query()
         with translation.override("en"):
             return JsonResponse(_document(request.build_absolute_uri(".").removesuffix("/")))
 

@@ -19,7 +19,6 @@ from distcron_app.views.api.schemas import MISSED, optional
 
 class PauseSchedule(ActionEndpoint):
     action = actions.PAUSE
-    ignores_query = True
     operation_id = "pause_schedule"
     response_schema = record(schedules=array(CHANGED_STATE))
     request_keys = {"until": DATETIME}
@@ -30,7 +29,6 @@ class PauseSchedule(ActionEndpoint):
 
 class ResumeSchedule(ActionEndpoint):
     action = actions.RESUME
-    ignores_query = True
     operation_id = "resume_schedule"
     response_schema = optional(
         record(schedules=array(CHANGED_STATE), held_runs=INTEGER), warnings=array(STRING)

@@ -81,7 +81,6 @@ class Output(Endpoint):
 
 class RunSchedule(ActionEndpoint):
     action = actions.RUN_NOW
-    ignores_query = True
     operation_id = "run_schedule"
     response_schema = record(run=RUN)
 
@@ -94,7 +93,6 @@ class RunSchedule(ActionEndpoint):
 
 class CancelRun(ActionEndpoint):
     action = actions.CANCEL_RUN
-    ignores_query = True
     operation_id = "cancel_run"
     response_schema = record(run=RUN, outcome=enum("cancelled", "asked", "asked_before"))
 

@@ -56,6 +56,7 @@ class ScheduleList(Endpoint):
 
     permission = "view_schedule"
     method_permissions = {"POST": "add_schedule"}
+    form = ScheduleQuery
 
     @classmethod
     def describe(cls) -> list[Operation]:

@@ -4,12 +4,15 @@ import re
 import subprocess
 import sys
 from datetime import UTC, datetime
+from functools import partial
 
 import jsonschema
 import pytest
+from django.apps import apps
 
 from distcron_app import job, operations, urls
 from distcron_app.jobs import registry
+from distcron_app.models import ApiToken
 from distcron_app.views.api.responses import STATUS_BY_CODE
 from tests.docs import ROOT
 from tests.factories import make_node, make_past_run, make_schedule
@@ -39,6 +42,12 @@ def token(admin_user, settings, monkeypatch):
     return operations.create_token(admin_user, "test", actor="ops", via="cli")[1]
 
 
+def stored_rows():
+    """Return all of distcron's rows, except the tokens, which record their last use."""
+    models = set(apps.get_app_config("distcron").get_models()) - {ApiToken}
+    return {model: list(model._base_manager.order_by("pk").values()) for model in models}
+
+
 def test_the_document_has_every_route(client):
     routed = {
         re.sub(r"<\w+:(\w+)>", r"{\1}", str(route.pattern).removeprefix("api")): {
@@ -52,6 +61,10 @@ def test_the_document_has_every_route(client):
     assert document["servers"] == [{"url": "http://testserver/cron/api"}]
 
 
+def test_the_document_itself_refuses_an_unknown_query(client):
+    assert client.get("/cron/api/openapi.json?format=yaml").status_code == 400
+
+
 def test_the_reference_has_every_error_code():
     page = (ROOT / "docs/reference/http-api.md").read_text()
     rows = re.findall(r"^\| (\d+) \|(.*?)\|", page, re.MULTILINE)
@@ -60,7 +73,7 @@ def test_the_reference_has_every_error_code():
 
 
 @pytest.mark.tier("ci")
-def test_every_operation_succeeds_with_its_example(client, token):
+def test_every_operation_refuses_an_unknown_query_and_succeeds_with_its_example(client, token):
     """Generated requests rarely reach the successful responses."""
     node = make_node("web-1", environment="")
     stuck = {"node": node, "cancel_requested_at": datetime(2025, 1, 1, tzinfo=UTC)}
@@ -76,9 +89,16 @@ def test_every_operation_succeeds_with_its_example(client, token):
         if "requestBody" in operation:
             body = operation["requestBody"]["content"]["application/json"]["example"]
         url = path.format(**{"run_id": hung.pk} if path.endswith("force-stop") else ids)
-        response = getattr(client, method)(
-            f"/cron/api{url}", body, content_type="application/json", headers=headers
-        )
+        send = partial(getattr(client, method), content_type="application/json", headers=headers)
+        before = stored_rows()
+        for query in ("dry_run=1", "dry_run"):
+            refused = send(f"/cron/api{url}?{query}", body)
+            assert refused.status_code == 400, (method, path)
+            (problem,) = refused.json()["problems"]
+            assert (problem["field"], problem["code"]) == ("dry_run", "unknown_field")
+            assert "400" in operation["responses"]
+        assert stored_rows() == before, (method, path)
+        response = send(f"/cron/api{url}", body)
         assert response.status_code < 300, response.text
         content = operation["responses"][str(response.status_code)]["content"]
         schema = content["application/json"]["schema"] | {"components": document["components"]}

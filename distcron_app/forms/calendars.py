@@ -124,7 +124,10 @@ class CalendarForm(_CalendarForm):
             listing = sources.read_text(value, timezone=timezone, order=order or None)
         else:
             data = value.read(MAX_FILE + 1)
-            listing = sources.read_file(data, timezone=timezone, order=order or None)
+            try:
+                listing = sources.read_file(data, timezone=timezone, order=order or None)
+            except ValueError as error:
+                raise ValueError(f"{value.name}: {error}") from None
         if not listing.categories:
             raise ValueError(" ".join([_("No dates were found."), *listing.notes[:1]]))
         return listing

@@ -11,7 +11,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.parsing.date_lists import read_date_list
 from distcron_app.parsing.dates import DateOrder
-from distcron_app.parsing.text import decode_text, encoding_warnings, wide_encoding
+from distcron_app.parsing.text import decode_text
 from distcron_app.timetable.events import Listing
 from distcron_app.timetable.ical_source import MAX_FILE, check_size
 
@@ -28,12 +28,9 @@ def read_file(data: bytes, *, timezone: str, order: DateOrder | None = None) -> 
         raise ValueError(_("The file is larger than %d MB. Split it.") % (MAX_FILE // 10**6))
     if data.startswith(_WORKBOOKS):
         raise ValueError(_("The file is a workbook or an archive. Save it as CSV, or unpack it."))
-    if not wide_encoding(data):
-        check_size(len(data), max(map(data.rstrip().count, (b"\n", b"\r"))))
-    data = _SPLIT_CHARACTER.sub(rb"\2\1", data)
-    listing = read_text(decode_text(data), timezone=timezone, order=order)
-    listing.notes += encoding_warnings(data)
-    return listing
+    check_size(len(data), max(map(data.rstrip().count, (b"\n", b"\r"))))
+    text = decode_text(_SPLIT_CHARACTER.sub(rb"\2\1", data))
+    return read_text(text, timezone=timezone, order=order)
 
 
 def read_text(text: str, *, timezone: str, order: DateOrder | None = None) -> Listing:

@@ -9,7 +9,6 @@ from typing import IO, Any
 
 from django.utils.translation import gettext as _
 
-from distcron_app.parsing.text import wide_encoding
 from distcron_app.timetable.crontab import disabled_lines
 from distcron_app.transfer.loading import MAX_ITEMS
 
@@ -40,12 +39,8 @@ def comment_out(path: Path, data: bytes, numbers: Collection[int]) -> Path:
     backup.touch(mode=0o600, exist_ok=False)
     backup.write_bytes(data)
     backup.chmod(path.stat().st_mode)
-    encoding = wide_encoding(data) or "utf-8"
-    if data.startswith((codecs.BOM_UTF16_BE, codecs.BOM_UTF32_BE)):
-        encoding += "-be"
-    text = data.decode(encoding, "surrogateescape")
-    mark = "\ufeff" if text.startswith("\ufeff") else ""
-    edited = mark + disabled_lines(text.removeprefix(mark), numbers)
+    mark = codecs.BOM_UTF8 if data.startswith(codecs.BOM_UTF8) else b""
+    edited = disabled_lines(data.decode("utf-8-sig"), numbers)
     # Write in place instead of replacing the file, because cron checks the file's owner.
-    path.write_bytes(edited.encode(encoding, "surrogateescape"))
+    path.write_bytes(mark + edited.encode())
     return backup

@@ -16,7 +16,7 @@ def client_for(owner):
         response = client.generic(
             method,
             f"/cron/api/{url}",
-            body if isinstance(body, str) else json.dumps(body or {}),
+            body if isinstance(body, str | bytes) else json.dumps(body or {}),
             "application/json",
             headers={"Authorization": f"Bearer {text}", **(headers or {})},
             **(environ or {}),

@@ -1,6 +1,5 @@
 """Helpers for the tests of the import commands."""
 
-import codecs
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -15,11 +14,14 @@ SAVED_FORMS = {
     "bom": lambda text: text.encode("utf-8-sig"),
     "crlf": lambda text: text.replace("\n", "\r\n").encode(),
     "cr": lambda text: text.replace("\n", "\r").encode(),
-    "utf-16": lambda text: text.encode("utf-16"),
-    "utf-16-be": lambda text: codecs.BOM_UTF16_BE + text.encode("utf-16-be"),
-    "windows-1252": lambda text: text.encode("cp1252"),
     "trailing-spaces": lambda text: text.replace("\n", "  \n").encode(),
     "no-final-newline": lambda text: text.rstrip().encode(),
+}
+# These forms are refused. They are meant for a text with Cyrillic letters.
+OTHER_ENCODINGS = {
+    "utf-16": lambda text: text.encode("utf-16"),
+    "utf-16-without-bom": lambda text: text.encode("utf-16-le"),
+    "windows-1251": lambda text: text.encode("cp1251"),
 }
 
 

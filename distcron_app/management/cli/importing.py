@@ -83,7 +83,7 @@ def file_errors_as_exits(name: str) -> Iterator[None]:
     except FileNotFoundError:
         raise Exit(NOT_FOUND, _("%s: no such file.") % name) from None
     except (OSError, ValueError) as error:
-        raise Exit(USAGE, f"{name}: {error}") from None
+        raise Exit(USAGE, f"{'stdin' if name == STDIN else name}: {error}") from None
 
 
 def read_input(name: str, limit: int) -> bytes:

@@ -53,36 +53,34 @@ def register(request: HttpRequest, body: Mapping[str, Any]) -> bool:
     # Identify the endpoint by its route instead of its path, because the API can be mounted under
     # several prefixes.
     scope = [request.method, route.url_name, route.kwargs]
-    bare = {name: value for name, value in body.items() if name != "reason"}
     # A retry may differ from the first request in its ``reason``, so the bodies are compared
-    # without it. During an upgrade, web processes of 0.1.0 still compare the digest of the whole
-    # body. The key's main row therefore keeps that digest, and a second row stores the digest
-    # without the reason.
-    bare_row = {"key": _digest(key, [*scope, "without reason"]), "body_digest": _digest(key, bare)}
+    # without it.
+    bare = {name: value for name, value in body.items() if name != "reason"}
     stored, is_new = IdempotencyKey.objects.get_or_create(
-        key=_digest(key, scope), defaults={"body_digest": _digest(key, body)}
+        key=_digest(key, scope), defaults={"body_digest": _digest(key, bare)}
     )
-    if is_new and "reason" in body:
-        IdempotencyKey.objects.update_or_create(key=bare_row["key"], defaults=bare_row)
-    if not (
-        stored.body_digest in (_digest(key, body), bare_row["body_digest"])
-        or IdempotencyKey.objects.filter(**bare_row).exists()
-        or any(
-            stored.body_digest == _digest(key, bare | {"reason": reason})
-            for reason in _first_reasons(request, stored)
-        )
+    if stored.body_digest == _digest(key, bare):
+        return not is_new
+    # Keys never expire, and those stored before 0.10.0 have a digest of the whole body. Most also
+    # have a second row with the digest without the reason.
+    second_row = IdempotencyKey.objects.filter(
+        key=_digest(key, [*scope, "without reason"]), body_digest=_digest(key, bare)
+    )
+    if second_row.exists() or any(
+        stored.body_digest == _digest(key, bare | {"reason": reason})
+        for reason in (body.get("reason"), *_first_reasons(request, stored))
     ):
-        message = _("This Idempotency-Key was used with a different body. Send a new key.")
-        raise ApiError("idempotency_key_reused", message)
-    return not is_new
+        return True
+    message = _("This Idempotency-Key was used with a different body. Send a new key.")
+    raise ApiError("idempotency_key_reused", message)
 
 
 def _first_reasons(request: HttpRequest, stored: IdempotencyKey) -> list[str | None]:
     """Return the values that ``reason`` may have had in the first request with this key.
 
-    Release 0.1.0 stored only a digest of the whole body. To accept a retry that differs only in its
-    reason, the caller tries each value against that digest. The values come from the user's audit
-    entries written just after the key was stored.
+    This is for stored data: a key from 0.1.0 has only a digest of the whole body. To accept a retry
+    that differs only in its reason, the caller tries each value against that digest. The values
+    come from the user's audit entries written just after the key was stored.
     """
     entries = AuditEntry.objects.filter(
         user=request.user.pk,

@@ -16,6 +16,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.database.exact_json import UNSTORABLE
 from distcron_app.jobs.arguments import json_problem
+from distcron_app.parsing.text import decode_text
 from distcron_app.transfer import COLUMNS
 from distcron_app.views.api.responses import ApiError, Problem, invalid_input
 
@@ -77,7 +78,11 @@ def _body_bytes(request: HttpRequest) -> bytes:
 
 
 def _parse(body: bytes) -> Any:
-    text = body.decode(json.detect_encoding(body), "surrogatepass")
+    try:
+        text = decode_text(body)
+    except ValueError:
+        message = _("The request body is not UTF-8 text. If it is a file, save it as UTF-8.")
+        raise ApiError("invalid_json", message) from None
     # Reject a body with too many lists and objects before parsing it, by counting the closing
     # brackets outside strings. Parsing it would be slow, because creating that many objects
     # triggers garbage collections.

@@ -269,6 +269,10 @@ def test_confirmation_needs_the_permission_and_the_users_own_preview(admin, clie
         ({"ical": ical()}, "No dates were found"),
         ({"ical": SimpleUploadedFile("a.ics", b"x" * 5_000_001)}, "larger than 5 MB"),
         ({"ical": SimpleUploadedFile("a.xlsx", b"PK\x03\x04")}, "Save it as CSV"),
+        (
+            {"ical": SimpleUploadedFile("a.csv", "date\n2027-01-07,Рождество".encode("cp1251"))},
+            "a.csv: Line 2 is not UTF-8 text. Open the file and save it as UTF-8.",
+        ),
         ({"dates": "2027-01-01\n01/02/2027"}, "Line 2"),
         ({"country": "Atlantis"}, "Unknown country"),
         ({"country": "US-XX"}, "US-CA"),

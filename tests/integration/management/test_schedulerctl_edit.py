@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import tempfile
+from pathlib import Path
+from unittest.mock import Mock
+
 import pytest
 from django.contrib.auth import get_user_model
 
 from distcron_app import job
 from distcron_app.database.instants import database_now
 from distcron_app.errors import StaleVersion
+from distcron_app.management.cli.subcommands import edit
 from distcron_app.models import AuditEntry, Schedule
 from distcron_app.operations.actor import Actor
 from distcron_app.transfer import editable_text, import_schedules, parse_edited
@@ -170,6 +175,22 @@ def test_a_text_that_is_left_as_it_is_changes_nothing() -> None:
 
     assert "s3cret" not in text
     assert (done.outcome, done.problems) == ("unchanged", ())
+
+
+def test_the_editor_must_save_utf8(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    schedule = make_invoice_schedule()
+    text = editable_text(schedule).replace(f"name: {schedule.name}", "name: Отчёт")
+    encodings = iter(["cp1251", "utf-16", "utf-8-sig"])
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    monkeypatch.setattr(edit, "_run_editor", lambda path: path.write_text(text, next(encodings)))
+    monkeypatch.setattr("sys.stdin", Mock(isatty=lambda: True))
+    console = Mock()
+
+    edit._edit_interactively(console, schedule, AUTHOR, dry_run=False)
+
+    errors = [call.args[0] for call in console.error.call_args_list]
+    assert [str(tmp_path) in each and "save it as UTF-8" in each for each in errors] == [True, True]
+    assert Schedule.objects.get().name == "Отчёт"
 
 
 def test_stale_edit_is_rejected() -> None:

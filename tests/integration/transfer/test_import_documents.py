@@ -1,5 +1,6 @@
 """schedulerctl import: YAML and JSON documents."""
 
+import io
 import json
 import signal
 from datetime import UTC, datetime, time
@@ -13,7 +14,13 @@ from distcron_app import job
 from distcron_app.management.cli.output.progress import Progress
 from distcron_app.models import Calendar, ChainLink, Schedule
 from distcron_app.transfer import COLUMNS, to_yaml
-from tests.integration.import_builders import SAVED_FORMS, import_file, outcomes, report
+from tests.integration.import_builders import (
+    OTHER_ENCODINGS,
+    SAVED_FORMS,
+    import_file,
+    outcomes,
+    report,
+)
 from tests.integration.schedulerctl import ctl
 from tests.messages import has_terms
 from tests.sizes import size
@@ -275,6 +282,18 @@ def test_saved_forms_are_read_alike(load, save):
     assert outcomes(load(save(VALID + "  name: Café\n"))) == [("created", "a")]
     assert outcomes(load(save(as_json))) == [("unchanged", "a")]
     assert Schedule.objects.get().name == "Café"
+
+
+@pytest.mark.parametrize("save", OTHER_ENCODINGS.values(), ids=OTHER_ENCODINGS)
+def test_another_encoding_is_refused(load, tmp_path, monkeypatch, save):
+    data = save(VALID + "  name: Отчёт\n")
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(data)))
+
+    for name, answer in {str(tmp_path): load(data), "stdin: ": ctl("import", "-", "--yes")}.items():
+        assert answer.code == 2
+        assert name in answer.error
+        assert "save it as UTF-8" in answer.error
+    assert not Schedule.objects.exists()
 
 
 ODD_VALUES = [

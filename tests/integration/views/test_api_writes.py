@@ -6,6 +6,7 @@ import json
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 
 import pytest
 from django.db import connection
@@ -19,6 +20,7 @@ from distcron_app.models import AuditEntry, IdempotencyKey, Run, Schedule
 from tests.factories import VIEWS, make_past_run, make_schedule, make_user
 from tests.integration.api_client import client_for
 from tests.integration.concurrency import count_running
+from tests.integration.import_builders import OTHER_ENCODINGS
 from tests.services import wait_for
 
 pytestmark = pytest.mark.django_db
@@ -223,19 +225,42 @@ def test_a_key_ignores_the_reason_and_nothing_else(api, first):
     assert AuditEntry.objects.get(verb="run_now").reason == first.get("reason", "").strip()
 
 
-def test_a_key_is_stored_as_the_previous_release_compares_it(api, admin_user):
+@pytest.mark.parametrize("has_second_row", [False, True])
+def test_a_stored_key_with_a_digest_of_the_whole_body_replays(api, admin_user, has_second_row):
     make_schedule("close")
-    api("POST schedules/close/run", {"reason": "deploy"}, headers=KEY)
-
+    line = "POST schedules/close/run"
+    response = api(line, {"reason": "deploy"}, headers=KEY)
     secret = uuid.uuid5(uuid.NAMESPACE_OID, f"{admin_user.pk}:deploy-1234").hex.encode()
-    key, body = (
-        hmac.new(secret, text, "sha256").hexdigest()
-        for text in (b'["POST", "api_run_schedule", {"key": "close"}]', b'{"reason": "deploy"}')
-    )
-    assert IdempotencyKey.objects.get(key=key).body_digest == body
+
+    def digest(value):
+        return hmac.new(secret, json.dumps(value).encode(), "sha256").hexdigest()
+
+    scope = ["POST", "api_run_schedule", {"key": "close"}]
+    main_row = IdempotencyKey.objects.filter(key=digest(scope))
+    assert main_row.update(body_digest=digest({"reason": "deploy"})) == 1
+    if has_second_row:
+        # The second row is enough, even if the first reason cannot be found in the audit log.
+        main_row.update(created_at=datetime(2020, 1, 1, tzinfo=UTC))
+        key = digest([*scope, "without reason"])
+        IdempotencyKey.objects.create(key=key, body_digest=digest({}))
+
+    for body in ({"reason": "deploy"}, {"reason": "again"}, {}):
+        assert api(line, body, headers=KEY) == response
+    api(line, {"reason": "deploy", "behind": True}, 422, KEY)
 
 
-def test_a_key_of_the_first_release_replays(api, admin_user):
+@pytest.mark.parametrize("save", OTHER_ENCODINGS.values(), ids=OTHER_ENCODINGS)
+def test_a_body_must_be_utf8(api, save):
+    body = json.dumps(NEW | {"name": "Отчёт"}, ensure_ascii=False)
+
+    refusal = api("POST schedules", save(body), 400)
+
+    assert refusal["code"] == "invalid_json"
+    assert "save it as UTF-8" in refusal["error"]
+    assert api("POST schedules", body.encode("utf-8-sig"), 201)["schedule"]["name"] == "Отчёт"
+
+
+def test_a_key_that_is_stored_only_in_the_audit_log_replays(api, admin_user):
     key = uuid.uuid5(uuid.NAMESPACE_OID, f"{admin_user.pk}:deploy-1234").hex
     queued = operations.run_now(
         make_schedule("close"), actor="admin", via="api", idempotency_key=key

@@ -14,7 +14,7 @@ EXPECTED = [
 ]
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize(
     "text",
     [
@@ -115,12 +115,10 @@ def test_any_text_gives_days_or_an_error_with_a_line():
         assert is_right, text
 
 
-@pytest.mark.parametrize("encoding", ["shift_jis", "utf-8", "utf-16"])
-def test_a_guessed_encoding_is_noted(encoding):
-    listing = read_file("date,name\r\n2027-01-01,元日\r\n".encode(encoding), timezone="UTC")
-
-    assert listing.events[0].first == date(2027, 1, 1)
-    assert ("Windows-1252" in " ".join(listing.notes)) == (encoding == "shift_jis")
+@pytest.mark.parametrize("encoding", ["shift_jis", "utf-16", "utf-16-le"])
+def test_another_encoding_is_refused(encoding):
+    with pytest.raises(ValueError, match="save it as UTF-8"):
+        read_file("date,name\r\n2027-01-01,元日\r\n".encode(encoding), timezone="UTC")
 
 
 @pytest.mark.parametrize(

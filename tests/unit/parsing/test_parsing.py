@@ -109,7 +109,7 @@ def test_ordinary_spellings_give_the_same_value(parse, value, expected):
         (in_new_york, "2027-03-14 02:30", "does not exist in America/New_York"),
         (parse_zone, "UTC+15", "Enter an IANA name"),
         (parse_zone, "Asia/Bali", "Did you mean Asia/Makassar?"),
-        (decode_text, b"PK\x03\x04\x14\x00\x00\x00", "not a text file"),
+        (decode_text, b"PK\x03\x04\x14\x00\x00\x00", "save it as UTF-8"),
     ],
 )
 def test_error_names_the_cause(parse, value, message):
@@ -160,9 +160,24 @@ def test_zone_suggestion_is_never_an_unrelated_zone(typed, suggested):
     assert nearest_zone(typed) == suggested
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_files_are_decoded(encoding):
     assert decode_text("Noël\r\nb\rc".encode(encoding)) == "Noël\nb\nc"
+
+
+@pytest.mark.parametrize(
+    ("data", "line"),
+    [
+        ("a\r\nb\r\n Отчёт".encode("cp1251"), 3),
+        ("a\rNoël\rb".encode("cp1252"), 2),
+        ("é\n\n".encode("utf-8-sig") + "元日".encode("shift_jis"), 3),
+        *(("a\nb".encode(name), 1) for name in ("utf-16", "utf-16-le", "utf-16-be", "utf-32")),
+        ("Отчет\n".encode("utf-16-le"), 2),
+    ],
+)
+def test_another_encoding_is_refused_with_its_line(data, line):
+    with pytest.raises(ValueError, match=rf"^Line {line} is not UTF-8 .* save it as UTF-8"):
+        decode_text(data)
 
 
 FRAGMENTS = "0 1 12 24 30 600 2027 9999-12-31 0001-01-01 : . , - + / T Z P e h jam pm Mei WIB ² İ"

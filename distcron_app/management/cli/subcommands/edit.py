@@ -23,6 +23,7 @@ from distcron_app.management.cli.arguments import (
     add_user,
 )
 from distcron_app.management.cli.exits import FAILED, NOT_FOUND, REFUSED, USAGE, Exit
+from distcron_app.management.cli.importing import file_errors_as_exits
 from distcron_app.management.cli.lookup import find_schedule
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.schedule_fields import (
@@ -43,6 +44,7 @@ from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import OVERRIDABLE_FIELDS, Schedule
 from distcron_app.models.schedule_validation import refuse_tasks
 from distcron_app.operations.actor import Actor
+from distcron_app.parsing.text import decode_text
 from distcron_app.platforms import native
 from distcron_app.queries.json_schema import (
     BOOLEAN,
@@ -156,7 +158,9 @@ def _edit_interactively(
             path.unlink()
             raise
         try:
-            result = _save(parse_edited(schedule, path.read_text("utf-8")), actor, dry_run=dry_run)
+            with file_errors_as_exits(name):
+                text = decode_text(path.read_bytes())
+            result = _save(parse_edited(schedule, text), actor, dry_run=dry_run)
         except StaleVersion as error:
             raise Exit(REFUSED, f"{error} {_('Your edits are saved in %s.') % path}") from None
         except (ValueError, Exit) as error:

@@ -31,7 +31,6 @@ from distcron_app.management.cli.schedule_fields import warn_about_zones
 from distcron_app.models.schedule_batches import in_transaction
 from distcron_app.operations.actor import Actor
 from distcron_app.parsing import decode_text
-from distcron_app.parsing.text import encoding_warnings
 from distcron_app.queries.json_schema import Schemas
 from distcron_app.transfer import ImportResult, loading, read_document
 from distcron_app.transfer.calendars import create_calendars, plan_calendars
@@ -58,13 +57,12 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     """Import a YAML or JSON document in one transaction, after validating all of it."""
     name = options["file"]
     with file_errors_as_exits(name):
-        data = read_input(name, loading.MAX_BYTES)
-        document = loading.parse_document(decode_text(data))
+        document = loading.parse_document(decode_text(read_input(name, loading.MAX_BYTES)))
         entries = read_document(document)
         calendars = plan_calendars(document)
     if not options["skip_invalid"]:
         entries = [dataclasses.replace(item, group=name) for item in entries]
-    warnings = [*encoding_warnings(data), *top_level_warnings(document)]
+    warnings = top_level_warnings(document)
     source = ImportSource(
         verb="import", name=name, wanted=entries, calendars=calendars, warnings=warnings
     )

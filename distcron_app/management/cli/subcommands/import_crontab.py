@@ -26,7 +26,6 @@ from distcron_app.management.cli.importing import (
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.output.import_report import IMPORT_REPORT, ImportSource
 from distcron_app.parsing import decode_text
-from distcron_app.parsing.text import encoding_warnings
 from distcron_app.queries.json_schema import Schemas
 from distcron_app.timetable import crontab
 from distcron_app.transfer import files, read_crontab
@@ -96,7 +95,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     # Drop the warning about removed entries. The report adds its own, worded according to
     # --pause-removed.
     removal = removal_warning(parsed.removed)
-    warnings = [*encoding_warnings(data), *(each for each in parsed.warnings if each != removal)]
+    warnings = [each for each in parsed.warnings if each != removal]
     if not (options["timezone"] or options["tz"]):
         warnings.append(_("Times are read in %s. Use --timezone ZONE to change this.") % timezone)
     if parsed.ignored:

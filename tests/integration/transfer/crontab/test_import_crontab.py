@@ -15,7 +15,13 @@ from distcron_app.jobs import registry
 from distcron_app.models import ChainLink, Schedule
 from distcron_app.transfer import read_crontab
 from tests.factories import make_invoice_schedule
-from tests.integration.import_builders import SAVED_FORMS, import_file, outcomes, report
+from tests.integration.import_builders import (
+    OTHER_ENCODINGS,
+    SAVED_FORMS,
+    import_file,
+    outcomes,
+    report,
+)
 from tests.integration.schedulerctl import ctl
 from tests.sizes import size
 from tests.unit.jobs.registered_jobs import run
@@ -381,12 +387,24 @@ def test_saved_forms_are_read_alike_and_written_back_unchanged(load, tmp_path, s
     assert (tmp_path / "crontab.before-distcron").read_bytes() == save(text)
 
 
+@pytest.mark.parametrize("save", OTHER_ENCODINGS.values(), ids=OTHER_ENCODINGS)
+def test_another_encoding_is_refused(load, tmp_path, save):
+    data = save("@daily /bin/echo Отчёт\n")
+
+    answer = load(data, "--disable-source")
+
+    assert answer.code == 2
+    assert f"{tmp_path / 'crontab'}: Line 1 is not UTF-8 text." in answer.error
+    assert (tmp_path / "crontab").read_bytes() == data
+    assert not Schedule.objects.exists()
+
+
 OVERSIZED = {
     "larger than 1 MB": "log line\n" * 200_000,
     "more than 5000 entries": "x\n" * 5001,
     "longer than 16000": "@daily /bin/echo " + "a" * 16_000,
     "200 variables": "".join(f"A{n}=1\n" for n in range(201)),
-    "not a text file": "PK\3\4\0\0",
+    "save it as UTF-8": "PK\3\4\0\0",
 }
 
 

@@ -86,7 +86,7 @@ urlpatterns = [
     route("failures/end-silence/", "actions.failures.EndJobSilence", name="end_job_silence"),
     route(
         "schedules/<distcron_id:schedule_id>/failures/again/",
-        "actions.failures.RetryGroup",
+        "actions.failures.RetryJobFailures",
         name="run_failures_again",
     ),
     route(

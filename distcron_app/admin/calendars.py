@@ -76,7 +76,7 @@ class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, _Ca
         "No holiday calendars yet. Add one to keep schedules from running on certain days."
     )
     inlines = (EntryInline,)
-    readonly_fields = ("used_shown", "days_shown")
+    readonly_fields = ("used_shown",)
     show_full_result_count = False
     view_on_site = False
 
@@ -170,14 +170,6 @@ class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, _Ca
             for each in visible.filter(calendar=calendar)[:_MAX_LISTED]
         ]
         return _render_list(rows) if rows else "–"
-
-    @admin.display(description=gettext_lazy("excluded days"))
-    def days_shown(self, calendar: Calendar) -> str:
-        """List the entries. Kept for subclasses written against the first release."""
-        rows = [(str(entry),) for entry in calendar.entries.all()[:_MAX_LISTED]]
-        if more := calendar.entries.count() - len(rows):
-            rows.append((_("… and %(count)d more") % {"count": more},))
-        return _render_list(rows)
 
     # --- import ---
 

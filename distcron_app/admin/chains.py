@@ -101,13 +101,6 @@ class LinkForm(_LinkForm):
         if self.instance.pk:
             self.initial["follower"] = self.instance.follower
 
-    def clean_follower(self) -> Any:
-        """Return the follower unchanged. ``LinkFormSet`` validates the link.
-
-        The method exists so that a project's subclass can override it and call ``super()``.
-        """
-        return self.cleaned_data["follower"]
-
 
 class LinkFormSet(base.LabelledFormSet, _LinkFormSet):
     """The formset that validates a schedule's links to its followers.

@@ -202,8 +202,8 @@ def displayable(
 def without_repeats(fieldsets: Sequence[Any], inputs: Collection[str]) -> list[Any]:
     """Show each of the ``inputs`` once, preferably in a section where the project has put it.
 
-    A subclass may add a field to its own section, and a later release may add the same field to a
-    built-in section. The browser would then post both inputs, and the last one would win.
+    A subclass may add a section with a field that is also in a built-in section. The browser would
+    then post both inputs, and the last one would win.
     """
     homes = {name: str(title) for title, each in editable(None) for name in _names(each["fields"])}
     seen: set[str] = set()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
@@ -18,11 +17,10 @@ def permission_test(
 ) -> Callable[[Any], bool]:
     """Return a function that calls the admin's ``has_<verb>_permission()`` for an object.
 
-    As in Django, ``has_add_permission()`` is called without the object. So is a custom method that
-    does not accept one.
+    As in Django, ``has_add_permission()`` is called without the object.
     """
     method = getattr(model_admin, f"has_{verb}_permission")
-    if verb != "add" and _takes_object(method):
+    if verb != "add":
         return lambda row: method(request, row)
     is_allowed = method(request)
     return lambda _row: is_allowed
@@ -33,11 +31,3 @@ def visible_rows(site: AdminSite, request: HttpRequest, model: type[Model]) -> Q
     if not site.is_registered(model):
         return model._default_manager.all()
     return site.get_model_admin(model).get_queryset(request)
-
-
-def _takes_object(method: Callable[..., bool]) -> bool:
-    try:
-        inspect.signature(method).bind("request", "obj")
-    except TypeError:
-        return False
-    return True

@@ -27,8 +27,8 @@ from django.utils.translation import ngettext, pgettext
 
 from distcron_app.admin import base, display, filters
 from distcron_app.admin.audit_log import AuditHistoryMixin
+from distcron_app.admin.lookups import OfferedChangeList
 from distcron_app.admin.navigation import DashboardLinksMixin
-from distcron_app.admin.sort_numbers import StableSortChangeList
 from distcron_app.formatting import format_duration, format_logged_errors, zone_to_name
 from distcron_app.language import gettext_lazy
 from distcron_app.lazy import deferred
@@ -67,8 +67,6 @@ else:
 # The buttons that every row shows. The other actions are in a menu.
 _PRIMARY_ACTIONS = ("run", "pause", "resume")
 _ICON = '<svg viewBox="0 0 16 16" aria-hidden="true"><path d="{}"/></svg>'
-_COLUMNS = ("name_listed", "last_run_listed", "next_run_listed", "actions_listed")
-_FIRST_COLUMNS = ("state_listed", _COLUMNS[0], "runs_listed", *_COLUMNS[1:])
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,15 +99,13 @@ class _ScheduleListRow:
         return _("failed %d times in a row") % self.streak if self.streak > 1 else _("failed")
 
 
-class ScheduleChangeList(StableSortChangeList):
+class ScheduleChangeList(OfferedChangeList):
     """A change list that attaches recent runs and available actions to each of its schedules.
 
     The data is loaded for the whole page at once.
     """
 
     model_admin: ScheduleListAdmin
-    default_columns = _COLUMNS
-    numbered_columns = _FIRST_COLUMNS
 
     def searched_tag(self) -> dict[str, str] | None:
         """If the search text is a tag, return its name and a query string that filters by it."""
@@ -182,7 +178,7 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
     warns_of_standstill = True
     dashboard_list = "schedules"
     dashboard_detail = "schedule"
-    list_display: Any = _COLUMNS
+    list_display: Any = ("name_listed", "last_run_listed", "next_run_listed", "actions_listed")
     list_display_links = ("name_listed",)
     list_filter = (
         "state",
@@ -217,16 +213,6 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
         "export_selected",
         "delete_selected",
     )
-
-    def __init__(self, *args: Any, **options: Any) -> None:
-        super().__init__(*args, **options)
-        # A subclass written for an earlier release may name a column in list_display_links that is
-        # no longer shown by default. Add such a column back, so that the subclass keeps its link.
-        columns = list(self.list_display)
-        for position, name in enumerate(_FIRST_COLUMNS):
-            if name in (self.list_display_links or ()) and name not in (*columns, *_COLUMNS):
-                columns.insert(position, name)
-                self.list_display = tuple(columns)
 
     def get_changelist(self, request: HttpRequest, **options: Any) -> type[ChangeList]:
         return ScheduleChangeList
@@ -363,9 +349,6 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
             )
         content = self._buttons(schedule, primary)
         return format_html('<div class="distcron-row-actions">{}{}</div>', content, menu)
-
-    # Subclasses may still use the column's name from the first release.
-    verbs_listed = actions_listed
 
     def _buttons(
         self, schedule: Schedule, available: Sequence[schedule_actions.AdminAction]

@@ -2,7 +2,7 @@
 
 PostgreSQL refuses NUL and lone surrogates and turns large floats into integers, MySQL rounds
 numbers, and MariaDB limits nesting. Such a value is wrapped as JSON text. All other values are
-stored as they are, so that older nodes can read them.
+stored as they are, so that queries and database tools can read them.
 """
 
 from __future__ import annotations

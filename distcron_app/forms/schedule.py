@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import partialmethod
 from typing import TYPE_CHECKING, Any, cast
 
 from django import forms
@@ -39,7 +38,6 @@ from distcron_app.lazy import deferred
 from distcron_app.locks import level_names
 from distcron_app.models import DEFINED_FIELDS, POLICY_FIELDS, Notification, Schedule, one_off_skips
 from distcron_app.models.policies import ALERT_AFTER_ERRORS
-from distcron_app.models.schedule_fields import KEPT_IF_OMITTED
 from distcron_app.operations.permissions import key_permissions
 
 if TYPE_CHECKING:
@@ -206,20 +204,6 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
             return _("%s (copy)") % name[:180]
         return name
 
-    def _is_omitted(self, name: str) -> bool:
-        """Return whether a script has left a field out of its POST data.
-
-        A browser omits an unchecked box too, but it then posts the field's hidden initial value.
-        """
-        posted = (self.add_prefix(name), self.add_initial_prefix(name))
-        return self.is_bound and not any(each in self.data for each in posted)
-
-    def _keep_if_omitted(self, name: str) -> Any:
-        value = self[name].initial if self._is_omitted(name) else self.cleaned_data[name]
-        column = cast("models.Field[Any, Any]", Schedule._meta.get_field(name))
-        # A subclass may use a field that allows no answer, such as NullBooleanField.
-        return column.get_default() if value is None and not column.null else value
-
     def clean_key(self) -> str:
         """Return the key, or generate one if it is blank or was copied by "Save as new"."""
         key: str = self.cleaned_data["key"]
@@ -262,9 +246,6 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         self._set_lock_level_choices()
         self._offer_default_overlap()
         self.initial["seen_version"] = self.instance.version
-        for name in self.fields.keys() & KEPT_IF_OMITTED:
-            self.fields[name].show_hidden_initial = True
-            self.fields[name].required &= not self._is_omitted(name)
         if key := cast("forms.CharField | None", self.fields.get("key")):
             key.required = False
             if self.instance.pk and self.data.get(self.add_prefix("key")) == self.instance.key:
@@ -378,10 +359,6 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
             return _label(registry.get(name))
         except UnknownJob:
             return _("%s (not registered)") % name
-
-
-for _name in KEPT_IF_OMITTED:
-    setattr(ScheduleForm, f"clean_{_name}", partialmethod(ScheduleForm._keep_if_omitted, _name))
 
 
 def alert_notes(values: Mapping[str, Any]) -> dict[str, str]:

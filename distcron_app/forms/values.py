@@ -47,8 +47,6 @@ def button_value(columns: Mapping[str, str], layout: Layout | None = None) -> st
         values |= layout.fit(repeat_controls(repeat))
     if "plain_also_at" in values:
         values["plain_also_at"] = [f"{at:%H:%M}" for at in values["plain_also_at"]] or ""
-    if values.get("kind") == controls.DAILY:
-        values = {"plain_weekdays": "", "plain_day": ""} | values
     if "interval_seconds" in values:
         amount, unit = split_seconds(values["interval_seconds"])
         values |= {"interval_seconds": amount, "interval_seconds_unit": unit}

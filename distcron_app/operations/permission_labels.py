@@ -70,7 +70,7 @@ def relabel_permissions(
 
 
 def _defaults(app: AppConfig, codename: str) -> set[str]:
-    """Return the names that Django or an earlier release may have given a permission."""
+    """Return the default names that Django or any release may have stored for a permission."""
     verb, model_name = codename.split("_")
     options = app.get_model(model_name)._meta
     names = {_NOT_NEEDED % codename, f"Can {verb} {options.verbose_name_raw}"}

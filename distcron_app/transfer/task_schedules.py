@@ -1,7 +1,7 @@
 """Store the schedule that holds each task's options, and that a user can pause.
 
 These rows are not marked as defined in code. A sync would pause such a row once its task is
-missing, as after a rollback, and the nodes of every release would then cancel its waiting runs.
+missing, as after a rollback of the project's code, and nodes would then cancel its waiting runs.
 """
 
 from __future__ import annotations

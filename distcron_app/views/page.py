@@ -45,19 +45,6 @@ from distcron_app.views.display import Display
 from distcron_app.views.navigation import navigation_context
 from distcron_app.views.pending_migration import migration_page
 
-__all__ = [
-    "DATABASE_AWAY",
-    "DEFAULT_POLL_SECONDS",
-    "FAST_POLL_SECONDS",
-    "SLOW_POLL_SECONDS",
-    "STALE_SECONDS",
-    "Page",
-    "Permissions",
-    "add_message",
-    "strict_headers",
-    "unavailable",
-]
-
 logger = logging.getLogger("distcron.views")
 
 CONTENT_SECURITY_POLICY = (

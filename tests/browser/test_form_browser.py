@@ -174,13 +174,14 @@ def test_each_choice_displays_the_controls_that_apply(sign_in: SignIn) -> None:
 
 
 @pytest.mark.urls("tests.compatibility.shop.urls")
-def test_a_layout_of_an_earlier_release(page: Page) -> None:
+def test_a_layout_with_few_controls(page: Page) -> None:
     schedule = make_schedule(cron="0 9 31 * *")
-    page.goto(f"/90a155f3/distcron/schedule/{schedule.pk}/change/")
-    for kind in ("interval", "calendar", "once", "cron", "manual", "daily"):
+    page.goto(f"/FewControls/distcron/schedule/{schedule.pk}/change/")
+    on_page = {name for name in CONTROLS if page.locator(f"[name={name}]").count()}
+    for kind in ("days", "weeks", "calendar", "cron", "manual", "months"):
         page.check(f"[name=kind][value={kind}]")
         shown = set(page.locator("#schedule_form [name]").evaluate_all(VISIBLE)) & set(CONTROLS)
-        assert shown == set(controls_of({"kind": kind})) - {"interval_frequency"}
+        assert shown == set(controls_of({"kind": kind})) & on_page
     preview(page).locator("[name=_set]").first.click()
     expect(preview(page)).to_contain_text("0 9 L * *")
     save(page)

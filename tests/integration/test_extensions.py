@@ -10,21 +10,17 @@ from pathlib import Path
 import pytest
 from django.conf import settings as project_settings
 from django.contrib.admin.utils import flatten
-from django.db.models import Value
 from django.http import QueryDict
 from django.test import override_settings
-from django.utils.http import urlencode
 
-from distcron_app import operations
 from distcron_app.admin import actions
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.forms import ScheduleForm
 from distcron_app.forms.repeat.controls import CONTROLS
-from distcron_app.models import Attempt, Calendar, Dashboard, Node, Run, Schedule
+from distcron_app.models import Calendar, Run, Schedule
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.testing import run_due
-from tests.compatibility import RELEASES
 from tests.compatibility.shop import hooks
 from tests.compatibility.shop.admin import SITES, OwnPrefix, OwnSection, Trimmed
 from tests.factories import make_node, make_run, make_schedule, make_user
@@ -34,7 +30,7 @@ from tests.sizes import size
 pytestmark = [pytest.mark.django_db, pytest.mark.urls("tests.compatibility.shop.urls")]
 ci = pytest.mark.tier("ci")
 
-OLD = "90a155f3"
+FEW = "FewControls"
 # The timings that are copied, and the sites whose pages cannot post all of them.
 COPIED = ["quarterly", "holidays", "days", "once", "times", "before"]
 FIXED_SITES = ["CronOnly", "Locked", "FixedOnceAdded", "Disabled"]
@@ -114,27 +110,11 @@ def test_a_second_inline_is_saved_under_any_prefix(admin_client, monkeypatch, pr
     assert Run.objects.get().progress_message == "Checked"
 
 
-def test_annotations_can_use_the_names_of_newer_attributes(admin_client):
-    schedule = make_schedule()
-    listed = admin_client.get("/OwnState/distcron/schedule/").text
-    assert "Ours: On, True." in listed
-    assert re.search(r'field-state_listed">(?:(?!</td>).)*>\s*active\s*<', listed, re.DOTALL)
-    assert save(admin_client, "OwnState", schedule, notes="Edited").notes == "Edited"
-
-    make_run(schedule, node=make_node())
-    for model, names in {
-        Run: ["has_parent", "is_skipped_child", "logged_error_count"],
-        Node: ["is_here", "takes_runs", "has_lock_outage"],
-    }.items():
-        row = model.objects.annotate(**dict.fromkeys(names, Value(7))).get()
-        assert [getattr(row, name) for name in names] == [7, 7, 7]
-
-
 class TestLayouts:
     @ci
     @pytest.mark.parametrize("site", SITES)
     def test_each_form_of_schedule_keeps_its_next_runs(self, admin_client, site):
-        for name in TIMINGS if site == OLD else size(["holidays", "times"], full=TIMINGS):
+        for name in TIMINGS if site == FEW else size(["holidays", "times"], full=TIMINGS):
             assert_only_notes_change(admin_client, site, timed(name, **SECRET))
 
     @pytest.mark.tier("scale")
@@ -179,19 +159,19 @@ class TestLayouts:
         assert new.upcoming(50) == schedule.upcoming(50)
 
     @ci
-    def test_an_old_layout_offers_its_own_choices(self, admin_client):
-        kinds = re.findall(r'name="kind" value="(\w+)"', admin_client.get(url(OLD)).text)
-        assert set(kinds) == {"daily", "interval", "calendar", "once", "cron", "manual"}
+    def test_a_layout_offers_the_choices_whose_fields_it_has(self, admin_client):
+        kinds = re.findall(r'name="kind" value="(\w+)"', admin_client.get(url(FEW)).text)
+        assert set(kinds) == {"days", "weeks", "months", "calendar", "cron", "manual"}
         new = {"name": "New", "job": "project.demo.heartbeat", "plain_at": "08:00", "plain_day": 3}
-        added = save(admin_client, OLD, **new)
-        assert save(admin_client, OLD, added, plain_at="10:15").cron == "15 10 3 * *"
+        added = save(admin_client, FEW, kind="months", **new)
+        assert save(admin_client, FEW, added, plain_at="10:15").cron == "15 10 3 * *"
 
     @ci
     def test_a_suggested_fix_uses_the_controls_of_the_page(self, admin_client):
-        page = url(OLD, make_schedule(cron="0 9 31 * *"))
+        page = url(FEW, make_schedule(cron="0 9 31 * *"))
         text = admin_client.get(page).text
         fix = unescape(re.search(r'name="_set" value="([^"]*kind=[^"]*)"', text)[1])
-        assert (QueryDict(fix)["kind"], QueryDict(fix)["plain_day"]) == ("daily", "0")
+        assert (QueryDict(fix)["kind"], QueryDict(fix)["plain_day"]) == ("months", "0")
 
     @ci
     @pytest.mark.parametrize("position", [1, 9])
@@ -235,49 +215,20 @@ class TestLayouts:
         client.force_login(make_user("view_schedule"))
         for page in (
             admin_client.get(url("Locked", schedule)),
-            admin_client.get(url(OLD, in_code)),
-            client.get(url(OLD, schedule)),
+            admin_client.get(url(FEW, in_code)),
+            client.get(url(FEW, schedule)),
         ):
             assert "api_key" in page.text
             assert "hunter2x" not in page.text
         assert_only_notes_change(admin_client, "Locked", schedule)
 
-    @pytest.mark.parametrize(
-        "name", ["quarterly", "yearly", "nth", "office", "days", "times", "before"]
-    )
-    def test_a_template_with_only_the_old_controls(self, name):
-        schedule = timed(name)
-        before, opened = schedule.upcoming(50), ScheduleForm(instance=schedule)
-        shown = [
-            *ScheduleForm.Meta.fields,
-            "plain_at",
-            "plain_weekdays",
-            "plain_day",
-            "seen_version",
-        ]
-        values = {each: opened[each].value() for each in shown if opened[each].value() is not None}
-        form = ScheduleForm(QueryDict(urlencode(values, doseq=True)), instance=schedule)
-        assert form.is_valid(), form.errors
-        assert form.save().upcoming(50) == before
-
     def test_the_system_checks_pass(self):
         assert [problem for site in SITES.values() for problem in site.check(None)] == []
 
-    def test_a_list_can_link_a_former_column(self, admin_client):
+    def test_a_list_can_link_an_added_column(self, admin_client):
         timed("daily", priority=1)
         page = admin_client.get("/CronOnly/distcron/schedule/?priority__gt=0")
         assert re.search(r'class="field-state_listed[^>]*><a ', page.text)
-
-    @ci
-    @pytest.mark.parametrize("site", [str(each) for each in RELEASES if str(each) in SITES])
-    def test_every_page_opens_with_the_layout_of_a_release(self, admin_client, site):
-        run = make_run(timed("holidays"), "failed", node=make_node())
-        Attempt.objects.create(run=run, number=1, fencing_token=1, ended_at=run.due_at)
-        operations.create_token(make_user(), "test", actor="ops", via="cli")
-        for model in SITES[site]._registry.keys() - {Dashboard}:
-            listed = f"/{site}/distcron/{model._meta.model_name}/"
-            for page in (listed, f"{listed}{model.objects.first().pk}/change/"):
-                assert admin_client.get(page).status_code == 200
 
 
 class TestPermissions:
@@ -313,7 +264,7 @@ class TestPermissions:
         assert self.state(other) != before[1]
 
     @pytest.mark.parametrize("name", ["backfill", "duplicate"])
-    def test_a_method_without_an_object_refuses_all(self, admin_client, name):
+    def test_a_method_can_refuse_all(self, admin_client, name):
         assert self.act(admin_client, name, make_schedule(), make_schedule()).status_code == 403
 
     def test_each_request_of_a_large_selection_is_checked(self, admin_client, monkeypatch):
@@ -345,7 +296,7 @@ class TestPermissions:
 @ci
 def test_templates(admin_client):
     timed("daily")
-    assert re.search(r'id="shop-tile">\s*<\w', admin_client.get(f"/{OLD}/").text)
+    assert re.search(r'id="shop-tile">\s*<\w', admin_client.get(f"/{FEW}/").text)
     assert re.search("<title>Shop: .*Daily", admin_client.get("/cron/schedules/").text, re.DOTALL)
 
 

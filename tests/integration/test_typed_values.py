@@ -48,7 +48,7 @@ def test_refused_interval_is_shown_again_with_its_unit(add):
 
 def test_form_reads_indonesian_spellings(add):
     add(
-        kind="daily",
+        kind="days",
         plain_at="18.30",
         timezone="wita",
         ends_at="1 Maret 2047 19.30",

@@ -26,13 +26,10 @@ KINDS = [
     (CRON, _("Cron expression")),
     (MANUAL, _("Manual or chained")),
 ]
-# The standard form does not offer these two older "Repeats" choices. They remain for scripts that
-# post them, and for a project's admin page that lists only the fields of release 0.2.0.
-DAILY, CALENDAR = "daily", Schedule.Kind.CALENDAR.value
-UNLISTED_KINDS = [
-    (DAILY, _("Daily, weekly or monthly")),
-    (CALENDAR, _("Every few days, weeks or months")),
-]
+# This choice shows the model's ``calendar_*`` fields as they are stored. It is for a schedule that
+# the choices above cannot express, and for a project's page that lacks their controls.
+CALENDAR = Schedule.Kind.CALENDAR.value
+ALL_KINDS = [KINDS[0], (CALENDAR, _("Every few days, weeks or months")), *KINDS[1:]]
 
 ALWAYS, PERIOD = "always", "period"
 EACH, FEW = "each", "few"
@@ -60,7 +57,6 @@ _BY_KIND = {
     YEARS: ("plain_months", "plain_at"),
     ONCE: ("run_at",),
     CRON: ("cron",),
-    DAILY: ("plain_day", "plain_weekdays", "plain_at"),
     CALENDAR: (*_CYCLE, "calendar_unit", "calendar_time"),
 }
 _BY_DAY_OF_MONTH = {

@@ -1,43 +1,21 @@
-"""The "Ends" select, which decides whether ``ends_at`` and ``max_runs`` apply.
-
-The page posts these fields under other names, such as ``max_runs_count``, and the select clears
-only those inputs. A value that a script posts under the model field's name always applies.
-"""
+"""The "Ends" select, which decides whether ``ends_at`` and ``max_runs`` apply."""
 
 from __future__ import annotations
 
 import functools
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Any
 
 from django import forms
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import pgettext_lazy
 
-from distcron_app.forms.pickers import DateTimePicker
 from distcron_app.forms.repeat.form import RepeatForm
 
 _MISSING = {"ends_at": _("Enter a date."), "max_runs": _("Enter a number of runs.")}
 END_FIELDS = tuple(_MISSING)
 # The fields that each choice sets. The remaining end fields are cleared.
 _FIELDS = {"never": (), "date": ("ends_at",), "runs": ("max_runs",), "either": END_FIELDS}
-
-
-class RunLimitInput(forms.NumberInput):
-    """The input for ``max_runs``, rendered under the name ``NAME_count``.
-
-    A value posted as ``NAME`` takes precedence. The two names let the form tell the page's own
-    input, which the "Ends" select may clear, from a script's value.
-    """
-
-    def get_context(self, name: str, value: Any, attrs: dict[str, Any] | None) -> dict[str, Any]:
-        return super().get_context(f"{name}_count", value, attrs)
-
-    def value_from_datadict(self, data: Mapping[str, Any], files: Any, name: str) -> Any:
-        return data.get(name, data.get(f"{name}_count"))
-
-    def value_omitted_from_data(self, data: Mapping[str, Any], files: Any, name: str) -> bool:
-        return self.value_from_datadict(data, files, name) is None
 
 
 class EndingRepeatForm(RepeatForm):
@@ -109,17 +87,8 @@ class EndingRepeatForm(RepeatForm):
         return [each for each in choices if {*_FIELDS[each[0]]} ^ current <= optional]
 
     def _governed_fields(self) -> set[str]:
-        """Return the end fields that the "Ends" select controls in this request.
-
-        These are the editable ones, except any that a script posted under the model field's name.
-        """
-        names = set()
-        for name in filter(self._is_editable, END_FIELDS):
-            is_renamed = isinstance(self.fields[name].widget, DateTimePicker | RunLimitInput)
-            is_from_program = is_renamed and self.add_prefix(name) in self.data
-            if "ends" in self.page_layout and not is_from_program:
-                names.add(name)
-        return names
+        """Return the end fields that the "Ends" select controls on this page."""
+        return set(filter(self._is_editable, END_FIELDS)) if "ends" in self.page_layout else set()
 
     def _clear_inputs(self, name: str) -> None:
         """Blank a field's inputs. A project's widget may have several, such as ``NAME_0``."""

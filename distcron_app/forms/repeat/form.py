@@ -22,7 +22,7 @@ from distcron_app.language import MONTHS_3, WEEKDAYS, WEEKDAYS_ABBR
 from distcron_app.models import Schedule
 from distcron_app.models.schedule_fields import TIMETABLE_FIELDS
 from distcron_app.parsing import fields as parsed
-from distcron_app.timetable.grammar import AND, MAX_BEFORE_LAST
+from distcron_app.timetable.grammar import MAX_BEFORE_LAST
 from distcron_app.timetable.repeats import LAST, MAX_TIMES, have_same_times
 
 if TYPE_CHECKING:
@@ -100,9 +100,9 @@ class RepeatForm(PartialModelForm):
 
     kind = forms.ChoiceField(
         label=_("Repeats"),
-        choices=[controls.KINDS[0], *controls.UNLISTED_KINDS, *controls.KINDS[1:]],
+        choices=controls.ALL_KINDS,
         initial=controls.DAYS,
-        widget=KindSelect(label=_("Repeats"), unlisted=dict(controls.UNLISTED_KINDS)),
+        widget=KindSelect(label=_("Repeats"), unlisted={controls.CALENDAR}),
     )
     interval_frequency = _select(
         pgettext_lazy("an interval runs", "When"),
@@ -181,14 +181,12 @@ class RepeatForm(PartialModelForm):
             opened = layout.fit(stored_controls(self.instance))
             if opened and kind.valid_value(opened["kind"]):
                 self.initial.update(opened)
-        kinds = dict([*controls.KINDS, *controls.UNLISTED_KINDS])
+        kinds = dict(controls.ALL_KINDS)
         listed = [each for each in kinds if layout.lists(each)]
         if isinstance(kind.widget, KindSelect):
             kind.widget.unlisted = kinds.keys() - listed
         if kind.initial == controls.DAYS and controls.DAYS not in listed:
-            preferred = (
-                each for each in (controls.DAILY, controls.CRON, *listed) if each in listed
-            )
+            preferred = (each for each in (controls.CRON, *listed) if each in listed)
             kind.initial = next(preferred, self.instance.kind)
         for name in self.fields.keys() & controls.CHOICES:
             select: Any = self.fields[name]
@@ -198,7 +196,6 @@ class RepeatForm(PartialModelForm):
 
     def clean(self) -> dict[str, Any]:
         cleaned: dict[str, Any] = super().clean() or self.cleaned_data
-        cleaned |= self._unrendered(cleaned)
         names = controls.controls_of(cleaned)
         for name in self.fields.keys() & set(controls.CONTROLS) - set(names):
             self.errors.pop(name, None)
@@ -213,34 +210,6 @@ class RepeatForm(PartialModelForm):
                 self.data["cron"] = columns["cron"]  # type: ignore[index]
         return cleaned
 
-    def _unrendered(self, cleaned: dict[str, Any]) -> dict[str, Any]:
-        """Return the initial values of the controls that a project's template has left out.
-
-        These values stand in for the missing input, so that saving keeps the schedule's timing. A
-        browser omits unchecked boxes, but posts every select. A missing checkbox therefore counts
-        as left out only if a select of the same "Repeats" choice is missing too.
-        """
-        if not self.instance.pk or cleaned.get("kind") != self.initial.get("kind"):
-            return {}
-        if cleaned.get("kind") == controls.INTERVAL and "interval_seconds" in self.changed_data:
-            # A stored cron expression can be shown as an interval within certain hours. A script
-            # that posts only a new number of seconds means to replace it with a plain interval, so
-            # do not restore the controls that it has left out.
-            return {}
-        names = controls.controls_of(self.initial)
-        omitted = {name for name in names if self._is_omitted(name)}
-        if not any(name in self.page_layout for name in omitted & controls.CHOICES.keys()):
-            omitted &= {"plain_before_end", "plain_also_at"}
-        is_new_time = cleaned.get("plain_at") != self.initial.get("plain_at")
-        if is_new_time and not self.data.get("cron"):
-            # A script that posts a new time of day means to replace all times, so do not restore
-            # the additional ones.
-            omitted.discard("plain_also_at")
-        return {name: self.initial[name] for name in omitted & self.initial.keys()}
-
-    def _is_omitted(self, name: str) -> bool:
-        return not any(self.add_prefix(name) + part in self.data for part in ("", "_date"))
-
     def _columns(self, cleaned: dict[str, Any], names: list[str]) -> dict[str, Any]:
         """Return the model values to store. If a control has an error, keep the stored values."""
         stored = {name: getattr(self.instance, name) for name in ("kind", *_COLUMNS)}
@@ -254,7 +223,7 @@ class RepeatForm(PartialModelForm):
             for name, errors in error.error_dict.items():
                 self.add_error(name, errors)
             return stored
-        if "cron" in columns and self._means_stored_cron(columns["cron"]):
+        if "cron" in columns and have_same_times(self.instance.cron, columns["cron"]):
             columns["cron"] = self.instance.cron
         return columns
 
@@ -285,14 +254,6 @@ class RepeatForm(PartialModelForm):
             _comparable(cleaned.get(name)) == _comparable(self[name].initial)
             for name in self.fields.keys() & {"kind", *names, *others}
         )
-
-    def _means_stored_cron(self, text: str) -> bool:
-        # Return whether the cron text has the same times as the stored expression. For the DAILY
-        # choice, the text has an AND marker ("&") if both the day of the month and the weekday must
-        # match. Earlier releases stored that choice without it, so that either could match. Compare
-        # without the marker too, so that saving such a schedule unchanged does not alter its times.
-        spellings = {text, text.replace(AND, "")}
-        return any(have_same_times(self.instance.cron, each) for each in spellings)
 
     def _filter_model_errors(self, by_field: dict[str, list[ValidationError]]) -> None:
         """Move the model's errors from hidden timing fields to a field that the user can see.

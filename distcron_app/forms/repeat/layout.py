@@ -1,6 +1,6 @@
 """The choices under "Repeats" that a page can offer, given the inputs that it has.
 
-A project's admin may list any of the fields, such as those of an earlier release.
+A project's admin may list any of the fields.
 """
 
 from __future__ import annotations
@@ -11,13 +11,8 @@ from typing import Any
 
 from distcron_app.forms.repeat import controls
 
-# The controls that were added with the Daily, Weekly, Monthly and Yearly choices. If a project's
-# admin page lists none of them, it was written for the older DAILY and CALENDAR choices, and is
-# offered those instead. Such a page often has several of the older controls in one row.
-_RECENT = ("days_frequency", "weeks_frequency", "months_frequency", "plain_on", "plain_months")
-_UNITS = (controls.DAYS, controls.WEEKS, controls.MONTHS)
+_CRON_CHOICES = (controls.DAYS, controls.WEEKS, controls.MONTHS, controls.YEARS)
 _OPTIONAL = {
-    controls.DAILY: ("plain_weekdays", "plain_day"),
     controls.INTERVAL: ("interval_anchor",),
     controls.CALENDAR: ("calendar_unit", "calendar_time"),
 }
@@ -50,30 +45,16 @@ class Layout:
         """
         if not self.can_save({"kind": kind}):
             return False
-        if kind in (controls.DAILY, controls.CALENDAR):
-            return not self.lists(controls.DAYS)
-        return self._is_recent or kind not in _UNITS
+        has_other_way = "days_frequency" in self and self.can_save({"kind": controls.DAYS})
+        return kind != controls.CALENDAR or not has_other_way
 
     def fit(self, values: Mapping[str, Any]) -> dict[str, Any]:
-        """Adapt "Repeats" control values to this page, or return {} if it cannot show them all.
-
-        On a page with only the older controls, days, weeks and months become the DAILY choice.
-        """
+        """Return the "Repeats" control values, or {} if this page cannot show them all."""
         if not values:
             return {}
-        kind, names = values["kind"], controls.controls_of(values)
-        selected = {name for name in names if values.get(name) not in _NEUTRAL}
-        if not self._is_recent and kind in _UNITS:
-            kind = controls.DAILY
-        fitted = {**values, "kind": kind}
-        is_shown = all(name in self for name in selected) and selected <= {
-            *controls.controls_of(fitted)
-        }
-        return fitted if is_shown and self.can_save(fitted) else {}
-
-    @property
-    def _is_recent(self) -> bool:
-        return any(name in self for name in _RECENT)
+        selected = (x for x in controls.controls_of(values) if values.get(x) not in _NEUTRAL)
+        is_shown = all(name in self for name in selected)
+        return dict(values) if is_shown and self.can_save(values) else {}
 
 
 def _derived_fields(values: Mapping[str, Any]) -> tuple[str, ...]:
@@ -81,5 +62,5 @@ def _derived_fields(values: Mapping[str, Any]) -> tuple[str, ...]:
     frequency = controls.frequency_of(values)
     if frequency == controls.FEW:
         return ("calendar_unit", "calendar_time")
-    is_rule = values["kind"] in (*_UNITS, controls.YEARS, controls.DAILY)
+    is_rule = values["kind"] in _CRON_CHOICES
     return ("cron",) if is_rule or frequency == controls.PERIOD else ()

@@ -41,18 +41,16 @@ def to_columns(values: Mapping[str, Any]) -> dict[str, Any]:
     kind, frequency = values["kind"], controls.frequency_of(values)
     if kind in (controls.ONCE, controls.CRON, controls.MANUAL, controls.CALENDAR):
         return {}
-    _require(values, ["plain_at"] if kind == controls.DAILY else controls.controls_of(values))
+    _require(values, controls.controls_of(values))
     if kind == controls.INTERVAL:
         return _period(values) if frequency == controls.PERIOD else {}
     if frequency == controls.FEW:
         return _cycle(values)
-    also_at = () if kind == controls.DAILY else values["plain_also_at"]
-    daily = Repeat(at=values["plain_at"], also_at=tuple(also_at))
+    daily = Repeat(at=values["plain_at"], also_at=tuple(values["plain_also_at"]))
     if kind in (controls.MONTHS, controls.YEARS):
         return _monthly(daily, values)
     weekdays = () if kind == controls.DAYS else values["plain_weekdays"]
-    days = values["plain_day"] if kind == controls.DAILY else ()
-    return _cron(replace(daily, weekdays=tuple(weekdays), days=tuple(days)))
+    return _cron(replace(daily, weekdays=tuple(weekdays)))
 
 
 def _require(values: Mapping[str, Any], names: list[str]) -> None:

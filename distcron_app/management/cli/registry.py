@@ -49,7 +49,7 @@ GROUPS = (
     ),
 )
 NAMES = tuple(name for _title, names in GROUPS for name in names)
-# Former names, which scripts may still use.
+# Other names of subcommands, as documented in the command-line reference.
 ALIASES = {"again": "retry", "output": "logs"}
 
 

@@ -95,9 +95,6 @@ class Command(BaseCommand):
             action="store_true",
             help=_("on SIGHUP or schedulerctl restart, load new code and let running jobs finish"),
         )
-        # --h worked as an abbreviation of --help in earlier releases. Keep it, since --hot-restart
-        # would make it ambiguous.
-        parser.add_argument("--h", action="help", dest="help", help=argparse.SUPPRESS)
         parser.add_argument(
             "--fresh",
             action="store_true",

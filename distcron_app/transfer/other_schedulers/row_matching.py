@@ -42,7 +42,7 @@ def settings_id(name: object) -> int:
 def imported_schedules(source: str) -> list[Schedule]:
     """Return the schedules that were imported from a scheduler."""
     rows = Schedule.objects.filter(defined_in="")
-    # The first release of 0.1.0 did not set imported_from. It named the source only in the default
+    # Schedules that 0.1.0 stored may lack imported_from. Their source is named only in the default
     # reason of the audit entry, so search those too.
     additions = AuditEntry.objects.filter(
         object_type="schedule", verb=AuditEntry.Verb.ADD, via="cli", reason__endswith=f" {source}"

@@ -1,7 +1,7 @@
 """Find what has changed in celery beat or django-q since the last import.
 
 The source is compared with the record of the import, so an edit in distcron is not a change.
-Version 0.1.0 recorded less, so for its imports the audit log supplies the imported values.
+The records that 0.1.0 stored have less, so for those the audit log supplies the imported values.
 """
 
 from __future__ import annotations
@@ -91,7 +91,7 @@ def _added(
         seen = {pk for record in records for pk in record["settings_ids"]}
         drafts = [draft for draft in drafts if settings_id(draft.name) not in seen]
         return [draft for draft in drafts if draft.is_static or draft.pk > last_id]
-    # No import has recorded which entries it saw, as in older releases. An entry that can be
+    # Records stored by early releases do not say which entries the import saw. An entry that can be
     # imported but has no schedule cannot have been skipped. It is therefore new, unless its
     # schedule was imported and then deleted.
     deletions = AuditEntry.objects.filter(object_type="schedule", verb=AuditEntry.Verb.DELETE)

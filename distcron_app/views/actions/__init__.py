@@ -2,7 +2,7 @@
 
 from distcron_app.views.actions.alerts import SendTestAlert
 from distcron_app.views.actions.backfills import BackfillSchedule, CancelBackfill
-from distcron_app.views.actions.failures import EndSilence, RetryGroup, SilenceGroup
+from distcron_app.views.actions.failures import EndSilence, SilenceGroup
 from distcron_app.views.actions.jitter import AddJitter
 from distcron_app.views.actions.locks import ReleaseLock
 from distcron_app.views.actions.nodes import BeginMaintenance, DrainNode, EndMaintenance
@@ -28,7 +28,6 @@ __all__ = [
     "PauseSchedules",
     "ReleaseLock",
     "ResumeSchedules",
-    "RetryGroup",
     "RetryRun",
     "RevertChange",
     "RunSchedules",

@@ -7,7 +7,7 @@ from datetime import timedelta
 from typing import Any, ClassVar
 
 from django.db.models import QuerySet
-from django.http import Http404, HttpRequest, HttpResponse
+from django.http import Http404, HttpResponse
 from django.utils.translation import gettext as _
 
 from distcron_app.forms.actions import ActionForm
@@ -15,7 +15,6 @@ from distcron_app.forms.failures import JobFailureFilters
 from distcron_app.forms.filters import FailureGroupFilters
 from distcron_app.models import FailureKey, Run, Schedule
 from distcron_app.operations import actions
-from distcron_app.operations.batches import Batch
 from distcron_app.queries.history.failures import job_failures, matching_failures
 from distcron_app.views.actions.base import ActionView
 from distcron_app.views.actions.runs import RunBatchView
@@ -68,6 +67,8 @@ class _GroupView(ActionView[Any]):
 
 
 class RetryJobFailures(_GroupView, RunBatchView):
+    """Retry the runs of a job, or of one schedule, that failed with the same error."""
+
     action = actions.RETRY_RUN
     template = "distcron_app/actions/retry_failures.html"
 
@@ -83,22 +84,6 @@ class RetryJobFailures(_GroupView, RunBatchView):
             "period": self.filters.DAYS[days],
             "schedule_count": self.runs().order_by().values("schedule").distinct().count(),
         }
-
-
-class RetryGroup(RetryJobFailures):
-    """Retry the runs of one schedule that failed with the same error.
-
-    A POST without ``ids`` retries all matching runs. That keeps the form of earlier releases
-    working, which did not send the ids.
-    """
-
-    def get_target(self) -> Batch:
-        return super().get_target() if "ids" in self.request.POST else self.select()
-
-    def post(self, request: HttpRequest, **kwargs: Any) -> HttpResponse:
-        if self.target.ids or self.missing_permission():
-            return super().post(request, **kwargs)
-        return self.finish(_("These runs have already been retried or pruned."))
 
 
 class _SilenceView(_GroupView):

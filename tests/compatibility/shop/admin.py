@@ -1,17 +1,14 @@
 """Admin subclasses, each on a site of its own."""
 
-import json
-
 from django import forms
 from django.contrib import admin
 from django.contrib.admin.sites import all_sites
 from django.contrib.admin.utils import flatten
-from django.db.models import Count, Value
+from django.db.models import Count
 
 from distcron_app import models
 from distcron_app.admin import ScheduleAdmin, register
 from distcron_app.forms import ScheduleForm
-from tests.compatibility import RELEASES
 from tests.compatibility.shop.forms import RuledForm
 
 
@@ -25,18 +22,19 @@ def make_site(name, **classes):
     return site
 
 
-def copy_of(model, layout):
-    """Return a subclass with the columns and the fields that a release had."""
+class FewControls(ScheduleAdmin):
+    """Has the controls of some "Repeats" choices, and no frequency selects."""
 
-    class Copied(type(admin.site.get_model_admin(getattr(models, model)))):
-        list_display = layout["list_display"]
-
-        def get_fieldsets(self, request, obj=None):
-            if model == "ApiToken" and obj:
-                return super().get_fieldsets(request, obj)
-            return [("Section", options) for options in layout["fieldsets"]]
-
-    return Copied
+    def get_fieldsets(self, request, obj=None):
+        timing = [
+            *("kind", "plain_at", "plain_weekdays", "plain_day", "cron", "timezone"),
+            ("calendar_every", "calendar_date"),
+            ("calendar_unit", "calendar_time"),
+        ]
+        return [
+            ("Job", {"fields": ["name", "key", "job", "arguments", "notes"]}),
+            ("When", {"fields": timing, "classes": ["distcron-when"]}),
+        ]
 
 
 class Trimmed(ScheduleAdmin):
@@ -52,7 +50,7 @@ class Trimmed(ScheduleAdmin):
 
 
 class OwnSection(ScheduleAdmin):
-    """Replaces the Advanced sections with some of the fields that they had in 0.4.0."""
+    """Replaces the Advanced sections with one that repeats fields of the other sections."""
 
     position = 1
 
@@ -76,6 +74,7 @@ class TicketForm(ScheduleForm):
 
 class CronOnly(ScheduleAdmin):
     form = TicketForm
+    list_display = ("state_listed", *ScheduleAdmin.list_display)
     list_display_links = ("state_listed", "name_listed")
     list_filter = (*ScheduleAdmin.list_filter, "delivery")
     linked_lookups = ("priority__gt",)
@@ -135,7 +134,7 @@ class Guarded(ScheduleAdmin):
     def has_pause_permission(self, request, obj=None):
         return self.allows("pause", obj) and super().has_pause_permission(request)
 
-    def has_backfill_permission(self, request):  # the signature up to 0.3.0
+    def has_backfill_permission(self, request, obj=None):
         return False
 
 
@@ -190,7 +189,7 @@ class OwnFormSet(ScheduleAdmin):
 
 
 class OwnParents(ScheduleAdmin):
-    """Uses two names that distcron did not use before 0.6.0."""
+    """Has its own read-only ``runs_after``, and an annotation ``parents``."""
 
     list_display = ("name_listed", "runs_after")
     readonly_fields = (*ScheduleAdmin.readonly_fields, "runs_after")
@@ -220,36 +219,12 @@ class OwnPrefix(ScheduleAdmin):
         return super().get_formset_kwargs(request, obj, inline, own)
 
 
-class OwnState(ScheduleAdmin):
-    """Annotates two names that distcron did not use before 0.7.0."""
-
-    list_display = ("name_listed", "state_listed", "ours")
-
-    def get_queryset(self, request):
-        return (
-            super().get_queryset(request).annotate(is_removed=Value(True), state_label=Value("On"))
-        )
-
-    def ours(self, schedule):
-        return f"Ours: {schedule.state_label}, {schedule.is_removed}."
-
-
 SITES = {
-    str(release): make_site(
-        str(release),
-        **{
-            model: copy_of(model, layout)
-            for model, layout in json.loads(release.read("admin.json")).items()
-        },
-    )
-    for release in RELEASES
-    if release.path("admin.json").exists()
-} | {
     each.__name__: make_site(each.__name__, Schedule=each)
     for each in (
         *(Trimmed, OwnSection, CronOnly, Locked, FixedOnceAdded),
         *(Disabled, Guarded, Ruled, OneTeam, OwnFormSet),
         *(NoChains, NoInlineInstances, ReadOnlyChains, FixedBillingChains, OwnParents),
-        *(OwnPrefix, OwnState),
+        *(OwnPrefix, FewControls),
     )
 }

@@ -1,21 +1,13 @@
-"""A schedule form with a rule of the project's for each field that a release had."""
+"""A schedule form with a rule of the project's for each field."""
 
 import functools
-import json
 
 from django import forms
-from django.contrib.admin.utils import flatten
+from django.contrib.admin.utils import flatten_fieldsets
 
-from distcron_app.admin import ScheduleAdmin
-from tests.compatibility import RELEASES
+from distcron_app.admin import ScheduleAdmin, fieldsets
 
-RELEASED_FIELDS = {
-    name
-    for release in RELEASES
-    if release.path("admin.json").exists()
-    for section in json.loads(release.read("admin.json"))["Schedule"]["fieldsets"]
-    for name in flatten(section["fields"])
-}
+FIELDS = set(flatten_fieldsets(fieldsets.editable(None)))
 
 
 class RuledForm(ScheduleAdmin.form):
@@ -44,5 +36,5 @@ class RuledForm(ScheduleAdmin.form):
         return cleaned
 
 
-for _name in RELEASED_FIELDS:
+for _name in FIELDS:
     setattr(RuledForm, f"clean_{_name}", functools.partialmethod(RuledForm.apply_rule, _name))

@@ -15,7 +15,7 @@ def new_schedule_data(**values: Any) -> dict[str, Any]:
         "key": "",
         "job": "project.demo.heartbeat",
         "arguments": "{}",
-        "kind": "daily",
+        "kind": "weeks",
         "plain_at": "09:00",
         "plain_weekdays": ["1", "2", "3", "4", "5"],
         "timezone": "Asia/Jakarta",

@@ -256,7 +256,7 @@ def test_tag_filter_matches_whole_words_and_owner_filter_needs_an_owner(admin: C
 
 
 @pytest.mark.tier("ci")
-def test_the_list_sorts_by_failures_last_and_next_with_nothing_last(admin: Client) -> None:
+def test_the_list_sorts_by_last_and_next_run_with_nothing_last(admin: Client) -> None:
     now = database_now()
     for key, failures in (("none", 0), ("two", 2), ("one", 1)):
         schedule = make_schedule(key=key)
@@ -264,10 +264,9 @@ def test_the_list_sorts_by_failures_last_and_next_with_nothing_last(admin: Clien
             make_run(schedule=schedule, state="failed", finished_at=now)
     Schedule.objects.filter(key="two").update(next_run_at=None)
     Schedule.objects.filter(key="one").update(next_run_at=now)
-    assert listed(admin, "?o=3") == ["two", "one", "none"]
-    assert listed(admin, "?o=-4") == ["one", "two", "none"]
-    assert listed(admin, "?o=5") == ["one", "none", "two"]
-    assert listed(admin, "?o=-5") == ["none", "one", "two"]
+    assert listed(admin, "?o=-2") == ["one", "two", "none"]
+    assert listed(admin, "?o=3") == ["one", "none", "two"]
+    assert listed(admin, "?o=-3") == ["none", "one", "two"]
 
 
 def test_the_history_shows_the_reason_and_each_field_that_differs(admin: Client) -> None:

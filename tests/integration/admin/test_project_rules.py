@@ -9,7 +9,7 @@ from django.utils.http import urlencode
 
 from distcron_app.forms.repeat import controls
 from distcron_app.models import POLICY_FIELDS, Calendar, ChainLink, Schedule
-from tests.compatibility.shop.forms import RELEASED_FIELDS, RuledForm
+from tests.compatibility.shop.forms import FIELDS, RuledForm
 from tests.factories import make_schedule
 from tests.integration.admin.form_data import inputs, new_schedule_data
 
@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.django_db, pytest.mark.urls("tests.compatibility.shop.
 END = datetime(2090, 3, 1, 9, tzinfo=UTC)
 # Together, these show every control under "Repeats".
 CHOICES = [
-    *({"kind": kind} for kind, _label in (*controls.KINDS, *controls.UNLISTED_KINDS)),
+    *({"kind": kind} for kind, _label in controls.ALL_KINDS),
     {"kind": "interval", "interval_frequency": "period"},
     {"kind": "years", "plain_on": "weekday"},
     {"kind": "years", "plain_on": "before_end"},
@@ -41,9 +41,9 @@ def refuse(value):
     raise forms.ValidationError("Against our rules.")
 
 
-def test_a_rule_can_refuse_each_released_field():
+def test_a_rule_can_refuse_each_field():
     # Only the admin's form has "Runs after".
-    for name in sorted(RELEASED_FIELDS - {"runs_after"}):
+    for name in sorted(FIELDS - {"runs_after"}):
         choice = next((each for each in CHOICES if name in controls.controls_of(each)), {})
         data = QueryDict(urlencode(new_schedule_data(ends="never", **choice), doseq=True))
         assert form_with_rules(rules={name: refuse})(data).errors.get(name) == [
@@ -76,7 +76,7 @@ def test_an_end_that_the_project_demands_is_asked_for_and_then_saved(name, rule)
     }
     refused = submit(form_with_rules(**rules[rule])())
     assert list(refused.errors) == [name]
-    saved = submit(refused, ends_at_date="2090-03-01", max_runs_count="5").save()
+    saved = submit(refused, ends_at_date="2090-03-01", max_runs="5").save()
     assert [each for each in ("ends_at", "max_runs") if getattr(saved, each)] == [name]
 
 

@@ -88,7 +88,7 @@ def random_controls(rng):
         "ends": rng.choice(["never", "never", "date", "runs", "either"]),
         "ends_at_date": rng.choice(DAYS[400:]),
         "ends_at_time": rng.choice(["", "", "12:00"]),
-        "max_runs_count": rng.randint(1, 30),
+        "max_runs": rng.randint(1, 30),
         "run_at": "no time",
         "cron": "no expression",
     }
@@ -161,7 +161,7 @@ def expected_end(values):
     end = datetime.combine(values["ends_at_date"], at, ZoneInfo(values["timezone"]))
     return (
         end if values["ends"] in ("date", "either") else None,
-        values["max_runs_count"] if values["ends"] in ("runs", "either") else None,
+        values["max_runs"] if values["ends"] in ("runs", "either") else None,
     )
 
 
@@ -457,23 +457,11 @@ def test_error_is_on_the_control_that_caused_it(admin_client, values, field, mes
     assert message in preview.content.decode()
 
 
-def test_posted_only_on_restricts_the_day_of_the_month():
-    form = bind(new_schedule_data(plain_day="0"))
-    assert form.is_valid() and form.instance.cron == "0 9 L * &mon-fri"
-
-
-def test_posting_stored_alternatives_back_as_daily_changes_nothing():
-    schedule = make_schedule(cron="0 9 L * 1-5")
-    form = bind(new_schedule_data(plain_day="0"), schedule)
-    assert form.is_valid() and form.instance.cron == "0 9 L * 1-5"
-
-
 @pytest.mark.tier("ci")
-@pytest.mark.parametrize("kind", ["daily", "calendar"])
-def test_unlisted_choice_is_displayed_only_after_it_was_posted(admin_client, kind):
-    assert f'name="kind" value="{kind}"' not in admin_client.get(reverse(ADD)).content.decode()
-    page = admin_client.post(reverse(ADD), new_schedule_data(kind=kind, name="")).content.decode()
-    assert inputs(page)["kind"] == [kind]
+def test_unlisted_choice_is_displayed_only_after_it_was_posted(admin_client):
+    assert 'name="kind" value="calendar"' not in admin_client.get(reverse(ADD)).text
+    page = admin_client.post(reverse(ADD), new_schedule_data(kind="calendar", name="")).text
+    assert inputs(page)["kind"] == ["calendar"]
 
 
 @pytest.mark.parametrize("cron", ["0 9 L * *", "0 9 * * L5", "*/15 9-16 * * mon", "0 9 LW * *"])
@@ -493,27 +481,20 @@ def test_a_working_day_with_several_times_is_one_sentence():
     assert form.instance.in_words() == "At 09:00 and 17:15 on the last working day of the month"
 
 
-def test_times_that_a_template_omits_are_kept_but_a_program_replaces_them():
-    page = reopened(make_schedule(cron="0 9,17 * * *")) | {"plain_also_at": []}
-    for posted, cron in ((page, "0 8,17 * * *"), (new_schedule_data(kind="days"), "0 8 * * *")):
-        form = bind(posted | {"plain_at": "08:00"}, Schedule.objects.get())
-        assert form.is_valid() and form.instance.cron == cron
-
-
 @pytest.mark.parametrize(
     ("values", "words"),
     [
         ({"ends_at_date": "2090-03-01"}, ", until 1 March 2090"),
         # The last hour of this day occurs twice.
         ({"ends_at_date": "2051-04-01", "timezone": "America/Santiago"}, ", until 1 April 2051"),
-        ({"ends": "runs", "max_runs_count": "5", "ends_at_time": "09:00"}, ", at most 5 runs"),
-        ({"ends": "never", "max_runs": "1"}, ", at most 1 run"),
-        ({"ends": "never", "ends_at": "2090-03-01"}, ", until 00:00 on 1 March 2090"),
+        ({"ends": "runs", "max_runs": "5", "ends_at_time": "09:00"}, ", at most 5 runs"),
+        ({"ends": "never", "max_runs": "1", "ends_at": "2090-03-01"}, ""),
+        ({"ends": "runs", "max_runs": "1"}, ", at most 1 run"),
+        ({"ends": "date", "ends_at": "2090-03-01"}, ", until 00:00 on 1 March 2090"),
         ({"ends_at": "2090-03-01T09:30", "ends_at_time": "01:00"}, ", until 09:30 on 1 March 2090"),
-        ({"ends": "date", "ends_at": "", "ends_at_date": "2090-03-01"}, ""),
     ],
 )
-def test_the_end_is_described_and_model_field_names_always_apply(values, words):
+def test_the_end_is_described(values, words):
     form = bind(new_schedule_data(kind="days", **values))
     assert form.is_valid() and form.instance.in_words() == f"At 09:00 every day{words}"
 

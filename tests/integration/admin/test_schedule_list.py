@@ -70,20 +70,12 @@ def test_the_last_outcome_is_said_once(admin_client, states, expected):
     assert cell(admin_client.get(LIST), "last_run") == expected
 
 
-def test_sort_links_keep_the_released_column_numbers(admin_client):
-    make_schedule("a")
-    make_schedule("b", state="paused")
-    page = admin_client.get(LIST, {"o": "-1.5"})
-    assert [each.key for each in page.context["cl"].result_list] == ["b", "a"]
-    assert re.search(r'column-next_run_listed sorted ascending"', page.text)
-    links = re.findall(r'<div class="text"><a [^>]*href="\?o=([^"]*)"', page.text)
-    assert links == ["2.5", "4.5", "-5"]
-
-
-def test_a_subclass_can_list_the_released_columns(rf, admin_user):
+def test_a_subclass_can_add_the_state_and_the_recent_runs(rf, admin_user):
     make_past_run(make_schedule("close"), "failed")
+    make_schedule("calm")
     names = ("name", "state", "runs", "last_run", "next_run", "actions")
     page = render(rf, admin_user, "?o=3", list_display=[f"{name}_listed" for name in names])
+    assert [each.key for each in page.context_data["cl"].result_list] == ["close", "calm"]
     assert re.fullmatch("active ?failed", cell(page, "state"))
     assert "1 failed in 24 h" in cell(page, "runs")
     assert "column-runs_listed sorted" in page.text

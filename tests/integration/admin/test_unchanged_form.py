@@ -66,10 +66,9 @@ def test_a_finished_one_off_does_not_run_again(admin_client, values, changes):
     assert AuditEntry.objects.filter(via="admin").count() == changes
 
 
-def test_only_a_page_with_the_checkbox_clears_fail_on_logged_error(admin_client):
+def test_the_checkbox_keeps_or_clears_fail_on_logged_error(admin_client):
     schedule = make_schedule(fail_on_logged_error=True)
-    name = "fail_on_logged_error"
-    for omitted, expected in (({name, f"initial-{name}"}, True), ({name}, False)):
+    for omitted, expected in ((set(), True), ({"fail_on_logged_error"}, False)):
         data = inputs(admin_client.get(url(schedule)).text)
         data = {key: data[key] for key in data.keys() - omitted}
         assert admin_client.post(url(schedule), data).status_code == 302

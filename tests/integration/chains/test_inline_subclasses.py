@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.django_db, pytest.mark.tier("ci")]
 class OwnForm(Inline.form):
     def clean_follower(self):
         assert self.user.is_staff
-        return super().clean_follower()
+        return self.cleaned_data["follower"]
 
     def save(self, commit=True):
         assert commit

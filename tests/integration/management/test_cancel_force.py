@@ -1,4 +1,4 @@
-"""Until 0.4.0, ``cancel --force`` was short for ``--force-color``, and so cancelled."""
+"""``cancel --force`` for runs that have not been asked to stop yet."""
 
 import pytest
 
@@ -9,11 +9,10 @@ from tests.integration.schedulerctl import ctl
 pytestmark = pytest.mark.django_db
 
 
-@pytest.mark.parametrize("selection", ["{run.pk}", "--all --state {run.state} --yes"])
 @pytest.mark.parametrize("state", ["queued", "claimed", "running"])
-def test_force_first_cancels_in_the_usual_way(state, selection):
+def test_force_first_cancels_in_the_usual_way(state):
     run = make_run(state=state, node=None if state == "queued" else make_node())
-    words = ["cancel", *selection.format(run=run).split(), "--force", "--reason", "wrong month"]
+    words = ["cancel", str(run.pk), "--force", "--reason", "wrong month"]
 
     assert ctl(*words, "--dry-run").code == 0
     assert not AuditEntry.objects.exists()
@@ -23,4 +22,14 @@ def test_force_first_cancels_in_the_usual_way(state, selection):
     assert answer.code == 0
     assert run.cancel_requested_at if state == "running" else run.state == "cancelled"
     assert list(AuditEntry.objects.values_list("verb", flat=True)) == ["cancel"]
-    assert ("--force" in answer.error) == (state == "running" or "--all" in words)
+    assert ("--force" in answer.error) == (state == "running")
+
+
+def test_force_is_refused_with_all():
+    run = make_run(state="queued")
+
+    answer = ctl("cancel", "--all", "--state", "queued", "--yes", "--force", "--reason", "wrong")
+
+    run.refresh_from_db()
+    assert (answer.code, run.state) == (2, "queued")
+    assert "--force takes one run" in answer.error

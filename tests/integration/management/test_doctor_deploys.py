@@ -100,10 +100,10 @@ def test_a_paused_node_is_named_and_not_waited_for() -> None:
     assert wait_for_nodes(600, SteppingClock(), lambda: None) == []
 
 
-def test_wait_needs_no_value_and_wide_keeps_its_abbreviation() -> None:
+def test_wait_needs_no_value() -> None:
     make_node()
 
-    assert findings("nodes.", "--wait", "--w") == []
+    assert findings("nodes.", "--wait", "--wide") == []
 
 
 def test_the_wait_lasts_until_the_old_release_has_gone(settings: Any) -> None:

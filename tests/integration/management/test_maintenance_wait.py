@@ -98,7 +98,3 @@ def test_a_dry_run_does_not_wait():
 def test_an_option_without_effect_is_refused(words):
     assert ctl("maintenance", *words.split()).code == 2
     assert not Maintenance.objects.exists()
-
-
-def test_the_shortest_abbreviation_of_wide_still_works():
-    assert ctl("maintenance", "off", "--w").code == 0

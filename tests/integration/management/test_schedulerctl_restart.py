@@ -166,12 +166,6 @@ def test_the_flag_is_refused_where_it_cannot_work(flag):
     assert error.value.returncode == 2
 
 
-def test_the_shortest_abbreviation_of_help_still_works(capsys):
-    with pytest.raises(SystemExit, match="0"):
-        call_command("runscheduler", "--h")
-    assert "--hot-restart" in capsys.readouterr().out
-
-
 def test_the_request_for_starting_nodes_is_audited(admin_client):
     answer = restart("--drain-seconds=5", "--reason=v2")
     assert answer.code == 1

@@ -83,9 +83,13 @@ def test_a_group_is_run_again_after_its_count_was_shown(admin_client: Client) ->
     alike = [make_past_run(schedule, "failed", fingerprint=BOOM) for _ in range(3)]
     other = make_past_run(schedule, "failed", fingerprint="ValueError in shop.close")
     address = path("run_failures_again", schedule)
-    assert admin_client.get(address).context["batch"].total == 3
+    batch = admin_client.get(address).context["batch"]
+    assert batch.total == 3
+    admin_client.post(address, {"idempotency_key": KEY, "reason": "nothing was counted"})
+    assert not Run.objects.filter(state="queued").exists()
+    form = batch.form_fields() | {"idempotency_key": KEY, "reason": "mail is back"}
     for _ in range(2):
-        answer = admin_client.post(address, {"idempotency_key": KEY, "reason": "mail is back"})
+        answer = admin_client.post(address, form)
         assert answer["Location"] == reverse("distcron:failures")
     queued = Run.objects.filter(state="queued")
     assert sorted(queued.values_list("pk", flat=True)) == [each.pk for each in alike]
@@ -107,7 +111,9 @@ def test_runs_of_a_group_start_sequentially(admin_client: Client) -> None:
     schedule = make_schedule("close")
     for _ in range(2):
         make_past_run(schedule, "failed", fingerprint=BOOM)
-    admin_client.post(path("run_failures_again", schedule), {"idempotency_key": KEY})
+    address = path("run_failures_again", schedule)
+    form = admin_client.get(address).context["batch"].form_fields()
+    admin_client.post(address, form | {"idempotency_key": KEY})
     holder = make_node()
     queued = list(Run.objects.queued_due().startable())
     tokens = {each.pk: f"{each.pk:032}" for each in queued}

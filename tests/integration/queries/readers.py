@@ -29,7 +29,7 @@ _FILTERS = (
     *(f"/cron/schedules/?state={state}" for state, _label in ScheduleFilters.STATES),
     *(f"/admin/distcron/run/?state__exact={state}" for state in ("succeeded", "failed", "lost")),
     *(f"/admin/distcron/schedule/?health={health}" for health in ("failing", "late", "never")),
-    *(f"/admin/distcron/schedule/?o={column}" for column in range(2, 9)),
+    *(f"/admin/distcron/schedule/?o={column}" for column in range(1, 5)),
     "/cron/runs/?state=failed&state=lost",
     "/cron/runs/?schedule=<key>",
     "/cron/runs/?tag=usual-0",

@@ -7,14 +7,12 @@ from multiprocessing.pool import ThreadPool
 
 import pytest
 from asgiref.sync import sync_to_async
-from django import forms
 from django.contrib.auth.models import Group
 from django.contrib.sessions.management.commands import clearsessions
 from django.db import transaction
 
 from distcron_app import current_context, job, schedules
 from distcron_app.errors import LoggedError
-from distcron_app.forms import ScheduleForm
 from distcron_app.lifecycle.manual_runs import queue_retry
 from distcron_app.models import AuditEntry
 from distcron_app.testing import run_due, run_job, run_until
@@ -346,13 +344,3 @@ def test_the_interfaces_read_and_write_the_option(admin_client, admin_user, tmp_
     assert exported() is True
     admin_client.post(page, inputs(admin_client.get(page).text) | {"_saveasnew": "1"})
     assert schedules.get("backup-2").fail_on_logged_error is True
-
-
-def test_a_subclass_may_leave_the_option_unanswered():
-    class Form(ScheduleForm):
-        fail_on_logged_error = forms.NullBooleanField()
-
-    data = {"name": "Backup", "job": define().job, "kind": "cron", "cron": "0 9 * * *"}
-    form = Form(data | {"fail_on_logged_error": "unknown"})
-    assert "fail_on_logged_error" not in form.errors
-    assert form.cleaned_data["fail_on_logged_error"] is False

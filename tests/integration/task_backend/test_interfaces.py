@@ -206,7 +206,7 @@ def test_operations_for_schedules_refuse_a_task(site):
 
 def test_the_shortest_abbreviation_of_tag_still_works(site):
     make_schedule("tagged", tags="nightly")
-    (listed,) = ctl("list", "--ta", "nightly", "--json").data["schedules"]
+    (listed,) = ctl("list", "--tag", "nightly", "--json").data["schedules"]
     assert listed["key"] == "tagged"
 
 

@@ -10,6 +10,7 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.management.cli.arguments import add_dry_run, add_reason, add_user
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
+from distcron_app.management.cli.exits import USAGE, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize, find_run
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.output.run_display import show_run
@@ -53,16 +54,15 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
-    # If --force does not apply, it is ignored instead of rejected. Until 0.4.0, argparse took it as
-    # short for --force-color, and scripts that pass it must keep working.
-    force = options.get("force")
+    force = options["force"]
     if selects_all(options):
         if force:
-            console.info(_("--force has no effect with --all. It takes one run."), "yellow")
+            raise Exit(USAGE, _("--force takes one run, so it cannot be used with --all."))
         change_all(console, options, actions.CANCEL_RUN)
         return
     user = authorize(options, actions.CANCEL_RUN)
     run = find_run(options["run"])
+    # A job gets its grace period before it is killed, so the first --force only cancels the run.
     is_stopping = run.state == Run.State.RUNNING and run.cancel_requested_at is not None
     action = actions.FORCE_STOP if force and is_stopping else actions.CANCEL_RUN
     dry_run = options["dry_run"]

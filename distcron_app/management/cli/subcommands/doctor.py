@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 import contextlib
 import os
 import sys
@@ -71,11 +70,6 @@ def add_arguments(parser: CommandParser) -> None:
         const=_WAIT_SECONDS,
         metavar="DURATION",
         help=_("First wait for nodes that are starting, for at most this long (default: 60 s)."),
-    )
-    # --w worked as an abbreviation of --wide in earlier releases. Keep it, since --wait would make
-    # it ambiguous.
-    parser.add_argument(
-        "--w", dest="wide", action="store_true", default=argparse.SUPPRESS, help=argparse.SUPPRESS
     )
     parser.add_argument(
         "--fix-hints", action="store_true", help=_("Print only the suggested fixes.")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 import dataclasses
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -22,7 +21,6 @@ from distcron_app.jobs.commands.command_names import shown_name
 from distcron_app.management.cli.arguments import (
     add_exact_job,
     add_shared_filters,
-    filter_text,
     schedule_state,
 )
 from distcron_app.management.cli.lookup import SCHEDULE_FILTERS, filter_schedules
@@ -88,9 +86,6 @@ def add_arguments(parser: CommandParser) -> None:
         help=_("Show only schedules that are failing or invalid."),
     )
     parser.add_argument("--tasks", action="store_true", help=_("List tasks instead of schedules."))
-    # --ta worked as an abbreviation of --tag in earlier releases. Keep it, since --tasks would make
-    # it ambiguous.
-    parser.add_argument("--ta", dest="tag", type=filter_text, help=argparse.SUPPRESS)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 from typing import Any
 
 from django.conf import settings
@@ -69,10 +68,6 @@ def add_arguments(parser: CommandParser) -> None:
         metavar="SECONDS",
         help=_("With --wait: exit 7 after this time. Maintenance mode stays on."),
     )
-    # --w worked as an abbreviation of --wide in earlier releases. Keep it, since --wait would make
-    # it ambiguous.
-    hidden = argparse.SUPPRESS
-    parser.add_argument("--w", action="store_true", dest="wide", default=hidden, help=hidden)
     add_dry_run(parser)
     add_reason(parser, required=False)
     add_until(parser)

@@ -52,8 +52,7 @@ DEFINED_FIELDS = (
     "runbook_url",
     "environments",
 )
-# Options that were added after the form and the API were released. A form submission or a PUT that
-# omits one keeps its stored value, because the sender may not know the option.
+# The options whose stored value a PUT keeps if it omits them, because the client may not know them.
 KEPT_IF_OMITTED = ("fail_on_logged_error",)
 # The fields that are editable in the admin even if the schedule is defined in code.
 OVERRIDABLE_FIELDS = ("arguments", "notes")

@@ -76,7 +76,7 @@ def test_a_new_schedule_runs_no_past_time_within_the_grace_period() -> None:
     added = due_schedule(ago=1)
     for seen in (member, Member(CountingBackend())):
         sweep(seen)
-        assert {each.schedule_id for each in seen.tick().claimed.runs} <= {added.pk}
+        assert {each.schedule.schedule_id for each in seen.tick().claimed.runs} <= {added.pk}
 
     assert Run.objects.filter(schedule=done).count() == 1
     assert Run.objects.filter(schedule=added).count() == 1

@@ -45,7 +45,7 @@ def record_timeout(run: ClaimedRun) -> Run:
 @pytest.mark.parametrize("delivery", ["at_most_once", "at_least_once"])
 def test_a_claim_brings_the_limits_of_its_schedule(delivery: str) -> None:
     (run,) = claim_next(due_schedule(delivery=delivery, **LIMITS), make_node()).runs
-    assert {name: getattr(run, name) for name in LIMITS} == LIMITS
+    assert {name: getattr(run.schedule, name) for name in LIMITS} == LIMITS
 
 
 def test_a_claim_of_a_queued_run_brings_the_limits_as_they_are_then() -> None:
@@ -53,7 +53,7 @@ def test_a_claim_of_a_queued_run_brings_the_limits_as_they_are_then() -> None:
     queued = lifecycle.queue_manual(make_schedule(), by="siti")
     Schedule.objects.update(**LIMITS)
     (run,) = lifecycle.claim_queued({queued.pk: new_owner_token()}, node.pk).runs
-    assert {name: getattr(run, name) for name in LIMITS} == LIMITS
+    assert {name: getattr(run.schedule, name) for name in LIMITS} == LIMITS
     assert run.first_started_at is None
 
 

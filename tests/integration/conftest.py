@@ -10,6 +10,7 @@ from django.utils import translation
 
 from distcron_app.checks.doctor import database
 from distcron_app.clock import Clock
+from distcron_app.database.persistent_connection import KeptConnection
 from distcron_app.db import connection
 from distcron_app.locks import close_backends
 from distcron_app.views.cache import clear_caches
@@ -44,6 +45,25 @@ def _hide_fsync() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setitem(readers, "postgresql", lambda cursor: read(cursor) | {"fsync": "on"})
         yield
+
+
+@pytest.fixture(autouse=True)
+def _close_notifier_connections(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Close the connection that each of the test's notifiers keeps for the life of its node.
+
+    Only the garbage collector would close it otherwise. Until then, SQLite would refuse to let a
+    later test change the journal mode.
+    """
+    created: list[KeptConnection] = []
+
+    def create() -> KeptConnection:
+        created.append(KeptConnection())
+        return created[-1]
+
+    monkeypatch.setattr("distcron_app.notifications.notifier.KeptConnection", create)
+    yield
+    for each in created:
+        each.close()
 
 
 @pytest.fixture(autouse=True)

@@ -26,7 +26,8 @@ from distcron_app.conf import Config, get_config
 from distcron_app.errors import LockUnavailable
 from distcron_app.jobs.execution.memory import resident_mb
 from distcron_app.lifecycle import Finished, nodes
-from distcron_app.locks import Lease, Level
+from distcron_app.locks.base import Lease
+from distcron_app.locks.levels import Level
 from distcron_app.locks.redis import RedisLockBackend
 from distcron_app.scheduler.claiming.dispatch import Dispatcher, Tick
 from distcron_app.scheduler.liveness.heartbeat import Heartbeat

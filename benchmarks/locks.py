@@ -116,7 +116,7 @@ def measure_quorum(options: argparse.Namespace, stack: contextlib.ExitStack) -> 
 
 def measure_hung(servers: Sequence[RedisServer], options: argparse.Namespace) -> dict[str, Rounds]:
     """Measure a quorum whose first instance is stopped, after and before connecting to it."""
-    from distcron_app.locks.redlock import RedlockBackend
+    from distcron_app.locks.redlock.backend import RedlockBackend
 
     aliases = [f"quorum-{number}" for number in range(1, len(servers) + 1)]
     backends = {
@@ -142,7 +142,7 @@ def quorum_contenders(servers: Sequence[RedisServer]) -> list[Contender]:
     from redlock import Redlock
 
     from distcron_app.conf import get_config
-    from distcron_app.locks import get_level
+    from distcron_app.locks.levels import get_level
 
     aliases = tuple(f"quorum-{number}" for number in range(1, len(servers) + 1))
     config = dataclasses.replace(get_config(), quorum_aliases=aliases)
@@ -214,7 +214,7 @@ def measure_standard(options: argparse.Namespace, stack: contextlib.ExitStack) -
 def standard_contenders(server: RedisServer) -> list[Contender]:
     from django.core.cache import caches
 
-    from distcron_app.locks import get_level
+    from distcron_app.locks.levels import get_level
 
     cache: Any = caches["default"]
     client = redis.Redis.from_url(server.url)
@@ -266,7 +266,8 @@ def measure_batches(server: RedisServer, options: argparse.Namespace) -> Rounds:
 
 def batch_strategies(client: redis.Redis) -> list[Batch]:
     """Return distcron's batch acquire and the two redis-py alternatives."""
-    from distcron_app.locks import get_level, new_owner_tokens
+    from distcron_app.locks.base import new_owner_tokens
+    from distcron_app.locks.levels import get_level
 
     backend = get_level().backend
 
@@ -335,7 +336,7 @@ def use_servers(servers: Mapping[str, RedisServer]) -> None:
 
 
 def backend_contender(backend: Any) -> Contender:
-    from distcron_app.locks import new_owner_token
+    from distcron_app.locks.base import new_owner_token
 
     return Contender(
         "distcron",

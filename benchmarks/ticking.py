@@ -14,7 +14,7 @@ from benchmarks.figures import percentile
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.lifecycle import nodes
-from distcron_app.locks import Level
+from distcron_app.locks.levels import Level
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.scheduler.claiming.dispatch import Dispatcher
 from distcron_app.scheduler.liveness.leases import LeaseRegistry

@@ -27,8 +27,9 @@ os.environ.setdefault("DJANGO_SETTINGS_MODULE", "tests.settings")
 
 from benchmarks.figures import Target, machine, ratio_target, summary, target
 from benchmarks.reporting import progress, read_options, report, show
-from distcron_app import timetable
-from distcron_app.timetable import Cron, kinds
+from distcron_app.timetable import kinds
+from distcron_app.timetable.kinds import Cron
+from distcron_app.timetable.zones import tzdata_version
 
 SEED = 1
 ZONE = "America/New_York"
@@ -62,7 +63,7 @@ def main() -> None:
     options = read_options(
         __doc__, {"rounds": 5, "starts": 2_000, "schedules": 100_000}, {"rounds": 1, "starts": 500}
     )
-    environment = machine("croniter", "cronsim", tzdata=timetable.tzdata_version())
+    environment = machine("croniter", "cronsim", tzdata=tzdata_version())
     rng = random.Random(SEED)
     starts = [NOW + timedelta(seconds=rng.randrange(365 * 86_400)) for _ in range(options.starts)]
     results: dict[str, list[float]] = {"distcron": [], "croniter": [], "cronsim": []}

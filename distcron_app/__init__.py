@@ -6,7 +6,6 @@ Register a function with ``@job``, and optionally schedule it with ``cron()``, `
 a retry, or ``GiveUp`` to prevent one.
 """
 
-from distcron_app import lazy
 from distcron_app.errors import GiveUp, RetryLater
 from distcron_app.jobs.context import JobContext, ParentRun, current_context
 from distcron_app.jobs.definitions import after, cron, every, once
@@ -30,5 +29,3 @@ __all__ = [
 ]
 
 __version__ = "0.10.0"
-
-lazy.exports(__name__, {})

@@ -1,18 +1,15 @@
 """Import on first use, so that a process that runs no jobs does not pay for the scheduler.
 
-``deferred()`` is for a module that start-up imports, and ``exports()`` for a package whose modules
-are used separately. The real imports stay beside both, under ``if TYPE_CHECKING:``, for mypy and
-import-linter.
+``deferred()`` stands in for an import in a module that start-up loads. The real import stays beside
+it, under ``if TYPE_CHECKING:``, for mypy and import-linter.
 """
 
 from __future__ import annotations
 
 import functools
-import sys
 import threading
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable
 from importlib import import_module
-from importlib.util import find_spec
 from types import ModuleType
 from typing import Any
 
@@ -98,22 +95,6 @@ def deferred(path: str) -> Any:
 def resolve(value: Any) -> Any:
     """Return the real object behind a Deferred proxy, and any other value unchanged."""
     return value._deferred_load() if isinstance(value, Deferred) else value
-
-
-def exports(package_name: str, names: Mapping[str, Iterable[str]]) -> None:
-    """Import a package's submodules, and the ``names`` of each, when they are first accessed."""
-    namespace = vars(sys.modules[package_name])
-    sources = {name: f"{package_name}.{module}" for module in names for name in names[module]}
-    _declared.update(sources.values())
-
-    def get_attribute(name: str) -> Any:
-        if name in sources:
-            return namespace.setdefault(name, getattr(_import(sources[name]), name))
-        if name.isidentifier() and name[0] != "_" and find_spec(f"{package_name}.{name}"):
-            return import_module(f"{package_name}.{name}")
-        raise AttributeError(f"module {package_name!r} has no attribute {name!r}")
-
-    namespace.update(__getattr__=get_attribute, __dir__=lambda: sorted({*namespace, *sources}))
 
 
 def preload(*, uses_redis: bool = True, **_signal_arguments: object) -> None:

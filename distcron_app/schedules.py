@@ -51,11 +51,10 @@ from distcron_app.transfer.applying import Changes, InvalidEntries, apply_entrie
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser
 
-    from distcron_app import parsing
     from distcron_app.models import schedule_batches
     from distcron_app.operations import actions
     from distcron_app.operations.actor import Actor
-    from distcron_app.parsing import instants
+    from distcron_app.parsing import datetimes, instants
     from distcron_app.queries.scheduling import cron_preview, related_rows, schedule_lookup
     from distcron_app.queries.scheduling.cron_preview import Preview, preview
     from distcron_app.transfer import upserts
@@ -70,7 +69,7 @@ else:
     actions = deferred("distcron_app.operations.actions")
     related_rows = deferred("distcron_app.queries.scheduling.related_rows")
     as_text = deferred("distcron_app.transfer.values:as_text")
-    parsing = deferred("distcron_app.parsing")
+    datetimes = deferred("distcron_app.parsing.datetimes")
     instants = deferred("distcron_app.parsing.instants")
     pause_reason = deferred("distcron_app.transfer.documents:pause_reason")
     schedule_batches = deferred("distcron_app.models.schedule_batches")
@@ -510,7 +509,7 @@ def _after_delay(at: datetime | timedelta) -> datetime:
 
 
 def _instant(at: datetime | timedelta) -> datetime:
-    return parsing.parse_instant(_after_delay(at), timezone.get_default_timezone())
+    return datetimes.parse_instant(_after_delay(at), timezone.get_default_timezone())
 
 
 def _clean(field: str, value: object, convert: Callable[[Any], Any]) -> Any:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from distcron_app.locks.redlock import RedlockBackend
+from distcron_app.locks.redlock.backend import RedlockBackend
 from project.service_urls import cache_settings
 from tests.services.proxy import TcpProxy, tcp_proxy
 from tests.services.redis import ClockedValkey

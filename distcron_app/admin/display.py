@@ -22,11 +22,11 @@ from distcron_app.models import Schedule
 from distcron_app.models.zones import zone_or_default
 
 if TYPE_CHECKING:
-    from distcron_app.queries import run_explanations
+    from distcron_app.queries.run_explanations import output
     from distcron_app.timetable.text import phrases
 else:
     phrases = deferred("distcron_app.timetable.text.phrases")
-    run_explanations = deferred("distcron_app.queries.run_explanations")
+    output = deferred("distcron_app.queries.run_explanations.output")
 
 _BAD = frozenset({"invalid", "blocked", "failed", "lost", "suspect", "dead", "dropped"})
 
@@ -148,5 +148,5 @@ def text_block(text: str) -> str:
     # tabindex makes the block scrollable by keyboard.
     return format_html(
         '<pre class="distcron-output" tabindex="0">{}</pre>',
-        run_explanations.escape_control_characters(apply_redraws(text)),
+        output.escape_control_characters(apply_redraws(text)),
     )

@@ -20,11 +20,12 @@ from django.utils.text import Truncator, capfirst
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.forms import RESET_PREFIX, ScheduleForm
 from distcron_app.forms.chains import RUNS_AFTER
+from distcron_app.forms.overrides import RESET_PREFIX
 from distcron_app.forms.repeat import controls
 from distcron_app.forms.repeat.ends import END_FIELDS
 from distcron_app.forms.repeat.layout import Layout
+from distcron_app.forms.schedule import ScheduleForm
 from distcron_app.models import DEFINED_FIELDS, OVERRIDABLE_FIELDS, Notification, Schedule
 from distcron_app.queries.run_explanations.retries import describe_retries
 

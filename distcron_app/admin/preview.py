@@ -27,21 +27,15 @@ from django.utils.translation import gettext as _
 from distcron_app.admin import display, retry_preview
 from distcron_app.clock import utc_now
 from distcron_app.errors import TimetableError, UnknownJob
-from distcron_app.forms import (
-    CRONTAB_COMMAND,
-    TIMING_FIELDS,
-    ScheduleForm,
-    TimingForm,
-    build_panel,
-    button_value,
-    chains,
-    first_valid_zone,
-    zone_clock_text,
-)
+from distcron_app.forms import chains
+from distcron_app.forms.arguments import build_panel
 from distcron_app.forms.commands import job_name
 from distcron_app.forms.repeat.controls import CONTROLS
 from distcron_app.forms.repeat.layout import Layout
-from distcron_app.forms.schedule import alert_notes
+from distcron_app.forms.schedule import ScheduleForm, alert_notes
+from distcron_app.forms.timing import CRONTAB_COMMAND, TIMING_FIELDS, TimingForm, first_valid_zone
+from distcron_app.forms.values import button_value
+from distcron_app.forms.widgets import zone_clock_text
 from distcron_app.jobs import registry
 from distcron_app.jobs.arguments import json_problem, parse_json
 from distcron_app.jobs.concurrency_keys import MAX_KEY_LENGTH, key_problem, masked_key, render_key
@@ -49,10 +43,11 @@ from distcron_app.models import Run, Schedule, replanning
 from distcron_app.models.predictions import Prediction, resumes_at
 from distcron_app.queries.chains.parents import as_parents, hidden_parents
 from distcron_app.queries.history.statistics import p95_duration
-from distcron_app.queries.run_explanations import describe_pause, escape_control_characters
+from distcron_app.queries.run_explanations.output import escape_control_characters
+from distcron_app.queries.run_explanations.upcoming import describe_pause
 from distcron_app.queries.scheduling.schedules import calendar_warnings
-from distcron_app.timetable import Timetable
 from distcron_app.timetable.grammar import equivalent
+from distcron_app.timetable.kinds import Timetable
 from distcron_app.timetable.text import TimetableWarning, timetable_warnings
 from distcron_app.timetable.text.phrases import clock_time, long_date
 from distcron_app.timetable.text.suggested_fixes import suggest_fix

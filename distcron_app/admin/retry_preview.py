@@ -11,8 +11,8 @@ from django.contrib.admin.utils import flatten
 from django.core.exceptions import ValidationError
 from django.utils.html import format_html
 
-from distcron_app.forms import ScheduleForm
 from distcron_app.forms.repeat.layout import Layout
+from distcron_app.forms.schedule import ScheduleForm
 from distcron_app.lifecycle.policies.retries import RETRY_POLICY_FIELDS
 from distcron_app.models import Schedule
 from distcron_app.queries.run_explanations.retries import describe_retries

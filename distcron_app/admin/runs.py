@@ -32,12 +32,11 @@ from distcron_app.models import Attempt, Run, RunOutput
 if TYPE_CHECKING:
     from django.utils.safestring import SafeString
 
-    from distcron_app import operations
     from distcron_app.lifecycle import audit
-    from distcron_app.queries import run_explanations
+    from distcron_app.operations import permissions
     from distcron_app.queries.history import attempts as attempt_queries
     from distcron_app.queries.history import run_search
-    from distcron_app.queries.run_explanations import loading, output, stopping
+    from distcron_app.queries.run_explanations import loading, output, states, stopping, tasks
     from distcron_app.timetable.text import phrases
 
     _RunAdmin = admin.ModelAdmin[Run]
@@ -46,9 +45,10 @@ if TYPE_CHECKING:
 else:
     phrases = deferred("distcron_app.timetable.text.phrases")
     audit = deferred("distcron_app.lifecycle.audit")
-    operations = deferred("distcron_app.operations")
+    permissions = deferred("distcron_app.operations.permissions")
     attempt_queries = deferred("distcron_app.queries.history.attempts")
-    run_explanations = deferred("distcron_app.queries.run_explanations")
+    states = deferred("distcron_app.queries.run_explanations.states")
+    tasks = deferred("distcron_app.queries.run_explanations.tasks")
     loading = deferred("distcron_app.queries.run_explanations.loading")
     output = deferred("distcron_app.queries.run_explanations.output")
     stopping = deferred("distcron_app.queries.run_explanations.stopping")
@@ -174,7 +174,9 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
 
         The button leads to the dashboard's confirmation page.
         """
-        if not (request.user.has_perm(operations.CANCEL_RUN) and self.dashboard_link(request, run)):
+        if not (
+            request.user.has_perm(permissions.CANCEL_RUN) and self.dashboard_link(request, run)
+        ):
             return None
         with in_site(self.admin_site.name):
             if stopping.may_force_stop(run, now):
@@ -198,15 +200,15 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
     def get_fieldsets(self, request: HttpRequest, obj: Run | None = None) -> Any:
         outcome = ["state_shown", "reason_shown", "error_shown", "result_shown"]
         outcome += ["checkpoint_shown", "details_shown"]
-        if request.user.has_perm(operations.VIEW_OUTPUT):
+        if request.user.has_perm(permissions.VIEW_OUTPUT):
             outcome += ["output_shown", "traceback_shown"]
         if obj is not None and obj.logged_error_count:
             logged = ["advice_shown"] if output.logged_error_advice(obj) else []
-            if request.user.has_perm(operations.VIEW_OUTPUT):
+            if request.user.has_perm(permissions.VIEW_OUTPUT):
                 logged.insert(0, "first_logged_error_shown")
             outcome[1:1] = logged
         job = ["schedule_shown", "job_shown", "arguments_shown", "delivery", "trigger"]
-        if obj is not None and run_explanations.task_call(obj):
+        if obj is not None and tasks.task_call(obj):
             job = ["call_shown", "result_id_shown", "queue", "task_priority_shown", *job[3:]]
         timing = [
             "scheduled_shown",
@@ -236,7 +238,7 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
 
     @admin.display(description=gettext_lazy("node"))
     def node_shown(self, run: Run) -> str:
-        return run_explanations.node_name_among(run, getattr(run, "listed_with", ())) or "–"
+        return states.node_name_among(run, getattr(run, "listed_with", ())) or "–"
 
     @admin.display(description=gettext_lazy("state"))
     def state_shown(self, run: Run) -> SafeString:
@@ -296,15 +298,15 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
 
     @admin.display(description=gettext_lazy("Task call"))
     def call_shown(self, run: Run) -> str:
-        return display.text_block(str(run_explanations.task_call(run) or ""))
+        return display.text_block(str(tasks.task_call(run) or ""))
 
     @admin.display(description=gettext_lazy("result ID"))
     def result_id_shown(self, run: Run) -> str:
-        return task.result_id if (task := run_explanations.task_call(run)) else "–"
+        return task.result_id if (task := tasks.task_call(run)) else "–"
 
     @admin.display(description=gettext_lazy("priority"))
     def task_priority_shown(self, run: Run) -> str:
-        return str(task.priority) if (task := run_explanations.task_call(run)) else "–"
+        return str(task.priority) if (task := tasks.task_call(run)) else "–"
 
     @admin.display(description=gettext_lazy("result"))
     def result_shown(self, run: Run) -> str:
@@ -371,7 +373,7 @@ class AttemptAdmin(LargeTableMixin, _AttemptAdmin):
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> Any:
         fields = super().get_fields(request, obj)
-        if request.user.has_perm(operations.VIEW_OUTPUT):
+        if request.user.has_perm(permissions.VIEW_OUTPUT):
             return [*fields, *non_empty_fields(obj, ["output_shown", "traceback_shown"])]
         return fields
 

@@ -16,7 +16,6 @@ from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from distcron_app import operations
 from distcron_app.admin import display
 from distcron_app.admin.permissions import permission_test
 from distcron_app.database.bulk import inline_ids
@@ -25,10 +24,13 @@ from distcron_app.errors import TimetableError
 from distcron_app.forms.actions import common_zone
 from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions
+from distcron_app.operations.backfills import BackfillPlan, plan_backfill
 from distcron_app.operations.batches import Batch
+from distcron_app.operations.edits import plan_zone_move
+from distcron_app.operations.pauses import missed_while_paused
 from distcron_app.queries.chains.lost_parents import follower_keys, followers_warning
 from distcron_app.queries.monitoring.backlog import count_held, describe_held
-from distcron_app.queries.run_explanations import describe_pause_policy
+from distcron_app.queries.run_explanations.upcoming import describe_pause_policy
 from distcron_app.queries.scheduling.dropped_work import (
     describe_dropped_one_offs,
     describe_skipping_followers,
@@ -197,7 +199,7 @@ class Resume(AdminAction):
             schedule.timetable()
         except TimetableError as error:
             return str(error)
-        missed = operations.missed_while_paused(schedule, now=now)
+        missed = missed_while_paused(schedule, now=now)
         if not missed:
             return _("no missed runs")
         text = ngettext(
@@ -218,7 +220,7 @@ class StartBackfill(AdminAction):
     def preview(self, schedules: Sequence[Schedule], options: Mapping[str, Any]) -> ActionPreview:
         request, zone = options["request"], common_zone(schedules)
         allowed = (each for each in schedules if self.action.allows(options["user"], each))
-        plans = {schedule.pk: operations.plan_backfill(schedule, request) for schedule in allowed}
+        plans = {schedule.pk: plan_backfill(schedule, request) for schedule in allowed}
         total = sum(plan.count for plan in plans.values())
         text = ngettext("This would queue %s run.", "This would queue %s runs.", total)
         period = " – ".join(
@@ -355,7 +357,7 @@ ADMIN_ACTIONS: dict[str, AdminAction] = {
 }
 
 
-def _describe_plan(schedule_id: int, plan: operations.BackfillPlan) -> str:
+def _describe_plan(schedule_id: int, plan: BackfillPlan) -> str:
     text = ngettext("%(count)s run", "%(count)s runs", plan.count)
     warning = describe_skipping_followers([schedule_id], plan.count)
     parts = (text % {"count": group_digits(plan.count)}, *describe_exclusions(plan), warning)
@@ -364,7 +366,7 @@ def _describe_plan(schedule_id: int, plan: operations.BackfillPlan) -> str:
 
 def _describe_move(schedule: Schedule, zone: str, now: datetime) -> str:
     try:
-        move = operations.plan_zone_move(schedule, zone, now)
+        move = plan_zone_move(schedule, zone, now)
     except TimetableError as error:
         return str(error)
     if move.before is None and move.after is None:

@@ -37,13 +37,14 @@ from distcron_app.models.schedule_fields import SEARCHED_FIELDS
 from distcron_app.queries.scheduling.reasons import translate_reason
 
 if TYPE_CHECKING:
-    from distcron_app import operations, transfer
     from distcron_app.admin import actions, schedule_actions
+    from distcron_app.operations import permissions
     from distcron_app.queries.chains import dropped_children, lost_parents, parents
     from distcron_app.queries.history import runs as run_queries
     from distcron_app.queries.history import statistics
     from distcron_app.queries.scheduling import command_search, schedule_search
     from distcron_app.queries.scheduling import schedules as schedule_queries
+    from distcron_app.transfer import documents
     from distcron_app.views.charting import sparklines
 
     _ScheduleAdmin = admin.ModelAdmin[Schedule]
@@ -52,14 +53,14 @@ else:
     schedule_actions = deferred("distcron_app.admin.schedule_actions")
     command_search = deferred("distcron_app.queries.scheduling.command_search")
     dropped_children = deferred("distcron_app.queries.chains.dropped_children")
-    operations = deferred("distcron_app.operations")
+    permissions = deferred("distcron_app.operations.permissions")
     lost_parents = deferred("distcron_app.queries.chains.lost_parents")
     parents = deferred("distcron_app.queries.chains.parents")
     run_queries = deferred("distcron_app.queries.history.runs")
     schedule_queries = deferred("distcron_app.queries.scheduling.schedules")
     schedule_search = deferred("distcron_app.queries.scheduling.schedule_search")
     statistics = deferred("distcron_app.queries.history.statistics")
-    transfer = deferred("distcron_app.transfer")
+    documents = deferred("distcron_app.transfer.documents")
     sparklines = deferred("distcron_app.views.charting.sparklines")
     _ScheduleAdmin = base.ModelAdmin
 
@@ -378,13 +379,13 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
     # --- actions on a selection ---
 
     def has_run_permission(self, request: HttpRequest, obj: Schedule | None = None) -> bool:
-        return request.user.has_perm(operations.RUN_SCHEDULE)
+        return request.user.has_perm(permissions.RUN_SCHEDULE)
 
     def has_pause_permission(self, request: HttpRequest, obj: Schedule | None = None) -> bool:
-        return request.user.has_perm(operations.PAUSE_SCHEDULE)
+        return request.user.has_perm(permissions.PAUSE_SCHEDULE)
 
     def has_backfill_permission(self, request: HttpRequest, obj: Schedule | None = None) -> bool:
-        return request.user.has_perm(operations.BACKFILL_SCHEDULE)
+        return request.user.has_perm(permissions.BACKFILL_SCHEDULE)
 
     @admin.action(description=gettext_lazy("Run now…"), permissions=["run"])
     def run_selected(self, request: HttpRequest, chosen: QuerySet[Schedule]) -> HttpResponseBase:
@@ -423,13 +424,13 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
         if not all(self.has_view_or_change_permission(request, each) for each in schedules):
             raise PermissionDenied
         document = {
-            "version": transfer.VERSION,
-            **transfer.export_document(
+            "version": documents.VERSION,
+            **documents.export_document(
                 schedules, with_secrets=False, visible=self.get_queryset(request)
             ),
         }
         try:
-            text, kind = transfer.to_yaml(document), "yaml"
+            text, kind = documents.to_yaml(document), "yaml"
         except ImportError:
             text, kind = json.dumps(document, ensure_ascii=False, indent=2), "json"
         name = f'attachment; filename="schedules.{kind}"'

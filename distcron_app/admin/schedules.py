@@ -46,17 +46,18 @@ if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractUser
     from django.utils.safestring import SafeString
 
-    from distcron_app import forms, operations
     from distcron_app.admin import actions, fieldsets, preview, retry_preview
     from distcron_app.forms import chains as picker
+    from distcron_app.forms import overrides, timing, values
+    from distcron_app.forms import schedule as schedule_forms
     from distcron_app.forms.repeat import layout as layouts
+    from distcron_app.forms.schedule import ScheduleForm
     from distcron_app.lifecycle import audit
     from distcron_app.operations import actor as actors
-    from distcron_app.operations import links, permissions, saving
-    from distcron_app.queries import run_explanations
+    from distcron_app.operations import edits, links, permissions, saving
     from distcron_app.queries.chains import lost_parents, parents
-    from distcron_app.queries.cluster import versions
     from distcron_app.queries.history import runs as run_queries
+    from distcron_app.queries.run_explanations import upcoming
     from distcron_app.queries.scheduling import duplicates
     from distcron_app.queries.scheduling import schedules as schedule_queries
     from distcron_app.timetable.text import warnings as timetable_warnings
@@ -69,17 +70,19 @@ else:
     fieldsets = deferred("distcron_app.admin.fieldsets")
     preview = deferred("distcron_app.admin.preview")
     retry_preview = deferred("distcron_app.admin.retry_preview")
-    forms = deferred("distcron_app.forms")
+    overrides = deferred("distcron_app.forms.overrides")
+    schedule_forms = deferred("distcron_app.forms.schedule")
+    timing = deferred("distcron_app.forms.timing")
+    values = deferred("distcron_app.forms.values")
     layouts = deferred("distcron_app.forms.repeat.layout")
     audit = deferred("distcron_app.lifecycle.audit")
-    operations = deferred("distcron_app.operations")
+    edits = deferred("distcron_app.operations.edits")
     actors = deferred("distcron_app.operations.actor")
     links = deferred("distcron_app.operations.links")
     permissions = deferred("distcron_app.operations.permissions")
     saving = deferred("distcron_app.operations.saving")
     parents = deferred("distcron_app.queries.chains.parents")
-    run_explanations = deferred("distcron_app.queries.run_explanations")
-    versions = deferred("distcron_app.queries.cluster.versions")
+    upcoming = deferred("distcron_app.queries.run_explanations.upcoming")
     run_queries = deferred("distcron_app.queries.history.runs")
     schedule_queries = deferred("distcron_app.queries.scheduling.schedules")
     duplicates = deferred("distcron_app.queries.scheduling.duplicates")
@@ -104,7 +107,7 @@ class ScheduleAdmin(ScheduleListAdmin):
     For a schedule defined in code, only the arguments and notes are editable.
     """
 
-    form = deferred("distcron_app.forms:ScheduleForm")
+    form = deferred("distcron_app.forms.schedule:ScheduleForm")
     view_on_site = False
     save_on_top = False
     prepopulated_fields = {"key": ("name",)}
@@ -160,7 +163,8 @@ class ScheduleAdmin(ScheduleListAdmin):
         if obj is None or not self._may_override(request, obj):
             return shown
         fields = flatten_fieldsets(self.get_fieldsets(request, obj))
-        return [*shown, *(name for name in fields if name not in forms.OverrideForm.base_fields)]
+        editable = overrides.OverrideForm.base_fields
+        return [*shown, *(name for name in fields if name not in editable)]
 
     def get_prepopulated_fields(self, request: HttpRequest, obj: Schedule | None = None) -> Any:
         if self._may_override(request, obj):
@@ -196,18 +200,18 @@ class ScheduleAdmin(ScheduleListAdmin):
         obj: Schedule | None = None,
         change: bool = False,
         **options: Any,
-    ) -> type[forms.ScheduleForm]:
+    ) -> type[ScheduleForm]:
         if self._may_override(request, obj):
-            options["form"] = forms.OverrideForm
+            options["form"] = overrides.OverrideForm
         source = self._copied(request)
         if obj is None and source is not None and self._may_edit(request, source):
             # "Save as new" posts the original's page, which may have fewer inputs than the add
             # form. Exclude the fields that it could not post.
             unposted = self._inputs(request, None) - self._inputs(request, source)
-            if own := unposted & forms.ScheduleForm.base_fields.keys() - {"name", "key"}:
+            if own := unposted & schedule_forms.ScheduleForm.base_fields.keys() - {"name", "key"}:
                 usual = super().get_form(request, obj, change, **options)._meta.exclude
                 options["exclude"] = [*(usual or ()), *own]
-        form = cast("type[forms.ScheduleForm]", super().get_form(request, obj, change, **options))
+        form = cast("type[ScheduleForm]", super().get_form(request, obj, change, **options))
         # Setting class attributes is safe, because Django builds a new class for each request.
         form.source = source
         form.user = cast("AbstractUser", request.user)
@@ -330,7 +334,7 @@ class ScheduleAdmin(ScheduleListAdmin):
                 display.instant(each.scheduled_at, location),
                 display.skipped(each.excluded),
             )
-            for each in run_explanations.upcoming_runs(stored, times)
+            for each in upcoming.upcoming_runs(stored, times)
         )
         return format_html(
             '<ul class="distcron-runs">{}</ul>', format_html_join("", "<li>{} {}</li>", rows)
@@ -463,7 +467,7 @@ class ScheduleAdmin(ScheduleListAdmin):
             if "cron" in form.changed_data
             else []
         )
-        if command := form.data.get(forms.CRONTAB_COMMAND):
+        if command := form.data.get(timing.CRONTAB_COMMAND):
             message = _("The command after the cron expression was not saved: %s")
             warnings.append(message % command[:200])
         for warning in warnings:
@@ -480,7 +484,7 @@ class ScheduleAdmin(ScheduleListAdmin):
             super().save_formset(request, form, formset, change)
 
     def save_related(self, request: HttpRequest, form: Any, formsets: Any, change: bool) -> None:
-        form.audited_links, form.has_saved_links = operations.links_text(form.instance), False
+        form.audited_links, form.has_saved_links = edits.links_text(form.instance), False
         super().save_related(request, form, formsets, change)
         if form.has_saved_links:
             _audit_own_links(request, form)
@@ -500,7 +504,7 @@ class ScheduleAdmin(ScheduleListAdmin):
         plan = links.change_links(wanted, _author(request))
         form.has_saved_links = True
         if plan.changed:
-            form.audited_links = operations.links_text(schedule)
+            form.audited_links = edits.links_text(schedule)
         # The form has validated the links, but the save can still be refused. If an after() in code
         # names the schedule's new key, that link is added too, and it may conflict with the entered
         # ones.
@@ -663,7 +667,7 @@ def _audit_own_links(request: HttpRequest, form: Any) -> None:
     Such a save writes no audit entry. It is detected by comparing the stored links with
     ``form.audited_links``, which has the links as of the last audit.
     """
-    links = operations.links_text(form.instance)
+    links = edits.links_text(form.instance)
     if links != getattr(form, "audited_links", links):
         before, after = {"links": form.audited_links}, {"links": links}
         _author(request).record("change", form.instance, before=before, after=after)
@@ -701,4 +705,4 @@ def _save_key(request: HttpRequest) -> str | None:
 
 def _is_preview(request: HttpRequest) -> bool:
     """Return whether the Preview button or a suggested fix submitted the form."""
-    return "_preview" in request.POST or forms.SET_BUTTON in request.POST
+    return "_preview" in request.POST or values.SET_BUTTON in request.POST

@@ -29,11 +29,11 @@ if TYPE_CHECKING:
     from django.db.models import QuerySet
     from django.utils.safestring import SafeString
 
-    from distcron_app import operations
+    from distcron_app.operations import tokens as token_operations
 
     _TokenAdmin = admin.ModelAdmin[ApiToken]
 else:
-    operations = deferred("distcron_app.operations")
+    token_operations = deferred("distcron_app.operations.tokens")
     _TokenAdmin = base.ModelAdmin
 
 
@@ -123,7 +123,7 @@ class TokenAdmin(ProtectionMixin, AuditHistoryMixin, _TokenAdmin):
         """Create the token. Its secret goes into the response and is never stored."""
         days = form.cleaned_data["days"]
         owner: Any = form.cleaned_data.get("user") or request.user
-        token, secret = operations.create_token(
+        token, secret = token_operations.create_token(
             owner,
             obj.name,
             expires_at=utc_now() + timedelta(days=days) if days else None,
@@ -153,7 +153,7 @@ class TokenAdmin(ProtectionMixin, AuditHistoryMixin, _TokenAdmin):
         return TemplateResponse(request, "admin/distcron/apitoken/created.html", context)
 
     def delete_model(self, request: HttpRequest, obj: ApiToken) -> None:
-        operations.revoke_token(obj, **_actor(request))
+        token_operations.revoke_token(obj, **_actor(request))
 
     def delete_queryset(self, request: HttpRequest, queryset: QuerySet[ApiToken]) -> None:
         for token in queryset:

@@ -18,7 +18,7 @@ from django.core.checks import CheckMessage, Error, Warning, register
 from django.db.models import DO_NOTHING, ManyToOneRel
 from django.utils.translation import gettext as _
 
-from distcron_app import conf, timetable
+from distcron_app import conf
 from distcron_app.checks.middleware import check_middleware
 from distcron_app.database.atomicity import setting_problem
 from distcron_app.database.sqlite import RECOMMENDED_OPTIONS, missing_options
@@ -29,8 +29,10 @@ from distcron_app.lazy import deferred
 
 if TYPE_CHECKING:
     from distcron_app.checks import locks
+    from distcron_app.timetable import zones
 else:
     locks = deferred("distcron_app.checks.locks")
+    zones = deferred("distcron_app.timetable.zones")
 
 E001 = "distcron.E001"
 E002 = "distcron.E002"
@@ -104,7 +106,7 @@ def check_time_zone(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> l
     """Warn if ``TIME_ZONE`` can differ between hosts, or if ``USE_TZ`` is off."""
     messages: list[CheckMessage] = []
     try:
-        timetable.check_timezone(settings.TIME_ZONE)
+        zones.check_timezone(settings.TIME_ZONE)
     except TimetableError as error:
         messages.append(
             Warning(

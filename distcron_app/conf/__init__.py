@@ -5,11 +5,10 @@ from distcron_app.conf.config import current_environment, get_config, setting_er
 from distcron_app.conf.defaults import Config
 from distcron_app.conf.environments import Environment
 from distcron_app.conf.parser import consistency_errors
-from distcron_app.conf.validators import LEVEL_PARTS, STANDARD, clean_queues
+from distcron_app.conf.validators import STANDARD, clean_queues
 
 __all__ = [
     "EVENTS",
-    "LEVEL_PARTS",
     "NOBODY",
     "STANDARD",
     "Channel",

@@ -10,9 +10,10 @@ from typing import Any
 
 from django.utils.text import slugify
 
-from distcron_app import timetable
 from distcron_app.conf import get_config
 from distcron_app.models import Run, Schedule
+from distcron_app.timetable.fields import fields as cron_fields
+from distcron_app.timetable.grammar import canonical
 
 # Sentry's limits on a monitor's slug, check-in margin and maximum runtime.
 _SLUG_LENGTH = 50
@@ -97,8 +98,8 @@ def _crontab(text: str) -> str:
     """Return the expression in the syntax of cronsim, which Sentry uses, or "" if it has none."""
     if len(text.strip().splitlines()) != 1:
         return ""
-    expression = timetable.canonical(text.strip())
-    fields = timetable.fields(expression)
+    expression = canonical(text.strip())
+    fields = cron_fields(expression)
     if "&" in expression or fields.nearest_weekdays or fields.before_last:
         return ""
     *columns, weekdays = expression.upper().split()

@@ -21,11 +21,13 @@ from distcron_app.forms.widgets import ArgumentsInput, ZoneInput
 from distcron_app.lifecycle import audit
 from distcron_app.models import Backfill, Schedule
 from distcron_app.models.zones import zone_or_default
-from distcron_app.operations import BackfillRequest, actions, may_catch_up
+from distcron_app.operations import actions
 from distcron_app.operations.actor import REASON_LENGTH, InvalidInput
+from distcron_app.operations.backfills import BackfillRequest
+from distcron_app.operations.permissions import may_catch_up
 from distcron_app.parsing import fields as parsed
 from distcron_app.parsing.instants import end_before_day
-from distcron_app.queries.run_explanations import escape_control_characters
+from distcron_app.queries.run_explanations.output import escape_control_characters
 from distcron_app.queries.scheduling.consequences import describe_new_pause
 from distcron_app.timetable.spread import MAX_OFFSET_SECONDS
 

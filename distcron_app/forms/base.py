@@ -27,7 +27,7 @@ from distcron_app.jobs.secrets.restoring import ExposedSecret
 from distcron_app.language import gettext_lazy
 from distcron_app.lazy import deferred
 from distcron_app.models import AuditEntry, Schedule
-from distcron_app.operations import job_permission
+from distcron_app.operations.permissions import job_permission
 from distcron_app.private_apis import has_private
 
 if TYPE_CHECKING:

@@ -33,10 +33,9 @@ from distcron_app.forms.widgets import (
 from distcron_app.models import DEFINED_FIELDS, Schedule
 from distcron_app.models.zones import zone_or_default
 from distcron_app.parsing import fields as parsed
-from distcron_app.parsing import parse_zone
 from distcron_app.timetable.crontab import split_typed
 from distcron_app.timetable.text.phrases import DAY_END, DAY_START
-from distcron_app.timetable.zones import zone
+from distcron_app.timetable.zones import parse_zone, zone
 
 INSTANT_FIELDS = ("interval_anchor", "run_at", "starts_at", "ends_at")
 # The fields that determine the scheduled times, which is all that the preview needs.

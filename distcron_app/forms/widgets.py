@@ -19,10 +19,10 @@ from distcron_app.clock import utc_now
 from distcron_app.errors import TimetableError
 from distcron_app.forms.help_texts import MISSING_JOB_HELP
 from distcron_app.language import WEEKDAYS_ABBR
-from distcron_app.parsing import parse_seconds, parse_zone
+from distcron_app.parsing.durations import parse_seconds
 from distcron_app.parsing.fields import SecondsField
 from distcron_app.timetable.text.phrases import describe_zone
-from distcron_app.timetable.zones import zone, zone_names
+from distcron_app.timetable.zones import parse_zone, zone, zone_names
 
 _UNITS = ((1, _("seconds")), (60, _("minutes")), (3600, _("hours")))
 # An amount with more digits is not converted to a number here, but left for the field to reject.

@@ -34,7 +34,6 @@ from distcron_app.lifecycle.attempts.outcome import (
     prepare_connection,
 )
 from distcron_app.lifecycle.attempts.progress import (
-    record_late_starts,
     record_lease_lost,
     record_timeout_exceeded,
     report_progress,
@@ -43,13 +42,12 @@ from distcron_app.lifecycle.attempts.progress import (
 )
 from distcron_app.lifecycle.attempts.starting import start
 from distcron_app.lifecycle.backfills import (
-    BackfillCancel,
     cancel_backfill,
     finish_backfills,
     prune_backfills,
     queue_backfill,
 )
-from distcron_app.lifecycle.cancel import CancelResult, StopRequests, request_cancel, stop_requests
+from distcron_app.lifecycle.cancel import request_cancel, stop_requests
 from distcron_app.lifecycle.celery_dispatch import (
     CeleryMessage,
     dispatched_run,
@@ -62,7 +60,6 @@ from distcron_app.lifecycle.claims.claim import claim, first_per_scope
 from distcron_app.lifecycle.claims.claim_loading import committed_claims
 from distcron_app.lifecycle.claims.queued_claims import claim_queued
 from distcron_app.lifecycle.history.partition_pruning import (
-    PartitionChanges,
     drop_partitions,
     expired_partitions,
     has_partitions,
@@ -72,16 +69,15 @@ from distcron_app.lifecycle.history.partitions import (
     PARTITIONS_AHEAD,
     PERIODS,
     Partition,
-    Period,
     extend_partitions,
     join_partitions,
     partition_runs,
     partitions,
 )
-from distcron_app.lifecycle.history.pruning import PRUNE_BATCH, Pruned, count_prunable, prune
+from distcron_app.lifecycle.history.pruning import PRUNE_BATCH, prune
 from distcron_app.lifecycle.history.retention import PruneOptions, schedules_kept_forever
-from distcron_app.lifecycle.manual_runs import queue_manual, queue_retry
-from distcron_app.lifecycle.pauses import last_consecutive_failure, skip_paused
+from distcron_app.lifecycle.manual_runs import queue_manual
+from distcron_app.lifecycle.pauses import last_consecutive_failure
 from distcron_app.lifecycle.repairs.clock_steps import (
     CLOCK_TOLERANCE,
     last_occurrence,
@@ -91,10 +87,8 @@ from distcron_app.lifecycle.repairs.clock_steps import (
 )
 from distcron_app.lifecycle.repairs.recovery import (
     Recovered,
-    Released,
     adopt,
     can_recover,
-    cancel_without_schedule,
     expire,
     recover,
     recover_owned,
@@ -104,7 +98,6 @@ from distcron_app.lifecycle.repairs.recovery import (
     requeue_unstarted,
 )
 from distcron_app.lifecycle.types import (
-    TRANSITIONS,
     Claimed,
     ClaimedRun,
     Decision,
@@ -115,89 +108,3 @@ from distcron_app.lifecycle.types import (
     Skip,
     SkippedRun,
 )
-
-__all__ = [
-    "CLOCK_TOLERANCE",
-    "PARTITIONS_AHEAD",
-    "PERIODS",
-    "PRUNE_BATCH",
-    "TRANSITIONS",
-    "BackfillCancel",
-    "CancelResult",
-    "CeleryMessage",
-    "Claimed",
-    "ClaimedRun",
-    "Decision",
-    "EndedAttempt",
-    "Failure",
-    "FinishResult",
-    "Finished",
-    "Partition",
-    "PartitionChanges",
-    "Period",
-    "PruneOptions",
-    "Pruned",
-    "Recovered",
-    "Released",
-    "ScheduleSnapshot",
-    "Skip",
-    "SkippedRun",
-    "StopRequests",
-    "adopt",
-    "array_literal",
-    "can_recover",
-    "cancel_backfill",
-    "cancel_without_schedule",
-    "claim",
-    "claim_queued",
-    "committed_claims",
-    "count_prunable",
-    "dispatched_run",
-    "drop_partitions",
-    "expire",
-    "expired_partitions",
-    "extend_partitions",
-    "finish",
-    "finish_backfills",
-    "finish_in_transaction",
-    "first_per_scope",
-    "has_partitions",
-    "has_succeeded",
-    "join_partitions",
-    "last_consecutive_failure",
-    "last_occurrence",
-    "maintain_partitions",
-    "mark_dispatched",
-    "messages_to_resend",
-    "partition_runs",
-    "partitions",
-    "pk_in",
-    "prepare_connection",
-    "prune",
-    "prune_backfills",
-    "queue_backfill",
-    "queue_manual",
-    "queue_retry",
-    "read_dispatched",
-    "record_late_starts",
-    "record_lease_lost",
-    "record_timeout_exceeded",
-    "recover",
-    "recover_owned",
-    "recover_untracked",
-    "release",
-    "release_scope",
-    "report_progress",
-    "request_cancel",
-    "requeue_unstarted",
-    "rewind",
-    "rewind_open_runs",
-    "schedules_ahead",
-    "schedules_kept_forever",
-    "skip_paused",
-    "start",
-    "start_dispatched",
-    "stop_requests",
-    "store_checkpoints",
-    "store_live_output",
-]

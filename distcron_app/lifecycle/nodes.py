@@ -31,7 +31,7 @@ from distcron_app.lifecycle.unsynced import find_unsynced
 from distcron_app.locks import wakeup_pipes
 from distcron_app.models import Deployment, Node, Run, RunTotal
 from distcron_app.models.relations import unprotected
-from distcron_app.timetable import tzdata_version
+from distcron_app.timetable.zones import tzdata_version
 
 # The values of ``computed_state`` for a node with a valid lease.
 ALIVE = ("alive", "suspect", "draining", "sleeping")

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
-from distcron_app import timetable
 from distcron_app.database import instances
 from distcron_app.models import Run, Schedule
 from distcron_app.models.failing import failure_streaks, is_counted
 from distcron_app.models.replanning import Dropped
+from distcron_app.timetable import rules
 
 _TICK = timedelta(microseconds=1)
 
@@ -22,7 +22,7 @@ def skip_paused(schedule: Schedule, since: datetime, until: datetime) -> Run | N
     """
     first = since if schedule.starts_at is None else max(since, schedule.starts_at - _TICK)
     last = until if schedule.ends_at is None else min(until, schedule.ends_at)
-    span = timetable.span(schedule.timetable(), after=first, until=last)
+    span = rules.span(schedule.timetable(), after=first, until=last)
     if span is None:
         return None
     run = _skipped_run(schedule, span, Run.Reason.PAUSED, until)
@@ -38,7 +38,7 @@ def skip_dropped(*, dropped: Sequence[Dropped], **_: Any) -> None:
     instances.append([_skipped_run(*each) for each in dropped], dropped[0].schedule._state.db)
 
 
-def _skipped_run(schedule: Schedule, span: timetable.Span, reason: str, at: datetime) -> Run:
+def _skipped_run(schedule: Schedule, span: rules.Span, reason: str, at: datetime) -> Run:
     details = {
         "first_at": span.first.isoformat(),
         "last_at": span.last.isoformat(),

@@ -30,11 +30,12 @@ from distcron_app.locks.redis_clients import get_timeouts, setting_name
 from distcron_app.platforms import after_fork
 
 if TYPE_CHECKING:
-    from distcron_app.locks import file, redis, redlock
+    from distcron_app.locks import file, redis
+    from distcron_app.locks.redlock import backend as redlock
 else:
     file = deferred("distcron_app.locks.file")
     redis = deferred("distcron_app.locks.redis")
-    redlock = deferred("distcron_app.locks.redlock")
+    redlock = deferred("distcron_app.locks.redlock.backend")
 
 # Databases with session-level locks.
 _LOCKING_DATABASES = ("postgresql", "mysql")

@@ -15,13 +15,8 @@ takes no longer than any other, and its history keeps the names it had.
 
 from distcron_app.models.audit import AuditEntry
 from distcron_app.models.backfills import Backfill, BackfillProgress, BackfillQuerySet
-from distcron_app.models.calendars import (
-    Calendar,
-    CalendarEntry,
-    default_timezone,
-    exclusions_of,
-)
-from distcron_app.models.chains import ChainGraph, ChainLink, ChainStart, find_path
+from distcron_app.models.calendars import Calendar, CalendarEntry, default_timezone
+from distcron_app.models.chains import ChainGraph, ChainLink, ChainStart
 from distcron_app.models.dashboard import Dashboard
 from distcron_app.models.deletions import DeletedSchedule as DeletedSchedule
 from distcron_app.models.idempotency import IdempotencyKey
@@ -30,7 +25,7 @@ from distcron_app.models.incidents import ParallelIncident as ParallelIncident
 from distcron_app.models.isolation import IsolatedSchedule
 from distcron_app.models.maintenance import Maintenance
 from distcron_app.models.node_pauses import NodePause
-from distcron_app.models.nodes import Deployment, Node, served_queues
+from distcron_app.models.nodes import Deployment, Node
 from distcron_app.models.notifications import Notification, NotificationLook
 from distcron_app.models.policies import POLICY_FIELDS, is_exclusive
 from distcron_app.models.restarts import NodeRestart as NodeRestart
@@ -39,12 +34,11 @@ from distcron_app.models.schedule_fields import (
     DEFINED_FIELDS,
     EDITABLE_FIELDS,
     OVERRIDABLE_FIELDS,
-    PLANNING_FIELDS,
     TIMETABLE_FIELDS,
 )
 from distcron_app.models.schedule_queryset import ScheduleQuerySet
 from distcron_app.models.schedules import Schedule
-from distcron_app.models.scopes import SCOPE_BUCKETS, ScopeLock, scope_bucket
+from distcron_app.models.scopes import ScopeLock, scope_bucket
 from distcron_app.models.silences import FailureKey, FailureSilence, JobSilence
 from distcron_app.models.timetables import timetable_of
 from distcron_app.models.tokens import ApiToken
@@ -55,9 +49,7 @@ __all__ = [
     "EDITABLE_FIELDS",
     "LAG_BUCKETS",
     "OVERRIDABLE_FIELDS",
-    "PLANNING_FIELDS",
     "POLICY_FIELDS",
-    "SCOPE_BUCKETS",
     "TIMETABLE_FIELDS",
     "ApiToken",
     "Attempt",
@@ -94,10 +86,7 @@ __all__ = [
     "ScopeLock",
     "default_timezone",
     "ended_attempt",
-    "exclusions_of",
-    "find_path",
     "is_exclusive",
     "scope_bucket",
-    "served_queues",
     "timetable_of",
 ]

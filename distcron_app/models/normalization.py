@@ -11,10 +11,11 @@ from distcron_app.conf.environments import join_environments, normalize_environm
 from distcron_app.lazy import deferred
 
 if TYPE_CHECKING:
-    from distcron_app import parsing
-    from distcron_app.timetable import grammar
+    from distcron_app.parsing import durations
+    from distcron_app.timetable import grammar, zones
 else:
-    parsing = deferred("distcron_app.parsing")
+    durations = deferred("distcron_app.parsing.durations")
+    zones = deferred("distcron_app.timetable.zones")
     grammar = deferred("distcron_app.timetable.grammar")
 
 
@@ -39,12 +40,12 @@ def _delays_in_seconds(text: str) -> str:
     if not re.search(r"[a-zA-Z]", text) or re.search(r"\d,\d", text):
         return text
     items = re.split(r"[,;]" if re.search(r"[,;]", text) else r"\s+(?=\d)", text.strip())
-    return ", ".join(f"{parsing.parse_duration(item).total_seconds():.15g}" for item in items)
+    return ", ".join(f"{durations.parse_duration(item).total_seconds():.15g}" for item in items)
 
 
 _NORMALIZERS: dict[str, Callable[[str], str]] = {
     "cron": lambda text: grammar.stored_spelling(text),
-    "timezone": lambda text: parsing.parse_zone(text),
+    "timezone": lambda text: zones.parse_zone(text),
     "backoff_delays": _delays_in_seconds,
     "environments": normalize_environments,
 }

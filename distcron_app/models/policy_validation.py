@@ -11,10 +11,10 @@ from distcron_app.conf import get_config
 from distcron_app.lazy import deferred
 
 if TYPE_CHECKING:
-    from distcron_app import locks
+    from distcron_app.locks import levels
     from distcron_app.models.policies import Policies
 else:
-    locks = deferred("distcron_app.locks")
+    levels = deferred("distcron_app.locks.levels")
 
 MAX_BACKOFF_SECONDS = 30 * 86_400
 _DOTTED = re.compile(r"[A-Za-z_]\w*(\.[A-Za-z_]\w*)+")
@@ -51,7 +51,7 @@ _MEMORY_MB = (64, 1_048_576)
 def policy_errors(policies: Policies) -> dict[str, list[Any]]:
     """Return the validation errors by field."""
     errors = _range_errors(policies) | _limit_errors(policies) | _retry_errors(policies)
-    problem = locks.level_problem(policies.lock_level)
+    problem = levels.level_problem(policies.lock_level)
     return errors | ({"lock_level": [problem]} if problem else {})
 
 

@@ -17,13 +17,17 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from django.db import models, router
 from django.dispatch import Signal
 
-from distcron_app import timetable
+from distcron_app.clock import EPOCH
 from distcron_app.conf import get_config
 from distcron_app.errors import TimetableError
+from distcron_app.lazy import deferred
 from distcron_app.models.schedule_fields import PLANNING_FIELDS
 
 if TYPE_CHECKING:
     from distcron_app.models.schedules import Schedule
+    from distcron_app.timetable import rules
+else:
+    rules = deferred("distcron_app.timetable.rules")
 
 TICK = timedelta(microseconds=1)
 
@@ -39,7 +43,7 @@ class Dropped(NamedTuple):
     """Consecutive scheduled times that will not run, and are recorded as one skipped run."""
 
     schedule: Schedule
-    span: timetable.Span
+    span: rules.Span
     reason: str
     at: datetime
 
@@ -68,7 +72,7 @@ class History:
         # A separate query is needed only if the schedule was moved back before its newest run.
         return newest is not None and at < newest and schedule.runs.filter(scheduled_at=at).exists()
 
-    def drop(self, schedule: Schedule, span: timetable.Span, reason: str, at: datetime) -> None:
+    def drop(self, schedule: Schedule, span: rules.Span, reason: str, at: datetime) -> None:
         """Remember that the times in ``span`` will not run. ``write()`` records the skip."""
         # A one-off may be moved back to a time that already has a run. Do not record that time
         # twice.
@@ -155,9 +159,7 @@ def initial_start(schedule: Schedule, now: datetime) -> datetime:
     due = _past_one_off(schedule, now)
     # A one-off that was created for "now" is already slightly in the past by the database's clock.
     # Allow a tolerance, so that it still runs.
-    tolerance = max(
-        timetable.SHORTEST_CATCHUP, timedelta(seconds=schedule.misfire_grace_seconds or 0)
-    )
+    tolerance = max(rules.SHORTEST_CATCHUP, timedelta(seconds=schedule.misfire_grace_seconds or 0))
     return due.first - TICK if due is not None and now - due.first <= tolerance else now
 
 
@@ -193,15 +195,15 @@ def _drop_missed_one_off(schedule: Schedule, now: datetime, history: History) ->
         history.drop(schedule, due, "misfire", now)
 
 
-def _past_one_off(schedule: Schedule, now: datetime) -> timetable.Span | None:
+def _past_one_off(schedule: Schedule, now: datetime) -> rules.Span | None:
     # Ignore one-offs that are defined in code. A past once() stays in the code, and must not run or
     # alert in each new database.
     if schedule.kind != schedule.Kind.ONCE or schedule.is_in_code:
         return None
-    return occurrences(schedule, timetable.EPOCH - TICK, now)
+    return occurrences(schedule, EPOCH - TICK, now)
 
 
-def _undecided(schedule: Schedule, now: datetime, history: History) -> timetable.Span | None:
+def _undecided(schedule: Schedule, now: datetime, history: History) -> rules.Span | None:
     """Return the scheduled times up to ``now`` for which no run has been created yet."""
     if schedule.state == schedule.State.EXHAUSTED:
         return None
@@ -216,12 +218,12 @@ def _undecided(schedule: Schedule, now: datetime, history: History) -> timetable
     # The span starts with the stored next_run_at, which is due even if a holiday calendar that has
     # just changed would no longer produce it. Only the later times are computed.
     rest = occurrences(schedule, first, now)
-    return timetable.Span(
+    return rules.Span(
         first=first, last=rest.last if rest else first, count=rest.count + 1 if rest else 1
     )
 
 
-def occurrences(schedule: Schedule, after: datetime, until: datetime) -> timetable.Span | None:
+def occurrences(schedule: Schedule, after: datetime, until: datetime) -> rules.Span | None:
     """Return the span of scheduled times after ``after`` and up to ``until``.
 
     The schedule's start and end apply. Return None if there are none, or if its timing is invalid.
@@ -230,5 +232,5 @@ def occurrences(schedule: Schedule, after: datetime, until: datetime) -> timetab
         first = schedule.first_after(after)
         if first is not None and first <= until:
             last = min(until, schedule.ends_at or until)
-            return timetable.span(schedule.timetable(), after=first - TICK, until=last)
+            return rules.span(schedule.timetable(), after=first - TICK, until=last)
     return None

@@ -14,7 +14,6 @@ from django.db import models, router
 from django.db.models import Q
 from django.utils.translation import pgettext
 
-from distcron_app import timetable as time_rules
 from distcron_app.clock import utc_now
 from distcron_app.conf import current_environment
 from distcron_app.conf.environments import unnamed_problem
@@ -50,12 +49,15 @@ from distcron_app.timetable.limits import MAX_CRON_TEXT
 
 if TYPE_CHECKING:
     from distcron_app.models import predictions
-    from distcron_app.timetable import spread
+    from distcron_app.timetable import grammar, kinds, rules, spread, zones
     from distcron_app.timetable import text as timetable_text
     from distcron_app.timetable.text import chains as chain_text
 else:
     predictions = deferred("distcron_app.models.predictions")
+    grammar = deferred("distcron_app.timetable.grammar")
+    rules = deferred("distcron_app.timetable.rules")
     spread = deferred("distcron_app.timetable.spread")
+    zones = deferred("distcron_app.timetable.zones")
     timetable_text = deferred("distcron_app.timetable.text")
     chain_text = deferred("distcron_app.timetable.text.chains")
 
@@ -442,7 +444,7 @@ class Schedule(Policies):
         if errors := schedule_validation.validate(self):
             raise ValidationError(errors)
 
-    def timetable(self) -> time_rules.Timetable:
+    def timetable(self) -> kinds.Timetable:
         """Return the object that computes the scheduled times, or raise TimetableError.
 
         The error names the invalid field. Times on holidays are moved if ``calendar_action`` says
@@ -638,7 +640,7 @@ class Schedule(Policies):
 
         The start date, the end date and ``max_runs`` apply.
         """
-        return time_rules.first_after(
+        return rules.first_after(
             self.timetable(),
             instant,
             starts_at=self.starts_at,
@@ -667,7 +669,7 @@ class Schedule(Policies):
         # Rows from loaddata or raw SQL may have no planned_from. Plan such a schedule from now.
         # Plan a one-off from shortly before it was created, so that it still runs if its time has
         # passed since.
-        unknown = self.created_at - time_rules.SHORTEST_CATCHUP if is_one_off else now
+        unknown = self.created_at - rules.SHORTEST_CATCHUP if is_one_off else now
         start: datetime = self.planned_from or unknown
         if self.pk is None:
             return start
@@ -708,7 +710,7 @@ class Schedule(Policies):
             self.state, self.state_reason, self.next_run_at = self.State.INVALID, problem, None
             return
         self.next_run_at = self.first_after(after)
-        self.planned_zones = time_rules.tzdata_version()
+        self.planned_zones = zones.tzdata_version()
         self.cron_canonical = self._canonical_text()
         if self.next_run_at is None and self.has_timetable:
             self.state = self.State.EXHAUSTED
@@ -768,9 +770,7 @@ class Schedule(Policies):
     def _canonical_text(self) -> str:
         if self.kind != self.Kind.CRON:
             return ""
-        return "\n".join(
-            time_rules.canonical(line) for line in self.cron.splitlines() if line.strip()
-        )
+        return "\n".join(grammar.canonical(line) for line in self.cron.splitlines() if line.strip())
 
     def _insert(self, args: tuple[Any, ...], options: dict[str, Any]) -> None:
         now = database_now(options["using"])

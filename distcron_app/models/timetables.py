@@ -9,7 +9,6 @@ from uuid import UUID
 
 from django.utils.translation import gettext_lazy as _
 
-from distcron_app import timetable as time_rules
 from distcron_app.errors import TimetableError
 from distcron_app.lazy import deferred
 from distcron_app.models.calendars import exclusions_of
@@ -20,9 +19,10 @@ from distcron_app.timetable.limits import MAX_CRON_LINES
 
 if TYPE_CHECKING:
     from distcron_app.models.schedules import Schedule
-    from distcron_app.timetable import calendars
+    from distcron_app.timetable import calendars, kinds, rules
 else:
     calendars = deferred("distcron_app.timetable.calendars")
+    rules = deferred("distcron_app.timetable.rules")
 
 
 def calendar_of(schedule: Schedule) -> tuple[int, UUID] | None:
@@ -32,7 +32,7 @@ def calendar_of(schedule: Schedule) -> tuple[int, UUID] | None:
 
 def timetable_of(
     columns: tuple[Any, ...], calendar: tuple[int, UUID] | None, action: str
-) -> time_rules.Timetable:
+) -> kinds.Timetable:
     """Return the cached timetable of a schedule, or raise TimetableError.
 
     ``columns`` has the values of TIMETABLE_FIELDS, ``calendar`` the holiday calendar's id and
@@ -59,24 +59,22 @@ def clear_calendar_caches() -> None:
 
 
 @functools.lru_cache(maxsize=16_384)
-def _base_timetable(columns: tuple[Any, ...]) -> time_rules.Timetable:
+def _base_timetable(columns: tuple[Any, ...]) -> kinds.Timetable:
     values = dict(zip(TIMETABLE_FIELDS, columns, strict=True))
     day, time_of_day = values.pop("calendar_date"), values.pop("calendar_time")
     start = None if day is None else datetime.combine(day, time_of_day or time())
     lines = [line for line in values["cron"].splitlines() if line.strip()]
     if values["kind"] != "cron" or len(lines) <= 1:
-        return time_rules.build(**values, calendar_start=start)
+        return rules.build(**values, calendar_start=start)
     if len(lines) > MAX_CRON_LINES:
         message = _("Enter at most %(most)d cron expressions, one per line (got %(count)d).")
         raise TimetableError("cron", message % {"count": len(lines), "most": MAX_CRON_LINES})
-    return time_rules.union(
-        [_build_line(values, number, line) for number, line in enumerate(lines, 1)]
-    )
+    return rules.union([_build_line(values, number, line) for number, line in enumerate(lines, 1)])
 
 
-def _build_line(values: dict[str, Any], number: int, line: str) -> time_rules.Timetable:
+def _build_line(values: dict[str, Any], number: int, line: str) -> kinds.Timetable:
     try:
-        return time_rules.build(**values | {"cron": line})
+        return rules.build(**values | {"cron": line})
     except TimetableError as error:
         if error.field != "cron":
             raise
@@ -93,7 +91,7 @@ def _build_line(values: dict[str, Any], number: int, line: str) -> time_rules.Ti
 @functools.lru_cache(maxsize=1024)
 def _shifted_timetable(
     columns: tuple[Any, ...], calendar: tuple[int, UUID], action: str
-) -> time_rules.Timetable:
+) -> kinds.Timetable:
     return calendars.Excluding(
         timetable=_base_timetable(columns), exclusions=exclusions_of(*calendar), action=action
     )

@@ -4,11 +4,17 @@ from __future__ import annotations
 
 import contextlib
 from datetime import UTC, tzinfo
+from typing import TYPE_CHECKING
 
 from django.conf import settings
 
-from distcron_app import timetable
 from distcron_app.errors import TimetableError
+from distcron_app.lazy import deferred
+
+if TYPE_CHECKING:
+    from distcron_app.timetable import zones
+else:
+    zones = deferred("distcron_app.timetable.zones")
 
 
 def zone_or_default(name: str) -> tzinfo:
@@ -18,5 +24,5 @@ def zone_or_default(name: str) -> tzinfo:
     """
     for each in filter(None, (name, settings.TIME_ZONE)):
         with contextlib.suppress(TimetableError):
-            return timetable.zone(each)
+            return zones.zone(each)
     return UTC

@@ -21,7 +21,8 @@ from distcron_app.lifecycle.repairs.clock_steps import last_occurrence
 from distcron_app.models import Run, Schedule
 from distcron_app.models.replanning import TICK
 from distcron_app.models.zones import zone_or_default
-from distcron_app.timetable import Span, limits
+from distcron_app.timetable import limits
+from distcron_app.timetable.rules import Span
 from distcron_app.timetable.text.phrases import group_digits
 
 _SECOND = timedelta(seconds=1)

@@ -24,7 +24,7 @@ from distcron_app.models import Incident, Node, Notification, Run
 from distcron_app.models.zones import zone_or_default
 from distcron_app.notifications.chat import ChatLine, as_slack, digest
 from distcron_app.queries.history.shutdowns import translate_error
-from distcron_app.queries.run_explanations import escape_control_characters
+from distcron_app.queries.run_explanations.output import escape_control_characters
 
 Event = Notification.Event
 Problem = Incident.Problem

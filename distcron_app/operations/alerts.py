@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING, Literal
 from django.db import Error
 from django.utils.translation import gettext as _
 
-from distcron_app import notifications
 from distcron_app.conf import Config, get_config
 from distcron_app.conf.email_backend import email_backend_problem
 from distcron_app.lifecycle import audit
 from distcron_app.models import Notification
+from distcron_app.notifications import sending
+from distcron_app.notifications.messages import compose_test_message
 from distcron_app.operations.actor import Actor, audit_key, idempotent
 
 if TYPE_CHECKING:
@@ -89,7 +90,7 @@ def _send(recipient: str, config: Config) -> AlertDelivery:
         addresses=list(channel.addresses) if channel else [recipient],
     )
     try:
-        notifications.send(recipient, notifications.compose_test_message(recipient, config), config)
-    except notifications.NotSent as error:
+        sending.send(recipient, compose_test_message(recipient, config), config)
+    except sending.NotSent as error:
         return dataclasses.replace(delivery, sent=False, error=str(error))
     return delivery

@@ -26,7 +26,7 @@ from distcron_app.operations.permissions import key_permissions
 from distcron_app.operations.saving import prepare_write, save_with_audit
 from distcron_app.queries.scheduling.related_rows import protections
 from distcron_app.queries.scheduling.schedules import read_chains
-from distcron_app.timetable import check_timezone
+from distcron_app.timetable.zones import check_timezone
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser

@@ -13,7 +13,9 @@ from distcron_app.conf import STANDARD
 from distcron_app.db import atomic
 from distcron_app.errors import LockUnavailable
 from distcron_app.lifecycle import audit
-from distcron_app.locks import get_level, is_scope_lock, schedule_id_of, scope_lock_name, wakeup
+from distcron_app.locks import wakeup
+from distcron_app.locks.base import is_scope_lock, schedule_id_of, scope_lock_name
+from distcron_app.locks.levels import get_level
 from distcron_app.models import Run, Schedule
 from distcron_app.operations.actor import Actor, audit_key, previous_result, require_reason
 

@@ -20,7 +20,7 @@ from distcron_app.models.wakeups import wake_nodes_on_commit
 from distcron_app.operations.actor import Actor, audit_key, check_until, require_reason
 from distcron_app.operations.backfills import BackfillPlan, BackfillRequest, backfill, plan_backfill
 from distcron_app.operations.saving import Write, prepare_write, save_with_audit, snapshot_before
-from distcron_app.timetable import Span
+from distcron_app.timetable.rules import Span
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser

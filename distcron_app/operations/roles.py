@@ -14,15 +14,25 @@ from django.apps.registry import Apps
 from django.contrib.auth.management import create_permissions
 from django.db import router
 
-from distcron_app import operations
 from distcron_app.conf.config import get_setting
+from distcron_app.operations.permissions import (
+    BACKFILL_SCHEDULE,
+    CANCEL_RUN,
+    DRAIN_NODE,
+    PAUSE_SCHEDULE,
+    RUN_SCHEDULE,
+    SILENCE_FAILURE,
+    VIEW_DASHBOARD,
+    VIEW_LOCK,
+    VIEW_OUTPUT,
+)
 
 VIEWER, OPERATOR = "Cron viewer", "Cron operator"
 _FIRST = ("0001_initial", "000_schema_0020")
 
 _VIEW_PERMISSIONS = (
-    operations.VIEW_DASHBOARD,
-    operations.VIEW_LOCK,
+    VIEW_DASHBOARD,
+    VIEW_LOCK,
     "distcron.view_schedule",
     "distcron.view_calendar",
     "distcron.view_run",
@@ -35,13 +45,13 @@ PERMISSIONS = {
     OPERATOR: (
         *_VIEW_PERMISSIONS,
         "distcron.view_auditentry",
-        operations.VIEW_OUTPUT,
-        operations.RUN_SCHEDULE,
-        operations.PAUSE_SCHEDULE,
-        operations.BACKFILL_SCHEDULE,
-        operations.CANCEL_RUN,
-        operations.SILENCE_FAILURE,
-        operations.DRAIN_NODE,
+        VIEW_OUTPUT,
+        RUN_SCHEDULE,
+        PAUSE_SCHEDULE,
+        BACKFILL_SCHEDULE,
+        CANCEL_RUN,
+        SILENCE_FAILURE,
+        DRAIN_NODE,
     ),
 }
 

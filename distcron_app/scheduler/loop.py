@@ -51,8 +51,13 @@ from distcron_app.scheduler.runs.supervisor import RunSupervisor
 from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.shutdown import Shutdown
 from distcron_app.scheduler.tasks.task_tracker import TaskTracker
-from distcron_app.scheduler.workers import PoolBroken, ProcessPool
-from distcron_app.scheduler.workers.events import GROWTH_MARK, describe_fault, describe_growth
+from distcron_app.scheduler.workers.events import (
+    GROWTH_MARK,
+    PoolBroken,
+    describe_fault,
+    describe_growth,
+)
+from distcron_app.scheduler.workers.node_side.pool import ProcessPool
 
 
 class Scheduler:

@@ -20,7 +20,7 @@ from distcron_app.scheduler.runs.assignments import killed_after_timeout, log_fa
 from distcron_app.scheduler.runs.outcome_writer import FLUSH_SECONDS
 from distcron_app.scheduler.runs.supervisor import RunSupervisor
 from distcron_app.scheduler.session import NodeSession
-from distcron_app.scheduler.workers import ProcessPool
+from distcron_app.scheduler.workers.node_side.pool import ProcessPool
 from distcron_app.stop_signals import EXIT_DRAIN_TIMEOUT, EXIT_INTERRUPTED
 
 # After the drain period, a node has this long to stop its jobs and to record that. With the default

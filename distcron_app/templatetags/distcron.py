@@ -53,11 +53,14 @@ from distcron_app.timetable.text.phrases import (
 
 if TYPE_CHECKING:
     from distcron_app.lifecycle import nodes as node_states
-    from distcron_app.locks import LockInfo
-    from distcron_app.queries import run_explanations
+    from distcron_app.locks.base import LockInfo
+    from distcron_app.queries.run_explanations import output, states, tasks, upcoming
 else:
     node_states = deferred("distcron_app.lifecycle.nodes")
-    run_explanations = deferred("distcron_app.queries.run_explanations")
+    output = deferred("distcron_app.queries.run_explanations.output")
+    states = deferred("distcron_app.queries.run_explanations.states")
+    tasks = deferred("distcron_app.queries.run_explanations.tasks")
+    upcoming = deferred("distcron_app.queries.run_explanations.upcoming")
 
 register = template.Library()
 register.simple_tag(page_language, name="own_language")
@@ -158,9 +161,7 @@ def timed_rows(context: template.Context, rows: Iterable[Any], zone: str) -> Saf
                 row.run.pk,
                 "" if row.run.state == "succeeded" else f" {row.run.get_state_display()}",
                 row.releases
-                and format_html(
-                    _RELEASES, run_explanations.escape_control_characters(row.releases)
-                ),
+                and format_html(_RELEASES, output.escape_control_characters(row.releases)),
                 *(due, _absolute_time(row.run.due_at, tz, now)),
                 *(length, duration(row.run.duration_seconds), slow if row.is_slow else ""),
             )
@@ -281,7 +282,7 @@ def state(value: str, label: str = "") -> str:
 
 @register.simple_tag
 def unserved_queue(queue: str, count: int) -> str:
-    return run_explanations.describe_unserved_queue(queue, count)
+    return upcoming.describe_unserved_queue(queue, count)
 
 
 @register.simple_tag
@@ -448,7 +449,7 @@ def call(run: Any) -> str:
     """Format a job and its arguments as a command line or a Python call, with secrets masked."""
     if line := command_line(run):
         return line
-    if task := isinstance(run, Run) and run_explanations.task_call(run):
+    if task := isinstance(run, Run) and tasks.task_call(run):
         function, arguments = task.path, task.arguments
     else:
         shown = registry.masked_arguments(run.arguments or {}, run.job)
@@ -462,7 +463,7 @@ def call(run: Any) -> str:
 @register.filter
 def as_json(value: Any) -> str:
     """Return indented JSON with control characters escaped."""
-    return run_explanations.escape_control_characters(
+    return output.escape_control_characters(
         json.dumps(value, indent=2, ensure_ascii=False, default=str)
     )
 
@@ -474,9 +475,9 @@ def with_label(error: object, label: object) -> str:
 
 register.simple_tag(page_url, name="address")
 register.simple_tag(period_query)
-register.filter("inert", lambda text: run_explanations.escape_control_characters(text))
-register.filter("node_label", lambda row: run_explanations.node_label(row))
-register.filter("node_among", lambda row, rows: run_explanations.node_name_among(row, rows))
+register.filter("inert", lambda text: output.escape_control_characters(text))
+register.filter("node_label", lambda row: states.node_label(row))
+register.filter("node_among", lambda row, rows: states.node_name_among(row, rows))
 register.filter("redrawn", apply_redraws)
 register.filter("reworded", translate_reason)
 register.filter("error_text", translate_error)
@@ -484,8 +485,8 @@ register.filter("attempt", format_attempt)
 register.filter("logged_errors", format_logged_errors)
 register.filter("grouped", group_digits)
 register.filter("data_size", data_size)
-register.filter("app_frames", lambda text: run_explanations.app_frames(text))
-register.filter("chain_words", lambda start: run_explanations.describe_chain_parent(start))
+register.filter("app_frames", lambda text: output.app_frames(text))
+register.filter("chain_words", lambda start: states.describe_chain_parent(start))
 
 
 def _base_language(code: str) -> str:

@@ -17,12 +17,12 @@ from distcron_app.jobs.execution.runner import Outcome
 from distcron_app.lifecycle import ClaimedRun, node_pauses, nodes
 from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.lifecycle.sent_tasks import finish_sent
-from distcron_app.locks import new_owner_tokens
+from distcron_app.locks.base import new_owner_tokens
 from distcron_app.locks.levels import Level
 from distcron_app.locks.none import NoLockBackend
 from distcron_app.models import Maintenance, Run, Schedule, ScheduleQuerySet
 from distcron_app.scheduler.claiming.planner import Planner
-from distcron_app.scheduler.due import DueReader
+from distcron_app.scheduler.due.reader import DueReader
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.scheduler.runs.active_runs import ActiveRuns
 from distcron_app.scheduler.runs.assignments import build_assignment, timed_out_before_start

@@ -14,7 +14,7 @@ from distcron_app.clock import EPOCH
 from distcron_app.errors import TimetableError
 from distcron_app.timetable import zone_walk
 from distcron_app.timetable.fields import fields
-from distcron_app.timetable.grammar import MAX_TEXT, CronFields, canonical
+from distcron_app.timetable.grammar import canonical
 from distcron_app.timetable.kinds import (
     FOLDS,
     GAPS,
@@ -32,49 +32,9 @@ from distcron_app.timetable.kinds import (
     epoch_seconds,
     parts,
 )
-from distcron_app.timetable.limits import DEFAULT_CATCHUP_MAX as DEFAULT_CATCHUP_MAX
+from distcron_app.timetable.limits import DEFAULT_CATCHUP_MAX
 from distcron_app.timetable.walk import CronRule, DstPolicy
-from distcron_app.timetable.zones import check_timezone, tzdata_version, zone
-
-__all__ = [
-    "DEFAULT_CATCHUP_MAX",
-    "EPOCH",
-    "FOLDS",
-    "GAPS",
-    "KINDS",
-    "MAX_CALENDAR_EVERY",
-    "MAX_INTERVAL_SECONDS",
-    "MAX_RULES",
-    "MAX_TEXT",
-    "MISFIRES",
-    "SHORTEST_CATCHUP",
-    "UNITS",
-    "CalendarInterval",
-    "ClockChange",
-    "Cron",
-    "CronFields",
-    "Interval",
-    "Never",
-    "Once",
-    "Plan",
-    "Span",
-    "Timetable",
-    "Union",
-    "WallTimetable",
-    "build",
-    "canonical",
-    "check_timezone",
-    "clock_change",
-    "fields",
-    "first_after",
-    "latest",
-    "parts",
-    "plan",
-    "span",
-    "tzdata_version",
-    "union",
-    "zone",
-]
+from distcron_app.timetable.zones import check_timezone
 
 KINDS = ("cron", "calendar", "interval", "once", "manual")
 MAX_INTERVAL_SECONDS = 31_536_000  # 365 days

@@ -23,7 +23,7 @@ from distcron_app.jobs.option_names import suggest_option
 from distcron_app.lifecycle import audit
 from distcron_app.models import OVERRIDABLE_FIELDS, Calendar, Schedule
 from distcron_app.operations.link_plans import LOST_SUFFIX
-from distcron_app.parsing import parse_boolean
+from distcron_app.parsing.numbers import parse_boolean
 from distcron_app.queries.chains.parents import hidden_parents
 from distcron_app.queries.scheduling.schedules import read_chains
 from distcron_app.timetable.limits import MAX_CRON_TEXT

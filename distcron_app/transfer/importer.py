@@ -52,7 +52,8 @@ from distcron_app.queries.scheduling.consequences import (
     describe_replaced_recipients,
 )
 from distcron_app.queries.scheduling.duplicates import COMPARED_FIELDS
-from distcron_app.timetable import MAX_TEXT, zone
+from distcron_app.timetable.grammar import MAX_TEXT
+from distcron_app.timetable.zones import zone
 from distcron_app.transfer.by_key import read_by_key, write_in_parts
 from distcron_app.transfer.link_updates import update_links
 from distcron_app.transfer.validated_values import Checked

@@ -10,7 +10,6 @@ from typing import Any
 from django.db import models
 from django.utils.translation import gettext as _
 
-from distcron_app import parsing
 from distcron_app.conf.environments import join_environments
 from distcron_app.database.exact_json import UNSTORABLE
 from distcron_app.database.instants import InstantField
@@ -20,6 +19,11 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.conversion import Parameter, ValueType, short_repr
 from distcron_app.jobs.option_names import suggest_option
 from distcron_app.models.schedule_validation import choice_values
+from distcron_app.parsing.dates import parse_date
+from distcron_app.parsing.datetimes import parse_instant, parse_time
+from distcron_app.parsing.durations import parse_seconds
+from distcron_app.parsing.numbers import parse_boolean, parse_integer
+from distcron_app.timetable.zones import parse_zone
 from distcron_app.transfer.loading import Fraction, Switch
 
 # Text fields that hold several items, and what separates them.
@@ -48,26 +52,26 @@ def field_value(field: models.Field[Any, Any], value: Any, zone: tzinfo = UTC) -
         return _empty_value(field)
     if field.name == "timezone":
         try:
-            return parsing.parse_zone(as_text(value))
+            return parse_zone(as_text(value))
         except TimetableError as error:
             raise ValueError(str(error.message)) from None
     if is_text or field.is_relation:
         return _text_value(field, value)
     if isinstance(field, InstantField):
-        instant = parsing.parse_instant(value, zone)
+        instant = parse_instant(value, zone)
         # Reject the first and last possible dates, which cannot be converted to every time zone.
         if field.name == "run_at" and instant.date() in (date.min, date.max):
             raise ValueError(_("%r is out of range. Check the year.") % instant.isoformat())
         return instant
     if isinstance(field, models.DateField):
-        return parsing.parse_date(value)
+        return parse_date(value)
     if isinstance(field, models.TimeField):
         # Read bare digits such as "09" and "2030" as a time, since in a time field they cannot be
         # an amount or a year.
         is_basic = isinstance(value, str) and re.fullmatch(r"(?:[0-5][0-9]){1,3}", value)
-        return parsing.parse_time(f"T{value}" if is_basic and value < "24" else value)
+        return parse_time(f"T{value}" if is_basic and value < "24" else value)
     if isinstance(field, models.BooleanField):
-        return parsing.parse_boolean(value)
+        return parse_boolean(value)
     return _integer_value(field, value) if isinstance(field, models.IntegerField) else value
 
 
@@ -125,7 +129,7 @@ def _resolve(value: Any, expected: ValueType) -> Any:
     if isinstance(value, date | time):
         return value.isoformat()
     if isinstance(value, Switch):
-        meaning = parsing.parse_boolean(value)
+        meaning = parse_boolean(value)
         if expected.kind == "json":
             message = _('%(word)s can be text or a boolean. Write "%(word)s" or %(boolean)s.')
             raise ValueError(message % {"word": value, "boolean": str(meaning).lower()})
@@ -168,8 +172,8 @@ def _text_value(field: models.Field[Any, Any], value: object) -> str:
 def _integer_value(field: models.Field[Any, Any], value: object) -> int:
     unit = _UNIT_SECONDS.get(field.name.rpartition("_")[2])
     if unit is None or (isinstance(value, int) and value <= _MAX_INTEGER):
-        return parsing.parse_integer(value)
-    count, rest = divmod(parsing.parse_seconds(value, unit=unit), unit)
+        return parse_integer(value)
+    count, rest = divmod(parse_seconds(value, unit=unit), unit)
     if rest:
         raise ValueError(_("%r is not a whole number.") % value)
     return count

@@ -19,7 +19,7 @@ from django.views.decorators.http import require_POST
 
 from distcron_app.conf.routes import page_url
 from distcron_app.errors import TimetableError
-from distcron_app.timetable import zone
+from distcron_app.timetable.zones import zone
 
 _COOKIE = "distcron_display"
 _YEAR_SECONDS = 365 * 24 * 3600

@@ -17,7 +17,7 @@ from distcron_app.forms.run_list import RunListFilters
 from distcron_app.jobs import registry
 from distcron_app.models import Run
 from distcron_app.queries.history.run_search import PAGE_SIZE, RunSearch
-from distcron_app.queries.run_explanations import node_name
+from distcron_app.queries.run_explanations.states import node_name
 from distcron_app.views.page import Page
 
 MAX_EXPORT_ROWS = 10_000

@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import Any
 from urllib.parse import urlencode
 
-from distcron_app.checks.doctor import OK, PROBLEM, WARNING, Finding, diagnose, merge_passed
+from distcron_app.checks.doctor.runner import diagnose
 from distcron_app.conf.routes import page_url
+from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding, merge_passed
 from distcron_app.views.cache import QueryCache
 from distcron_app.views.navigation import SECTIONS
 from distcron_app.views.page import Page

@@ -6,13 +6,14 @@ import bisect
 import functools
 from typing import Any
 
-from distcron_app import operations
 from distcron_app.clock import Clock
 from distcron_app.errors import ConfigurationError
 from distcron_app.lifecycle.history import totals
 from distcron_app.models.zones import zone_or_default
+from distcron_app.operations.permissions import VIEW_LOCK
 from distcron_app.queries.cluster.nodes import Membership, read_membership
-from distcron_app.queries.locks import LockReport, possibly_stuck_locks
+from distcron_app.queries.locks.report import possibly_stuck_locks
+from distcron_app.queries.locks.types import LockReport
 from distcron_app.views.cache import QueryCache
 from distcron_app.views.charting import last_hour
 from distcron_app.views.page import Page
@@ -52,7 +53,7 @@ class LatencyPage(Page):
         return members
 
     def _read_locks(self) -> LockReport | None:
-        if not self.request.user.has_perm(operations.VIEW_LOCK):
+        if not self.request.user.has_perm(VIEW_LOCK):
             return None
         try:
             return _locks.get((), self.membership.now).value

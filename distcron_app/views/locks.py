@@ -6,11 +6,12 @@ import dataclasses
 from datetime import datetime
 from typing import Any
 
-from distcron_app.checks.doctor import Finding, merge_passed
 from distcron_app.checks.doctor.redis import check_redis
 from distcron_app.conf import get_config
 from distcron_app.errors import ConfigurationError
-from distcron_app.queries.locks import HeldLock, LockReport, held_locks
+from distcron_app.queries.findings import Finding, merge_passed
+from distcron_app.queries.locks.report import held_locks
+from distcron_app.queries.locks.types import HeldLock, LockReport
 from distcron_app.views.cache import QueryCache
 from distcron_app.views.page import FAST_POLL_SECONDS, Page
 

@@ -12,7 +12,6 @@ from django.http import HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
-from distcron_app.checks.doctor import OK, Finding
 from distcron_app.checks.doctor.redis import check_redis
 from distcron_app.clock import Clock
 from distcron_app.conf import Config, get_config
@@ -21,7 +20,8 @@ from distcron_app.database.pending_migration import migration_advice
 from distcron_app.database.reporting import log_failure
 from distcron_app.errors import ConfigurationError
 from distcron_app.queries.cluster.nodes import read_membership
-from distcron_app.queries.locks import held_locks
+from distcron_app.queries.findings import OK, Finding
+from distcron_app.queries.locks.report import held_locks
 from distcron_app.queries.monitoring.health import read_health
 from distcron_app.queries.monitoring.metrics import (
     CONTENT_TYPE,

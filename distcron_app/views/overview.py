@@ -6,12 +6,13 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Any
 
-from distcron_app import operations
 from distcron_app.errors import ConfigurationError
 from distcron_app.models import Run
 from distcron_app.models.zones import zone_or_default
+from distcron_app.operations.permissions import VIEW_LOCK
 from distcron_app.queries.cluster.old_code import find_old_code
-from distcron_app.queries.locks import LockReport, possibly_stuck_locks
+from distcron_app.queries.locks.report import possibly_stuck_locks
+from distcron_app.queries.locks.types import LockReport
 from distcron_app.queries.monitoring import overview
 from distcron_app.queries.monitoring.tasks import MAX_COUNT
 from distcron_app.views.cache import QueryCache
@@ -32,7 +33,7 @@ class OverviewPage(Page):
     def page_context(self, **kwargs: Any) -> dict[str, Any]:
         members = self.membership
         cached = _overview.get(members, self._read_locks, changed=members.changed)
-        may_view_locks = self.request.user.has_perm(operations.VIEW_LOCK)
+        may_view_locks = self.request.user.has_perm(VIEW_LOCK)
         return {
             "overview": cached.value,
             "held": cached.value.locks if may_view_locks else None,

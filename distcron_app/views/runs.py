@@ -10,7 +10,6 @@ from urllib.parse import urlencode
 from django.http import Http404, HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 
-from distcron_app import operations
 from distcron_app.errors import ConfigurationError
 from distcron_app.forms.run_list import RunListFilters
 from distcron_app.jobs.concurrency_keys import masked_key
@@ -18,7 +17,7 @@ from distcron_app.jobs.tasks.sent_tasks import SentTask
 from distcron_app.lifecycle import audit
 from distcron_app.models import Run
 from distcron_app.operations import actions
-from distcron_app.queries import locks, run_explanations
+from distcron_app.operations.permissions import VIEW_LOCK, VIEW_OUTPUT
 from distcron_app.queries.history import failures
 from distcron_app.queries.history.attempts import masked_checkpoint
 from distcron_app.queries.history.reruns import find_rerun, is_same_call
@@ -28,10 +27,17 @@ from distcron_app.queries.history.runs import (
     read_run,
     triggered_runs,
 )
+from distcron_app.queries.locks.report import lock_for_run
+from distcron_app.queries.locks.types import LockReport
 from distcron_app.queries.run_explanations.loading import read_explanation
-from distcron_app.queries.run_explanations.output import logged_error_advice, without_last_error
+from distcron_app.queries.run_explanations.output import (
+    app_frames,
+    logged_error_advice,
+    without_last_error,
+)
 from distcron_app.queries.run_explanations.states import without_repeated_error
 from distcron_app.queries.run_explanations.stopping import may_force_stop
+from distcron_app.queries.run_explanations.tasks import task_call
 from distcron_app.queries.scheduling.schedule_search import search_schedules
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.charting.run_line import run_line
@@ -160,7 +166,7 @@ class RunPage(Page):
     region = "distcron_app/_run.html"
 
     def page_context(self, **kwargs: Any) -> dict[str, Any]:
-        has_log = not self.is_poll and self.request.user.has_perm(operations.VIEW_OUTPUT)
+        has_log = not self.is_poll and self.request.user.has_perm(VIEW_OUTPUT)
         run, attempts, text = read_run(kwargs["run_id"], has_output=has_log)
         if run is None:
             raise run_not_found(kwargs["run_id"])
@@ -181,10 +187,10 @@ class RunPage(Page):
             "attempts": attempts,
             "all_attempts": [*attempts, run],
             "text": text,
-            "frames": text and without_last_error(run_explanations.app_frames(text.traceback)),
+            "frames": text and without_last_error(app_frames(text.traceback)),
             "has_raised": text and text.traceback not in ("", text.first_logged_error),
             "logged_error_advice": logged_error_advice(run),
-            "task": run_explanations.task_call(run),
+            "task": task_call(run),
             "checkpoint": masked_checkpoint(run),
             "concurrency_key": masked_key(run.concurrency_key, run.job, run.arguments),
             "explanation": explanation,
@@ -201,9 +207,9 @@ class RunPage(Page):
             "can_run": self._can_run(run),
         }
 
-    def _lock_report(self, run: Run) -> locks.LockReport | None:
+    def _lock_report(self, run: Run) -> LockReport | None:
         """Return an active run's lock status, if the user may view locks."""
-        can_view = self.request.user.has_perm(operations.VIEW_LOCK)
+        can_view = self.request.user.has_perm(VIEW_LOCK)
         if run.state not in Run.ACTIVE_STATES or run.schedule is None or not can_view:
             return None
         if run.schedule.active_limit != 1:
@@ -211,7 +217,7 @@ class RunPage(Page):
         if run.is_dispatched or (run.node_id is None and SentTask.from_result(run.result)):
             return None  # The run was sent to Celery, and holds no lock until a worker starts it.
         try:
-            return locks.lock_for_run(run, self.membership.now)
+            return lock_for_run(run, self.membership.now)
         except ConfigurationError:
             return None  # Ignore invalid settings here; the locks page shows the error.
 

@@ -11,7 +11,6 @@ from django import forms
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext_lazy as _
 
-from distcron_app import operations
 from distcron_app.conf import get_config
 from distcron_app.conf.recipients import resolve_events, resolve_recipients
 from distcron_app.conf.routes import admin_url, daily_runs_urls, page_url
@@ -30,7 +29,13 @@ from distcron_app.models import (
 )
 from distcron_app.models.schedule_validation import ONLY_ENQUEUED
 from distcron_app.models.zones import zone_or_default
-from distcron_app.queries import locks, run_explanations
+from distcron_app.operations.permissions import (
+    MANAGE_SCHEDULES,
+    PAUSE_SCHEDULE,
+    RUN_SCHEDULE,
+    VIEW_LOCK,
+)
+from distcron_app.operations.reverts import can_revert
 from distcron_app.queries.chains.dropped_children import find_dropped
 from distcron_app.queries.chains.parents import as_parents, load_parents
 from distcron_app.queries.cluster.nodes import deployments_since
@@ -55,9 +60,16 @@ from distcron_app.queries.history.statistics import (
     daily_counts,
     median_duration_seconds,
 )
+from distcron_app.queries.locks.report import lock_for_schedule
+from distcron_app.queries.locks.types import LockReport
 from distcron_app.queries.monitoring.badges import signature
 from distcron_app.queries.monitoring.stalls import Verdicts
 from distcron_app.queries.run_explanations.retries import describe_waits
+from distcron_app.queries.run_explanations.upcoming import (
+    UpcomingRun,
+    describe_pause_policy,
+    upcoming_runs,
+)
 from distcron_app.queries.scheduling.changes import Changes, read_changes
 from distcron_app.queries.scheduling.schedules import (
     Chains,
@@ -200,11 +212,7 @@ class SchedulesPage(Page):
             "in_admin": in_admin,
             "default_zone": default_timezone(),
             "can_select": in_admin
-            or any(
-                map(
-                    self.request.user.has_perm, (operations.RUN_SCHEDULE, operations.PAUSE_SCHEDULE)
-                )
-            ),
+            or any(map(self.request.user.has_perm, (RUN_SCHEDULE, PAUSE_SCHEDULE))),
             "rows": self._rows([rows[pk] for pk in ids[first:last] if pk in rows], verdicts),
             "count": len(ids),
             "most": _MAX_COUNT,
@@ -275,7 +283,7 @@ class SchedulePage(Page):
             "description": schedule.in_words(),
             "only_enqueued": ONLY_ENQUEUED,
             "overridden": _overridden(schedule),
-            "pause_policy": run_explanations.describe_pause_policy(schedule),
+            "pause_policy": describe_pause_policy(schedule),
             "upcoming": _upcoming(schedule),
             "warnings": _warnings(schedule, self.membership.now, page.rows),
             "page": _first_rows(page),
@@ -349,19 +357,19 @@ class SchedulePage(Page):
 
     def _signed_url(self, name: str, schedule: Schedule) -> str:
         """Return the signed badge or feed URL, or "" if the user may not share it."""
-        if not self.request.user.has_perm(operations.MANAGE_SCHEDULES):
+        if not self.request.user.has_perm(MANAGE_SCHEDULES):
             return ""
         path = f"{page_url(name, schedule.key)}?sign={signature(name, schedule)}"
         return self.request.build_absolute_uri(path)
 
-    def _lock_report(self, schedule: Schedule) -> locks.LockReport | None:
+    def _lock_report(self, schedule: Schedule) -> LockReport | None:
         """Return the schedule's lock status, if the user may view locks."""
-        if not self.request.user.has_perm(operations.VIEW_LOCK):
+        if not self.request.user.has_perm(VIEW_LOCK):
             return None
         if schedule.active_limit != 1:
             return None  # runs that may overlap do not hold their schedule's lock
         try:
-            return locks.lock_for_schedule(schedule, self.membership.now)
+            return lock_for_schedule(schedule, self.membership.now)
         except ConfigurationError:
             return None  # Ignore invalid settings here; the locks page shows the error.
 
@@ -420,7 +428,7 @@ def _changes(schedule: Schedule, deployments: Sequence[Deployment]) -> list[Chan
                 deployments=since,
                 entry=entry,
                 differences=_differences(entry, described[entry.pk], schedule),
-                may_revert=operations.can_revert(entry) and not schedule.is_task,
+                may_revert=can_revert(entry) and not schedule.is_task,
             )
         )
     return [*changes, Change(deployments=remaining)] if remaining else changes
@@ -462,10 +470,10 @@ def _first_rows(page: RunListPage) -> RunListPage:
     return dataclasses.replace(page, rows=shown, older=shown[-1].pk if has_more else None)
 
 
-def _upcoming(schedule: Schedule) -> list[run_explanations.UpcomingRun]:
+def _upcoming(schedule: Schedule) -> list[UpcomingRun]:
     try:
         times = schedule.upcoming(_UPCOMING_COUNT)
-        return list(run_explanations.upcoming_runs(schedule, times))
+        return list(upcoming_runs(schedule, times))
     except TimetableError:
         return []
 

@@ -19,7 +19,7 @@ from distcron_app.clock import Clock
 from distcron_app.lifecycle.history import totals
 from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.models import Deployment, Node, Run, RunDay, RunOutput, Schedule
-from distcron_app.timetable import Interval, Timetable
+from distcron_app.timetable.kinds import Interval, Timetable
 from project.demo import jobs
 from project.demo.schedules import HEARTBEAT, SLOW_REPORT
 

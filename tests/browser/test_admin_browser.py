@@ -10,7 +10,6 @@ from django.contrib.auth.models import Group, User
 from django.urls import reverse
 from playwright.sync_api import expect
 
-from distcron_app import operations
 from distcron_app.admin.schedule_actions import ADMIN_ACTIONS
 from distcron_app.models import (
     ApiToken,
@@ -21,6 +20,7 @@ from distcron_app.models import (
     Schedule,
 )
 from distcron_app.operations import roles
+from distcron_app.operations.tokens import create_token
 from tests.browser.conftest import LOOKS, SignIn
 from tests.browser.seed import seed_shops
 from tests.factories import make_past_run, make_schedule
@@ -59,7 +59,7 @@ def test_detail_pages_are_accessible(
 ) -> None:
     page = sign_in(**look).new_page()
     ratna = User.objects.get(username="ratna")
-    token, _text = operations.create_token(ratna, "deploy script", actor="ratna", via="cli")
+    token, _text = create_token(ratna, "deploy script", actor="ratna", via="cli")
     calendar = Calendar.objects.create(name="Hari libur", timezone="Asia/Jakarta", weekdays="6,7")
     day = date(2027, 1, 1)
     CalendarEntry.objects.create(calendar=calendar, first=day, last=day, summary="Tahun Baru")

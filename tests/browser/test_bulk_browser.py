@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from playwright.sync_api import expect
 
-from distcron_app import operations
 from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.operations import batches
+from distcron_app.operations.pauses import pause
 from tests.browser.conftest import SignIn
 from tests.factories import make_past_run, make_schedule
 
@@ -46,8 +46,8 @@ def test_matching_runs_are_retried_over_several_requests(
 def test_one_pause_reason_is_resumed_without_javascript_despite_reloads(
     sign_in: SignIn, customers: list[Schedule]
 ) -> None:
-    operations.pause(customers[:1], reason="on holiday", actor="ops", via="cli")
-    operations.pause(customers, reason="outage", actor="ops", via="cli")
+    pause(customers[:1], reason="on holiday", actor="ops", via="cli")
+    pause(customers, reason="outage", actor="ops", via="cli")
     page = sign_in(java_script_enabled=False).new_page()
     page.goto("/cron/schedules/?key_prefix=digest-")
     page.get_by_label("All 4 matching schedules").check()

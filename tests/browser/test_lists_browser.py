@@ -11,11 +11,10 @@ import pytest
 from django.contrib.admin.models import LogEntry
 from playwright.sync_api import Page, expect
 
-from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import AuditEntry, Node, Run, Schedule
-from distcron_app.operations import batches
+from distcron_app.operations import batches, pauses
 from tests.browser.conftest import SignIn, tab_to
 from tests.browser.tables import row
 from tests.factories import make_past_run, make_schedule
@@ -268,7 +267,7 @@ def test_explain_page_distinguishes_five_causes(page: Page, rows: dict[str, Any]
     held = make_schedule("held", interval_anchor=now - timedelta(days=9), **hourly)
     begun = now - timedelta(days=8)
     Schedule.objects.update(created_at=begun, planned_from=begun)
-    operations.pause([held], reason="stocktaking", actor="budi", via="cli")
+    pauses.pause([held], reason="stocktaking", actor="budi", via="cli")
     AuditEntry.objects.filter(object_id=str(held.pk)).update(at=now - timedelta(hours=4))
     Node.objects.exclude(state="dead").update(started_at=now - timedelta(hours=3, minutes=30))
     Node.objects.filter(state="dead").update(started_at=begun, expires_at=now - timedelta(hours=5))

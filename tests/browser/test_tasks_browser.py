@@ -9,10 +9,11 @@ from django.core.mail import EmailMessage
 from django.utils import timezone
 from playwright.sync_api import Page, expect
 
-from distcron_app import cron, notifications, schedules
+from distcron_app import cron, schedules
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.models import Schedule
+from distcron_app.notifications.outbox import deliver
 from distcron_app.notifications.scanner import scan_until_now
 from distcron_app.testing import run_until
 from distcron_app.testing.clock import clock_at
@@ -125,7 +126,7 @@ def test_get_an_email_on_failure(page: Page, mailoutbox: list[EmailMessage]) -> 
         for _minute in range(5):
             run_until(timedelta(minutes=1), only=schedule.key)
             scan_until_now(get_config())
-            notifications.deliver(get_config())
+            deliver(get_config())
     (mail,) = mailoutbox
     assert (mail.to, "Bank import" in mail.subject) == (["ops@shop.test"], True)
 

@@ -25,7 +25,7 @@ TTL_MS = 30_000
 
 def count(backend: Any, counter: Path, times: int) -> None:
     """Add one to the number in ``counter``, ``times`` times, each under the lock."""
-    from distcron_app.locks import new_owner_token
+    from distcron_app.locks.base import new_owner_token
 
     for _ in range(times):
         while not (won := backend.acquire({NAME: new_owner_token()}, TTL_MS)):
@@ -42,7 +42,8 @@ def main(given: dict[str, Any]) -> None:
     pymysql.version_info = (2, 2, 7, "final", 0)
     pymysql.install_as_MySQLdb()
     from distcron_app.errors import LockUnavailable
-    from distcron_app.locks import get_level, new_owner_token
+    from distcron_app.locks.base import new_owner_token
+    from distcron_app.locks.levels import get_level
 
     if "user" in given:
         # The new user may be unable to read Python's own files.

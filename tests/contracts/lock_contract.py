@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from distcron_app.clock import Clock
-from distcron_app.locks import LockBackend, new_owner_token
+from distcron_app.locks.base import LockBackend, new_owner_token
 from tests.contracts.counting import count
 from tests.services import wait_for
 from tests.sizes import size

@@ -9,10 +9,11 @@ import redis
 
 from distcron_app.conf import get_config
 from distcron_app.errors import LockUnavailable
-from distcron_app.locks import get_level, scripts, wakeup
+from distcron_app.locks import scripts, wakeup
+from distcron_app.locks.levels import get_level
 from distcron_app.locks.redis_clients import get_client, take_connection
 from distcron_app.locks.redis_connection import suggests_failover
-from distcron_app.locks.redlock import RedlockBackend
+from distcron_app.locks.redlock.backend import RedlockBackend
 from distcron_app.scheduler.claiming.lock_gate import LockGate
 from distcron_app.scheduler.liveness.leases import Grant
 from tests.contracts.conftest import lock_backend

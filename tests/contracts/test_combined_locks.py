@@ -7,8 +7,8 @@ import itertools
 import pytest
 
 from distcron_app.errors import LockUnavailable
-from distcron_app.locks import get_level
 from distcron_app.locks.combined import CombinedLockBackend
+from distcron_app.locks.levels import get_level
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.locks.redis import RedisLockBackend
 from project.service_urls import cache_settings, database_settings

@@ -8,7 +8,8 @@ import redis.cluster
 from distcron_app.checks.doctor.redis import check_redis
 from distcron_app.conf import get_config
 from distcron_app.errors import LockUnavailable
-from distcron_app.locks import get_backend, wakeup
+from distcron_app.locks import wakeup
+from distcron_app.locks.levels import get_backend
 from tests.contracts.conftest import (
     LOCK_DATABASE,
     NEVER_MS,

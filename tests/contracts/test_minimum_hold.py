@@ -9,8 +9,9 @@ import pytest
 
 from distcron_app.clock import Clock
 from distcron_app.errors import LockNotAcquired
-from distcron_app.locks import get_level, lock
+from distcron_app.locks import lock
 from distcron_app.locks.file import FileLockBackend
+from distcron_app.locks.levels import get_level
 from project.service_urls import cache_settings
 from tests.quorum import with_long_timeouts
 from tests.services import wait_for

@@ -20,7 +20,9 @@ from distcron_app.errors import (
     LockNotAcquired,
     LockUnavailable,
 )
-from distcron_app.locks import get_backend, lock, named_lock_name
+from distcron_app.locks import lock
+from distcron_app.locks.base import named_lock_name
+from distcron_app.locks.levels import get_backend
 from project.service_urls import cache_settings
 from tests.contracts.conftest import LOCK_DATABASE
 from tests.contracts.lock_contract import ROOT, elapsed_ms

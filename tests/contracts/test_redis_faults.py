@@ -15,7 +15,8 @@ from django.core.cache import caches
 from django_redis import get_redis_connection
 
 from distcron_app.errors import ConfigurationError, LockUnavailable
-from distcron_app.locks import Lease, get_backend, schedule_lock_name
+from distcron_app.locks.base import Lease, schedule_lock_name
+from distcron_app.locks.levels import get_backend
 from distcron_app.locks.redis import RedisLockBackend
 from distcron_app.locks.redis_clients import get_client
 from tests.contracts.conftest import LOCK_DATABASE, documented_acl

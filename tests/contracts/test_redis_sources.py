@@ -12,7 +12,8 @@ from distcron_app.checks.doctor.redis import check_redis
 from distcron_app.checks.locks import check_lock_settings
 from distcron_app.conf import get_config, setting_errors
 from distcron_app.errors import LockNotAcquired, LockUnavailable
-from distcron_app.locks import get_backend, lock, wakeup
+from distcron_app.locks import lock, wakeup
+from distcron_app.locks.levels import get_backend
 from distcron_app.locks.redis_clients import get_client, get_timeouts
 from tests.services.redis import redis_server
 

@@ -13,9 +13,10 @@ import redis
 
 from distcron_app.clock import Clock
 from distcron_app.errors import LockUnavailable
-from distcron_app.locks import get_level, new_owner_token
+from distcron_app.locks.base import new_owner_token
+from distcron_app.locks.levels import get_level
 from distcron_app.locks.redis_clients import get_client
-from distcron_app.locks.redlock import InstanceStatus
+from distcron_app.locks.redlock.voters import InstanceStatus
 from distcron_app.locks.scripts import RELEASE
 from tests.clock import OffsetClock
 from tests.contracts.lock_contract import LONG, spawn_node, take

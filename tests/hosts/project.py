@@ -181,7 +181,7 @@ class Host:
         """
         self.shell(f"""
             import datetime
-            from distcron_app import operations
+            from distcron_app.operations.runs import run_now
             from distcron_app.models import Schedule
 
             for key, fields in {schedules!r}.items():
@@ -193,7 +193,7 @@ class Host:
                 schedule = Schedule.objects.create(**{{"key": key, "name": key, **fields}})
                 assert schedule.state != "invalid", schedule.state_reason
                 if manual:
-                    operations.run_now(schedule, actor="tests", via="cli")
+                    run_now(schedule, actor="tests", via="cli")
         """)
 
     def query(self, sql, params=()):

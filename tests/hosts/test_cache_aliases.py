@@ -5,7 +5,7 @@ import pytest
 JOBS = """
     from django.core.cache import cache
     from distcron_app import job
-    from distcron_app.locks import get_backend
+    from distcron_app.locks.levels import get_backend
 
     @job
     def use_cache():

@@ -21,13 +21,13 @@ from urllib.parse import urlencode
 import pytest
 import yaml
 
-from distcron_app.checks.doctor import OK
 from distcron_app.checks.doctor.shutdown import (
     evaluate_service,
     supervisor_services,
     systemd_service,
 )
 from distcron_app.conf import Config
+from distcron_app.queries.findings import OK
 from project.demo.site import make_certificate
 from tests.docs import DEPLOYMENT_PAGES, ROOT, deployment_recipes, example
 from tests.hosts.environments import Environment

@@ -68,7 +68,8 @@ from django.contrib.auth.models import User
 from django.core.exceptions import ValidationError
 from django.db import connections, transaction
 from django.test import Client
-from distcron_app import cron, operations, schedules
+from distcron_app import cron, schedules
+from distcron_app.operations import tokens
 from distcron_app.models import ApiToken, AuditEntry, Schedule
 
 def add(key, **options):
@@ -76,7 +77,7 @@ def add(key, **options):
 
 def new_user(name):
     user = User.objects.create_superuser(name)
-    return user, operations.create_token(user, "deploy", actor=name, user=user, via="cli")[1]
+    return user, tokens.create_token(user, "deploy", actor=name, user=user, via="cli")[1]
 
 def status(token):
     headers = {"authorization": f"Bearer {token}"}
@@ -293,7 +294,7 @@ def test_the_guide_dumps_and_loads_both_databases(request, make_host, old, new):
     host.run("sh", "-ec", load)
 
     assert contents() == before
-    code = f"print(operations.authenticate_token({token!r}).user, status({token!r}))"
+    code = f"print(tokens.authenticate_token({token!r}).user, status({token!r}))"
     assert shell(host, code).split() == ["siti", "200"]
     host.start_node("--processes=1")
     assert host.wait_for_runs("close")[0]["state"] == "succeeded"

@@ -53,7 +53,9 @@ from django.contrib.auth import get_user_model
 from django.core.exceptions import PermissionDenied
 from django.db import connection, transaction
 from django.test import Client
-from distcron_app import cron, operations, schedules
+from distcron_app import cron, schedules
+from distcron_app.operations.runs import run_now
+from distcron_app.operations.tokens import create_token
 from distcron_app.models import ApiToken, AuditEntry, Schedule
 
 User = get_user_model()
@@ -79,8 +81,8 @@ for schema in ("public", "acme"):
 connection.set_schema_to_public()
 root = User.objects.create_superuser("root", password="root")
 add("payroll", user=root)
-operations.run_now(Schedule.objects.get(), actor="tests", via="cli")
-open("token", "w").write(operations.create_token(root, "deploy", actor="tests", via="cli")[1])
+run_now(Schedule.objects.get(), actor="tests", via="cli")
+open("token", "w").write(create_token(root, "deploy", actor="tests", via="cli")[1])
 connection.set_schema("acme")
 for name in ("first", "second"):
     User.objects.create_superuser(name, password=name)
@@ -210,7 +212,7 @@ def test_code_in_a_tenant_can_act_but_not_as_its_user(host):
         for call in (
             lambda: add("other", user=user),
             lambda: schedules.pause("payroll", reason="test", user=user),
-            lambda: operations.create_token(user, "stolen", actor="tests", via="cli"),
+            lambda: create_token(user, "stolen", actor="tests", via="cli"),
         ):
             try:
                 call()
@@ -261,7 +263,7 @@ def test_a_tenant_with_its_own_tables_keeps_its_own_scheduler(make_host):
         client = sign_in("acme", "first")
         user = User.objects.get(username="first")
         add("invoices", user=user)
-        operations.create_token(user, "own", actor="tests", via="cli")
+        create_token(user, "own", actor="tests", via="cli")
         page = client.get("/admin/distcron/schedule/").text
         print("invoices" in page, "payroll" in page)
         user.delete()

@@ -33,7 +33,8 @@ FILES = {
 }
 JOBS = """
     from distcron_app import JobContext, job
-    from distcron_app.locks import part_backends, schedule_lock_name
+    from distcron_app.locks.base import schedule_lock_name
+    from distcron_app.locks.levels import part_backends
 
     @job
     def held_in(context: JobContext, level: str):
@@ -123,7 +124,7 @@ def test_every_lock_level_works_on_a_node_and_in_celery(host):
 def test_cron_expressions_and_calendars_give_the_same_dates(host):
     output = host.shell(f"""
         from datetime import UTC, datetime
-        from distcron_app.timetable import build
+        from distcron_app.timetable.rules import build
         from distcron_app.timetable.ical import read_ical
 
         period = datetime(2027, 1, 1, 0, 0, 1, tzinfo=UTC), datetime(2028, 1, 1, tzinfo=UTC)

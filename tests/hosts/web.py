@@ -35,7 +35,7 @@ def create_admin(host):
     """Create the superuser "admin" and return an API token for it."""
     return host.shell(f"""
         from django.contrib.auth.models import User
-        from distcron_app.operations import create_token
+        from distcron_app.operations.tokens import create_token
 
         user = User.objects.create_superuser("admin", password="{PASSWORD}")
         print(create_token(user, "tests", actor="tests", via="cli")[1])

@@ -4,11 +4,11 @@ import json
 
 from django.test import Client
 
-from distcron_app import operations
+from distcron_app.operations.tokens import create_token
 
 
 def client_for(owner):
-    _token, text = operations.create_token(owner, "test", actor="ops", via="cli")
+    _token, text = create_token(owner, "test", actor="ops", via="cli")
 
     def send(line, body=None, status=200, headers=None, environ=None):
         method, url = line.split()

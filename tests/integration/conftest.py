@@ -12,7 +12,7 @@ from distcron_app.checks.doctor import database
 from distcron_app.clock import Clock
 from distcron_app.database.persistent_connection import KeptConnection
 from distcron_app.db import connection
-from distcron_app.locks import close_backends
+from distcron_app.locks.levels import close_backends
 from distcron_app.views.cache import clear_caches
 from tests.clock import FrozenClock
 from tests.integration.lock_rows import redis_locks

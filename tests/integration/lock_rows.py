@@ -8,7 +8,8 @@ from contextlib import contextmanager
 from django.test import override_settings
 from django_redis import get_redis_connection
 
-from distcron_app.locks import get_backend, new_owner_token
+from distcron_app.locks.base import new_owner_token
+from distcron_app.locks.levels import get_backend
 from distcron_app.locks.redis import RedisLockBackend
 
 NO_REDIS = {

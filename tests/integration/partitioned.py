@@ -11,11 +11,12 @@ import pytest
 
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
+from distcron_app.lifecycle.history.partitions import Period
 
 __all__ = ["partition_as_if_earlier", "partitioned_runs"]
 
 
-def partition_as_if_earlier(days: int, by: lifecycle.Period = "month") -> None:
+def partition_as_if_earlier(days: int, by: Period = "month") -> None:
     """Create partitions starting the given number of days ago."""
     module: Any = importlib.import_module("distcron_app.lifecycle.history.partitions")
     with pytest.MonkeyPatch.context() as patch:

@@ -23,7 +23,7 @@ from distcron_app.conf import Config
 from distcron_app.database.instants import database_now
 from distcron_app.db import connection
 from distcron_app.lifecycle import nodes
-from distcron_app.locks import new_owner_token
+from distcron_app.locks.base import new_owner_token
 from distcron_app.management.cli.subcommands.schema import document_schemas
 from distcron_app.management.commands import schedulerctl
 from distcron_app.models import Run

@@ -11,12 +11,13 @@ from django.core.management import call_command
 from django.db import OperationalError, connection, transaction
 from django.db.models.signals import post_save
 
-from distcron_app import cron, operations, schedules
+from distcron_app import cron, schedules
 from distcron_app.database.rowlocks import locked_keys
 from distcron_app.models import AuditEntry, Calendar, Schedule
+from distcron_app.operations.tokens import create_token
 from distcron_app.schedules import Changes, Entry
 from distcron_app.transfer import applying
-from distcron_app.transfer.sync import SyncActor, sync
+from distcron_app.transfer.sync.synchronizer import SyncActor, sync
 from tests.integration.concurrency import at_once, count_running
 from tests.integration.set_based import receiving
 from tests.services import wait_for
@@ -239,7 +240,7 @@ def test_deadlock_is_retried_in_our_own_transaction_only(creator):
 
 
 def test_the_http_api_retries_a_deadlock(client, admin_user):
-    _token, text = operations.create_token(admin_user, "test", actor="test", via="cli")
+    _token, text = create_token(admin_user, "test", actor="test", via="cli")
     headers = {"Authorization": f"Bearer {text}", "Idempotency-Key": "12345678"}
     body = {"key": "d-x", "job": JOB, "cron": "0 8 * * *", "reason": "why"}
     with deadlocks(2):

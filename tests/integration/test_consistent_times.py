@@ -15,13 +15,14 @@ from django.core.management.base import OutputWrapper
 from django.forms import model_to_dict
 from django.http import QueryDict
 
-from distcron_app import timetable
 from distcron_app.admin.preview import build_preview
-from distcron_app.forms import TIMING_FIELDS
+from distcron_app.forms.timing import TIMING_FIELDS
 from distcron_app.management.cli.output.console import Console, OutputOptions, Stream
 from distcron_app.management.cli.subcommands.next import handle as show_occurrences
 from distcron_app.models import Calendar, CalendarEntry, Schedule
-from distcron_app.queries import run_explanations
+from distcron_app.queries.run_explanations.upcoming import UpcomingRun, upcoming_runs
+from distcron_app.timetable import rules as time_rules
+from distcron_app.timetable.kinds import FOLDS, GAPS, UNITS
 from tests.sizes import size
 
 pytestmark = pytest.mark.django_db
@@ -61,8 +62,8 @@ class Rules:
                 name=f"Rule {number}",
                 job="project.demo.heartbeat",
                 timezone=zone,
-                gap=self._random.choice(timetable.GAPS),
-                fold=self._random.choice(timetable.FOLDS),
+                gap=self._random.choice(GAPS),
+                fold=self._random.choice(FOLDS),
                 **self._rule(before),
                 **self._calendar(),
             )
@@ -74,7 +75,7 @@ class Rules:
             return {
                 "kind": "calendar",
                 "calendar_every": self._random.randint(1, 3),
-                "calendar_unit": self._random.choice(timetable.UNITS),
+                "calendar_unit": self._random.choice(UNITS),
                 "calendar_date": before.date() - timedelta(days=self._random.randint(0, 3)),
                 "calendar_time": time(self._random.randint(0, 4), self._random.randrange(60)),
             }
@@ -100,11 +101,11 @@ ACTIONS = ("skip", "next", "previous")
 
 def on_the_page(schedule: Schedule) -> Found:
     """Return the times listed on the schedule page."""
-    found = run_explanations.upcoming_runs(schedule, schedule.upcoming(INSTANTS))
+    found = upcoming_runs(schedule, schedule.upcoming(INSTANTS))
     return [(text(each.scheduled_at), codes(each)) for each in found]
 
 
-def codes(each: run_explanations.UpcomingRun) -> tuple[str, ...]:
+def codes(each: UpcomingRun) -> tuple[str, ...]:
     return ("excluded",) if each.excluded else tuple(one.code for one in each.marks)
 
 
@@ -140,7 +141,7 @@ def by_ticks(schedule: Schedule) -> list[str]:
     found: list[str] = []
     at = schedule.next_run_at
     while at is not None and len(found) < INSTANTS:
-        plan = timetable.plan(
+        plan = time_rules.plan(
             schedule.timetable(),
             due_from=at,
             now=at + timedelta(milliseconds=400),

@@ -14,10 +14,11 @@ from django.test import Client
 
 from distcron_app import JobContext, job, signals
 from distcron_app.conf import setting_errors
+from distcron_app.jobs.defined import defined_keys
 from distcron_app.models import Calendar, Run, Schedule
 from distcron_app.notifications.sending import signature
 from distcron_app.testing import make_context
-from distcron_app.transfer.sync import check_definitions, defined_keys
+from distcron_app.transfer.from_code.code_schedules import check_definitions
 from tests.code import Code
 from tests.docs import ENGLISH_PAGES, code_blocks, example, schedulerctl_calls
 from tests.factories import make_invoice_schedule, make_past_run

@@ -8,7 +8,7 @@ from django.core import checks
 from django.core.exceptions import ValidationError
 from django.urls import reverse
 
-from distcron_app import cron, job, lifecycle, notifications, once, operations, schedules
+from distcron_app import cron, job, lifecycle, once, schedules
 from distcron_app.checks.doctor.schedules import check_schedules
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config, setting_errors
@@ -24,18 +24,23 @@ from distcron_app.models import (
     Schedule,
 )
 from distcron_app.notifications.incidents import check_incidents
+from distcron_app.notifications.outbox import deliver
 from distcron_app.notifications.scanner import scan
-from distcron_app.operations.backfills import BackfillRequest
+from distcron_app.operations.backfills import BackfillRequest, backfill
+from distcron_app.operations.edits import duplicate
+from distcron_app.operations.reverts import revert_change
+from distcron_app.operations.runs import retry_run
+from distcron_app.operations.tokens import create_token
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring.backlog import backlog
 from distcron_app.queries.monitoring.badges import feed
 from distcron_app.queries.monitoring.health import read_health
 from distcron_app.queries.monitoring.schedule_summary import summarize_failures, summarize_schedules
-from distcron_app.queries.run_explanations import explain_run
+from distcron_app.queries.run_explanations.states import explain_run
 from distcron_app.queries.scheduling.schedules import schedules_matching
 from distcron_app.queries.time_explanations import explain_time
-from distcron_app.scheduler.due import DueReader
 from distcron_app.scheduler.due.other_environments import RECHECK_SECONDS
+from distcron_app.scheduler.due.reader import DueReader
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.testing import frozen_clock, run_due, run_until
 from distcron_app.views.cache import clear_caches
@@ -207,7 +212,7 @@ class TestStarts:
     ):
         run = make_past_run(make_production_only(), "failed", scheduled_at=NINE - DAY)
         use_environment("staging", SENTRY_MONITORS=["*"])
-        operations.retry_run(run, **BY)
+        retry_run(run, **BY)
         assert [each.state for each in run_due()] == ["succeeded"]
         assert monitored_schedule("close", run.pk) is None
 
@@ -226,13 +231,11 @@ class TestStarts:
         self, make_production_only, use_environment, clock
     ):
         schedule = make_production_only()
-        operations.backfill(
-            schedule, BackfillRequest(first_at=NINE - 2 * DAY, last_at=NINE - DAY), **BY
-        )
+        backfill(schedule, BackfillRequest(first_at=NINE - 2 * DAY, last_at=NINE - DAY), **BY)
         use_environment("staging")
         clock.move_to(NINE + HOUR)
         assert not has_work()
-        own = operations.backfill(schedule, BackfillRequest(first_at=NINE, last_at=NINE), **BY)
+        own = backfill(schedule, BackfillRequest(first_at=NINE, last_at=NINE), **BY)
         assert [run.backfill_id for run in run_until(SECOND)] == [own.pk]
         assert Backfill.objects.active().count() == 1
 
@@ -300,10 +303,10 @@ class TestAlerts:
         scan(get_config())
         assert Notification.objects.get().event == "failed"
         use_environment("staging")
-        notifications.deliver(get_config())
+        deliver(get_config())
         assert mailoutbox == []
         use_environment("production")
-        notifications.deliver(get_config())
+        deliver(get_config())
         assert len(mailoutbox) == 1
 
     @pytest.mark.tier("ci")
@@ -422,17 +425,17 @@ class TestSetting:
         assert "qa" in ctl("edit", "close", "--set", "environments=QA").out
         change = AuditEntry.objects.latest("pk")
         assert change.after == {"environments": "qa"}
-        assert operations.duplicate(schedules.get("close"), **BY).environments == "qa"
+        assert duplicate(schedules.get("close"), **BY).environments == "qa"
         file = tmp_path / "schedules.yaml"
         file.write_text(ctl("export").out)
         stored = schedules.get("close")
-        operations.revert_change(stored, change, seen_version=stored.version, **BY)
+        revert_change(stored, change, seen_version=stored.version, **BY)
         assert schedules.get("close").environments == ""
         assert ctl("import", str(file), "--yes").code == 0
         assert schedules.get("close").environments == "qa"
 
     def test_http_api(self, admin_user, client):
-        _token, text = operations.create_token(admin_user, "test", **BY)
+        _token, text = create_token(admin_user, "test", **BY)
         body = {"key": "close", "job": JOB, "cron": "0 9 * * *", "environments": ["QA EU"]}
         created = client.post(
             "/cron/api/schedules",

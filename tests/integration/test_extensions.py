@@ -16,8 +16,8 @@ from django.test import override_settings
 from distcron_app.admin import actions
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
-from distcron_app.forms import ScheduleForm
 from distcron_app.forms.repeat.controls import CONTROLS
+from distcron_app.forms.schedule import ScheduleForm
 from distcron_app.models import Calendar, Run, Schedule
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.testing import run_due

@@ -9,8 +9,9 @@ from django.urls import reverse
 
 from distcron_app import schedules
 from distcron_app.testing import frozen_clock
-from distcron_app.timetable import Interval, zone
+from distcron_app.timetable.kinds import Interval
 from distcron_app.timetable.text.warnings import drift_warning
+from distcron_app.timetable.zones import zone
 from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db

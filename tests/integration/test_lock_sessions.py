@@ -5,7 +5,8 @@ from django.db import connection
 from django.urls import reverse
 
 from distcron_app.errors import LockNotAcquired
-from distcron_app.locks import close_backends, lock
+from distcron_app.locks import lock
+from distcron_app.locks.levels import close_backends
 from tests.services import wait_for
 
 pytestmark = [pytest.mark.django_db, pytest.mark.databases("postgresql")]

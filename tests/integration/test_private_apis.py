@@ -37,7 +37,7 @@ from distcron_app import job, private_apis
 from distcron_app.database.compiled import Compiled
 from distcron_app.database.query_caches import exclude_from_query_caches
 from distcron_app.database.reuse import hooks
-from distcron_app.forms import OverrideForm
+from distcron_app.forms.overrides import OverrideForm
 from distcron_app.jobs import inspection
 from distcron_app.jobs.commands import command_line, command_parser
 from distcron_app.jobs.execution import connections as job_connections

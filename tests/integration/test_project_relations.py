@@ -18,7 +18,7 @@ from django.test import Client
 from django.test.utils import CaptureQueriesContext
 from django.urls import clear_url_caches, include, path
 
-from distcron_app import lifecycle, notifications, operations, schedules
+from distcron_app import lifecycle, schedules
 from distcron_app.admin import ScheduleAdmin
 from distcron_app.lifecycle import nodes
 from distcron_app.lifecycle.history import expired_runs
@@ -36,6 +36,8 @@ from distcron_app.models import (
     Schedule,
     relations,
 )
+from distcron_app.notifications.outbox import prune_notifications
+from distcron_app.operations.tokens import create_token
 from distcron_app.scheduler.housekeeping import pruner
 from tests.clock import ManualClock, days_ago
 from tests.factories import make_node, make_run, make_schedule, make_user
@@ -142,7 +144,7 @@ def by_dashboard(user, schedule):
 
 
 def by_api(user, schedule):
-    _token, text = operations.create_token(user, "test", actor="ops", via="cli")
+    _token, text = create_token(user, "test", actor="ops", via="cli")
     url = f"/cron/api/schedules/{schedule.key}?reason=old"
     return Client().delete(url, headers={"Authorization": f"Bearer {text}"}).text
 
@@ -501,7 +503,7 @@ class TestPruning:
             Node: (lambda: make_node(state="dead", heartbeat_age_seconds=1e6), nodes.prune_nodes),
             Notification: (
                 lambda: Notification.objects.create(schedule=make_schedule(), at=at, planned_at=at),
-                notifications.prune_notifications,
+                prune_notifications,
             ),
             Backfill: (
                 lambda: Backfill.objects.create(
@@ -569,7 +571,7 @@ class TestPruning:
 @pytest.mark.parametrize("on_delete", PROTECTING)
 def test_a_protected_token_or_calendar_gives_a_message(project, on_delete):
     user = make_user(is_superuser=True)
-    token, _text = operations.create_token(user, "test", actor="ops", via="cli")
+    token, _text = create_token(user, "test", actor="ops", via="cli")
     calendar = Calendar.objects.create(name="Holidays")
     project.model(
         "Invoice",

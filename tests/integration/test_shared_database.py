@@ -4,14 +4,16 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from distcron_app import job, notifications, operations, schedules
+from distcron_app import job, schedules
 from distcron_app.clock import Clock
 from distcron_app.conf import current_environment, get_config
 from distcron_app.models import ChainLink, Notification, NotificationLook, Run, Schedule
 from distcron_app.notifications.incidents import check_incidents
+from distcron_app.notifications.outbox import deliver
 from distcron_app.notifications.pings import RunPinger, ping_fleet
 from distcron_app.notifications.scanner import clean_up, scan_until_now
-from distcron_app.operations.backfills import BackfillRequest
+from distcron_app.operations.backfills import BackfillRequest, backfill
+from distcron_app.operations.runs import retry_run
 from distcron_app.scheduler.tasks.task_tracker import _awaiting
 from distcron_app.testing import frozen_clock, run_due, run_until
 from tests.code import Code
@@ -70,7 +72,7 @@ def sent_alerts(use_environment, clock, mailoutbox):
             scan_until_now(get_config())
             check_incidents(get_config())
             waiting = list(Notification.objects.waiting().values_list("pk", flat=True))
-            notifications.deliver(get_config())
+            deliver(get_config())
             for row in Notification.objects.filter(pk__in=waiting, sent_at__isnull=False):
                 sent.setdefault(name, []).append(row.kind)
         assert bool(mailoutbox) == bool(sent)
@@ -117,10 +119,10 @@ class TestChains:
         elif origin == "retry":
             failed = make_past_run(parent, "failed", scheduled_at=NINE - DAY)
             Run.objects.update(environment="production")
-            operations.retry_run(failed, **BY)
+            retry_run(failed, **BY)
         elif origin == "backfill":
             request = BackfillRequest(first_at=NINE - DAY, last_at=NINE - DAY)
-            operations.backfill(parent, request, **BY)
+            backfill(parent, request, **BY)
         else:
             clock.move_to(NINE)
         assert not Run.objects.open().here(current_environment()._replace(name="production"))

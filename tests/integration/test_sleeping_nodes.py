@@ -20,7 +20,7 @@ from distcron_app.management.parent.alert_sender import plan_alarm
 from distcron_app.management.parent.log import ParentLog
 from distcron_app.models import Calendar, CalendarEntry, Node, Run, Schedule, wakeups
 from distcron_app.platforms.origin import Invocation
-from distcron_app.transfer.sync import sync_after_migrate
+from distcron_app.transfer.sync.post_migrate import sync_after_migrate
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.api_client import client_for
 from tests.integration.schedulerctl import ctl

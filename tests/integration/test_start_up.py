@@ -21,7 +21,6 @@ START_UP = {
     *(
         "queries.scheduling.reasons",
         "queries.history.shutdowns",
-        "timetable.fields",
         "timetable.limits",
     ),
     *("views.access", "views.converters", "views.routing"),
@@ -94,12 +93,7 @@ def test_a_web_process_imports_only_definitions(tmp_path: Path) -> None:
 def test_importing_schedules_in_models_stays_light(tmp_path: Path) -> None:
     names = "Changes, Entry, InvalidEntries, apply, run_once"
     modules = imported(f"{WEB_PROCESS}\nfrom distcron_app.schedules import {names}", tmp_path)
-    assert outside(modules, START_UP) == [
-        "schedules",
-        "timetable.crontab",
-        "transfer",
-        "transfer.applying",
-    ]
+    assert outside(modules, START_UP) == ["schedules", "transfer", "transfer.applying"]
     assert modules & LIBRARIES == set()
 
 
@@ -164,10 +158,11 @@ def test_first_use_from_many_threads_gets_whole_modules(tmp_path: Path) -> None:
     race = """
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from distcron_app import lazy, operations, transfer, urls
+from distcron_app import lazy, urls
 
 uses = [lambda route=route: lazy.resolve(route.callback) for route in urls.urlpatterns]
-uses += [lambda: operations.run_now, lambda: operations.drain_node, lambda: transfer.read_crontab]
+for path in ("operations.runs:run_now", "transfer.crontab.crontabs:read_crontab"):
+    uses.append(lambda use=lazy.deferred(f"distcron_app.{path}"): lazy.resolve(use))
 barrier = threading.Barrier(len(uses))
 sys.setswitchinterval(1e-4)
 with ThreadPoolExecutor(len(uses)) as pool:
@@ -197,7 +192,7 @@ def test_preload_imports_what_jobs_use_but_no_pages(tmp_path: Path) -> None:
     assert modules >= {"croniter", "redis"}
     assert app_modules(modules) >= {
         "lifecycle.pauses",
-        "locks.redlock",
+        "locks.redlock.backend",
         "operations.runs",
         "parsing",
     }

@@ -8,12 +8,13 @@ from celery import Celery, _state
 from django.contrib.auth.models import Group
 from django.db import connection, transaction
 
-from distcron_app import JobContext, cron, current_context, job, operations, schedules
+from distcron_app import JobContext, cron, current_context, job, schedules
 from distcron_app.database.instants import database_now
 from distcron_app.errors import InvalidArguments, UnknownJob
 from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 from distcron_app.locks import lock
 from distcron_app.models import ChainLink, Node, Run, Schedule
+from distcron_app.operations.maintenance import begin_maintenance
 from distcron_app.testing import frozen_clock, make_context, run_due, run_job, run_until
 from tests.code import Code
 from tests.cost import hang_guard
@@ -134,7 +135,7 @@ def test_backfill_waits_for_the_end_of_maintenance(clock):
     clock.move_to(1.5 * DAY)
     schedules.resume("daily", missed="all")
     end = clock.now + 60 * SECOND
-    operations.begin_maintenance(reason="test", until=end, actor="test", via="cli")
+    begin_maintenance(reason="test", until=end, actor="test", via="cli")
     runs = run_until(120 * SECOND)
     assert len(runs) == 2
     assert {(run.trigger, run.started_at) for run in runs} == {("backfill", end)}

@@ -15,7 +15,7 @@ from distcron_app.forms.fields import UntilField
 from distcron_app.models import Calendar, Run, Schedule
 from distcron_app.queries.monitoring.badges import feed
 from distcron_app.queries.monitoring.schedule_summary import summarize_schedules
-from distcron_app.queries.run_explanations import upcoming_runs
+from distcron_app.queries.run_explanations.upcoming import upcoming_runs
 from distcron_app.queries.scheduling.schedules import next_effective_run
 from distcron_app.testing import frozen_clock, run_until
 from tests.factories import make_schedule, make_user

@@ -10,7 +10,7 @@ from distcron_app.management.cli.arguments import integer_between, seconds
 from distcron_app.management.cli.output import times
 from distcron_app.models import Schedule
 from distcron_app.parsing.arguments import parse_argument
-from distcron_app.timetable import zone
+from distcron_app.timetable.zones import zone
 from tests.factories import make_schedule
 from tests.integration.schedulerctl import ctl
 

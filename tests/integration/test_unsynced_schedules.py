@@ -11,9 +11,10 @@ from distcron_app.conf import get_config
 from distcron_app.lifecycle import nodes
 from distcron_app.lifecycle.unsynced import find_unsynced
 from distcron_app.models import Calendar, ChainLink, Incident, Node, Notification, Schedule
-from distcron_app.notifications import deliver, scanner, wake_times
+from distcron_app.notifications import scanner, wake_times
 from distcron_app.notifications.events import has_recipients
 from distcron_app.notifications.incidents import check_incidents
+from distcron_app.notifications.outbox import deliver
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring.stalls import classify_schedules
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper

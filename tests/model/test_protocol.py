@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from distcron_app.lifecycle import TRANSITIONS
+from distcron_app.lifecycle.types import TRANSITIONS
 from distcron_app.models import Run
 from tests.model.explorer import Explored, explore
 from tests.model.protocol import FAULTS, GUARDS, Protocol

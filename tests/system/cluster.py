@@ -30,7 +30,7 @@ from typing import Any, Self
 
 import tzdata
 
-from distcron_app.lifecycle import TRANSITIONS
+from distcron_app.lifecycle.types import TRANSITIONS
 from distcron_app.stop_signals import REPEAT_SECONDS
 from tests.services import wait_for
 from tests.services.postgres import PostgresCluster

@@ -14,7 +14,7 @@ from distcron_app.conf import get_config
 from distcron_app.errors import BrokerAway
 from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 from distcron_app.lifecycle.nodes import SINGLE_SHARD
-from distcron_app.locks import get_level
+from distcron_app.locks.levels import get_level
 from distcron_app.models import Run
 from distcron_app.scheduler.celery.broker import Broker, MessagesRefused
 from distcron_app.scheduler.celery.publisher import CeleryPublisher

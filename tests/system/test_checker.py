@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from distcron_app.lifecycle import TRANSITIONS
+from distcron_app.lifecycle.types import TRANSITIONS
 from tests.system.checker import (
     Evidence,
     Mark,

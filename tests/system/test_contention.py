@@ -7,7 +7,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-from distcron_app.lifecycle import TRANSITIONS
+from distcron_app.lifecycle.types import TRANSITIONS
 from tests.system.checker import violations
 from tests.system.cluster import SECONDS, Cluster
 

@@ -241,8 +241,8 @@ CONTENDER = """
 import pathlib, time
 from distcron_app.conf import get_config
 from distcron_app.errors import LockUnavailable
-from distcron_app.locks import new_owner_token
-from distcron_app.locks.redlock import RedlockBackend
+from distcron_app.locks.base import new_owner_token
+from distcron_app.locks.redlock.backend import RedlockBackend
 
 config = get_config()
 ttl_ms = int(config.lock_ttl_seconds * 1000)

@@ -13,7 +13,7 @@ from datetime import datetime, timedelta
 import pytest
 
 from benchmarks.figures import percentile
-from distcron_app.lifecycle import TRANSITIONS
+from distcron_app.lifecycle.types import TRANSITIONS
 from tests.services import wait_for
 from tests.sizes import IS_FULL
 from tests.system.checker import violations

@@ -210,9 +210,9 @@ def test_a_node_that_a_user_drains_finishes_its_job_and_ends(cluster: Cluster) -
     node = busy_node(cluster)
     successor = cluster.start_node()
     ask = (
-        "from distcron_app import models, operations; "
+        "from distcron_app import models; from distcron_app.operations import nodes; "
         f"node = models.Node.objects.get(pk='{node.ids()[0]}'); "
-        "operations.drain_node(node, reason='new kernel', actor='siti', via='cli')"
+        "nodes.drain_node(node, reason='new kernel', actor='siti', via='cli')"
     )
 
     manage(cluster.env, "shell", "--command", ask)

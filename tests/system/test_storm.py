@@ -16,7 +16,7 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from distcron_app.lifecycle import TRANSITIONS
+from distcron_app.lifecycle.types import TRANSITIONS
 from tests.services import wait_for
 from tests.system.checker import Evidence, violations
 from tests.system.cluster import LEASE_SECONDS, PATIENCE_SECONDS, SECONDS, Cluster, Node

@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 import yaml
 
-from distcron_app.checks.doctor import OK
 from distcron_app.checks.doctor.shutdown import (
     evaluate_service,
     supervisor_services,
@@ -21,6 +20,7 @@ from distcron_app.checks.doctor.shutdown import (
 from distcron_app.conf import Config, consistency_errors
 from distcron_app.conf.constants import CANCEL_GRACE_SECONDS
 from distcron_app.management.commands.runscheduler import Command
+from distcron_app.queries.findings import OK
 from project.static_files import HashedFiles
 
 ROOT = Path(__file__).resolve().parent.parent.parent

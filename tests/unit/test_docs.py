@@ -14,7 +14,7 @@ from django.dispatch import Signal
 from distcron_app import signals
 from distcron_app.conf import Config
 from distcron_app.jobs.definitions import Options
-from distcron_app.lifecycle import TRANSITIONS
+from distcron_app.lifecycle.types import TRANSITIONS
 from distcron_app.models import Schedule
 from distcron_app.task_backend.options import POLICY_OPTIONS
 from distcron_app.views.navigation import SECTIONS

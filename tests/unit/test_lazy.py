@@ -16,20 +16,16 @@ from django.contrib.admindocs.views import extract_views_from_urlpatterns
 from django.urls import URLPattern, get_resolver, resolve, reverse
 
 import distcron_app
-from distcron_app import lazy, operations, schedules, urls
+from distcron_app import lazy, schedules, urls
 from distcron_app.admin import ScheduleAdmin
-from distcron_app.forms import ScheduleForm
+from distcron_app.forms.schedule import ScheduleForm
 from distcron_app.models import Schedule
 from distcron_app.queries.scheduling import cron_preview
 from distcron_app.views import probes
-from distcron_app.views.api import RunList
+from distcron_app.views.api.runs import RunList
 
 PACKAGE = Path(distcron_app.__file__).parent
-USERS = sorted(
-    path
-    for path in PACKAGE.rglob("*.py")
-    if b"= deferred(" in (source := path.read_bytes()) or b"lazy.exports(" in source
-)
+USERS = sorted(path for path in PACKAGE.rglob("*.py") if b"= deferred(" in path.read_bytes())
 
 
 def _typed_imports(path: Path) -> dict[str, str]:
@@ -51,7 +47,7 @@ def test_type_checkers_see_what_is_imported_on_first_use() -> None:
         module = import_module(".".join(parts).removesuffix(".__init__"))
         typed = _typed_imports(path)
         names = [name for name, each in vars(module).items() if isinstance(each, lazy.Deferred)]
-        for name in list(typed) if path.name == "__init__.py" else names:
+        for name in names:
             expected = pkgutil.resolve_name(typed[name])
             assert lazy.resolve(getattr(module, name)) is expected, f"{path}: {name}"
 
@@ -68,12 +64,6 @@ def test_patching_through_a_stand_in_patches_the_module() -> None:
     with mock.patch.object(lazy.deferred("json"), "dumps") as patched:
         assert json.dumps is patched
     assert json.dumps is original
-
-
-def test_a_package_lists_its_exports_and_rejects_other_names() -> None:
-    assert "prune_history" in dir(operations)
-    with pytest.raises(AttributeError, match="no attribute 'missing'"):
-        _ = operations.missing  # type: ignore[attr-defined]
 
 
 def test_an_admin_subclass_can_extend_the_form() -> None:

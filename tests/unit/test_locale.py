@@ -21,9 +21,11 @@ from distcron_app.errors import ScheduleBusy, TimetableError, UnknownJob
 from distcron_app.forms.filters import NotificationFilters
 from distcron_app.jobs import registry
 from distcron_app.models import AuditEntry, Run, Schedule
-from distcron_app.queries.run_explanations import explain_run
+from distcron_app.queries.run_explanations.states import explain_run
 from distcron_app.templatetags.distcron import duration, relative
-from distcron_app.timetable import Cron, Interval, Once, build, canonical
+from distcron_app.timetable.grammar import canonical
+from distcron_app.timetable.kinds import Cron, Interval, Once
+from distcron_app.timetable.rules import build
 from distcron_app.timetable.text import describe
 
 ROOT = Path(__file__).resolve().parent.parent.parent

@@ -8,7 +8,11 @@ from django.db import DatabaseError, InterfaceError
 from django.utils.translation import gettext as _
 
 from distcron_app.queries.findings import WARNING, Finding
-from distcron_app.transfer import SchedulerSource, celery_beat, django_q
+from distcron_app.transfer.other_schedulers.scheduler_tables import (
+    SchedulerSource,
+    celery_beat,
+    django_q,
+)
 from distcron_app.transfer.other_schedulers.source_changes import SourceChanges, find_changes
 
 _COMMANDS = {"import-celery-beat": celery_beat, "import-django-q": django_q}

@@ -26,7 +26,7 @@ from distcron_app.checks.locks import caches_sharing_database
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.errors import LockUnavailable
-from distcron_app.locks import new_owner_token
+from distcron_app.locks.base import new_owner_token
 from distcron_app.locks.redis import RedisLockBackend
 from distcron_app.locks.redis_clients import get_client, is_url, setting_name, take_connection
 from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding

@@ -21,7 +21,8 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.lifecycle import schedules_kept_forever
 from distcron_app.lifecycle.history.one_offs import finished_one_offs
-from distcron_app.locks import level_problem, pooling_problem
+from distcron_app.locks.database import pooling_problem
+from distcron_app.locks.levels import level_problem
 from distcron_app.models import Incident, Maintenance, Run, RunQuerySet, Schedule
 from distcron_app.queries.cluster import node_warnings
 from distcron_app.queries.cluster.nodes import read_membership

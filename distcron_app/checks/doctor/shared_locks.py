@@ -11,8 +11,8 @@ from django.utils.translation import gettext as _
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.errors import ConfigurationError, LockUnavailable
-from distcron_app.locks import LockBackend, LockInfo, level_names, part_backends
-from distcron_app.locks.base import is_run_lock
+from distcron_app.locks.base import LockBackend, LockInfo, is_run_lock
+from distcron_app.locks.levels import level_names, part_backends
 from distcron_app.queries.findings import WARNING, Finding
 from distcron_app.queries.locks.foreign import CERTAIN_MS, foreign_locks, without_run
 from distcron_app.queries.locks.types import SESSION_BACKENDS

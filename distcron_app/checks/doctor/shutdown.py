@@ -16,7 +16,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.conf import Config
 from distcron_app.conf.constants import CANCEL_GRACE_SECONDS
-from distcron_app.parsing import parse_duration
+from distcron_app.parsing.durations import parse_duration
 from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
 
 _COMMAND = "runscheduler"

@@ -13,7 +13,6 @@ from typing import Any
 
 from django.utils.translation import gettext as _
 
-from distcron_app import timetable
 from distcron_app.conf import Config
 from distcron_app.database.instants import database_now
 from distcron_app.errors import TimetableError
@@ -21,6 +20,8 @@ from distcron_app.models import TIMETABLE_FIELDS, Schedule, ScheduleQuerySet
 from distcron_app.models.timetables import timetable_of
 from distcron_app.queries.findings import OK, WARNING, Finding
 from distcron_app.queries.scheduling.dropped_work import list_keys
+from distcron_app.timetable.kinds import Timetable
+from distcron_app.timetable.rules import first_after
 
 # How many upcoming scheduled times are searched for a gap that is shorter than the trigger's
 # interval. This many include the gap from one hour's last minute to the next hour, or from one
@@ -67,8 +68,8 @@ def _is_frequent(seconds: int, now: datetime, columns: tuple[Any, ...]) -> bool:
     return any((b - a).total_seconds() < limit for a, b in itertools.pairwise(times))
 
 
-def _times(rule: timetable.Timetable, after: datetime) -> Iterator[datetime]:
-    while (at := timetable.first_after(rule, after)) is not None:
+def _times(rule: Timetable, after: datetime) -> Iterator[datetime]:
+    while (at := first_after(rule, after)) is not None:
         yield (after := at)
 
 

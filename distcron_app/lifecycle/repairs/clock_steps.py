@@ -11,11 +11,11 @@ from datetime import date, datetime, timedelta
 
 from django.db.models import F, OuterRef, Q
 
-from distcron_app import timetable
 from distcron_app.database.instants import database_now
 from distcron_app.db import atomic
 from distcron_app.models import Attempt, Run, RunDay, Schedule, ScheduleQuerySet
 from distcron_app.models.relations import unprotected
+from distcron_app.timetable import rules
 
 # Clock corrections below this are ignored, because they delay a run by no more than that.
 CLOCK_TOLERANCE = timedelta(seconds=5)
@@ -142,7 +142,7 @@ def _reopen_skipped(schedule: Schedule, now: datetime) -> None:
     run = skipped.filter(scheduled_at__lte=now).order_by("-scheduled_at").first()
     if run is None or last_occurrence(run) <= now:
         return
-    rest = timetable.span(schedule.timetable(), after=run.scheduled_at, until=now)
+    rest = rules.span(schedule.timetable(), after=run.scheduled_at, until=now)
     last, count = (run.scheduled_at, 1) if rest is None else (rest.last, rest.count + 1)
     run.details = (run.details or {}) | {"last_at": last.isoformat(), "count": count}
     run.finished_at = now

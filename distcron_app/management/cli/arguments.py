@@ -18,7 +18,9 @@ import distcron_app
 from distcron_app.errors import TimetableError
 from distcron_app.management.cli.exits import USAGE
 from distcron_app.models import AuditEntry
-from distcron_app.parsing import parse_duration, parse_integer, parse_zone
+from distcron_app.parsing.durations import parse_duration
+from distcron_app.parsing.numbers import parse_integer
+from distcron_app.timetable.zones import parse_zone
 
 MAX_ID_DIGITS = 18  # An ID with this many digits fits a 64-bit integer on every database.
 WATCH_SECONDS = 2.0

@@ -14,7 +14,6 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from distcron_app import operations
 from distcron_app.management.cli.arguments import (
     add_dry_run,
     add_if_missing,
@@ -34,7 +33,10 @@ from distcron_app.management.cli.output.progress import (
 )
 from distcron_app.operations import actions
 from distcron_app.operations.actor import REASON_LENGTH, Actor
-from distcron_app.transfer import ImportResult, SchedulerSource, files
+from distcron_app.operations.permissions import ADD_SCHEDULES, MANAGE_SCHEDULES
+from distcron_app.transfer import files
+from distcron_app.transfer.importer import ImportResult
+from distcron_app.transfer.other_schedulers.scheduler_tables import SchedulerSource
 from distcron_app.transfer.plans import apply_plan, plan_import
 from distcron_app.transfer.removals import unpaused
 
@@ -121,7 +123,7 @@ def import_valid_entries(console: Console, options: dict[str, Any], source: Impo
 
 
 def import_actor(options: dict[str, Any], source: ImportSource) -> Actor:
-    user = permitted_user(options["user"], operations.ADD_SCHEDULES, operations.MANAGE_SCHEDULES)
+    user = permitted_user(options["user"], ADD_SCHEDULES, MANAGE_SCHEDULES)
     return Actor(
         actor_name(user),
         user,

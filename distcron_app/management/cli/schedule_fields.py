@@ -32,10 +32,10 @@ from distcron_app.queries.scheduling.schedules import (
     next_effective_run,
     no_run_warning,
 )
-from distcron_app.timetable import build
 from distcron_app.timetable.limits import MAX_CRON_LINES
+from distcron_app.timetable.rules import build
 from distcron_app.timetable.text.warnings import cron_warnings
-from distcron_app.transfer import COLUMNS, ImportEntry, ImportResult
+from distcron_app.transfer.importer import COLUMNS, ImportEntry, ImportResult
 
 # Setting one of these fields implies the schedule's kind.
 _KINDS = {"cron": "cron", "interval_seconds": "interval", "run_at": "once"}

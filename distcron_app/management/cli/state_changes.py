@@ -11,7 +11,6 @@ from django.db.models import Exists, OuterRef, Q
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.jobs import registry
 from distcron_app.management.cli.exits import INTERRUPTED, PARTIAL, USAGE, Exit
@@ -27,6 +26,7 @@ from distcron_app.management.cli.schedule_fields import warn_about_duplicates
 from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions, selections
 from distcron_app.operations.batches import Batch, with_count
+from distcron_app.operations.pauses import StateChange
 from distcron_app.queries.documents.schedules import CHANGED_STATE, serialize_state
 from distcron_app.queries.json_schema import BOOLEAN, array, record
 from distcron_app.queries.scheduling.consequences import describe_kept_pause, describe_pause_end
@@ -57,7 +57,7 @@ _COLUMNS = (
 def change_state(
     console: Console,
     options: dict[str, Any],
-    action: actions.BulkAction[..., operations.StateChange],
+    action: actions.BulkAction[..., StateChange],
     **action_options: Any,
 ) -> None:
     dry_run, refused = options["dry_run"], Batch(ids=[])
@@ -158,7 +158,7 @@ def _unfinished_one_offs(schedules: Sequence[Schedule]) -> set[int]:
 def _change_all(
     console: Console,
     options: dict[str, Any],
-    action: actions.BulkAction[..., operations.StateChange],
+    action: actions.BulkAction[..., StateChange],
     schedules: Sequence[Schedule],
     action_options: dict[str, Any],
 ) -> tuple[set[int], bool]:

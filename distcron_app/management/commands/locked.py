@@ -18,7 +18,8 @@ from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
 from distcron_app.errors import LockNotAcquired
-from distcron_app.locks import Held, NamedLock, lock
+from distcron_app.locks import Held, lock
+from distcron_app.locks.named import NamedLock
 from distcron_app.management.cli.arguments import duration
 from distcron_app.management.cli.exits import (
     DEPENDENCY_DOWN,

@@ -25,7 +25,7 @@ from distcron_app.management.cli.parser import add_subcommands
 from distcron_app.management.cli.registry import ALIASES, NAMES, load_subcommand
 from distcron_app.management.cli.standstill import delays_reported
 from distcron_app.management.cli.suggestions import suggest_subcommands
-from distcron_app.parsing import parse_zone
+from distcron_app.timetable.zones import parse_zone
 
 
 class Command(BaseCommand):

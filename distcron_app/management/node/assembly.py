@@ -31,13 +31,8 @@ from distcron_app.db import connection, db_alias
 from distcron_app.errors import LockUnavailable
 from distcron_app.lazy import preload
 from distcron_app.lifecycle import nodes
-from distcron_app.locks import (
-    close_backends,
-    get_backend,
-    get_level,
-    level_problem,
-    pooling_problem,
-)
+from distcron_app.locks.database import pooling_problem
+from distcron_app.locks.levels import close_backends, get_backend, get_level, level_problem
 from distcron_app.management.cli.output.console import supports_utf8, wants_colour
 from distcron_app.management.cli.output.width import encodable
 from distcron_app.management.node.banner import print_banner, require_migrations
@@ -58,11 +53,12 @@ from distcron_app.scheduler.loop import Scheduler
 from distcron_app.scheduler.once import OneShotScheduler
 from distcron_app.scheduler.sleeping import Sleep, SleepingScheduler
 from distcron_app.scheduler.transactional import run_in_transaction
-from distcron_app.scheduler.workers import PoolBroken, ProcessPool
+from distcron_app.scheduler.workers.events import PoolBroken
 from distcron_app.scheduler.workers.node_side.fresh_pool import FreshPool
+from distcron_app.scheduler.workers.node_side.pool import ProcessPool
 from distcron_app.scheduler.workers.node_side.startup import start_workers
 from distcron_app.scheduler.workers.spawning import worker_command
-from distcron_app.transfer.sync import sync_after_migrate
+from distcron_app.transfer.sync.post_migrate import sync_after_migrate
 from distcron_app.transfer.task_schedules import store_task_schedules
 
 logger = logging.getLogger("distcron.scheduler")

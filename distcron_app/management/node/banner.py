@@ -24,7 +24,7 @@ from distcron_app.db import connection, database_option
 from distcron_app.errors import LockUnavailable
 from distcron_app.formatting import format_relative
 from distcron_app.jobs import registry
-from distcron_app.locks import LockBackend
+from distcron_app.locks.base import LockBackend
 from distcron_app.management.cli.exits import DEPENDENCY_DOWN, database_exit_code
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.width import printable

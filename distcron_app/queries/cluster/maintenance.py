@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 
 from distcron_app.conf import get_config
 from distcron_app.models import AuditEntry, Maintenance, Run
-from distcron_app.queries.run_explanations import MaintenancePeriod
+from distcron_app.queries.run_explanations.maintenance import MaintenancePeriod
 
 _VERBS = (AuditEntry.Verb.MAINTENANCE_ON, AuditEntry.Verb.MAINTENANCE_OFF)
 

@@ -24,7 +24,7 @@ from distcron_app.queries.cluster.versions import (
     version_warning,
 )
 from distcron_app.queries.findings import OK, WARNING, Finding
-from distcron_app.queries.run_explanations import describe_unserved_queue
+from distcron_app.queries.run_explanations.upcoming import describe_unserved_queue
 
 VERSIONS = "nodes.versions"
 ZONE_DATA = "nodes.zone_data"

@@ -13,8 +13,7 @@ from distcron_app.queries.json_schema import (
     enum,
     nullable,
 )
-from distcron_app.queries.locks import HeldLock, LevelState, LockReport
-from distcron_app.queries.locks.types import QuorumMember
+from distcron_app.queries.locks.types import HeldLock, LevelState, LockReport, QuorumMember
 
 LOCK = Document[HeldLock](
     name=(STRING, lambda lock: lock.shown_name),

@@ -10,7 +10,6 @@ from distcron_app.jobs.commands.command_names import command_line
 from distcron_app.jobs.registry import masked_arguments
 from distcron_app.jobs.tasks.django_tasks import CALL
 from distcron_app.models import Attempt, Node, Run, RunOutput
-from distcron_app.queries import run_explanations
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.history.runs import read_run
 from distcron_app.queries.json_schema import (
@@ -27,8 +26,8 @@ from distcron_app.queries.json_schema import (
     iso,
     nullable,
 )
-from distcron_app.queries.run_explanations import Explanation
 from distcron_app.queries.run_explanations.loading import read_explanation
+from distcron_app.queries.run_explanations.states import Explanation, node_name
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,7 +82,7 @@ RUN = Document[Run](
 )
 ATTEMPT = Document[Attempt](
     number=(COUNT, lambda attempt: attempt.number),
-    node=(nullable(STRING), lambda attempt: run_explanations.node_name(attempt) or None),
+    node=(nullable(STRING), lambda attempt: node_name(attempt) or None),
     node_id=(nullable(STRING), lambda attempt: attempt.node_id and str(attempt.node_id)),
     started_at=(nullable(DATETIME), lambda attempt: iso(attempt.started_at)),
     ended_at=(nullable(DATETIME), lambda attempt: iso(attempt.ended_at)),

@@ -34,9 +34,9 @@ from distcron_app.queries.json_schema import (
     nullable,
     record,
 )
-from distcron_app.queries.run_explanations import UpcomingRun
+from distcron_app.queries.run_explanations.upcoming import UpcomingRun
 from distcron_app.queries.scheduling.schedules import next_effective_run, read_chains
-from distcron_app.timetable import ClockChange, clock_change
+from distcron_app.timetable.rules import ClockChange, clock_change
 
 _OUTCOMES = ("succeeded", "failed", "lost", "cancelled")
 _RECENT_RUNS = 20  # per schedule, for the median duration

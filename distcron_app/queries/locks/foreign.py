@@ -12,8 +12,8 @@ from collections.abc import Collection, Iterable, Mapping
 
 from distcron_app.database.bulk import MAX_ROWS
 from distcron_app.errors import ConfigurationError, LockUnavailable
-from distcron_app.locks import LockBackend, LockInfo, get_level
-from distcron_app.locks.base import run_lock_name
+from distcron_app.locks.base import LockBackend, LockInfo, run_lock_name
+from distcron_app.locks.levels import get_level
 from distcron_app.models import Run, Schedule, is_exclusive
 
 # A node of this database holds a lock without an active run only briefly, while it claims or

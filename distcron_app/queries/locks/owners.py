@@ -10,14 +10,15 @@ from datetime import datetime
 from django.utils.translation import gettext as _
 
 from distcron_app.lifecycle.nodes import ALIVE, computed_state
-from distcron_app.locks import (
+from distcron_app.locks.base import (
     LockInfo,
+    is_liveness_lock,
+    is_run_lock,
     is_scope_lock,
     schedule_id_of,
     schedule_lock_name,
     scope_lock_name,
 )
-from distcron_app.locks.base import is_liveness_lock, is_run_lock
 from distcron_app.models import Node, Run, Schedule
 from distcron_app.queries.locks.foreign import is_in_use
 from distcron_app.queries.locks.types import (

@@ -12,17 +12,16 @@ from django.db.models import Q, QuerySet
 from distcron_app.conf import STANDARD
 from distcron_app.errors import ConfigurationError, LockUnavailable
 from distcron_app.lifecycle.nodes import computed_state
-from distcron_app.locks import (
+from distcron_app.locks.base import (
     LockBackend,
     LockInfo,
     is_scope_lock,
-    level_names,
-    part_backends,
     schedule_id_of,
     schedule_lock_name,
     scope_lock_name,
 )
 from distcron_app.locks.breaker import CircuitBreaker
+from distcron_app.locks.levels import level_names, part_backends
 from distcron_app.models import Run, Schedule
 from distcron_app.models.runs import unindexed
 from distcron_app.queries.locks.owners import LockOwners, lock_name_for_run

@@ -12,10 +12,7 @@ from django.utils.translation import gettext as _
 from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.jobs.secrets.masking import MASK
 from distcron_app.lifecycle.nodes import ALIVE
-from distcron_app.locks import (
-    LockInfo,
-    named_lock_name,
-)
+from distcron_app.locks.base import LockInfo, named_lock_name
 from distcron_app.models import Node, Run, Schedule
 
 HEALTHY, EXPIRES, STUCK = "healthy", "expires", "stuck"

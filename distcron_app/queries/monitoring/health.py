@@ -16,7 +16,7 @@ from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.errors import LockUnavailable
 from distcron_app.jobs import registry
-from distcron_app.locks import get_backend
+from distcron_app.locks.levels import get_backend
 from distcron_app.models import Incident, Notification, Run, Schedule
 from distcron_app.models.failing import (
     latest_outcome,
@@ -26,7 +26,8 @@ from distcron_app.models.failing import (
 )
 from distcron_app.queries.cluster.nodes import Membership
 from distcron_app.queries.history.statistics import RECENT_PERIOD
-from distcron_app.queries.locks import STUCK, LockReport, held_locks
+from distcron_app.queries.locks.report import held_locks
+from distcron_app.queries.locks.types import STUCK, LockReport
 from distcron_app.queries.monitoring.stalls import Verdicts, classify_schedules
 
 # Only this many of the newest notifications are searched for undelivered ones.

@@ -22,10 +22,10 @@ from distcron_app.jobs import registry
 from distcron_app.lifecycle.nodes import computed_state
 from distcron_app.models import LAG_BUCKETS, Node, Run, RunTotal, Schedule
 from distcron_app.models.failing import latest_outcome, unacknowledged_failures
-from distcron_app.queries import locks
 from distcron_app.queries.cluster.nodes import Membership
 from distcron_app.queries.history.runs import newest_runs
 from distcron_app.queries.history.statistics import count_consecutive_failures
+from distcron_app.queries.locks.types import EXPIRES, HEALTHY, STUCK, LockReport
 from distcron_app.queries.monitoring.health import Health
 from distcron_app.queries.monitoring.run_counts import (
     DURATION_BOUNDS,
@@ -40,7 +40,7 @@ CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 # The label for schedules without their own series. It cannot clash with a schedule key.
 REST = "(rest)"
 _NODE_STATES = ("alive", "suspect", "draining", "dead")
-_VERDICTS = (locks.HEALTHY, locks.EXPIRES, locks.STUCK)
+_VERDICTS = (HEALTHY, EXPIRES, STUCK)
 # The per-schedule gauges cover at most this many active schedules. Those with the lowest priority,
 # and then the newest, are left out.
 _MAX_SCHEDULES = 2_000
@@ -426,7 +426,7 @@ def _streaks(outcomes: Iterable[int | None]) -> Iterator[tuple[int, int]]:
             yield pk, max(1, count_consecutive_failures(runs))
 
 
-def lock_families(report: locks.LockReport) -> list[Family]:
+def lock_families(report: LockReport) -> list[Family]:
     """Return the availability of the lock backends and the numbers of held locks."""
     verdicts = [lock.verdict for lock in report.locks]
     return [

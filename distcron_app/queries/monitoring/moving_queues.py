@@ -16,7 +16,6 @@ from uuid import UUID
 
 from django.db.models import Count, Min, Q, QuerySet
 
-from distcron_app import timetable
 from distcron_app.conf import Config
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.plans import Derived
@@ -27,6 +26,7 @@ from distcron_app.models import Incident, Node, ParallelIncident, Run, RunQueryS
 from distcron_app.models.environments import is_own_alert
 from distcron_app.models.runs import unindexed
 from distcron_app.queries.cluster.nodes import Membership
+from distcron_app.timetable.rules import build
 
 # Two periods, as multiples of the grace period. A queue is falling behind if its backlog has not
 # shrunk within the first, the trend period. Work that has waited longer than the second counts as
@@ -170,7 +170,7 @@ def _count_times(
     if kind == Schedule.Kind.INTERVAL and interval_seconds:
         return (until - after).total_seconds() / interval_seconds
     try:
-        rules = [timetable.build(kind=kind, cron=line, timezone=zone) for line in cron.splitlines()]
+        rules = [build(kind=kind, cron=line, timezone=zone) for line in cron.splitlines()]
     except TimetableError:
         return 0
     return sum(rule.count(after, until) for rule in rules)

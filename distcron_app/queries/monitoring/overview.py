@@ -23,7 +23,8 @@ from distcron_app.queries.history.statistics import (
     count_consecutive_failures,
     median_duration_seconds,
 )
-from distcron_app.queries.locks import LockReport, possibly_stuck_locks
+from distcron_app.queries.locks.report import possibly_stuck_locks
+from distcron_app.queries.locks.types import LockReport
 from distcron_app.queries.monitoring.health import Health, failing_outcomes, read_health
 from distcron_app.queries.monitoring.schedule_summary import (
     ScheduleFailures,

@@ -9,13 +9,13 @@ from django.db.models import F
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from distcron_app import timetable
 from distcron_app.conf import get_config
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.errors import TimetableError
 from distcron_app.lifecycle.policies.overlap import OVERLAP_FIELDS, OpenRuns, overlap_action
 from distcron_app.models import ChainLink, Schedule
+from distcron_app.timetable.kinds import Once
 from distcron_app.timetable.planning import POLICY_COLUMNS, SchedulePlanner, SchedulingRules
 from distcron_app.timetable.text.phrases import group_digits
 
@@ -45,7 +45,7 @@ def _is_skipped_by_pause(row: Any, missed: str) -> bool:
 
 def _is_too_late(row: Any) -> bool:
     """Return whether a node would skip the one-off now, by its misfire policy or start deadline."""
-    rules, once = SchedulingRules.of(row), timetable.Once(at=row.run_at)
+    rules, once = SchedulingRules.of(row), Once(at=row.run_at)
     grace = get_config().allowed_delay_seconds(rules.misfire_grace_seconds)
     try:
         return bool(SchedulePlanner(row.pk, rules, once, None, grace).step(once.at, row.now).skips)

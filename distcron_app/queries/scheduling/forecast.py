@@ -8,8 +8,8 @@ import itertools
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta, tzinfo
 
+from distcron_app.clock import EPOCH
 from distcron_app.queries.scheduling.planned_runs import PlannedRuns, read_planned_runs
-from distcron_app.timetable import EPOCH
 from distcron_app.timetable.forecast import MinuteCounter, Starts, sum_bitmaps
 from distcron_app.timetable.kinds import epoch_seconds
 from distcron_app.timetable.zones import changes_around

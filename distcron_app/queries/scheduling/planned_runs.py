@@ -11,15 +11,15 @@ from typing import Any
 
 from django.db.models import Case, F, Q, When
 
+from distcron_app.clock import EPOCH
 from distcron_app.errors import TimetableError
 from distcron_app.models import TIMETABLE_FIELDS, Schedule, timetable_of
 from distcron_app.models.job_targets import job_label, job_target
 from distcron_app.models.predictions import Prediction
 from distcron_app.models.timetables import skipped_days
-from distcron_app.timetable import EPOCH, Timetable
 from distcron_app.timetable.calendars import Exclusions
 from distcron_app.timetable.forecast import Stretch, end_of_runs
-from distcron_app.timetable.kinds import MICROSECOND
+from distcron_app.timetable.kinds import MICROSECOND, Timetable
 from distcron_app.timetable.rules import runs_left
 from distcron_app.timetable.spread import with_jitter
 

@@ -28,7 +28,7 @@ from distcron_app.queries.time_explanations.unrecorded import (
     explain_pause,
 )
 from distcron_app.queries.time_explanations.unscheduled import explain_unscheduled
-from distcron_app.timetable import Timetable, Union
+from distcron_app.timetable.kinds import Timetable, Union
 
 
 def explain_time(

@@ -20,8 +20,9 @@ from distcron_app.models import (
 )
 from distcron_app.models.runs import unindexed
 from distcron_app.models.zones import zone_or_default
-from distcron_app.timetable import Timetable, WallTimetable, clock_change, parts
 from distcron_app.timetable.calendars import Excluding
+from distcron_app.timetable.kinds import Timetable, WallTimetable, parts
+from distcron_app.timetable.rules import clock_change
 
 MICROSECOND = timedelta(microseconds=1)
 SECOND = timedelta(seconds=1)

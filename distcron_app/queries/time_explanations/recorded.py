@@ -14,13 +14,13 @@ from distcron_app.models import (
     Schedule,
 )
 from distcron_app.queries.history.runs import read_chain_start
-from distcron_app.queries.run_explanations import (
+from distcron_app.queries.run_explanations.loading import read_explanation
+from distcron_app.queries.run_explanations.output import escape_control_characters
+from distcron_app.queries.run_explanations.states import (
     describe_chain_parent,
     describe_trigger,
-    escape_control_characters,
     node_name,
 )
-from distcron_app.queries.run_explanations.loading import read_explanation
 from distcron_app.queries.time_explanations.inquiry import MICROSECOND, Inquiry
 from distcron_app.queries.time_explanations.types import (
     FIELD_BY_SKIP_REASON,

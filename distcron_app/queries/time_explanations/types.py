@@ -10,7 +10,7 @@ from django.utils.translation import gettext as _
 from distcron_app.models import (
     Run,
 )
-from distcron_app.queries.run_explanations import MaintenancePeriod
+from distcron_app.queries.run_explanations.maintenance import MaintenancePeriod
 
 # The schedule field that controls each skip reason.
 FIELD_BY_SKIP_REASON = {

@@ -11,7 +11,7 @@ from django.utils.translation import gettext as _
 from distcron_app.conf import get_config
 from distcron_app.errors import ConfigurationError
 from distcron_app.lifecycle import audit
-from distcron_app.locks import get_level
+from distcron_app.locks.levels import get_level
 from distcron_app.models import (
     AuditEntry,
     Maintenance,
@@ -25,9 +25,7 @@ from distcron_app.queries.cluster.maintenance import current_period
 from distcron_app.queries.cluster.nodes import Membership, read_membership
 from distcron_app.queries.locks.foreign import held_up
 from distcron_app.queries.monitoring.stalls import Cause, Stall
-from distcron_app.queries.run_explanations import (
-    escape_control_characters,
-)
+from distcron_app.queries.run_explanations.output import escape_control_characters
 from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.queries.time_explanations.inquiry import Inquiry
 from distcron_app.queries.time_explanations.types import (

@@ -9,16 +9,14 @@ from django.utils.translation import gettext as _
 from distcron_app.models import (
     Schedule,
 )
-from distcron_app.queries.run_explanations import (
-    escape_control_characters,
-)
+from distcron_app.queries.run_explanations.output import escape_control_characters
 from distcron_app.queries.time_explanations.inquiry import (
     Inquiry,
     matches_local_time,
     without_calendar,
 )
 from distcron_app.queries.time_explanations.types import Detail, TimeExplanation
-from distcron_app.timetable import parts
+from distcron_app.timetable.kinds import parts
 
 
 def explain_unscheduled(inquiry: Inquiry) -> TimeExplanation | None:

@@ -33,7 +33,7 @@ from distcron_app.jobs.execution.runner import Outcome
 from distcron_app.jobs.output import capture
 from distcron_app.lifecycle import ClaimedRun, nodes
 from distcron_app.lifecycle.celery_dispatch import is_waiting_elsewhere
-from distcron_app.locks import close_backends
+from distcron_app.locks.levels import close_backends
 from distcron_app.models import Run
 from distcron_app.scheduler.celery.delivery import Delivery, lenient_levels
 from distcron_app.scheduler.celery.jobs import CeleryJobs
@@ -46,7 +46,8 @@ from distcron_app.scheduler.runs.assignments import (
     transaction_lock_name,
 )
 from distcron_app.scheduler.session import NodeSession
-from distcron_app.scheduler.workers import ProgressReporter, decode_event
+from distcron_app.scheduler.workers.events import decode_event
+from distcron_app.scheduler.workers.progress import ProgressReporter
 
 T = TypeVar("T")
 

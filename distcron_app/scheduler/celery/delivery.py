@@ -12,8 +12,8 @@ from distcron_app.jobs import registry
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.lifecycle.celery_dispatch import read_started, require_primary, start_if_ready
 from distcron_app.lifecycle.new_code import awaits_new_code
-from distcron_app.locks import get_level, level_names, new_owner_token
-from distcron_app.locks.base import run_lock_name
+from distcron_app.locks.base import new_owner_token, run_lock_name
+from distcron_app.locks.levels import get_level, level_names
 from distcron_app.models import Run, Schedule, is_exclusive
 from distcron_app.scheduler.celery.sender import Sender
 from distcron_app.scheduler.liveness.leases import Grant

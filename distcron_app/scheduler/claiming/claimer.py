@@ -14,7 +14,7 @@ from distcron_app.lifecycle import Claimed
 from distcron_app.scheduler.claiming.dispatch import Dispatcher, Tick
 from distcron_app.scheduler.claiming.overflow import select_overflow
 from distcron_app.scheduler.claiming.slots import Slots
-from distcron_app.scheduler.due import DueSchedule
+from distcron_app.scheduler.due.types import DueSchedule
 from distcron_app.scheduler.runs.outcome_writer import FLUSH_SECONDS
 from distcron_app.scheduler.runs.supervisor import RunSupervisor
 from distcron_app.scheduler.session import NodeSession

@@ -20,22 +20,21 @@ from distcron_app.conf import Config
 from distcron_app.lifecycle import Claimed, ClaimedRun, Decision
 from distcron_app.lifecycle.nodes import SINGLE_SHARD, Shard
 from distcron_app.lifecycle.repairs.rejected import fail_queued
-from distcron_app.locks import is_scope_lock
+from distcron_app.locks.base import is_scope_lock
 from distcron_app.models import Schedule
 from distcron_app.scheduler.claiming import new_code
 from distcron_app.scheduler.claiming.lock_gate import BACKOFF_SECONDS, LockGate, backoff_seconds
 from distcron_app.scheduler.claiming.planner import Planner
 from distcron_app.scheduler.claiming.turns import Turns
-from distcron_app.scheduler.due import (
+from distcron_app.scheduler.due.lanes import ALL_WORK, Lane
+from distcron_app.scheduler.due.reader import (
     HEAD_START,
     READ_AHEAD,
     READ_AHEAD_BUSY,
     DueReader,
-    DueSchedule,
-    QueuedRun,
+    TaskReader,
 )
-from distcron_app.scheduler.due.lanes import ALL_WORK, Lane
-from distcron_app.scheduler.due.reader import TaskReader
+from distcron_app.scheduler.due.types import DueSchedule, QueuedRun
 from distcron_app.scheduler.housekeeping.replanning import REJECTED, mark_invalid
 from distcron_app.scheduler.liveness.leases import FindLevel, Grant, LeaseRegistry
 

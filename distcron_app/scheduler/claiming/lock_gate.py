@@ -14,9 +14,10 @@ from datetime import datetime
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.errors import ConfigurationError, LockUnavailable
-from distcron_app.locks import Lease, Level, new_owner_token
+from distcron_app.locks.base import Lease, new_owner_token
+from distcron_app.locks.levels import Level
 from distcron_app.scheduler.claiming.refused_locks import RefusedLocks
-from distcron_app.scheduler.due import DueSchedule, QueuedRun
+from distcron_app.scheduler.due.types import DueSchedule, QueuedRun
 from distcron_app.scheduler.liveness.leases import FindLevel, Grant
 
 logger = logging.getLogger("distcron.dispatch")

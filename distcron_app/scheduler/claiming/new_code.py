@@ -6,14 +6,14 @@ from collections.abc import Sequence
 from datetime import timedelta
 from uuid import UUID
 
-from distcron_app import timetable
 from distcron_app.conf import Config
 from distcron_app.database.exact_json import same_value
 from distcron_app.errors import TimetableError
 from distcron_app.lifecycle import pk_in
 from distcron_app.lifecycle.new_code import is_newly_synced, refuses_arguments
 from distcron_app.models import Node, Run, Schedule
-from distcron_app.scheduler.due import DueSchedule, QueuedRun
+from distcron_app.scheduler.due.types import DueSchedule, QueuedRun
+from distcron_app.timetable.rules import first_after
 
 # During a deploy, a node with old code leaves some due work to the new code. It excludes that work
 # from its polls for this long, and then checks again.
@@ -74,7 +74,7 @@ def _would_be_dropped(row: DueSchedule, config: Config) -> bool:
     if not limits or row.late_seconds < min(limits) / 2 - RECHECK_SECONDS:
         return False
     try:
-        following = timetable.first_after(row.timetable, row.now, ends_at=rules.ends_at)
+        following = first_after(row.timetable, row.now, ends_at=rules.ends_at)
     except TimetableError:
         return True  # The planner then marks the schedule as invalid.
     allowance = timedelta(seconds=config.deploy_allowance_seconds)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from distcron_app.models import Run
-from distcron_app.scheduler.due import DueSchedule
+from distcron_app.scheduler.due.types import DueSchedule
 
 # How long a due schedule is left to nodes that can start its run at once.
 _WAIT_SECONDS = 0.5

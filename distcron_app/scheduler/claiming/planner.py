@@ -7,18 +7,18 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
-from distcron_app import lifecycle, timetable
+from distcron_app import lifecycle
 from distcron_app.conf import Config
 from distcron_app.errors import ConfigurationError, TimetableError, UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.lifecycle import Decision, Skip, nodes
-from distcron_app.locks import new_owner_tokens
+from distcron_app.locks.base import new_owner_tokens
 from distcron_app.models import Run
 from distcron_app.scheduler.claiming.new_code import may_wait
-from distcron_app.scheduler.due import DueSchedule
+from distcron_app.scheduler.due.types import DueSchedule
 from distcron_app.scheduler.liveness.leases import FindLevel
 from distcron_app.timetable.planning import SchedulePlanner, SchedulingRules
-from distcron_app.timetable.rules import RUN_ALL, runs_left
+from distcron_app.timetable.rules import RUN_ALL, Span, first_after, runs_left
 from distcron_app.timetable.spread import with_jitter
 
 _MAX_CACHED_TIMES = 10_000
@@ -96,7 +96,7 @@ class Planner:
         if key not in self._next_times:
             if len(self._next_times) > _MAX_CACHED_TIMES:
                 self._next_times.clear()
-            self._next_times[key] = timetable.first_after(
+            self._next_times[key] = first_after(
                 row.timetable, row.next_run_at, ends_at=row.rules.ends_at
             )
         return self._next_times[key]
@@ -140,7 +140,7 @@ def _apply_policies(row: DueSchedule, grace_seconds: float, owner_token: str) ->
     )
 
 
-def _skip(row: DueSchedule, span: timetable.Span, reason: str) -> Skip:
+def _skip(row: DueSchedule, span: Span, reason: str) -> Skip:
     details: dict[str, Any] = {}
     if span.count > 1:
         details = {

@@ -12,7 +12,8 @@ from datetime import datetime
 
 from distcron_app.clock import Clock
 from distcron_app.errors import LockUnavailable
-from distcron_app.locks import Level, LockInfo
+from distcron_app.locks.base import LockInfo
+from distcron_app.locks.levels import Level
 from distcron_app.queries.cluster.retired_nodes import finishing_locks
 from distcron_app.queries.locks.foreign import CERTAIN_MS, is_in_use, without_run
 from distcron_app.scheduler.liveness.leases import Grant

@@ -9,8 +9,8 @@ from collections.abc import Collection, Iterable, Sequence
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.lifecycle import ClaimedRun
-from distcron_app.scheduler.workers import ProcessPool
 from distcron_app.scheduler.workers.node_side.fresh_pool import FreshPool
+from distcron_app.scheduler.workers.node_side.pool import ProcessPool
 
 # Besides filling its slots, a node claims as many runs as it can execute in this time, at its
 # recent rate.

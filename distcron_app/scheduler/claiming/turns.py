@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from datetime import datetime
 
-from distcron_app.scheduler.due import DueSchedule, QueuedRun
+from distcron_app.scheduler.due.types import DueSchedule, QueuedRun
 
 # The maximum number of schedules whose last turn is remembered.
 _MAX_TURNS = 1000

@@ -28,7 +28,7 @@ from distcron_app.jobs.concurrency_keys import render_key
 from distcron_app.lifecycle import ScheduleSnapshot, array_literal, pk_in
 from distcron_app.lifecycle.claims.definitions import DEFINITION_DIGEST, RULE_COLUMNS
 from distcron_app.lifecycle.types import SNAPSHOT_COLUMNS
-from distcron_app.locks import schedule_lock_name, scope_lock_name
+from distcron_app.locks.base import schedule_lock_name, scope_lock_name
 from distcron_app.models import TIMETABLE_FIELDS, Schedule, is_exclusive
 from distcron_app.models.schedule_queryset import synced_at
 from distcron_app.scheduler.due.types import CachedSchedule, from_microseconds

@@ -14,8 +14,8 @@ from distcron_app.models.policies import active_limit
 from distcron_app.models.runs import takes_turns
 from distcron_app.models.timetables import skipped_days
 from distcron_app.queries.monitoring.queue_lines import Line
-from distcron_app.timetable import Timetable
 from distcron_app.timetable.calendars import Exclusions
+from distcron_app.timetable.kinds import Timetable
 from distcron_app.timetable.planning import SchedulingRules
 
 _MICROSECOND = timedelta(microseconds=1)

@@ -22,7 +22,7 @@ from distcron_app.errors import ConfigurationError, UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.jobs.background_validation import is_undecided
 from distcron_app.lifecycle import nodes
-from distcron_app.locks import get_level
+from distcron_app.locks.levels import get_level
 from distcron_app.models import Run, Schedule, ScheduleQuerySet
 from distcron_app.models.calendar_changes import forget_changed_calendars
 from distcron_app.models.replanning import History

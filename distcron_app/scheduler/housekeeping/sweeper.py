@@ -17,7 +17,7 @@ from django.db.models import OuterRef
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from distcron_app import lifecycle, notifications, operations, signals
+from distcron_app import lifecycle, signals
 from distcron_app.clock import Clock
 from distcron_app.conf import Config, Environment, current_environment, get_config
 from distcron_app.database.compiled import compiled
@@ -34,8 +34,11 @@ from distcron_app.lifecycle.repairs.unknown_jobs import UnknownJobRuns
 from distcron_app.models import Maintenance, Node, Run, Schedule, ScheduleQuerySet
 from distcron_app.models.calendar_changes import forget_changed_calendars
 from distcron_app.notifications import scanner
+from distcron_app.notifications.notifier import Notifier
+from distcron_app.notifications.outbox import prune_notifications
 from distcron_app.operations import pauses
-from distcron_app.operations.actor import Actor
+from distcron_app.operations.actor import REASON_LENGTH, Actor
+from distcron_app.operations.pauses import resume
 from distcron_app.scheduler.clocks import ClockRepair
 from distcron_app.scheduler.contention import BlockedRows
 from distcron_app.scheduler.housekeeping import replanning
@@ -43,7 +46,7 @@ from distcron_app.scheduler.housekeeping.time_slice import BATCH, TimeSlices
 from distcron_app.scheduler.housekeeping.unsynced_watch import UnsyncedWatch
 from distcron_app.scheduler.liveness.partition_guard import RecoveryGate
 from distcron_app.scheduler.logging.console import EventLog
-from distcron_app.timetable import tzdata_version
+from distcron_app.timetable.zones import tzdata_version
 
 logger = logging.getLogger("distcron.maintenance")
 
@@ -127,7 +130,7 @@ class Sweeper:
         # By schedule id, the latest failures that were checked for an automatic pause.
         self._checked_failures: dict[int, tuple[Any, ...]] = {}
         self._has_settled = False
-        self.notifier = notifications.Notifier(config=config, clock=clock)
+        self.notifier = Notifier(config=config, clock=clock)
 
     @property
     def connection_error(self) -> str:
@@ -338,7 +341,7 @@ def _failing(environment: Environment) -> models.QuerySet[Any, Any]:
 def _clean_up() -> None:
     nodes.prune_nodes()
     totals.prune(database_now())
-    notifications.prune_notifications()
+    prune_notifications()
     scanner.clean_up(get_config())
 
 
@@ -382,7 +385,7 @@ def _resume(expired: Collection[Schedule]) -> tuple[str, ...]:
     now = database_now()
     # only_if repeats the check under the row lock: another node may have resumed the schedule, or a
     # user may have paused it again.
-    result = operations.resume(
+    result = resume(
         expired,
         reason=_("The pause is over."),
         actor=Schedule.SCHEDULER_ACTOR,
@@ -430,7 +433,7 @@ def _auto_pause_reason(count: int, newest: Run) -> str:
         "Paused after %(count)d failures in a row. The last one: %(error)s",
         count,
     )
-    return (message % values)[: operations.REASON_LENGTH]
+    return (message % values)[:REASON_LENGTH]
 
 
 def _jittered(seconds: float) -> float:

@@ -14,7 +14,8 @@ from typing import NamedTuple
 
 from distcron_app.clock import Clock
 from distcron_app.errors import LockUnavailable
-from distcron_app.locks import Lease, Level
+from distcron_app.locks.base import Lease
+from distcron_app.locks.levels import Level
 
 logger = logging.getLogger("distcron.leases")
 

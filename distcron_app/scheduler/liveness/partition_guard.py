@@ -23,8 +23,8 @@ from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.errors import ConfigurationError, LockUnavailable
 from distcron_app.lifecycle import ClaimedRun
-from distcron_app.locks import Lease, LockBackend, level_names, part_backends
-from distcron_app.locks.base import liveness_lock_name
+from distcron_app.locks.base import Lease, LockBackend, liveness_lock_name
+from distcron_app.locks.levels import level_names, part_backends
 from distcron_app.locks.none import NoLockBackend
 
 logger = logging.getLogger("distcron.keeper")

@@ -17,7 +17,7 @@ from django.utils.translation import ngettext
 from distcron_app.clock import Clock
 from distcron_app.scheduler.logging.event_text import EventFormatter, Fields
 from distcron_app.scheduler.logging.log_records import are_failures_unhandled
-from distcron_app.timetable import zone
+from distcron_app.timetable.zones import zone
 
 T = TypeVar("T")
 

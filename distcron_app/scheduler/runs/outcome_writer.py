@@ -21,7 +21,8 @@ from distcron_app.lifecycle.repairs.recovery import requeue_disconnected
 from distcron_app.lifecycle.repairs.rejected import store_reduced
 from distcron_app.lifecycle.sent_tasks import detach_sent
 from distcron_app.models import Run, Schedule
-from distcron_app.notifications import RunPinger, rescan_from
+from distcron_app.notifications.pings import RunPinger
+from distcron_app.notifications.scanner import rescan_from
 from distcron_app.scheduler.contention import BlockedRows
 from distcron_app.scheduler.logging.console import EventLog
 from distcron_app.scheduler.logging.event_fields import failure_fields, run_fields

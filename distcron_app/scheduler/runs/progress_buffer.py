@@ -11,7 +11,7 @@ from distcron_app.clock import Clock
 from distcron_app.database.rejections import escaped, write_apart
 from distcron_app.lifecycle.attempts.progress import Tokens
 from distcron_app.scheduler.contention import BlockedRows, locked_runs
-from distcron_app.scheduler.workers import Checkpointed, Printed, Progressed
+from distcron_app.scheduler.workers.events import Checkpointed, Printed, Progressed
 
 ProgressEvent = Progressed | Checkpointed | Printed
 TokensOf = Callable[[Collection[int]], Tokens]

@@ -15,9 +15,12 @@ from datetime import datetime
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext, pgettext
 
-from distcron_app import timetable as timetables
 from distcron_app.language import in_own_language
-from distcron_app.timetable import (
+from distcron_app.timetable import kinds
+from distcron_app.timetable import zones as time_zones
+from distcron_app.timetable.calendars import Excluding
+from distcron_app.timetable.fields import fields
+from distcron_app.timetable.kinds import (
     CalendarInterval,
     Cron,
     Interval,
@@ -27,7 +30,6 @@ from distcron_app.timetable import (
     Union,
     WallTimetable,
 )
-from distcron_app.timetable.calendars import Excluding
 from distcron_app.timetable.text.outlines import (
     Grid,
     Outline,
@@ -101,7 +103,7 @@ def with_end(rule: str, ends_at: datetime | None, max_runs: int | None, timezone
         # An end date near datetime.max can overflow in the schedule's time zone. Such a date stands
         # for "no end", so the description omits it.
         with contextlib.suppress(OverflowError):
-            at = ends_at.astimezone(timetables.zone(timezone)) if ends_at.tzinfo else ends_at
+            at = ends_at.astimezone(time_zones.zone(timezone)) if ends_at.tzinfo else ends_at
             params = {"rule": rule, "date": long_date(at), "time": exact_time(at)}
             if params["time"] == DAY_END:
                 rule = _("%(rule)s, until %(date)s") % params
@@ -118,7 +120,7 @@ def with_end(rule: str, ends_at: datetime | None, max_runs: int | None, timezone
 def _with_dst_policy(sentence: str, timetable: WallTimetable) -> str:
     """Append the DST policy unless it is the default."""
     policy = timetable.rule.policy
-    if isinstance(timetable, Cron) and timetables.fields(timetable.expression).wildcard:
+    if isinstance(timetable, Cron) and fields(timetable.expression).wildcard:
         return sentence
     params = {"rule": sentence}
     if policy.second_pass:
@@ -166,7 +168,7 @@ def _calendar_frequency(timetable: CalendarInterval) -> str:
 
 
 def _union_sentence(timetable: Union, timezone: str) -> str:
-    rules = list(timetables.parts(timetable))
+    rules = list(kinds.parts(timetable))
     if joined := _joined(timetable):
         return _with_dst_policy(_cron_sentence(joined[0]), joined[1])
     zones = {rule.timezone for rule in rules if isinstance(rule, WallTimetable)}
@@ -186,12 +188,12 @@ def _joined(timetable: Timetable) -> tuple[Outline, Cron] | None:
     """
     if isinstance(timetable, Cron):
         return outline(timetable.expression), timetable
-    rules = list(timetables.parts(timetable))
+    rules = list(kinds.parts(timetable))
     crons = [rule for rule in rules if isinstance(rule, Cron)]
     if crons != rules or len({(rule.timezone, rule.gap, rule.fold) for rule in crons}) != 1:
         return None
     joined = joined_outline([rule.expression for rule in crons])
-    fixed = min(crons, key=lambda rule: timetables.fields(rule.expression).wildcard)
+    fixed = min(crons, key=lambda rule: fields(rule.expression).wildcard)
     return None if joined is None else (joined, fixed)
 
 
@@ -359,6 +361,6 @@ def _month_words(months: tuple[int, ...]) -> str:
 
 
 def _once_sentence(once: Once, zone: str) -> str:
-    at = once.at.astimezone(timetables.zone(zone))
+    at = once.at.astimezone(time_zones.zone(zone))
     params = {"time": exact_time(at), "date": long_date(at), "zone": zone}
     return _("Once at %(time)s on %(date)s (%(zone)s)") % params

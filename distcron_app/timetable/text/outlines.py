@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from itertools import pairwise
 
-from distcron_app import timetable as timetables
+from distcron_app.timetable.fields import fields
 from distcron_app.timetable.limits import MAX_CRON_LINES
 from distcron_app.timetable.text.phrases import MAX_ITEMS
 
@@ -64,7 +64,7 @@ class Outline:
 
 def outline(expression: str) -> Outline:
     """Summarize a cron expression. Raise TimetableError if it is invalid."""
-    parsed = timetables.fields(expression)
+    parsed = fields(expression)
     any_day, any_weekday = len(parsed.days) == 31, len(parsed.weekdays) == 7
     if parsed.day_or:
         dates = "all" if any_day or any_weekday else "either"
@@ -91,7 +91,7 @@ def joined_outline(expressions: Sequence[str]) -> Outline | None:
 
     They must have the same days, and their combined times must be few or evenly spaced.
     """
-    parsed = [timetables.fields(expression) for expression in expressions]
+    parsed = [fields(expression) for expression in expressions]
     times = sorted({h * 60 + m for each in parsed for h in each.hours for m in each.minutes})
     step = even_step(times)
     time: Times | Steps = Times(minutes=tuple(times))

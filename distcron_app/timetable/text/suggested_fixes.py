@@ -8,9 +8,9 @@ from dataclasses import dataclass
 
 from django.utils.translation import gettext as _
 
-from distcron_app import timetable as timetables
-from distcron_app.timetable import Cron, Timetable
 from distcron_app.timetable import grammar as cron_grammar
+from distcron_app.timetable.grammar import canonical
+from distcron_app.timetable.kinds import Cron, Timetable
 from distcron_app.timetable.text.phrases import describe_interval, weekday_name
 
 # The start jitter to suggest if many schedules start in the same second (a "herd").
@@ -37,7 +37,7 @@ def suggest_fix(code: str, timetable: Timetable) -> SuggestedFix | None:
         return SuggestedFix(label=label, values={"spread_seconds": str(SPREAD_SECONDS)})
     if not isinstance(timetable, Cron):
         return None
-    columns = timetables.canonical(timetable.expression).split(" ")
+    columns = canonical(timetable.expression).split(" ")
     if code == "either":
         return _require_both(columns)
     if code == "uneven":

@@ -13,10 +13,13 @@ from itertools import pairwise
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from distcron_app import timetable as timetables
-from distcron_app.timetable import CalendarInterval, Cron, Interval, Never, Timetable
 from distcron_app.timetable import grammar as cron_grammar
+from distcron_app.timetable import kinds, zones
 from distcron_app.timetable.calendars import Excluding
+from distcron_app.timetable.fields import fields
+from distcron_app.timetable.grammar import canonical
+from distcron_app.timetable.kinds import CalendarInterval, Cron, Interval, Never, Timetable
+from distcron_app.timetable.rules import ClockChange, clock_change
 from distcron_app.timetable.text.outlines import outline
 from distcron_app.timetable.text.phrases import (
     clock_time,
@@ -80,7 +83,7 @@ def drift_warning(timetable: Timetable, timezone: str, after: datetime) -> str:
     rule = timetable.timetable if isinstance(timetable, Excluding) else timetable
     if not isinstance(rule, Interval) or rule.seconds % _DAY:
         return ""
-    zone = timetables.zone(timezone)
+    zone = zones.zone(timezone)
     times = rule.between(after, _FAR_FUTURE, limit=366 * _DAY // rule.seconds + 2)
     for old, new in pairwise(at.astimezone(zone) for at in times):
         if old.time() != new.time():
@@ -145,10 +148,10 @@ def _check_occurrence(timetable: Timetable, at: datetime) -> Iterator[TimetableW
 def _check_dst(timetable: Timetable, at: datetime) -> Iterator[TimetableWarning]:
     if isinstance(timetable, Excluding):
         timetable = timetable.timetable
-    for rule in timetables.parts(timetable):
-        change = timetables.clock_change(rule, at)
+    for rule in kinds.parts(timetable):
+        change = clock_change(rule, at)
         if change is not None and isinstance(rule, (Cron, CalendarInterval)):
-            local = at.astimezone(timetables.zone(rule.timezone))
+            local = at.astimezone(zones.zone(rule.timezone))
             params = {
                 "wall": clock_time(change.wall.hour * 60 + change.wall.minute),
                 "date": long_date(change.wall),
@@ -159,7 +162,7 @@ def _check_dst(timetable: Timetable, at: datetime) -> Iterator[TimetableWarning]
             return
 
 
-def _change_message(change: timetables.ClockChange) -> str:
+def _change_message(change: ClockChange) -> str:
     if change.kind == "gap":
         return _("%(wall)s does not exist on %(date)s in %(zone)s (DST): runs at %(time)s instead.")
     if change.fold == "first":
@@ -171,7 +174,7 @@ def _check_timetable(
     timetable: Timetable, after: datetime | None, p95: timedelta | None
 ) -> Iterator[TimetableWarning]:
     inner = timetable.timetable if isinstance(timetable, Excluding) else timetable
-    for rule in timetables.parts(inner):
+    for rule in kinds.parts(inner):
         if isinstance(rule, Cron):
             yield from _check_cron(rule.expression)
         elif isinstance(rule, CalendarInterval) and rule.unit == "months":
@@ -189,7 +192,7 @@ def _check_cron(expression: str) -> Iterator[TimetableWarning]:
             "* as the day."
         )
         yield TimetableWarning(code="either", text=text)
-    columns = cron_grammar.terms(timetables.canonical(expression))
+    columns = cron_grammar.terms(canonical(expression))
     if outline(expression).dates == "both" and cron_grammar.AND not in expression:
         text = _("Runs only on dates that match both the day and the weekday.")
         yield TimetableWarning(code="both", text=text)
@@ -223,8 +226,8 @@ def _check_step(index: int, term: str) -> Iterator[TimetableWarning]:
 
 def _check_missing_days(expression: str) -> Iterator[TimetableWarning]:
     """Warn about explicit days that some of the selected months do not have."""
-    column = cron_grammar.terms(timetables.canonical(expression))[2]
-    months = timetables.fields(expression).months
+    column = cron_grammar.terms(canonical(expression))[2]
+    months = fields(expression).months
     days = sorted(
         {
             term.number
@@ -270,9 +273,9 @@ def _local(timetable: Timetable, at: datetime) -> datetime:
     """Convert to the timetable's time zone."""
     if isinstance(timetable, Excluding):
         timetable = timetable.timetable
-    for rule in timetables.parts(timetable):
+    for rule in kinds.parts(timetable):
         if isinstance(rule, (Cron, CalendarInterval)):
-            return at.astimezone(timetables.zone(rule.timezone))
+            return at.astimezone(zones.zone(rule.timezone))
     return at
 
 

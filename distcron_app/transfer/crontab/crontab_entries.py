@@ -10,10 +10,10 @@ from collections.abc import Sequence
 from django.utils.translation import gettext as _
 
 from distcron_app.errors import TimetableError
-from distcron_app.parsing import parse_zone
-from distcron_app.timetable import canonical
 from distcron_app.timetable.crontab import CrontabLine, continues_expression
+from distcron_app.timetable.grammar import canonical
 from distcron_app.timetable.text.warnings import cron_warnings
+from distcron_app.timetable.zones import parse_zone
 from distcron_app.transfer.allowlists import missing_entries, runs_anything
 from distcron_app.transfer.crontab.commands import (
     SHELL_WORDS,

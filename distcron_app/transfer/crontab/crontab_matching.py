@@ -18,7 +18,7 @@ from distcron_app.errors import TimetableError
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
 from distcron_app.jobs.commands.shell_environment import HOME
 from distcron_app.models import AuditEntry, Schedule
-from distcron_app.timetable import canonical
+from distcron_app.timetable.grammar import canonical
 from distcron_app.transfer.crontab.commands import CRON_PATH, Step
 from distcron_app.transfer.crontab.crontab_entries import Entry
 from distcron_app.transfer.keys import command_name

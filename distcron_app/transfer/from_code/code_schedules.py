@@ -28,7 +28,7 @@ from distcron_app.jobs.definitions import default_name
 from distcron_app.models import DEFINED_FIELDS, Calendar, ChainLink, Schedule
 from distcron_app.models.code_changes import split_calendar_start
 from distcron_app.operations.saving import validate_schedule
-from distcron_app.timetable import build
+from distcron_app.timetable.rules import build
 
 if TYPE_CHECKING:
     from distcron_app.jobs.definitions import After, Definition

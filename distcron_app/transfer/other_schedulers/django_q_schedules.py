@@ -13,8 +13,8 @@ from django.utils import timezone
 from django.utils.translation import gettext as _
 
 from distcron_app.models import Schedule
-from distcron_app.timetable import zone
 from distcron_app.timetable.translation import from_croniter
+from distcron_app.timetable.zones import zone
 from distcron_app.transfer.other_schedulers.calls import (
     Draft,
     UnsupportedRow,

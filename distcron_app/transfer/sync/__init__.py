@@ -10,25 +10,3 @@ Code owns the definition. Users own the paused state, and any arguments or notes
 A node syncs at start-up only under ``--reload``, which is for development. In production, a node
 with older code would undo a newer release's changes.
 """
-
-from distcron_app.jobs.defined import defined_keys
-from distcron_app.transfer.from_code.code_comparison import SyncOutcome
-from distcron_app.transfer.from_code.code_schedules import check_definitions
-from distcron_app.transfer.sync.post_migrate import sync_after_migrate
-from distcron_app.transfer.sync.synchronizer import (
-    SyncActor,
-    SyncReport,
-    SyncResult,
-    sync,
-)
-
-__all__ = [
-    "SyncActor",
-    "SyncOutcome",
-    "SyncReport",
-    "SyncResult",
-    "check_definitions",
-    "defined_keys",
-    "sync",
-    "sync_after_migrate",
-]

@@ -8,12 +8,12 @@ from django.http import HttpResponse
 from django.shortcuts import redirect
 from django.utils.translation import gettext as _
 
-from distcron_app import operations
 from distcron_app.conf.routes import page_url
 from distcron_app.errors import BackfillMovedOn
 from distcron_app.forms.actions import ActionForm
 from distcron_app.models import Backfill
 from distcron_app.operations import actions
+from distcron_app.operations.backfills import MAX_BACKFILL, BackfillRequest, plan_backfill
 from distcron_app.queries.scheduling.dropped_work import describe_skipping_followers
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.actions.base import ActionView, SingleScheduleActionView
@@ -31,7 +31,7 @@ class BackfillSchedule(SingleScheduleActionView):
     def confirmation_context(self) -> dict[str, Any]:
         return super().confirmation_context() | {
             "description": self.action.description,
-            "limit": group_digits(operations.MAX_BACKFILL),
+            "limit": group_digits(MAX_BACKFILL),
         }
 
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
@@ -49,10 +49,8 @@ class BackfillSchedule(SingleScheduleActionView):
             backfill if self.request.user.has_perm("distcron.view_run") else self.target
         )
 
-    def _preview(
-        self, form: ActionForm, request: operations.BackfillRequest, **extra: Any
-    ) -> HttpResponse:
-        plan = operations.plan_backfill(self.target, request)
+    def _preview(self, form: ActionForm, request: BackfillRequest, **extra: Any) -> HttpResponse:
+        plan = plan_backfill(self.target, request)
         return self.render_form(
             form,
             plan=plan,

@@ -8,11 +8,11 @@ from django.http import Http404, HttpResponse
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from distcron_app import operations
 from distcron_app.forms.actions import ActionForm
 from distcron_app.models import Schedule
 from distcron_app.operations import actions
 from distcron_app.operations.batches import WILL_BE_SKIPPED, Batch
+from distcron_app.operations.jitter import spreadable
 from distcron_app.queries.scheduling.forecast import Peak, build_forecast
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.actions.base import ActionView
@@ -61,6 +61,6 @@ class AddJitter(ActionView[Peak]):
         Schedules that already have jitter, or are defined in code, are left out. The second value
         is a ``Batch`` that counts those skipped for lack of permission.
         """
-        batch, rows = Batch(ids=[]), operations.spreadable(self.target.schedules)
+        batch, rows = Batch(ids=[]), spreadable(self.target.schedules)
         allowed = self.action.permitted(self.request.user, rows.only("name", "job"), batch)
         return allowed, batch

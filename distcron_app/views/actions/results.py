@@ -18,9 +18,13 @@ from distcron_app.forms.actions import PauseForm
 from distcron_app.forms.arguments import options_warning
 from distcron_app.language import in_own_language
 from distcron_app.models import Run, Schedule
-from distcron_app.operations import BackfillPlan, BackfillRequest, actions, selections
+from distcron_app.operations import actions, selections
+from distcron_app.operations.backfills import BackfillPlan, BackfillRequest
 from distcron_app.operations.batches import Batch
-from distcron_app.queries import run_explanations
+from distcron_app.queries.run_explanations.backfills import (
+    describe_backfill_exclusions,
+    describe_backfill_pace,
+)
 from distcron_app.queries.scheduling.consequences import describe_pause_end
 from distcron_app.queries.scheduling.duplicates import find_duplicates
 from distcron_app.queries.scheduling.reasons import translate_reason
@@ -175,14 +179,14 @@ def _keep_results(batch: Batch, results: Iterable[Message]) -> None:
 
 
 def describe_pace(request: BackfillRequest) -> str:
-    return run_explanations.describe_backfill_pace(
+    return describe_backfill_pace(
         overlap=request.overlap, most_active=request.most_active, per_minute=request.per_minute
     )
 
 
 def describe_exclusions(plan: BackfillPlan) -> list[str]:
     return list(
-        run_explanations.describe_backfill_exclusions(
+        describe_backfill_exclusions(
             existing=plan.existing,
             excluded=plan.excluded,
             upcoming=plan.upcoming,

@@ -11,13 +11,13 @@ from django.http import Http404, HttpResponse
 from django.shortcuts import redirect
 from django.utils.translation import gettext as _
 
-from distcron_app import operations
 from distcron_app.errors import CannotRevert, StaleVersion
 from distcron_app.forms.actions import ActionForm
 from distcron_app.lifecycle import audit
 from distcron_app.models import AuditEntry
 from distcron_app.models.zones import zone_or_default
 from distcron_app.operations import actions
+from distcron_app.operations.reverts import plan_revert
 from distcron_app.queries.scheduling.changes import describe_changes
 from distcron_app.queries.scheduling.duplicates import find_duplicates
 from distcron_app.queries.scheduling.schedules import no_run_warning
@@ -48,7 +48,7 @@ class RevertChange(SingleScheduleActionView):
     def confirmation_context(self) -> dict[str, Any]:
         context = super().confirmation_context() | {"entry": self.entry}
         try:
-            current, reverted = operations.plan_revert(copy.copy(self.target), self.entry)
+            current, reverted = plan_revert(copy.copy(self.target), self.entry)
         except CannotRevert as error:
             return context | {"problem": str(error), "is_possible": False}
         changes = describe_changes(current, reverted, audit.snapshot(self.target))

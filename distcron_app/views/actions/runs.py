@@ -19,7 +19,6 @@ from distcron_app.forms.run_list import RunListFilters
 from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions, selections
 from distcron_app.operations.batches import Batch
-from distcron_app.queries import run_explanations
 from distcron_app.queries.history.reruns import (
     changed_arguments,
     count_made_up,
@@ -27,7 +26,7 @@ from distcron_app.queries.history.reruns import (
     is_same_call,
 )
 from distcron_app.queries.history.shutdowns import was_killed
-from distcron_app.queries.run_explanations.states import cancellation_reason
+from distcron_app.queries.run_explanations.states import cancellation_reason, describe_cancellation
 from distcron_app.queries.run_explanations.stopping import (
     forced_stop_refusal,
     kill_grace_seconds,
@@ -52,7 +51,7 @@ class _RunActionView(ActionView[Run]):
         return {
             "run": run,
             "subject": f"{run.schedule_name} #{run.pk}",
-            "cancellation": run_explanations.describe_cancellation(run),
+            "cancellation": describe_cancellation(run),
             "is_possible": self.action.applies_to(run),
         }
 

@@ -12,7 +12,6 @@ from django.shortcuts import redirect
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
-from distcron_app import operations
 from distcron_app.conf.routes import page_url
 from distcron_app.forms.actions import ActionForm
 from distcron_app.forms.filters import ScheduleListFilters
@@ -21,8 +20,8 @@ from distcron_app.models import Run, Schedule, ScheduleQuerySet
 from distcron_app.models.schedule_validation import ONLY_ENQUEUED
 from distcron_app.operations import actions
 from distcron_app.operations.batches import Batch, parse_ids
+from distcron_app.operations.pauses import missed_while_paused
 from distcron_app.operations.selections import select_schedules
-from distcron_app.queries import run_explanations
 from distcron_app.queries.chains.lost_parents import follower_keys, followers_warning
 from distcron_app.queries.history.reruns import (
     changed_arguments,
@@ -31,6 +30,7 @@ from distcron_app.queries.history.reruns import (
     is_time_taken,
 )
 from distcron_app.queries.monitoring.backlog import count_held, describe_held
+from distcron_app.queries.run_explanations.upcoming import describe_pause_policy
 from distcron_app.queries.scheduling.dropped_work import describe_dropped_one_offs
 from distcron_app.queries.scheduling.related_rows import deleted_with, describe_rows, protections
 from distcron_app.queries.scheduling.schedules import schedules_matching
@@ -138,7 +138,7 @@ class BatchActionView(BatchView):
             "subject": self.schedule.name if self.schedule else count,
             "description": (self.task and self.task_description) or self.action.description,
             "schedule": self.schedule,
-            "pause_policy": self.schedule and run_explanations.describe_pause_policy(self.schedule),
+            "pause_policy": self.schedule and describe_pause_policy(self.schedule),
             "rows": rows,
             "more": more,
             "is_all": is_all,
@@ -305,7 +305,7 @@ class ResumeSchedules(BatchActionView):
         return form
 
     def confirmation_context(self) -> dict[str, Any]:
-        missed = self.schedule and operations.missed_while_paused(self.schedule)
+        missed = self.schedule and missed_while_paused(self.schedule)
         counts = [] if self.schedule else count_pause_reasons(self.target.ids)
         reasons = [(reason, count, self._url_with_reason(reason)) for reason, count in counts]
         return super().confirmation_context() | {

@@ -6,11 +6,11 @@ from typing import Any
 
 from django.http import HttpRequest, HttpResponse
 
-from distcron_app import operations
 from distcron_app.errors import InvalidBackfill
 from distcron_app.models import Backfill
 from distcron_app.operations import actions
 from distcron_app.operations.backfill_document import BACKFILL_PLAN, serialize_plan
+from distcron_app.operations.backfills import plan_backfill
 from distcron_app.queries.documents.backfills import BACKFILL, serialize_backfill
 from distcron_app.queries.json_schema import BOOLEAN, COUNT, nullable, record
 from distcron_app.views.api.endpoint import ActionEndpoint, Endpoint
@@ -39,7 +39,7 @@ class BackfillSchedule(ActionEndpoint):
         dry_run = options.pop("dry_run")
         self.action.check(request.user, schedule, **options)
         try:
-            plan = operations.plan_backfill(schedule, options["request"])
+            plan = plan_backfill(schedule, options["request"])
         except InvalidBackfill as error:
             problem = Problem(error.field, "invalid", error.problem, self.body.get(error.field))
             raise invalid_input([problem]) from None

@@ -5,18 +5,18 @@ from __future__ import annotations
 from django.http import HttpRequest, HttpResponse
 
 import distcron_app
-from distcron_app.checks.doctor import PROBLEM, WARNING, serialize_finding
 from distcron_app.clock import utc_now
 from distcron_app.jobs import registry
 from distcron_app.jobs.commands.command_names import allowed_commands
 from distcron_app.models import Run
-from distcron_app.queries import locks
 from distcron_app.queries.cluster.nodes import read_membership, running_tasks
-from distcron_app.queries.documents.findings import DIAGNOSIS
+from distcron_app.queries.documents.findings import DIAGNOSIS, serialize_finding
 from distcron_app.queries.documents.jobs import JOB
 from distcron_app.queries.documents.locks import LOCK_REPORT
 from distcron_app.queries.documents.nodes import NODE_LIST, NODE_WARNINGS, serialize_node
+from distcron_app.queries.findings import PROBLEM, WARNING
 from distcron_app.queries.json_schema import BOOLEAN, COUNT, OBJECT, STRING, array, iso, record
+from distcron_app.queries.locks.report import held_locks
 from distcron_app.queries.monitoring.health import (
     count_recent_failures,
     ping_locks,
@@ -85,7 +85,7 @@ class LockList(Endpoint):
     response_schema = LOCK_REPORT
 
     def get(self, request: HttpRequest) -> HttpResponse:
-        report = locks.held_locks(read_membership().now)
+        report = held_locks(read_membership().now)
         payload = LOCK_REPORT.serialize(report)
         for item, lock in zip(payload["locks"], report.locks, strict=True):
             # Truncate the token, because the full token would allow renewing and releasing the

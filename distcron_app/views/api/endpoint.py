@@ -15,11 +15,11 @@ from django.utils.translation import gettext as _
 from django.views import View
 from django.views.decorators.csrf import csrf_exempt
 
-from distcron_app import operations
 from distcron_app.forms.actions import ActionForm, action_form, action_form_class
 from distcron_app.models import Schedule
 from distcron_app.models.schedule_batches import in_transaction
 from distcron_app.operations import actions
+from distcron_app.operations.tokens import authenticate_token
 from distcron_app.queries.json_schema import Schema
 from distcron_app.views.access import sessionless
 from distcron_app.views.api import idempotency
@@ -188,7 +188,7 @@ class Endpoint(PublicEndpoint):
         scheme, _space, text = self.request.META.get("HTTP_AUTHORIZATION", "").partition(" ")
         if scheme.lower() != "bearer" or not text.strip():
             raise ApiError("missing_token", _("Send a token: “Authorization: Bearer dct_…”."))
-        token = operations.authenticate_token(text.strip())
+        token = authenticate_token(text.strip())
         if token is None:
             raise ApiError(
                 "invalid_token", _("The token is unknown, revoked or expired. Create a new one.")

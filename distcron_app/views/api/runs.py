@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from django.http import HttpRequest, HttpResponse
 
-from distcron_app import operations
 from distcron_app.lifecycle import audit
 from distcron_app.operations import actions
+from distcron_app.operations.permissions import VIEW_OUTPUT
 from distcron_app.queries.documents.runs import (
     ATTEMPT,
     OUTPUT_KEYS,
@@ -61,7 +61,7 @@ class RunDetail(Endpoint):
         details = read_run_details(run_id, with_audit=self.has_perm(audit.VIEW_PERMISSION))
         if details is None:
             raise run_not_found(run_id)
-        may_read = self.has_perm(operations.VIEW_OUTPUT)
+        may_read = self.has_perm(VIEW_OUTPUT)
         return json_response("show", **serialize_run_details(details, with_traceback=may_read))
 
 

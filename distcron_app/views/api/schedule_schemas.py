@@ -12,7 +12,7 @@ from distcron_app.queries.documents.audit import AUDIT_ENTRY
 from distcron_app.queries.documents.runs import RUN
 from distcron_app.queries.documents.schedules import OCCURRENCE, SCHEDULE
 from distcron_app.queries.json_schema import OBJECT, STRING, Schema, array, enum, nullable, record
-from distcron_app.transfer import COLUMNS
+from distcron_app.transfer.importer import COLUMNS
 from distcron_app.views.api.schemas import field_schema, optional
 
 # These fields appear in a schedule's ``settings``. An update may send them back, but not change

@@ -16,7 +16,6 @@ from distcron_app.models import OVERRIDABLE_FIELDS, Schedule
 from distcron_app.models.schedule_fields import KEPT_IF_OMITTED
 from distcron_app.models.zones import zone_or_default
 from distcron_app.operations import actions
-from distcron_app.queries import run_explanations
 from distcron_app.queries.documents.audit import AUDIT_ENTRY
 from distcron_app.queries.documents.runs import RUN
 from distcron_app.queries.documents.schedules import (
@@ -26,10 +25,11 @@ from distcron_app.queries.documents.schedules import (
 )
 from distcron_app.queries.history.run_search import run_page, runs_matching
 from distcron_app.queries.json_schema import STRING, array, nullable, record
+from distcron_app.queries.run_explanations.upcoming import upcoming_runs
 from distcron_app.queries.scheduling.duplicates import Duplicate
 from distcron_app.queries.scheduling.schedules import recent_changes
-from distcron_app.transfer import COLUMNS
 from distcron_app.transfer.from_code.deploy_problems import problems_of
+from distcron_app.transfer.importer import COLUMNS
 from distcron_app.transfer.upserts import SaveResult, upsert_schedule
 from distcron_app.views.api.endpoint import Endpoint
 from distcron_app.views.api.forms import ScheduleQuery
@@ -282,7 +282,7 @@ def _schedule_response(
 def _upcoming(schedule: Schedule) -> list[dict[str, Any]]:
     zone = zone_or_default(schedule.timezone)
     try:
-        runs = run_explanations.upcoming_runs(schedule, schedule.upcoming(_UPCOMING))
+        runs = upcoming_runs(schedule, schedule.upcoming(_UPCOMING))
         return [serialize_occurrence(schedule, run, zone) for run in runs]
     except TimetableError:
         return []

@@ -17,7 +17,7 @@ from django.utils.translation import gettext as _
 from distcron_app.database.exact_json import UNSTORABLE
 from distcron_app.jobs.arguments import json_problem
 from distcron_app.parsing.text import decode_text
-from distcron_app.transfer import COLUMNS
+from distcron_app.transfer.importer import COLUMNS
 from distcron_app.views.api.responses import ApiError, Problem, invalid_input
 
 # Matches a JSON string, so that _parse() can ignore the brackets inside strings. The closing

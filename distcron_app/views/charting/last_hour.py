@@ -17,8 +17,8 @@ from django.utils.translation import gettext as _
 
 from distcron_app.lifecycle.history.totals import MAX_LAG_MS, Totals, per_minute
 from distcron_app.models import Deployment
-from distcron_app.queries import run_explanations
 from distcron_app.queries.cluster.nodes import Membership, deployments_since
+from distcron_app.queries.run_explanations.output import escape_control_characters
 from distcron_app.views.cache import QueryCache
 from distcron_app.views.page import DEFAULT_POLL_SECONDS
 
@@ -115,7 +115,7 @@ _last_hour = QueryCache(_read_last_hour, DEFAULT_POLL_SECONDS * 0.75)
 
 
 def _release_cell(releases: Sequence[str]) -> str:
-    names = run_explanations.escape_control_characters(", ".join(releases))
+    names = escape_control_characters(", ".join(releases))
     marker = format_html("<bdi>▲ {}</bdi>", names) if names else ""
     return format_html('<td data-label="{}">{}</td>', _("Release"), marker)
 

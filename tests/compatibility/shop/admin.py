@@ -8,7 +8,7 @@ from django.db.models import Count
 
 from distcron_app import models
 from distcron_app.admin import ScheduleAdmin, register
-from distcron_app.forms import ScheduleForm
+from distcron_app.forms.schedule import ScheduleForm
 from tests.compatibility.shop.forms import RuledForm
 
 

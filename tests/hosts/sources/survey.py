@@ -23,13 +23,14 @@ from django.test import Client
 from django.urls import URLResolver, get_resolver, reverse
 from shop.html import Document
 
-from distcron_app import __version__, models, operations
+from distcron_app import __version__, models
 from distcron_app.clock import utc_now
 from distcron_app.db import atomic, connection
 from distcron_app.locks import lock
 from distcron_app.locks.base import named_lock_name
 from distcron_app.management.cli.registry import NAMES, load_subcommand
 from distcron_app.models.node_pauses import NodePause
+from distcron_app.operations.tokens import create_token
 from distcron_app.queries.monitoring import badges
 
 NOW = utc_now()
@@ -101,7 +102,7 @@ class Survey:
         user_model = get_user_model()
         self.user = user_model._default_manager.create(**{user_model.USERNAME_FIELD: username})
         if self.has_permissions:
-            self.token = operations.create_token(self.user, "survey", actor="tests", via="cli")[1]
+            self.token = create_token(self.user, "survey", actor="tests", via="cli")[1]
         self.create_rows()
 
     def create_rows(self):

@@ -8,8 +8,8 @@ import psutil
 from django.db import connection
 from post_office import mail
 
-from distcron_app import operations
 from distcron_app.models import Run, Schedule
+from distcron_app.operations.runs import run_now
 
 
 def queue_mail():
@@ -21,7 +21,7 @@ def play(keys, node_pid):
     if "mail_queue" in keys:
         queue_mail()
     for schedule in Schedule.objects.filter(key__in=keys):
-        operations.run_now(schedule, actor="tests", via="cli")
+        run_now(schedule, actor="tests", via="cli")
     while Run.objects.filter(state__in=Run.OPEN_STATES).exists():
         time.sleep(0.05)
     return measure(psutil.Process(node_pid))

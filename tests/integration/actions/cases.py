@@ -11,10 +11,14 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import partial
 
-from distcron_app import operations, schedules
+from distcron_app import schedules
 from distcron_app.lifecycle import node_pauses
 from distcron_app.models import AuditEntry, FailureKey, Schedule
 from distcron_app.operations import actions, silences
+from distcron_app.operations.backfills import BackfillRequest, backfill
+from distcron_app.operations.maintenance import begin_maintenance
+from distcron_app.operations.pauses import pause
+from distcron_app.operations.silences import silence_failure
 from tests.factories import make_node, make_past_run
 
 SETUP = {"actor": "setup", "via": "cli", "reason": "setup"}
@@ -106,7 +110,7 @@ def selection(*args, differs=None, **kwargs):
 
 
 def paused(schedule):
-    operations.pause([schedule], **SETUP)
+    pause([schedule], **SETUP)
 
 
 def failed(schedule):
@@ -124,12 +128,12 @@ def hung(schedule):
 
 def backfilled(schedule):
     first, last = (datetime(2025, 6, day, tzinfo=UTC) for day in (1, 3))
-    request = operations.BackfillRequest(first_at=first, last_at=last)
-    return operations.backfill(schedule, request, **SETUP)
+    request = BackfillRequest(first_at=first, last_at=last)
+    return backfill(schedule, request, **SETUP)
 
 
 def silenced(schedule):
-    operations.silence_failure(schedule, ERROR, until=datetime.fromisoformat(LATER), **SETUP)
+    silence_failure(schedule, ERROR, until=datetime.fromisoformat(LATER), **SETUP)
     return failed(schedule)
 
 
@@ -167,7 +171,7 @@ def paused_node(schedule):
 
 def in_maintenance(schedule):
     if schedule.key == "close":
-        operations.begin_maintenance(**SETUP)
+        begin_maintenance(**SETUP)
 
 
 CASES = [

@@ -10,8 +10,8 @@ from django.contrib.messages import get_messages
 from django.core.exceptions import PermissionDenied
 from django.test import Client
 
-from distcron_app import operations
 from distcron_app.models import Schedule
+from distcron_app.operations.tokens import create_token
 from tests.integration.schedulerctl import ctl
 
 DONE, DENIED, INVALID = "done", "denied", "invalid"
@@ -30,7 +30,7 @@ def dashboard(user, target, fields):
 def api(user, target, fields):
     """``target`` is a method and a path. The query of a bulk action becomes its filter."""
     method, path, query = re.fullmatch(r"(\w+) ([^?]+)\??(.*)", target).groups()
-    _token, text = operations.create_token(user, "test", actor="setup", via="cli")
+    _token, text = create_token(user, "test", actor="setup", via="cli")
 
     def send(body):
         return getattr(Client(), method.lower())(

@@ -13,7 +13,7 @@ from django.utils import translation
 
 from distcron_app import cron
 from distcron_app.models import AuditEntry, Schedule
-from distcron_app.transfer import sync
+from distcron_app.transfer.sync import synchronizer
 from tests.code import Code
 from tests.factories import make_schedule, make_user
 from tests.integration.admin.form_data import inputs
@@ -34,7 +34,7 @@ def code(monkeypatch: pytest.MonkeyPatch) -> Code:
 
 
 def synced() -> None:
-    sync.sync(sync.SyncActor(actor="cli:deploy"))
+    synchronizer.sync(synchronizer.SyncActor(actor="cli:deploy"))
 
 
 def row() -> Schedule:
@@ -205,7 +205,7 @@ def test_a_form_that_was_open_while_the_code_took_over_saves_nothing(
     sent = change_form_data(schedule, cron="0 9 * * *")
     code = Code(monkeypatch)
     code.define(cron("0 2 * * *"))
-    sync.sync(sync.SyncActor(actor="cli:deploy"), adopt=[KEY])
+    synchronizer.sync(synchronizer.SyncActor(actor="cli:deploy"), adopt=[KEY])
 
     answer = admin.post(url(schedule), sent, follow=True)
 

@@ -10,9 +10,11 @@ import pytest
 from django.test import Client
 from django.urls import reverse
 
-from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.models import Attempt, AuditEntry, Calendar, CalendarEntry, Schedule
+from distcron_app.operations.nodes import drain_node
+from distcron_app.operations.pauses import pause
+from distcron_app.operations.tokens import create_token
 from tests.factories import make_node, make_run, make_schedule, make_user
 
 pytestmark = pytest.mark.django_db
@@ -102,7 +104,7 @@ def test_excluded_time_is_not_shown_as_the_next_run(admin: Client) -> None:
 
 
 def test_audit_entry_uses_field_labels(admin: Client) -> None:
-    operations.pause([make_schedule()], reason="r", actor="ratna", via="cli")
+    pause([make_schedule()], reason="r", actor="ratna", via="cli")
     entry = AuditEntry.objects.get()
     admin.cookies["django_language"] = "id"
     for shown in (
@@ -132,7 +134,7 @@ def test_the_admin_says_how_long_ago_as_the_dashboard_does(admin: Client) -> Non
 
 def test_node_history_shows_the_drain_and_its_actor(admin: Client) -> None:
     node = make_node()
-    operations.drain_node(node, reason="New kernel", actor="ratna", via="cli")
+    drain_node(node, reason="New kernel", actor="ratna", via="cli")
     assert "ratna command line drain node New kernel" in visible_text(
         page(admin, "node", "history", node.pk)
     )
@@ -160,9 +162,7 @@ def test_a_run_shows_no_field_that_is_empty(admin: Client) -> None:
 def test_a_token_says_until_when_it_is_valid(admin: Client) -> None:
     siti, now = make_user(username="budi"), database_now()
     for name, expires_at in (("endless", None), ("short", now + timedelta(days=1))):
-        token, _text = operations.create_token(
-            siti, name, expires_at=expires_at, actor="budi", via="cli"
-        )
+        token, _text = create_token(siti, name, expires_at=expires_at, actor="budi", via="cli")
     assert "endless budi" in visible_text(page(admin, "apitoken", "changelist"))
     assert ">expired<" not in page(admin, "apitoken", "changelist")
     type(token).objects.filter(name="short").update(expires_at=now - timedelta(days=1))

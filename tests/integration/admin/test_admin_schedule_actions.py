@@ -13,12 +13,13 @@ from django.core.management import call_command
 from django.test import Client
 from django.urls import reverse
 
-from distcron_app import operations
 from distcron_app.admin.schedule_actions import ADMIN_ACTIONS
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.operations import batches
-from distcron_app.transfer import parse_document, read_document
+from distcron_app.operations.pauses import pause
+from distcron_app.transfer.documents import read_document
+from distcron_app.transfer.loading import parse_document
 from tests.factories import make_run, make_schedule, make_user
 from tests.integration.admin.schedule_pages import action_url
 from tests.messages import has_terms
@@ -197,7 +198,7 @@ def test_resume_can_override_the_missed_run_policy_once(
     admin: Client, missed: str, is_decided_later: bool, queued: int
 ) -> None:
     schedule = make_schedule(cron="* * * * *")
-    operations.pause([schedule], reason="r", actor="a", via="cli")
+    pause([schedule], reason="r", actor="a", via="cli")
     since = database_now() - timedelta(minutes=30)
     Schedule.objects.filter(pk=schedule.pk).update(planned_from=since)
     asked = admin.get(action_url("resume"), {"ids": schedule.pk}).text
@@ -237,7 +238,7 @@ def test_list_filters_schedules_that_need_attention(admin: Client) -> None:
             make_run(schedule=schedule, state=state, started_at=now, finished_at=now)
     make_run(schedule=late, state="skipped", finished_at=now)
     Schedule.objects.filter(pk=late.pk).update(next_run_at=now - timedelta(hours=1))
-    operations.pause([paused], reason="r", actor="ratna", via="cli")
+    pause([paused], reason="r", actor="ratna", via="cli")
     assert listed(admin, "?health=failing") == ["failing"]
     assert listed(admin, "?health=late") == ["late"]
     assert sorted(listed(admin, "?health=never")) == ["late", "paused"]
@@ -271,7 +272,7 @@ def test_the_list_sorts_by_last_and_next_run_with_nothing_last(admin: Client) ->
 
 def test_the_history_shows_the_reason_and_each_field_that_differs(admin: Client) -> None:
     schedule = make_schedule()
-    operations.pause([schedule], reason="Vendor outage", actor="a shell", via="cli")
+    pause([schedule], reason="Vendor outage", actor="a shell", via="cli")
     page = admin.get(reverse("admin:distcron_schedule_history", args=[schedule.pk])).text
     shown = " ".join(re.sub("<[^>]+>", " ", page).split())
     assert "a shell command line pause Vendor outage" in shown

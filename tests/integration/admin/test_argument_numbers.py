@@ -12,7 +12,7 @@ from django.utils import translation
 from distcron_app import job
 from distcron_app.forms.actions import RunNowForm
 from distcron_app.forms.arguments import build_panel, merge_inputs, refuse_conflicts
-from distcron_app.timetable import zone
+from distcron_app.timetable.zones import zone
 from tests.code import Code
 from tests.factories import make_schedule
 

@@ -15,8 +15,9 @@ from django.http import QueryDict
 from django.urls import reverse
 
 from distcron_app import __version__
-from distcron_app.forms import TIMING_FIELDS, TimingForm, button_value
 from distcron_app.forms.repeat.controls import CONTROLS, controls_of
+from distcron_app.forms.timing import TIMING_FIELDS, TimingForm
+from distcron_app.forms.values import button_value
 from distcron_app.models import AuditEntry, Calendar, Schedule
 from tests.factories import make_node, make_schedule
 from tests.integration.admin.form_data import ADD, inputs, new_schedule_data

@@ -11,7 +11,7 @@ from django.test import Client
 from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 
-from distcron_app.forms import ScheduleForm
+from distcron_app.forms.schedule import ScheduleForm
 from distcron_app.models import AuditEntry, ChainLink, Schedule
 from distcron_app.queries.chains.parents import load_parents
 from tests.factories import make_schedule, make_user

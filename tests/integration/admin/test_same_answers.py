@@ -6,10 +6,11 @@ from datetime import timedelta
 import pytest
 from django.urls import reverse
 
-from distcron_app import operations
 from distcron_app.conf.routes import page_url
 from distcron_app.database.instants import database_now
 from distcron_app.models import Schedule
+from distcron_app.operations.maintenance import begin_maintenance
+from distcron_app.operations.pauses import pause
 from distcron_app.queries.documents.runs import read_run_details
 from tests.factories import make_node, make_run, make_schedule
 
@@ -37,7 +38,7 @@ def confirmations(client, verb, schedule):
 @pytest.mark.usefixtures("frozen_clock")
 def test_missed_runs_are_counted_within_the_bounds(admin_client, bound, days, counts):
     schedule, now = make_schedule(), database_now()
-    operations.pause([schedule], **AUTHOR)
+    pause([schedule], **AUTHOR)
     Schedule.objects.update(
         planned_from=now - timedelta(days=10), **{bound: now + timedelta(days=days)}
     )
@@ -52,7 +53,7 @@ def test_pausing_says_that_retries_continue(admin_client):
 
 
 def in_maintenance():
-    operations.begin_maintenance(**AUTHOR)
+    begin_maintenance(**AUTHOR)
     return {}
 
 

@@ -16,13 +16,15 @@ from django.db import connection
 from django.test import Client, override_settings
 from django.urls import reverse
 
-from distcron_app import lifecycle, operations
+from distcron_app import lifecycle
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import Decision
 from distcron_app.models import AuditEntry, Run, Schedule, replanning_queryset, schedules
 from distcron_app.operations import actor, pauses
+from distcron_app.operations.pauses import pause
+from distcron_app.operations.runs import run_now
 from distcron_app.scheduler.housekeeping import sweeper
 from distcron_app.scheduler.housekeeping.replanning import plan_unplanned
 from distcron_app.testing import frozen_clock
@@ -160,7 +162,7 @@ def test_every_way_to_resume_continues_with_the_next_slot(
     """By form, list action, queryset, model and command line alike."""
     set_clock("2026-12-01 00:55:00")
     schedule = make_schedule(cron="0 * * * *", timezone="UTC")
-    operations.pause([schedule], reason="release", actor="siti", via="cli")
+    pause([schedule], reason="release", actor="siti", via="cli")
     set_clock("2026-12-01 01:55:10")
     resume(editor, schedule)
     assert next_run(schedule) == "2026-12-01 02:00:00"
@@ -194,7 +196,7 @@ def decision(schedule: Schedule) -> Decision:
 def test_a_claim_that_was_planned_before_the_pause_gets_nothing() -> None:
     schedule = make_schedule()
     planned = decision(schedule)
-    operations.pause([schedule], reason="stop", actor="siti", via="admin")
+    pause([schedule], reason="stop", actor="siti", via="admin")
     claimed = lifecycle.claim([planned], make_node().pk)
     assert claimed.runs == () and Run.objects.count() == 0
 
@@ -412,5 +414,5 @@ def test_astral_names_and_arguments_are_saved_shown_and_run(editor: Client, name
     assert name in editor.get(url(schedule)).text
     assert "🎉 𝓐" in editor.get(url(schedule)).text
     assert name in editor.get(reverse("admin:distcron_schedule_changelist")).text
-    run = operations.run_now(schedule, actor="siti", via="cli")
+    run = run_now(schedule, actor="siti", via="cli")
     assert Run.objects.get(pk=run.pk).arguments == {"name": "🎉 𝓐"}

@@ -14,10 +14,10 @@ from django.test import Client
 from django.urls import reverse
 from django.utils import translation
 
-from distcron_app import operations
 from distcron_app.admin.preview import Note, Preview, build_preview
-from distcron_app.forms import ScheduleForm
+from distcron_app.forms.schedule import ScheduleForm
 from distcron_app.models import AuditEntry, Run, Schedule
+from distcron_app.operations.pauses import resume
 from tests.factories import make_schedule, make_user
 from tests.integration.admin.form_data import ADD, inputs, new_schedule_data
 from tests.integration.admin.schedule_pages import url
@@ -243,7 +243,7 @@ def test_a_schedule_that_is_saved_paused_runs_when_a_user_resumes_it(admin: Clie
     schedule = Schedule.objects.get()
     assert (schedule.state, schedule.state_by, schedule.next_run_at) == ("paused", "siti", None)
     assert 'name="_paused"' not in admin.get(url(schedule)).text
-    operations.resume([schedule], actor="siti", via="admin")
+    resume([schedule], actor="siti", via="admin")
     assert Schedule.objects.get().next_run_at is not None
 
 

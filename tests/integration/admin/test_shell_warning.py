@@ -6,9 +6,10 @@ import pytest
 from django.contrib.messages import get_messages
 from django.urls import reverse
 
-from distcron_app import cron, operations, schedules
+from distcron_app import cron, schedules
 from distcron_app.jobs.commands.command_names import join_args, shell_syntax, split_args
 from distcron_app.models import Run, Schedule
+from distcron_app.operations.tokens import create_token
 from tests.factories import make_schedule
 from tests.integration.admin.form_data import ADD, inputs, new_schedule_data
 from tests.integration.admin.schedule_pages import url
@@ -84,7 +85,7 @@ def test_the_python_api_logs_it_once_without_the_words(caplog):
 
 
 def test_the_http_api_returns_it(client, admin_user):
-    token = operations.create_token(admin_user, "test", actor="ops", via="cli")[1]
+    token = create_token(admin_user, "test", actor="ops", via="cli")[1]
 
     def send(method, path, **body):
         headers = {"authorization": f"Bearer {token}"}

@@ -10,8 +10,8 @@ from django.contrib.auth.models import User
 from django.test import Client
 from django.urls import reverse
 
-from distcron_app import operations
 from distcron_app.models import ApiToken, AuditEntry
+from distcron_app.operations.tokens import create_token
 from tests.factories import make_user
 
 pytestmark = pytest.mark.django_db
@@ -50,7 +50,7 @@ def test_a_new_token_is_shown_once_and_works(client: Client) -> None:
 def test_user_cannot_get_another_users_token(client: Client) -> None:
     root = User.objects.create_superuser("root")
     siti = make_user(*MAY, username="siti")
-    operations.create_token(root, "of the superuser", actor="root", via="cli")
+    create_token(root, "of the superuser", actor="root", via="cli")
     client.force_login(siti)
     assert 'name="user"' not in client.get(reverse(ADD)).text
     create_through_form(client, user=root.pk)

@@ -14,8 +14,8 @@ from redis.retry import Retry
 from distcron_app.checks.locks import caches_sharing_database, check_lock_settings
 from distcron_app.conf import get_config
 from distcron_app.errors import LockUnavailable
-from distcron_app.locks import level_names
 from distcron_app.locks.file import FileLockBackend
+from distcron_app.locks.levels import level_names
 from distcron_app.locks.redis_clients import get_client, get_timeouts
 from project.service_urls import cache_settings, database_settings
 from tests.factories import make_schedule

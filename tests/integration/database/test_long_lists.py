@@ -14,7 +14,6 @@ from django.core import mail
 from django.db import connection, models
 from django.db.backends.signals import connection_created
 
-from distcron_app import notifications
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.bulk import MAX_PARAMETERS
@@ -22,6 +21,8 @@ from distcron_app.database.instants import database_now
 from distcron_app.database.limits import prepare_session
 from distcron_app.lifecycle.history.one_offs import expired_one_offs
 from distcron_app.models import Node, Notification, Run, Schedule
+from distcron_app.notifications.notifier import Notifier
+from distcron_app.notifications.outbox import deliver
 from distcron_app.notifications.scanner import scan_until_now
 from distcron_app.operations.jitter import spreadable
 from tests.factories import make_node, make_run, make_schedule
@@ -144,7 +145,7 @@ def check_outage(count, settings, notify):
 
 def notify_here():
     scan_until_now(get_config())
-    notifications.deliver(get_config())
+    deliver(get_config())
 
 
 @pytest.mark.tier("ci")
@@ -191,7 +192,7 @@ def parameter_limit(transactional_db):
 def test_70000_schedules_fail_together(settings):
     def notify_as_a_node():
         connection_created.connect(prepare_session)  # with its timeouts
-        notifier = notifications.Notifier(config=get_config(), clock=Clock())
+        notifier = Notifier(config=get_config(), clock=Clock())
         notifier.flush()
         notifier.wait(600)
         connection_created.disconnect(prepare_session)

@@ -6,10 +6,11 @@ import pytest
 from django.test import Client
 from django.urls import reverse
 
-from distcron_app import lifecycle, operations
+from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import Finished
 from distcron_app.models import AuditEntry, Run, RunOutput, Schedule
+from distcron_app.operations.pauses import pause
 from tests.integration.lifecycle.fixtures import due_schedule
 from tests.integration.scheduler.members import CountingBackend, Member
 from tests.integration.schedulerctl import ctl
@@ -46,7 +47,7 @@ def test_wide_text_is_kept_by_every_column_and_shown_on_every_page(admin_client:
             )
         ]
     )
-    operations.pause([schedule], reason=WIDE, actor="siti", via="admin")
+    pause([schedule], reason=WIDE, actor="siti", via="admin")
 
     stored = Run.objects.get()
     assert (stored.schedule_name, stored.arguments) == (name, {"text": WIDE})

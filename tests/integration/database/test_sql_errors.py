@@ -9,12 +9,12 @@ from django.core.management import CommandError
 from django.db import Error, connection
 from django.db.migrations.recorder import MigrationRecorder
 
-from distcron_app import operations
 from distcron_app.checks.doctor.database import check_database
 from distcron_app.database.error_kinds import describe_failure
 from distcron_app.database.reporting import log_failure
 from distcron_app.management.cli.exits import Exit, errors_as_exits
 from distcron_app.models import Schedule
+from distcron_app.operations.tokens import create_token
 from tests.services import free_port
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
@@ -90,7 +90,7 @@ def test_doctor_runs_the_queries_of_a_node():
 
 @pytest.mark.parametrize("path", ["/cron/schedules/", "/cron/api/schedules", "/cron/metrics"])
 def test_views_report_it_as_a_server_error(admin_client, admin_user, settings, caplog, path):
-    _token, secret = operations.create_token(admin_user, name="test", actor="test", via="cli")
+    _token, secret = create_token(admin_user, name="test", actor="test", via="cli")
     settings.DISTCRON = settings.DISTCRON | {"METRICS_TOKEN": secret}
     admin_client.raise_request_exception = False
     with failing("distcron_schedule"):
@@ -117,7 +117,7 @@ def test_a_timeout_is_reported_as_busy(admin_client):
 
 @pytest.mark.databases("sqlite")
 def test_a_locked_sqlite_file_is_reported_with_the_way_out(admin_client, admin_user, tmp_path):
-    _token, secret = operations.create_token(admin_user, name="test", actor="test", via="cli")
+    _token, secret = create_token(admin_user, name="test", actor="test", via="cli")
     admin_client.defaults["HTTP_AUTHORIZATION"] = f"Bearer {secret}"
     path = tmp_path / "locked.sqlite3"
     with contextlib.closing(sqlite3.connect(path)) as hung_job:

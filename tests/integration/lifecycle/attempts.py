@@ -8,7 +8,7 @@ from typing import Any
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import ClaimedRun, Failure, Finished
-from distcron_app.locks import new_owner_token
+from distcron_app.locks.base import new_owner_token
 from distcron_app.models import Node, Run
 from tests.integration.lifecycle.fixtures import claim_next, due_schedule
 

@@ -8,7 +8,7 @@ from typing import Any
 from distcron_app import lifecycle
 from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.lifecycle import ClaimedRun, Decision, Finished, ScheduleSnapshot, nodes
-from distcron_app.locks import new_owner_token
+from distcron_app.locks.base import new_owner_token
 from distcron_app.models import Node, Schedule
 from tests.factories import make_schedule
 

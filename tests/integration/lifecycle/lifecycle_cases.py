@@ -14,8 +14,11 @@ from distcron_app import lifecycle
 from distcron_app.conf import Config
 from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.errors import ScheduleBusy
-from distcron_app.lifecycle import CancelResult, ClaimedRun, Skip, StopRequests, nodes
-from distcron_app.locks import new_owner_token
+from distcron_app.lifecycle import ClaimedRun, Skip, nodes
+from distcron_app.lifecycle.cancel import CancelResult, StopRequests
+from distcron_app.lifecycle.repairs.recovery import cancel_without_schedule
+from distcron_app.lifecycle.types import TRANSITIONS
+from distcron_app.locks.base import new_owner_token
 from distcron_app.models import Attempt, Node, Run, RunOutput, Schedule
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import (
@@ -521,7 +524,7 @@ class TestRecovery:
         schedule = make_schedule()
         run = lifecycle.queue_manual(schedule, by="operator")
         schedule.delete()
-        assert lifecycle.cancel_without_schedule() == 1
+        assert cancel_without_schedule() == 1
         run.refresh_from_db()
         assert (run.state, run.reason) == ("cancelled", "deleted")
 
@@ -747,5 +750,5 @@ class TestNodes:
 
 def test_every_transition_of_the_table_starts_and_ends_in_a_known_state() -> None:
     known = {state.value for state in Run.State}
-    assert set(lifecycle.TRANSITIONS) - {""} == known
-    assert {target for targets in lifecycle.TRANSITIONS.values() for target in targets} <= known
+    assert set(TRANSITIONS) - {""} == known
+    assert {target for targets in TRANSITIONS.values() for target in targets} <= known

@@ -17,7 +17,7 @@ from django.test.utils import CaptureQueriesContext
 from distcron_app import lifecycle
 from distcron_app.database.instants import Microseconds
 from distcron_app.lifecycle import ClaimedRun, Failure
-from distcron_app.locks import new_owner_token
+from distcron_app.locks.base import new_owner_token
 from distcron_app.models import ChainLink, Node, Run, RunOutput, Schedule, ScopeLock
 from distcron_app.models.scopes import SCOPE_BUCKETS
 from distcron_app.scheduler.due.queries import ScheduleFilter, due_in_shard

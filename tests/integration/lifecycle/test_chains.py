@@ -16,10 +16,13 @@ from distcron_app.database.instants import database_now
 from distcron_app.errors import ChainCycle
 from distcron_app.lifecycle import Skip
 from distcron_app.lifecycle.chains import MAX_CHAIN_DEPTH
+from distcron_app.lifecycle.manual_runs import queue_retry
+from distcron_app.lifecycle.pauses import skip_paused
 from distcron_app.lifecycle.policies.overlap import REPLACE_CAUSE
 from distcron_app.lifecycle.sent_tasks import finish_sent
-from distcron_app.locks import new_owner_token
-from distcron_app.models import ChainLink, ChainStart, Node, Run, RunQuerySet, Schedule, find_path
+from distcron_app.locks.base import new_owner_token
+from distcron_app.models import ChainLink, ChainStart, Node, Run, RunQuerySet, Schedule
+from distcron_app.models.chains import find_path
 from distcron_app.scheduler.housekeeping.replanning import plan_unplanned
 from tests.factories import make_manual_schedule, make_node, make_run
 from tests.integration.concurrency import at_once
@@ -311,7 +314,7 @@ class TestTriggerEvents:
         followers = follower_per_event(parent)
         now = database_now()
         held = jittered_run(parent)
-        assert lifecycle.skip_paused(parent, now, now + timedelta(hours=1)) is not None
+        assert skip_paused(parent, now, now + timedelta(hours=1)) is not None
         Schedule.objects.filter(pk=parent.pk).update(state="paused")
         claim_queued(held, make_node())
         assert started(followers) == {}
@@ -381,7 +384,7 @@ class TestOnce:
         ):
             for child in Run.objects.filter(state="queued"):
                 lifecycle.request_cancel([child.pk], cause="by a test")
-            queued = lifecycle.queue_retry(run.run_id)
+            queued = queue_retry(run.run_id)
             assert queued is not None
             (again,) = claim_queued(queued, node).runs
             lifecycle.start([again], node.pk)
@@ -545,7 +548,7 @@ class TestTheFollower:
         child = children(then).get()
         lifecycle.request_cancel([child.pk], cause="by a person")
         Schedule.objects.filter(pk=then.pk).update(state="paused")
-        queued = lifecycle.queue_retry(child.pk)
+        queued = queue_retry(child.pk)
         assert queued is not None
         (owned,) = claim_queued(queued, node).runs
         assert owned.parent is not None

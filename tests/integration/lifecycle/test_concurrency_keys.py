@@ -12,13 +12,15 @@ import pytest
 from django.core.exceptions import ValidationError
 from django.db import close_old_connections, connection
 
-from distcron_app import lifecycle, operations
+from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.errors import ScheduleBusy
+from distcron_app.lifecycle.manual_runs import queue_retry
 from distcron_app.lifecycle.policies.overlap import OpenRuns, overlap_action
-from distcron_app.locks import new_owner_token, schedule_lock_name, scope_lock_name
+from distcron_app.locks.base import new_owner_token, schedule_lock_name, scope_lock_name
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Node, Run, Schedule, ScopeLock, scope_bucket
+from distcron_app.operations.runs import run_now
 from distcron_app.scheduler.claiming.dispatch import OVERLAP_GRACE_SECONDS
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import decide
@@ -246,9 +248,7 @@ class TestQueued:
         occupy(schedule)
         with pytest.raises(ScheduleBusy):
             lifecycle.queue_manual(schedule, by="siti")
-        run = operations.run_now(
-            schedule, actor="siti", via="cli", arguments={"customer": "globex"}
-        )
+        run = run_now(schedule, actor="siti", via="cli", arguments={"customer": "globex"})
         assert run.concurrency_key == "invoices-globex"
         assert len(lifecycle.claim_queued({run.pk: new_owner_token()}, make_node().pk).runs) == 1
 
@@ -256,7 +256,7 @@ class TestQueued:
         ended = occupy(make_due_for(ago=-60), "failed", attempt=1)
         occupy(make_schedule(name="Nightly", job="tests.bill", concurrency_key=KEY))
         with pytest.raises(ScheduleBusy, match="of 'Nightly'"):
-            lifecycle.queue_retry(ended.pk)
+            queue_retry(ended.pk)
 
 
 class TestOneTick:
@@ -314,7 +314,7 @@ class TestOneTick:
 
 
 def _strict(backend: MemoryLockBackend, name: str) -> Any:
-    from distcron_app.locks import Level
+    from distcron_app.locks.levels import Level
 
     return Level(name=name, parts=("database",), backend=backend)
 

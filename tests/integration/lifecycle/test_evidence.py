@@ -9,7 +9,8 @@ from django.urls import reverse
 from distcron_app import JobContext, job, lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.jobs.execution.runner import Assignment, execute
-from distcron_app.locks import new_owner_token
+from distcron_app.lifecycle.manual_runs import queue_retry
+from distcron_app.locks.base import new_owner_token
 from distcron_app.models import Attempt, AuditEntry, Node, Run
 from distcron_app.operations.tokens import create_token
 from tests.factories import make_node, make_run, make_schedule, make_user
@@ -120,7 +121,7 @@ class TestStorage:
         lifecycle.store_checkpoints({run.pk: data}, tokens(first))
         finish(first, "failed")
         assert admin_client.get(run.get_absolute_url()).status_code == 200
-        lifecycle.queue_retry(run.pk)
+        queue_retry(run.pk)
         assert json.dumps(start(run).checkpoint, sort_keys=True) == json.dumps(data, sort_keys=True)
 
 

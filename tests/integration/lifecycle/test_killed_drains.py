@@ -3,11 +3,12 @@
 import pytest
 from django.core import mail
 
-from distcron_app import lifecycle, notifications
+from distcron_app import lifecycle
 from distcron_app.checks.doctor.long_jobs import check_killed_drains
 from distcron_app.conf import get_config
 from distcron_app.lifecycle import nodes
 from distcron_app.models import Attempt, Run
+from distcron_app.notifications.outbox import deliver
 from distcron_app.notifications.scanner import scan
 from tests.factories import make_node
 from tests.integration.lifecycle.fixtures import kill_node, started_run
@@ -65,7 +66,7 @@ def test_the_alert_names_the_stop_timeout(settings, language, words):
     lifecycle.recover()
 
     scan(get_config())
-    notifications.deliver(get_config())
+    deliver(get_config())
 
     (email,) = mail.outbox
     assert words in email.body

@@ -11,7 +11,7 @@ from django.db import connection, models, transaction
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import node_pauses
-from distcron_app.locks import new_owner_token
+from distcron_app.locks.base import new_owner_token
 from distcron_app.models import Node, Run, Schedule
 from tests.factories import make_node, make_run
 from tests.integration.lifecycle.fixtures import decide, decide_portably, due_schedule

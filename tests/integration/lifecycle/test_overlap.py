@@ -10,7 +10,7 @@ from django.core.exceptions import ValidationError
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle.policies.overlap import REPLACE_CAUSE, OpenRuns, overlap_action
-from distcron_app.locks import new_owner_token
+from distcron_app.locks.base import new_owner_token
 from distcron_app.models import Run, Schedule
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import claim_next, due_schedule

@@ -18,6 +18,7 @@ from distcron_app import lifecycle
 from distcron_app.conf import Config
 from distcron_app.database.instants import database_now
 from distcron_app.errors import PartitionsRefused
+from distcron_app.lifecycle.history.partitions import Period
 from distcron_app.models import Attempt, Backfill, Run, RunDay, RunOutput, Schedule
 from distcron_app.queries.history.statistics import daily_counts
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
@@ -59,7 +60,7 @@ def occurrence(schedule: Schedule, *, days: float, state: str = "succeeded", **v
     return make_run(schedule=schedule, state=state, **facts | values)
 
 
-def enable(by: lifecycle.Period = "month") -> list[str]:
+def enable(by: Period = "month") -> list[str]:
     return [each.name for each in lifecycle.partition_runs(by, say=lambda _text: None)]
 
 

@@ -11,6 +11,7 @@ from django.core.exceptions import ValidationError
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.errors import ScheduleBusy
+from distcron_app.lifecycle.manual_runs import queue_retry
 from distcron_app.models import Attempt, Run, Schedule
 from tests.factories import make_node, make_schedule
 from tests.integration.lifecycle.attempts import failed, start_next_attempt, started
@@ -125,7 +126,7 @@ class TestAgain:
         node = make_node()
         run = started(node, max_attempts=1)
         Run.objects.filter(pk=run.run_id).update(state=state, reason="error", error="boom")
-        queued = lifecycle.queue_retry(run.run_id)
+        queued = queue_retry(run.run_id)
         assert queued is not None
         assert (queued.pk, queued.state, queued.reason) == (run.run_id, "queued", "again")
         attempt = Attempt.objects.get()
@@ -139,7 +140,7 @@ class TestAgain:
     def test_any_other_run_is_left_alone(self, state: str) -> None:
         run = started(make_node())
         Run.objects.filter(pk=run.run_id).update(state=state)
-        assert lifecycle.queue_retry(run.run_id) is None
+        assert queue_retry(run.run_id) is None
         assert Run.objects.get().state == state
 
     def test_it_is_refused_while_another_run_is_active(self) -> None:
@@ -149,12 +150,12 @@ class TestAgain:
         schedule = Schedule.objects.get()
         (active,) = claim_next(schedule, node).runs
         with pytest.raises(ScheduleBusy, match=f"blocked by run {active.run_id}"):
-            lifecycle.queue_retry(run.run_id)
+            queue_retry(run.run_id)
 
     def test_a_late_report_of_the_attempt_before_changes_nothing(self) -> None:
         run = started(make_node())
         Run.objects.filter(pk=run.run_id).update(state="lost")
-        lifecycle.queue_retry(run.run_id)
+        queue_retry(run.run_id)
         assert lifecycle.finish([failed(run, failure=None)]).rejected == {run.run_id}
         assert Run.objects.get().state == "queued"
 

@@ -8,11 +8,12 @@ from typing import Any
 import pytest
 from django.test import Client
 
-from distcron_app import operations
 from distcron_app.database.instants import database_now
-from distcron_app.locks import get_backend, new_owner_token, scope_lock_name
+from distcron_app.locks.base import new_owner_token, scope_lock_name
+from distcron_app.locks.levels import get_backend
 from distcron_app.models import AuditEntry, Run, Schedule
-from distcron_app.queries import locks
+from distcron_app.operations.locks import release_lock
+from distcron_app.queries.locks.report import held_locks, lock_for_schedule
 from distcron_app.queries.time_explanations import explain_time
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.keyed_schedules import claim, make_due_for, occupy, run_of
@@ -40,7 +41,7 @@ def held(schedule: Schedule, **values: Any) -> Run:
 
 def test_the_lock_is_shown_with_its_key_its_schedule_and_its_run(admin_client: Client) -> None:
     run = held(make_due_for(name="Invoices"))
-    (lock,) = locks.held_locks(database_now()).locks
+    (lock,) = held_locks(database_now()).locks
     assert (lock.name, lock.run, lock.concurrency_key) == (NAME, run, "invoices-acme")
     assert (lock.verdict, lock.label) == ("healthy", "Invoices")
     page = admin_client.get("/cron/locks/").content.decode()
@@ -53,7 +54,7 @@ def test_the_schedule_page_and_the_command_find_the_lock_by_its_key() -> None:
     schedule, other = make_due_for(), make_due_for()
     run = held(schedule)
     for each in (schedule, other):
-        (lock,) = locks.lock_for_schedule(each, database_now()).locks
+        (lock,) = lock_for_schedule(each, database_now()).locks
         assert (lock.name, lock.run) == (NAME, run)
     assert ctl("locks", "ttl", schedule.key, "--json").data["lock"]["name"] == NAME
 
@@ -62,7 +63,7 @@ def test_a_lock_without_an_active_run_is_named_by_the_schedules_of_its_key() -> 
     schedule = make_due_for()
     make_due_for("globex")
     get_backend().acquire({NAME: new_owner_token()}, 15_000)
-    (lock,) = locks.held_locks(database_now()).locks
+    (lock,) = held_locks(database_now()).locks
     assert (lock.schedule, lock.concurrency_key) == (schedule, "invoices-acme")
     assert "No run" in lock.why and "concurrency key" in lock.why
 
@@ -70,7 +71,7 @@ def test_a_lock_without_an_active_run_is_named_by_the_schedules_of_its_key() -> 
 def test_an_unknown_scope_is_still_shown_by_its_name() -> None:
     name = scope_lock_name("nobody")
     get_backend().acquire({name: new_owner_token()}, 15_000)
-    (lock,) = locks.held_locks(database_now()).locks
+    (lock,) = held_locks(database_now()).locks
     assert (lock.name, lock.schedule, lock.concurrency_key) == (name, None, "")
 
 
@@ -80,7 +81,7 @@ def test_a_release_fences_the_run_with_the_key_and_no_other_of_its_schedule() ->
     beside = make_run(
         schedule=schedule, state="running", attempt=1, concurrency_key="invoices-globex"
     )
-    done = operations.release_lock(
+    done = release_lock(
         NAME, reason="stuck", actor="siti", via="cli", idempotency_key="once-and-only"
     )
     schedule.refresh_from_db()
@@ -91,7 +92,7 @@ def test_a_release_fences_the_run_with_the_key_and_no_other_of_its_schedule() ->
     assert get_backend().inspect([NAME]) == {}
     entry = AuditEntry.objects.get(verb="release_lock")
     assert (entry.object_id, entry.after["lock"]) == (str(schedule.pk), NAME)
-    again = operations.release_lock(
+    again = release_lock(
         NAME, reason="stuck", actor="siti", via="cli", idempotency_key="once-and-only"
     )
     assert again.lost == (run.pk,)
@@ -100,7 +101,7 @@ def test_a_release_fences_the_run_with_the_key_and_no_other_of_its_schedule() ->
 
 def test_a_release_of_a_scope_without_runs_ends_the_lock_alone() -> None:
     get_backend().acquire({NAME: new_owner_token()}, 15_000)
-    done = operations.release_lock(NAME, reason="stuck", actor="siti", via="cli")
+    done = release_lock(NAME, reason="stuck", actor="siti", via="cli")
     assert (done.was_held, done.fencing_token) == (True, None)
 
 

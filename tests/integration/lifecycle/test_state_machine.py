@@ -28,17 +28,21 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from distcron_app import lifecycle, operations
+from distcron_app import lifecycle
 from distcron_app.conf import Config
 from distcron_app.database.instants import database_now
 from distcron_app.errors import ScheduleBusy
 from distcron_app.jobs import registry
 from distcron_app.lifecycle import ClaimedRun, Decision, Failure, Finished, nodes
+from distcron_app.lifecycle.manual_runs import queue_retry
 from distcron_app.lifecycle.nodes import NodeStats
 from distcron_app.lifecycle.task_runs import with_result_id
-from distcron_app.locks import Level, new_owner_token, schedule_lock_name
+from distcron_app.lifecycle.types import TRANSITIONS
+from distcron_app.locks.base import new_owner_token, schedule_lock_name
+from distcron_app.locks.levels import Level
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Attempt, Node, Run, Schedule
+from distcron_app.operations import pauses
 from distcron_app.scheduler.claiming.dispatch import Dispatcher
 from distcron_app.scheduler.due.lanes import ALL_WORK, TASKS, Lane
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
@@ -479,10 +483,10 @@ class Machine(RuleBasedStateMachine):
         getattr(self, action)(pick)
 
     def pause(self, pick: int) -> None:
-        operations.pause([self.schedule(pick)], reason="migration", **WHO)
+        pauses.pause([self.schedule(pick)], reason="migration", **WHO)
 
     def resume(self, pick: int) -> None:
-        operations.resume([self.schedule(pick)], **WHO)
+        pauses.resume([self.schedule(pick)], **WHO)
 
     def edit(self, pick: int) -> None:
         previous, schedule = self.schedule(pick), self.schedule(pick)
@@ -519,7 +523,7 @@ class Machine(RuleBasedStateMachine):
 
     def retry(self, run_id: int) -> None:
         with contextlib.suppress(ScheduleBusy):
-            assert lifecycle.queue_retry(run_id) is not None
+            assert queue_retry(run_id) is not None
             self.reopened.add(run_id)
             self.grant([run_id])
 
@@ -817,8 +821,8 @@ def _earlier(decision: Decision, by: timedelta) -> Decision:
 
 def _reachable(state: str) -> set[str]:
     """Return a run's possible states after one step, in which it may be recovered and expire."""
-    once = lifecycle.TRANSITIONS[state]
-    return set(once).union(*(lifecycle.TRANSITIONS[after] for after in once))
+    once = TRANSITIONS[state]
+    return set(once).union(*(TRANSITIONS[after] for after in once))
 
 
 def _scheduled_times(schedule: Schedule, run: Run) -> list[datetime]:

@@ -13,8 +13,8 @@ from django.urls import reverse
 from django.utils.html import strip_tags
 
 from distcron_app import every
-from distcron_app.checks.doctor import diagnose
 from distcron_app.checks.doctor.long_jobs import check_long_jobs
+from distcron_app.checks.doctor.runner import diagnose
 from distcron_app.checks.doctor.waiting import wait_for_nodes
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
@@ -24,7 +24,7 @@ from distcron_app.models import Schedule
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.cluster.old_code import find_old_code
 from distcron_app.transfer.from_code.deploy_problems import sync_advice
-from distcron_app.transfer.sync import sync_after_migrate
+from distcron_app.transfer.sync.post_migrate import sync_after_migrate
 from tests.code import Code
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.schedulerctl import ctl

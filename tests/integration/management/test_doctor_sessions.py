@@ -6,7 +6,7 @@ import itertools
 import pytest
 from django.db import connection
 
-from distcron_app.checks.doctor import diagnose
+from distcron_app.checks.doctor.runner import diagnose
 from distcron_app.database.pooler import shares_sessions
 from tests.services import HOST
 from tests.services.hosted import KeylessProxy, OwnIdProxy

@@ -2,7 +2,7 @@
 
 import pytest
 
-from distcron_app.checks.doctor import diagnose
+from distcron_app.checks.doctor.runner import diagnose
 from tests.factories import make_node
 
 pytestmark = pytest.mark.django_db

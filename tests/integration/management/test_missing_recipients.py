@@ -8,8 +8,8 @@ from django.contrib.messages import get_messages
 from django.core import checks
 from django.urls import reverse
 
-from distcron_app.checks.doctor import diagnose
 from distcron_app.checks.doctor.notifications import check_alerting
+from distcron_app.checks.doctor.runner import diagnose
 from distcron_app.checks.doctor.system_checks import evaluate_messages
 from distcron_app.conf import get_config
 from distcron_app.conf.email_backend import create_mailer

@@ -9,13 +9,13 @@ import pytest
 from django.core.management import call_command
 from django.urls import reverse
 
-from distcron_app.checks.doctor import OK, WARNING
 from distcron_app.checks.doctor.nodes import check_nodes
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.operations.tokens import create_token
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.documents.nodes import NODE_LIST
+from distcron_app.queries.findings import OK, WARNING
 from tests.factories import make_node, make_user
 from tests.integration.schedulerctl import ctl
 

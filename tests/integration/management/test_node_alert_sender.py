@@ -9,13 +9,13 @@ from datetime import timedelta
 import pytest
 from django.db import OperationalError, connection
 
-from distcron_app import operations
 from distcron_app.clock import utc_now
 from distcron_app.conf import get_config
 from distcron_app.management.parent import alert_sender
 from distcron_app.management.parent.log import ParentLog
 from distcron_app.models import Schedule
 from distcron_app.notifications.node_alerts import find_audiences
+from distcron_app.operations.maintenance import begin_maintenance, end_maintenance
 from distcron_app.platforms.origin import Invocation
 from tests.factories import make_run, make_schedule
 
@@ -121,8 +121,8 @@ def test_it_tells_of_a_run_that_the_next_node_has_already_skipped(start_parent):
 def test_a_schedules_recipients_hear_only_once_maintenance_has_ended(start_parent):
     make_with_recipient("due")
     send = start_parent()
-    operations.begin_maintenance(reason="deploy", actor="tests", via="cli")
+    begin_maintenance(reason="deploy", actor="tests", via="cli")
     assert send("boom") == []
     assert len(find_audiences(())) == 1
-    operations.end_maintenance(actor="tests", via="cli")
+    end_maintenance(actor="tests", via="cli")
     assert send("boom") == ["due"]

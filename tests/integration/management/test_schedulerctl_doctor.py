@@ -21,8 +21,9 @@ from django.test import override_settings
 from django.utils.log import AdminEmailHandler
 from django_redis import get_redis_connection
 
-from distcron_app.checks.doctor import database_rules, diagnose, schedules
+from distcron_app.checks.doctor import database_rules, schedules
 from distcron_app.checks.doctor.nodes import check_nodes
+from distcron_app.checks.doctor.runner import diagnose
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.locks.wakeup_pipes import PipeListener

@@ -9,10 +9,10 @@ import pytest
 from django.test import Client
 from django.urls import reverse
 
-from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import AuditEntry, Calendar, CalendarEntry, Schedule
+from distcron_app.operations.pauses import pause
 from distcron_app.queries.time_explanations import TimeExplanation, explain_time
 from tests.factories import make_invoice_schedule, make_node, make_past_run, make_user
 from tests.integration.lifecycle.fixtures import due_schedule
@@ -450,7 +450,7 @@ class TestThePast:
 
     def test_a_real_pause_is_found_in_the_audit(self) -> None:
         schedule = old_schedule()
-        operations.pause([schedule], reason="move", actor="cli:ana", via="cli")
+        pause([schedule], reason="move", actor="cli:ana", via="cli")
         AuditEntry.objects.update(at=NIGHT - timedelta(hours=1))
 
         answer = explain_at(schedule)
@@ -594,7 +594,7 @@ class TestDueAndUpcoming:
 
     def test_to_come_while_paused(self) -> None:
         schedule = old_schedule()
-        operations.pause([schedule], reason="move", actor="ana", via="cli")
+        pause([schedule], reason="move", actor="ana", via="cli")
 
         answer = explain_at(schedule, NEXT_NIGHT)
 

@@ -10,11 +10,11 @@ import pytest
 from django.contrib.auth import get_user_model
 from django.db import connection
 
-from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.subcommands import tail
 from distcron_app.models import AuditEntry, Run
+from distcron_app.operations.pauses import pause, resume
 from tests.factories import make_invoice_schedule, make_past_run, write_output
 from tests.integration.schedulerctl import ctl
 from tests.services import wait_for
@@ -30,7 +30,7 @@ class TestShow:
             overlap="queue_one", arguments={"batch": 5, "api_token": "hush"}
         )
         failed = make_past_run(schedule, "failed", attempt=1, error="OSError: no route")
-        operations.pause([schedule], reason="books are closed", actor="ana", via="cli")
+        pause([schedule], reason="books are closed", actor="ana", via="cli")
 
         answer = ctl("show", "invoice-close")
 
@@ -209,8 +209,8 @@ class TestFailures:
 class TestAudit:
     def test_narrows_by_schedule_user_and_action(self) -> None:
         invoices, digest = make_invoice_schedule(), make_invoice_schedule("mail-digest")
-        operations.pause([invoices, digest], reason="move", actor="ana", via="cli")
-        operations.resume([invoices], reason="done", actor="siti", via="cli")
+        pause([invoices, digest], reason="move", actor="ana", via="cli")
+        resume([invoices], reason="done", actor="siti", via="cli")
 
         def shown(*words: str) -> list[tuple[str, str, str]]:
             entries = ctl("audit", *words, "--json").data["entries"]

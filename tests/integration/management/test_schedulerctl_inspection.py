@@ -10,7 +10,7 @@ from django.test import override_settings
 
 from distcron_app import __version__
 from distcron_app.database.instants import database_now
-from distcron_app.locks import get_backend
+from distcron_app.locks.levels import get_backend
 from distcron_app.models import Schedule
 from tests.factories import make_invoice_schedule, make_node, make_past_run
 from tests.integration.schedulerctl import FAR, ctl

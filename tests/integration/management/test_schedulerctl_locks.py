@@ -15,7 +15,7 @@ import pytest
 from django.conf import settings
 from django.test import override_settings
 
-from distcron_app.locks import new_owner_token
+from distcron_app.locks.base import new_owner_token
 from distcron_app.management.cli.output.width import display_width
 from distcron_app.models import AuditEntry, Run, Schedule
 from tests.factories import make_invoice_schedule, make_node, make_past_run

@@ -19,11 +19,12 @@ from django.contrib.auth import get_user_model
 from django.contrib.auth.models import Permission
 from django.test import override_settings
 
-from distcron_app import lifecycle, operations
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import PruneOptions
+from distcron_app.lifecycle.history.pruning import count_prunable
 from distcron_app.management.cli.output import progress
 from distcron_app.models import AuditEntry, Run, Schedule
+from distcron_app.operations.pruning import prune_history
 from tests.factories import make_invoice_schedule, make_past_run
 from tests.integration.schedulerctl import ctl
 from tests.messages import Terms, has_terms
@@ -166,11 +167,11 @@ def test_stops_between_batches_on_request(history: Schedule) -> None:
         reported.append(count)
         return count < 2
 
-    done = operations.prune_history(
+    done = prune_history(
         PruneOptions(), actor="cli:ops", via="cli", batch=1, should_continue=should_continue
     )
     assert (done, reported) == (2, [1, 2])
-    assert lifecycle.count_prunable() == 1
+    assert count_prunable() == 1
     assert AuditEntry.objects.get().after == {"deleted": 2}
 
 
@@ -179,7 +180,7 @@ def test_deletions_before_an_error_are_audited(history: Schedule) -> None:
         raise ConnectionError
 
     with pytest.raises(ConnectionError):
-        operations.prune_history(
+        prune_history(
             PruneOptions(), actor="cli:ops", via="cli", batch=2, should_continue=should_continue
         )
     assert AuditEntry.objects.get().after == {"deleted": 2}

@@ -10,7 +10,7 @@ import pytest
 from distcron_app.conf import Config
 from distcron_app.lifecycle import nodes
 from distcron_app.models import Calendar, CalendarEntry, Node, Schedule
-from distcron_app.timetable import tzdata_version
+from distcron_app.timetable.zones import tzdata_version
 from tests.factories import make_invoice_schedule, make_node, make_past_run
 from tests.integration.schedulerctl import ctl
 from tests.messages import Terms, has_terms

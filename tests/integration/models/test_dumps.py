@@ -24,7 +24,7 @@ from distcron_app.models import (
     fields,
 )
 from distcron_app.testing import run_due
-from distcron_app.transfer.sync import SyncActor, sync
+from distcron_app.transfer.sync.synchronizer import SyncActor, sync
 from distcron_app.transfer.task_schedules import store_task_schedules
 from tests import sample_tasks
 from tests.compatibility import RELEASES

@@ -9,7 +9,7 @@ import pytest
 from django.core.management import call_command
 from django.urls import reverse
 
-from distcron_app import operations
+from distcron_app.operations.tokens import create_token
 from tests.factories import make_run, make_schedule
 from tests.integration.admin.schedule_pages import submitted_data, url
 from tests.messages import has_terms
@@ -36,7 +36,7 @@ def test_the_schedule_page_and_its_links_work(admin_client, key):
 
 @pytest.mark.tier("ci")
 def test_the_api_finds_every_key(client, admin_user):
-    _token, secret = operations.create_token(admin_user, name="test", actor="test", via="cli")
+    _token, secret = create_token(admin_user, name="test", actor="test", via="cli")
     for key in KEYS:
         make_schedule(key=key)
         path = reverse("distcron:api_schedule", args=[key])

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from distcron_app import notifications
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.models import Incident, Notification, NotificationLook, Run, Schedule
 from distcron_app.notifications.incidents import check_incidents
+from distcron_app.notifications.outbox import deliver
 
 MINUTE, HOUR, DAY = timedelta(minutes=1), timedelta(hours=1), timedelta(days=1)
 
@@ -38,5 +38,5 @@ def check():
     check_once()
     Incident.objects.update(opened_at=database_now() - MINUTE)
     check_once()
-    notifications.deliver(get_config())
+    deliver(get_config())
     return [row.kind for row in Notification.objects.order_by("pk")]

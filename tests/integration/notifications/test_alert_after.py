@@ -10,13 +10,15 @@ from django.core.exceptions import ValidationError
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
-from distcron_app import cron, every, operations, schedules
+from distcron_app import cron, every, schedules
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Notification, Run, Schedule
 from distcron_app.notifications import scanner, streaks
 from distcron_app.notifications.events import find_events
 from distcron_app.notifications.messages import compose
+from distcron_app.operations.reverts import revert_change
+from distcron_app.operations.tokens import create_token
 from distcron_app.testing import run_due
 from tests.factories import make_run, make_schedule, make_user
 from tests.integration.admin.form_data import inputs
@@ -198,7 +200,7 @@ def test_the_interfaces_read_and_write_it(admin_client, tmp_path):
     document = tmp_path / "schedules.json"
     document.write_text(ctl("export", "--json").out)
 
-    _token, text = operations.create_token(make_user(is_superuser=True), "t", actor="a", via="cli")
+    _token, text = create_token(make_user(is_superuser=True), "t", actor="a", via="cli")
     headers = {"Authorization": f"Bearer {text}"}
     url = "/cron/api/schedules/poll"
     admin_client.patch(url, {"alert_after": 3}, "application/json", headers=headers)
@@ -212,7 +214,7 @@ def test_the_interfaces_read_and_write_it(admin_client, tmp_path):
         assert exported() == expected
 
     schedule, entry = Schedule.objects.get(), AuditEntry.objects.latest("pk")
-    operations.revert_change(schedule, entry, seen_version=schedule.version, actor="a", via="cli")
+    revert_change(schedule, entry, seen_version=schedule.version, actor="a", via="cli")
     assert exported() == 4
     Schedule.objects.all().delete()
     ctl("import", str(document), "--yes")

@@ -7,12 +7,13 @@ from datetime import timedelta
 import pytest
 from django.utils.http import http_date
 
-from distcron_app import notifications
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config, setting_errors
 from distcron_app.database.instants import database_now
 from distcron_app.models import Notification, NotificationLook, Schedule
-from distcron_app.notifications.pings import ping_fleet
+from distcron_app.notifications import outbox
+from distcron_app.notifications.messages import compose
+from distcron_app.notifications.pings import RunPinger, ping_fleet
 from tests.alert_services import Discord, PagerDuty, Teams, Telegram
 from tests.factories import make_schedule
 from tests.integration.notifications.incidents import check, mark_invalid, repair
@@ -47,12 +48,12 @@ def configure(settings, channel):
 
 def deliver():
     scan_now()
-    notifications.deliver(get_config())
+    outbox.deliver(get_config())
 
 
 def retry():
     Notification.objects.waiting().update(due_at=database_now() - SECOND)
-    notifications.deliver(get_config())
+    outbox.deliver(get_config())
 
 
 def test_only_the_refused_address_is_retried(settings):
@@ -83,11 +84,11 @@ def test_message_ids_differ_between_installations_and_after_a_restore(serve, set
     make_finished_run(make_schedule())
     scan_now()
     row = Notification.objects.get()
-    ids = {notifications.compose([row], get_config()).id for _ in range(2)}
+    ids = {compose([row], get_config()).id for _ in range(2)}
     settings.SECRET_KEY = "another installation"
-    ids.add(notifications.compose([row], get_config()).id)
+    ids.add(compose([row], get_config()).id)
     row.at += SECOND
-    ids.add(notifications.compose([row], get_config()).id)
+    ids.add(compose([row], get_config()).id)
     assert len(ids) == 3
 
 
@@ -221,10 +222,10 @@ class TestPagerDuty:
         schedule = make_finished_run(make_schedule(), ago=3 * SECOND).schedule
         deliver()
         Notification.objects.update(planned_at=database_now() - timedelta(days=31))
-        assert notifications.prune_notifications() == 0
+        assert outbox.prune_notifications() == 0
         make_finished_run(schedule, "succeeded")
         deliver()
-        assert (server.open_alerts, notifications.prune_notifications()) == ({}, 1)
+        assert (server.open_alerts, outbox.prune_notifications()) == ({}, 1)
 
     @pytest.mark.tier("ci")
     def test_a_rate_limited_backlog_is_delivered_in_full(self, serve):
@@ -280,7 +281,7 @@ def test_run_pings_are_retried_in_order_and_keep_the_url_out_of_the_log(serve, s
     settings.DISTCRON = settings.DISTCRON | {
         "PING_SCHEDULES": {"invoices": f"{server.url}/?create=1"}
     }
-    pinger = notifications.RunPinger(config=get_config(), clock=Clock())
+    pinger = RunPinger(config=get_config(), clock=Clock())
     pinger.started("other", 1)
     pinger.started("invoices", 2)
     pinger.finished("invoices", 2, "cancelled")

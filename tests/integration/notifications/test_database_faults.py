@@ -3,10 +3,11 @@
 import pytest
 from django.db import DatabaseError, connection
 
-from distcron_app import notifications
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.models import Notification
+from distcron_app.notifications.notifier import Notifier
+from distcron_app.notifications.outbox import deliver
 from tests.factories import make_schedule
 from tests.integration.notifications.scans import make_finished_run, scan_now
 from tests.receivers import mail_server, webhook_server
@@ -49,7 +50,7 @@ def test_a_response_that_cannot_be_stored_is_escaped(hook, status, column):
     hook.status, hook.answer = status, "ok 🎉".encode()
     make_finished_run(make_schedule())
     scan_now()
-    notifications.deliver(get_config())
+    deliver(get_config())
     stored = Notification.objects.values_list(column, flat=True)
     assert [text.endswith("ok \\U0001f389") for text in stored] == [True, True]
 
@@ -63,7 +64,7 @@ def test_a_connection_dropped_during_a_delivery_repeats_no_message(settings):
         smtp.greets.clear()
         make_finished_run(make_schedule())
         scan_now()
-        notifier = notifications.Notifier(config=get_config(), clock=Clock())
+        notifier = Notifier(config=get_config(), clock=Clock())
         notifier.poll()
         wait_for(lambda: smtp.callers, what="the thread to call the mail server")
         with connection.cursor() as cursor:

@@ -12,10 +12,11 @@ from django.apps import apps
 from django.core import mail
 from django.db import connection
 
-from distcron_app import lifecycle, notifications, operations
+from distcron_app import lifecycle
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
+from distcron_app.lifecycle.history.pruning import count_prunable
 from distcron_app.models import (
     DeletedSchedule,
     FailureKey,
@@ -27,8 +28,12 @@ from distcron_app.models import (
 )
 from distcron_app.notifications import scanner
 from distcron_app.notifications.events import has_recipients
+from distcron_app.notifications.messages import compose
+from distcron_app.notifications.notifier import Notifier
+from distcron_app.notifications.outbox import deliver
 from distcron_app.notifications.pings import ping_fleet
 from distcron_app.operations import edits, silences
+from distcron_app.operations.pauses import pause, resume
 from distcron_app.operations.pruning import prune_one_offs
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests.factories import make_run, make_schedule
@@ -65,7 +70,7 @@ def mails(wait):
     def read():
         wait(5 * SECOND)
         scanner.scan(get_config())
-        notifications.deliver(get_config())
+        deliver(get_config())
         sent = [(each.to[0], each.subject.partition("] ")[2]) for each in mail.outbox]
         mail.outbox.clear()
         return sorted(sent)
@@ -158,7 +163,7 @@ class TestLongBreak:
         assert (mails(), mails()) == ([(OPS, "Close failed")], [])
 
     def test_the_first_node_need_not_live_until_its_first_scan(self, mails, wait):
-        notifications.Notifier(config=get_config(), clock=Clock()).start()
+        Notifier(config=get_config(), clock=Clock()).start()
         make_finished_run(make_schedule("close"))
         wait(3 * DAY)
         assert mails() == [(OPS, "Close failed")]
@@ -177,7 +182,7 @@ class TestLongBreak:
             runs = lifecycle.prune().count
             return runs, prune_one_offs(should_continue=lambda _count: True, **AUTHOR)
 
-        assert (lifecycle.count_prunable(), prune()) == (0, (0, 0))
+        assert (count_prunable(), prune()) == (0, (0, 0))
         assert mails() == [(OPS, "Chained failed; Once failed")]
         assert prune() == (2, 1)
 
@@ -231,7 +236,7 @@ class TestPausedOneOff:
     @pytest.fixture
     def paused(self, mails, wait):
         schedules = [one_off("once"), make_schedule("hourly", cron="0 * * * *")]
-        operations.pause(schedules, reason="outage", until=database_now() + 2 * HOUR, **AUTHOR)
+        pause(schedules, reason="outage", until=database_now() + 2 * HOUR, **AUTHOR)
         assert mails() == []
         wait(3 * HOUR)
         return schedules
@@ -239,7 +244,7 @@ class TestPausedOneOff:
     @pytest.mark.parametrize("way", ["operation", "expiry", "update", "save"])
     def test_it_alerts_when_a_resume_drops_it(self, paused, mails, way):
         if way == "operation":
-            operations.resume(paused, **AUTHOR)
+            resume(paused, **AUTHOR)
         elif way == "expiry":
             Sweeper(config=get_config(), clock=Clock()).sweep(uuid.uuid4(), (), 0.0)
         elif way == "update":
@@ -253,7 +258,7 @@ class TestPausedOneOff:
 
     @pytest.mark.parametrize("state", ["succeeded", "failed"])
     def test_a_catch_up_alerts_only_if_it_fails(self, paused, mails, state):
-        operations.resume(paused, missed="all", **AUTHOR)
+        resume(paused, missed="all", **AUTHOR)
         assert mails() == []
         Run.objects.filter(trigger="backfill").update(state=state, finished_at=database_now())
         assert mails() == ([(OPS, "Once failed")] if state == "failed" else [])
@@ -292,7 +297,7 @@ class TestSkippedWhileCatchingUp:
             self.skip(make_schedule())
         scanner.scan(get_config())
         rows = list(Notification.objects.all())
-        message = notifications.compose(rows, get_config(), summarize=True)
+        message = compose(rows, get_config(), summarize=True)
         for text in (message.text, message.chat, message.events[0]["error"]):
             assert 'overlap="queue_all"' in text
 

@@ -16,14 +16,17 @@ from django.db import OperationalError, connection
 from django.test import Client
 from django.test.utils import CaptureQueriesContext
 
-from distcron_app import notifications, operations
 from distcron_app.checks.doctor.notifications import check_notifications
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.models import Notification, NotificationLook, Run, Schedule
 from distcron_app.notifications.node_alerts import NodeAlert
+from distcron_app.notifications.notifier import Notifier
+from distcron_app.notifications.outbox import deliver
 from distcron_app.notifications.scanner import scan
+from distcron_app.operations.pauses import pause
+from distcron_app.operations.silences import silence_failure
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.views.cache import clear_caches
 from tests.factories import make_node, make_schedule
@@ -129,7 +132,7 @@ class TestEventDetection:
 
     def test_a_silenced_failure_is_not_reported_and_another_one_is(self) -> None:
         schedule = make_schedule()
-        operations.silence_failure(
+        silence_failure(
             schedule,
             "OSError in shop.send",
             until=database_now() + HOUR,
@@ -150,7 +153,7 @@ class TestEventDetection:
         make_finished_run(schedule)
         sweeper = Sweeper(config=get_config(), clock=Clock())
         assert sweeper.sweep(uuid.uuid4(), (), 0.0).paused == (schedule.key,)
-        operations.pause([make_schedule()], reason="move", actor="siti", via="cli")
+        pause([make_schedule()], reason="move", actor="siti", via="cli")
         scan_now()
         scan_now()
         assert notified() == [("paused", "ops")]
@@ -211,7 +214,7 @@ class TestRecipients:
 
 class TestMessage:
     def message(self) -> mail.EmailMessage:
-        notifications.deliver(get_config())
+        deliver(get_config())
         (message,) = mail.outbox
         return message
 
@@ -285,7 +288,7 @@ class TestMessage:
             scan_now()
         first, *others = Notification.objects.order_by("pk")
         assert {each.due_at for each in others} == {first.due_at + 60 * SECOND}
-        notifications.deliver(get_config())
+        deliver(get_config())
         assert len(mail.outbox) == 1
 
 
@@ -307,7 +310,7 @@ def hook(notify: Any) -> Iterator[WebhookServer]:
 def deliver_now() -> Notification:
     """Retry the deferred delivery immediately, and return the only notification."""
     Notification.objects.waiting().update(due_at=database_now() - SECOND)
-    notifications.deliver(get_config())
+    deliver(get_config())
     return Notification.objects.get()
 
 
@@ -419,7 +422,7 @@ class TestWebhook:
 def test_without_recipients_there_is_one_query_per_minute(notify: Any) -> None:
     notify(NOTIFY_CHANNELS={}, NOTIFY=[])
     make_schedule()
-    notifier = notifications.Notifier(config=get_config(), clock=Clock())
+    notifier = Notifier(config=get_config(), clock=Clock())
     with CaptureQueriesContext(connection) as asked:
         for _ in range(5):
             notifier.poll()
@@ -442,8 +445,8 @@ def test_recent_failures_are_found_by_index() -> None:
 class TestNodes:
     """Several nodes at once, with their scan and delivery threads."""
 
-    def notifier(self) -> notifications.Notifier:
-        return notifications.Notifier(config=get_config(), clock=Clock())
+    def notifier(self) -> Notifier:
+        return Notifier(config=get_config(), clock=Clock())
 
     @pytest.mark.parametrize(
         ("options", "events", "count"),
@@ -517,10 +520,10 @@ class TestNodes:
         make_finished_run(make_schedule())
         scan(get_config())
         Notification.objects.update(token="dead", due_at=database_now() + HOUR, tries=1)
-        notifications.deliver(get_config())
+        deliver(get_config())
         assert smtp.messages == []
         Notification.objects.update(due_at=database_now() - SECOND)
-        notifications.deliver(get_config())
+        deliver(get_config())
         assert len(smtp.messages) == 1
 
     def test_a_node_that_has_just_started_reports_failures(self) -> None:

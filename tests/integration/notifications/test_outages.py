@@ -5,10 +5,10 @@ from datetime import timedelta
 import pytest
 from django.core import mail
 
-from distcron_app import notifications
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.models import FailureKey, Notification
+from distcron_app.notifications.outbox import deliver
 from distcron_app.operations import actions
 from tests.alert_services import Discord, PagerDuty
 from tests.factories import make_schedule
@@ -36,9 +36,9 @@ def subjects_after(frozen_clock):
     def wait(minutes=0):
         sent = len(mail.outbox)
         scan_now()
-        notifications.deliver(get_config())
+        deliver(get_config())
         frozen_clock.advance(minutes * 60)
-        notifications.deliver(get_config())
+        deliver(get_config())
         return [each.subject.removeprefix("[distcron] ") for each in mail.outbox[sent:]]
 
     return wait

@@ -7,13 +7,15 @@ from django.contrib.auth.models import User
 from django.core import mail
 from django.core.management import CommandError
 
-from distcron_app import job, lifecycle, notifications
+from distcron_app import job, lifecycle
 from distcron_app.clock import utc_now
 from distcron_app.conf import get_config
 from distcron_app.jobs.execution.runner import Assignment, execute
 from distcron_app.jobs.output.capture import write
 from distcron_app.jobs.secrets.masking import MASK
+from distcron_app.lifecycle.manual_runs import queue_retry
 from distcron_app.models import Notification, Run, RunOutput, Schedule
+from distcron_app.notifications.outbox import deliver
 from distcron_app.notifications.scanner import scan
 from distcron_app.notifications.tracebacks import (
     MAX_OUTPUT_LENGTH,
@@ -57,7 +59,7 @@ def fail_run(traceback: str = FRAME, fingerprint: str = "") -> int:
 
 def send_emails() -> dict[str, str]:
     scan(get_config())
-    notifications.deliver(get_config())
+    deliver(get_config())
     return {email.to[0]: str(email.body) for email in mail.outbox}
 
 
@@ -94,7 +96,7 @@ def test_a_retry_before_delivery_does_not_replace_the_traceback():
     make_user(VIEW_OUTPUT, email=ADDRESS)
     run_id, node = fail_run(), make_node()
     scan(get_config())
-    lifecycle.queue_retry(run_id)
+    queue_retry(run_id)
     assert lifecycle.start(lifecycle.claim_queued({run_id: "token"}, node.pk).runs, node.pk)
     RunOutput.objects.create(run_id=run_id, traceback="second attempt")
     assert send_emails()[ADDRESS].endswith(FRAME)
@@ -137,7 +139,7 @@ def test_the_end_of_a_failed_commands_output_is_included(ending, is_retried, is_
     lifecycle.finish([report(run, "failed", **texts)])
     scan(get_config())
     if is_retried:
-        lifecycle.queue_retry(run.run_id)
+        queue_retry(run.run_id)
 
     emails = send_emails()
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from django.contrib.messages import get_messages
 
-from distcron_app import notifications
 from distcron_app.models import AuditEntry, Run, Schedule
+from distcron_app.notifications.sending import NotSent
 from distcron_app.operations import actions
 from tests.factories import make_run, make_schedule, make_user
 
@@ -83,9 +83,9 @@ def test_a_test_alert_only_goes_to_configured_recipients(admin_client, mailoutbo
 
 def test_a_failed_test_alert_shows_the_error(admin_client, monkeypatch):
     def reject(*args):
-        raise notifications.NotSent("550 no such mailbox")
+        raise NotSent("550 no such mailbox")
 
-    monkeypatch.setattr(notifications, "send", reject)
+    monkeypatch.setattr("distcron_app.notifications.sending.send", reject)
     url = f"{TEST_ALERT}?schedule={make_schedule(notify='ops@example.com').pk}"
 
     response = admin_client.post(url, KEY | {"recipient": "ops@example.com"})

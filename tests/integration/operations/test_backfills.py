@@ -13,17 +13,20 @@ from zoneinfo import ZoneInfo
 import pytest
 from django.db import IntegrityError, transaction
 
-from distcron_app import lifecycle, operations
+from distcron_app import lifecycle
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.instants import database_now
 from distcron_app.errors import BackfillMovedOn, InvalidArguments, InvalidBackfill
 from distcron_app.lifecycle import Finished
-from distcron_app.locks import Level
+from distcron_app.lifecycle.repairs.recovery import cancel_without_schedule
+from distcron_app.locks.levels import Level
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import AuditEntry, Backfill, Calendar, Node, Run, Schedule
-from distcron_app.operations import BackfillRequest, plan_backfill
+from distcron_app.operations import backfills
 from distcron_app.operations.actor import InvalidInput
+from distcron_app.operations.backfills import BackfillRequest, plan_backfill
+from distcron_app.operations.runs import retry_run, run_now
 from distcron_app.scheduler.claiming.dispatch import Dispatcher
 from distcron_app.scheduler.liveness.leases import LeaseRegistry
 from tests.factories import make_node, make_run, make_schedule
@@ -49,7 +52,7 @@ def request(**values: Any) -> BackfillRequest:
 
 
 def start_backfill(schedule: Schedule, *, key: str | None = None, **values: Any) -> Backfill:
-    return operations.backfill(
+    return backfills.backfill(
         schedule, request(**values), actor="siti", via="cli", idempotency_key=key
     )
 
@@ -300,7 +303,7 @@ def test_the_dry_run_count_equals_the_inserted_runs(rule: dict[str, Any], start:
     assert list(plan.instants) == [each for each in expected if each not in expected[::3]]
     if not plan.instants:
         return
-    backfill = operations.backfill(schedule, wanted, actor="siti", via="cli", expected=plan.count)
+    backfill = backfills.backfill(schedule, wanted, actor="siti", via="cli", expected=plan.count)
     assert scheduled_times(backfill) == list(plan.instants)
     assert backfill.planned == backfill.runs.count() == plan.count
 
@@ -328,7 +331,7 @@ def test_a_second_backfill_of_the_range_has_nothing_to_run() -> None:
 def test_another_count_than_the_one_agreed_to_begins_nothing() -> None:
     schedule = make_schedule()
     with pytest.raises(BackfillMovedOn, match=r"10 runs.* 9"):
-        operations.backfill(schedule, request(), actor="siti", via="cli", expected=9)
+        backfills.backfill(schedule, request(), actor="siti", via="cli", expected=9)
     assert not Backfill.objects.exists()
 
 
@@ -440,7 +443,7 @@ def test_backfill_run_receives_its_scheduled_time(claimer: Claimer) -> None:
 def test_a_long_backfill_leaves_room_for_other_queued_runs(claimer: Claimer) -> None:
     start_backfill(hourly(), last_at=at("2026-06-20"))
     start_backfill(hourly(), last_at=at("2026-06-20"))
-    other = operations.run_now(make_schedule(), actor="siti", via="cli")
+    other = run_now(make_schedule(), actor="siti", via="cli")
     claimed = claimer.claim()
     assert other in claimed
     assert len(claimed) == 3
@@ -482,7 +485,7 @@ def test_only_one_occurrence_waits_behind_a_backfill(claimer: Claimer) -> None:
 def test_queued_backfill_runs_do_not_block_run_now() -> None:
     schedule = make_schedule()
     start_backfill(schedule)
-    assert operations.run_now(schedule, actor="siti", via="cli").reason == ""
+    assert run_now(schedule, actor="siti", via="cli").reason == ""
 
 
 def test_a_deadline_to_start_is_not_for_a_backfill() -> None:
@@ -514,7 +517,7 @@ def test_cancel_ends_queued_runs_and_asks_running_ones_to_stop(claimer: Claimer)
     backfill = start_backfill(make_schedule())
     (run,) = claimer.claim()
     lifecycle.start(lifecycle.committed_claims([run.owner_token], claimer.node.pk), claimer.node.pk)
-    done = operations.cancel_backfill(backfill, reason="wrong month", actor="rudi", via="cli")
+    done = backfills.cancel_backfill(backfill, reason="wrong month", actor="rudi", via="cli")
     assert (done.cancelled, done.asked) == (9, 1)
     run.refresh_from_db()
     assert (run.state, run.cancel_cause) == ("running", "by rudi: wrong month")
@@ -539,7 +542,7 @@ def test_cancel_may_let_running_jobs_continue(claimer: Claimer) -> None:
     backfill = start_backfill(make_schedule())
     (run,) = claimer.claim()
     lifecycle.start(lifecycle.committed_claims([run.owner_token], claimer.node.pk), claimer.node.pk)
-    done = operations.cancel_backfill(
+    done = backfills.cancel_backfill(
         backfill, reason="enough", is_stopping=False, actor="rudi", via="cli"
     )
     assert (done.cancelled, done.asked) == (9, 0)
@@ -550,20 +553,20 @@ def test_cancel_may_let_running_jobs_continue(claimer: Claimer) -> None:
 def test_cancel_needs_a_reason_and_acts_once() -> None:
     backfill = start_backfill(make_schedule())
     with pytest.raises(InvalidInput, match="reason"):
-        operations.cancel_backfill(backfill, reason=" ", actor="rudi", via="cli")
+        backfills.cancel_backfill(backfill, reason=" ", actor="rudi", via="cli")
     given: dict[str, Any] = {"reason": "enough", "actor": "rudi", "via": "cli"}
     first, second = (
-        operations.cancel_backfill(backfill, idempotency_key=KEY, **given) for _ in range(2)
+        backfills.cancel_backfill(backfill, idempotency_key=KEY, **given) for _ in range(2)
     )
     assert first == second
     with pytest.raises(BackfillMovedOn, match="has ended"):
-        operations.cancel_backfill(backfill, **given)
+        backfills.cancel_backfill(backfill, **given)
 
 
 def test_one_of_its_runs_may_be_run_again_after_it_was_cancelled(claimer: Claimer) -> None:
     backfill = start_backfill(make_schedule())
-    operations.cancel_backfill(backfill, reason="enough", actor="rudi", via="cli")
-    again = operations.retry_run(backfill.runs.first(), actor="siti", via="cli")
+    backfills.cancel_backfill(backfill, reason="enough", actor="rudi", via="cli")
+    again = retry_run(backfill.runs.first(), actor="siti", via="cli")
     assert claimer.claim() == [again]
 
 
@@ -571,7 +574,7 @@ def test_it_ends_with_its_schedule() -> None:
     schedule = make_schedule()
     backfill = start_backfill(schedule)
     schedule.delete()
-    assert lifecycle.cancel_without_schedule() == 10
+    assert cancel_without_schedule() == 10
     assert lifecycle.finish_backfills() == 1
     backfill.refresh_from_db()
     assert backfill.state == "cancelled"
@@ -579,7 +582,7 @@ def test_it_ends_with_its_schedule() -> None:
 
 def test_it_is_forgotten_with_the_last_of_its_runs() -> None:
     backfill = start_backfill(make_schedule())
-    operations.cancel_backfill(backfill, reason="enough", actor="rudi", via="cli")
+    backfills.cancel_backfill(backfill, reason="enough", actor="rudi", via="cli")
     assert lifecycle.prune_backfills() == 0
     keep = backfill.runs.first()
     Run.objects.filter(backfill=backfill).exclude(pk=keep.pk).delete()
@@ -599,8 +602,8 @@ def test_thousands_of_runs_are_inserted_and_cancelled_in_batches(
     Schedule.objects.filter(pk=schedule.pk).update(interval_anchor=first)
     schedule.refresh_from_db()
     with django_assert_max_num_queries(500):
-        backfill = operations.backfill(schedule, request(**ends), actor="siti", via="cli")
-        done = operations.cancel_backfill(backfill, reason="enough", actor="siti", via="cli")
+        backfill = backfills.backfill(schedule, request(**ends), actor="siti", via="cli")
+        done = backfills.cancel_backfill(backfill, reason="enough", actor="siti", via="cli")
     assert backfill.planned == 3000
     assert done.cancelled == 3000
 
@@ -611,7 +614,7 @@ def test_thousands_of_runs_are_inserted_and_cancelled_in_batches(
 def test_run_now_for_a_scheduled_time_stands_for_it(claimer: Claimer) -> None:
     schedule = make_schedule()
     make_run(schedule=schedule, scheduled_at=at("2026-06-04T02:30"))
-    run = operations.run_now(schedule, actor="siti", via="cli", nominal_at=at("2026-06-04T02:30"))
+    run = run_now(schedule, actor="siti", via="cli", nominal_at=at("2026-06-04T02:30"))
     assert (run.scheduled_at, run.instant) == (None, at("2026-06-04T02:30"))
     claimed = claimer.dispatcher.claim_queued(claimer.node.pk, 4)
     assert claimed.runs[0].scheduled_at == at("2026-06-04T02:30")
@@ -621,6 +624,6 @@ def test_run_now_for_a_scheduled_time_stands_for_it(claimer: Claimer) -> None:
 
 def test_run_now_for_the_next_scheduled_time_does_not_replace_the_scheduled_run() -> None:
     schedule = due_schedule(overlap="allow")
-    operations.run_now(schedule, actor="siti", via="cli", nominal_at=schedule.next_run_at)
+    run_now(schedule, actor="siti", via="cli", nominal_at=schedule.next_run_at)
     (run,) = claim_next(schedule, make_node()).runs
     assert run.scheduled_at == schedule.next_run_at

@@ -8,10 +8,11 @@ import pytest
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
-from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, FailureKey, JobSilence, Run
 from distcron_app.operations import actions, batches
+from distcron_app.operations.silences import silence_failure
+from distcron_app.operations.tokens import create_token
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.history import failures
 from distcron_app.queries.monitoring.health import failing_runs
@@ -183,7 +184,7 @@ def test_a_silence_without_failures_is_listed_until_it_expires(admin_client):
 
 def test_the_silence_of_one_schedule_does_not_cover_its_group():
     _first, last = fail(2)
-    operations.silence_failure(last.schedule, BOOM, until=FAR, reason="known", **AUTHOR)
+    silence_failure(last.schedule, BOOM, until=FAR, reason="known", **AUTHOR)
     assert failures.with_silences(groups())[0].silence is None
     assert rows() == [(ERROR.job, 1, 1)]
 
@@ -238,7 +239,7 @@ def test_the_run_filters_tell_commands_apart():
 def test_the_api_lists_and_silences_a_group(client):
     fail(2)
     user = make_user("view_run", "silence_failure")
-    _token, secret = operations.create_token(user, "tests", **AUTHOR)
+    _token, secret = create_token(user, "tests", **AUTHOR)
     headers = {"Authorization": f"Bearer {secret}"}
 
     def post(verb, key="", **body):

@@ -6,7 +6,7 @@ import pytest
 
 from distcron_app import cron, job, schedules
 from distcron_app.models import AuditEntry, Schedule
-from distcron_app.transfer import sync
+from distcron_app.transfer.sync import synchronizer
 from tests.code import Code
 from tests.factories import make_schedule
 from tests.integration.admin.schedule_pages import submitted_data, url
@@ -43,7 +43,7 @@ def in_the_admin(row, given, client):
 
 def define(value):
     job(name="tests.in_code", schedule=cron("0 2 * * *", arguments=arguments(value)))(configure)
-    (entry,) = sync.sync(sync.SyncActor(actor="deploy")).entries
+    (entry,) = synchronizer.sync(synchronizer.SyncActor(actor="deploy")).entries
     return entry
 
 

@@ -12,14 +12,15 @@ from django.core.exceptions import ValidationError
 from django.db import connection
 from django.test import Client
 
-from distcron_app import operations, signals
+from distcron_app import signals
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import last_consecutive_failure
 from distcron_app.management.cli.output import times
 from distcron_app.models import AuditEntry, Run, Schedule
-from distcron_app.queries import run_explanations
+from distcron_app.operations import pauses
+from distcron_app.queries.run_explanations.upcoming import describe_pause_policy
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper, SweepResult
 from tests.factories import make_run, make_schedule, make_user
 from tests.integration.concurrency import at_once
@@ -40,7 +41,7 @@ def sweep(sweeper: Sweeper | None = None) -> SweepResult:
 def paused(*, ago: timedelta = HOUR, **values: Any) -> Schedule:
     """Return a schedule that was paused indefinitely, the given time ago."""
     schedule = make_schedule(**{"kind": "interval", "interval_seconds": 60} | values)
-    operations.pause([schedule], reason="migration", **WHO)
+    pauses.pause([schedule], reason="migration", **WHO)
     start = database_now() - ago
     Schedule.objects.filter(pk=schedule.pk).update(planned_from=start, next_run_at=None)
     schedule.refresh_from_db()
@@ -68,7 +69,7 @@ class TestEnd:
     def test_a_pause_keeps_its_end_and_the_audit_shows_it(self) -> None:
         schedule = make_schedule()
         until = datetime(2090, 1, 1, tzinfo=UTC)
-        operations.pause([schedule], reason="move", until=until, **WHO)
+        pauses.pause([schedule], reason="move", until=until, **WHO)
         schedule.refresh_from_db()
         assert (schedule.state, schedule.paused_until) == ("paused", until)
         after = AuditEntry.objects.get().after or {}
@@ -77,9 +78,7 @@ class TestEnd:
     def test_an_end_that_is_over_is_refused(self) -> None:
         schedule = make_schedule()
         with pytest.raises(ValueError, match=r"2020-01-01 00:00:00\+00:00"):
-            operations.pause(
-                [schedule], reason="move", until=datetime(2020, 1, 1, tzinfo=UTC), **WHO
-            )
+            pauses.pause([schedule], reason="move", until=datetime(2020, 1, 1, tzinfo=UTC), **WHO)
         assert Schedule.objects.get().state == "active"
 
     def test_the_sweep_ends_expired_pauses_and_audits_it(self) -> None:
@@ -109,18 +108,18 @@ class TestEnd:
 
     def test_a_manual_pause_after_the_end_was_read_is_not_undone(self) -> None:
         schedule = paused()
-        done = operations.resume([schedule], only_if=lambda row: False, **WHO)
+        done = pauses.resume([schedule], only_if=lambda row: False, **WHO)
         assert (done.changed, Schedule.objects.get().state) == ((), "paused")
 
     def test_manual_resume_clears_the_end(self) -> None:
         schedule = make_schedule()
-        operations.pause([schedule], reason="move", until=database_now() + HOUR, **WHO)
-        operations.resume([schedule], **WHO)
+        pauses.pause([schedule], reason="move", until=database_now() + HOUR, **WHO)
+        pauses.resume([schedule], **WHO)
         assert Schedule.objects.get().paused_until is None
 
     def test_an_update_of_the_state_clears_the_end(self) -> None:
         schedule = make_schedule()
-        operations.pause([schedule], reason="move", until=database_now() + HOUR, **WHO)
+        pauses.pause([schedule], reason="move", until=database_now() + HOUR, **WHO)
         Schedule.objects.update(state="active")
         Schedule.objects.update(state="paused")
         stored = Schedule.objects.get()
@@ -148,13 +147,13 @@ def test_two_nodes_pause_a_failing_schedule_once() -> None:
 def test_sweep_does_not_undo_a_pause_that_is_renewed_after_its_read(monkeypatch) -> None:
     paused()
     Schedule.objects.update(paused_until=database_now() - timedelta(seconds=1))
-    resume = operations.resume
+    resume = pauses.resume
 
     def renew_first(*arguments, **options):
         Schedule.objects.update(paused_until=None, state_reason="again")
         return resume(*arguments, **options)
 
-    monkeypatch.setattr(operations, "resume", renew_first)
+    monkeypatch.setattr("distcron_app.scheduler.housekeeping.sweeper.resume", renew_first)
     sweep()
     stored = Schedule.objects.get()
     assert (stored.state, stored.state_reason) == ("paused", "again")
@@ -163,7 +162,7 @@ def test_sweep_does_not_undo_a_pause_that_is_renewed_after_its_read(monkeypatch)
 @pytest.mark.usefixtures("frozen_clock")
 class TestMissedRuns:
     def by_user(self, schedule: Schedule) -> None:
-        operations.resume([schedule], **WHO)
+        pauses.resume([schedule], **WHO)
 
     def by_sweep(self, schedule: Schedule) -> None:
         Schedule.objects.filter(pk=schedule.pk).update(
@@ -227,7 +226,7 @@ class TestMissedRuns:
 
     def test_a_row_that_was_read_again_and_saved_as_active_continues_from_now(self) -> None:
         schedule = make_schedule(kind="interval", interval_seconds=60)
-        operations.pause([schedule], reason="move", **WHO)
+        pauses.pause([schedule], reason="move", **WHO)
         start = database_now() - HOUR
         Schedule.objects.filter(pk=schedule.pk).update(planned_from=start, next_run_at=None)
         schedule.refresh_from_db()
@@ -246,7 +245,7 @@ class TestMissedRuns:
 
     def test_a_pause_without_a_scheduled_time_leaves_no_row(self) -> None:
         schedule = paused(kind="cron", cron="0 0 1 1 *", ago=timedelta(seconds=1))
-        operations.resume([schedule], **WHO)
+        pauses.resume([schedule], **WHO)
         assert not Run.objects.exists()
 
     def test_one_scheduled_time_leaves_a_row_without_a_span(self) -> None:
@@ -254,7 +253,7 @@ class TestMissedRuns:
         Schedule.objects.update(
             run_at=database_now() - HOUR / 2, planned_from=database_now() - HOUR
         )
-        operations.resume([schedule], **WHO)
+        pauses.resume([schedule], **WHO)
         row = Run.objects.get()
         assert (row.reason, row.details) == ("paused", None)
         assert Schedule.objects.get().state == "exhausted"
@@ -264,7 +263,7 @@ class TestMissedRuns:
     ) -> None:
         schedule = paused(ago=timedelta(days=1500), interval_seconds=1)
         with django_assert_num_queries(_queries_of_a_short_pause()):
-            operations.resume([schedule], **WHO)
+            pauses.resume([schedule], **WHO)
         details = Run.objects.get(schedule=schedule).details or {}
         assert 129_600_000 <= details["count"] <= 129_600_060
 
@@ -273,22 +272,22 @@ class TestMissedRuns:
         schedule = paused(interval_anchor=anchor)
         at = schedule.first_after(schedule.planned_from + HOUR / 2)
         make_run(schedule=schedule, scheduled_at=at)
-        operations.resume([schedule], **WHO)
+        pauses.resume([schedule], **WHO)
         assert Run.objects.get(reason="paused").scheduled_at == schedule.first_after(at)
 
     def test_unclaimed_due_times_belong_to_the_pause(self) -> None:
         schedule = make_schedule(kind="interval", interval_seconds=3600)
         due = schedule.next_run_at - timedelta(hours=1)
         Schedule.objects.filter(pk=schedule.pk).update(next_run_at=due)
-        operations.pause([schedule], reason="move", **WHO)
-        operations.resume([schedule], **WHO)
+        pauses.pause([schedule], reason="move", **WHO)
+        pauses.resume([schedule], **WHO)
         assert Run.objects.get().scheduled_at == due
 
     def test_the_bounds_of_the_schedule_bound_the_row(self) -> None:
         anchor = datetime(2026, 1, 1, tzinfo=UTC)
         now = database_now()
         schedule = paused(interval_anchor=anchor, starts_at=now - HOUR / 2, ends_at=now - HOUR / 4)
-        operations.resume([schedule], **WHO)
+        pauses.resume([schedule], **WHO)
         row = Run.objects.get()
         assert (row.details or {})["count"] == 15
         assert row.scheduled_at >= now - HOUR / 2
@@ -299,7 +298,7 @@ def _queries_of_a_short_pause() -> int:
 
     schedule = paused(ago=timedelta(minutes=1), interval_seconds=1)
     with CaptureQueriesContext(connection) as queries:
-        operations.resume([schedule], **WHO)
+        pauses.resume([schedule], **WHO)
     return len(queries)
 
 
@@ -373,7 +372,7 @@ class TestAfterFailures:
         ended(schedule, "failed", "failed")
         sweep()
         if way == "operation":
-            operations.resume([schedule], **WHO)
+            pauses.resume([schedule], **WHO)
         else:
             Schedule.objects.update(state="active")
         assert sweep().paused == ()
@@ -478,8 +477,8 @@ class TestShown:
         assert "until <time" in page
 
     def test_the_words_follow_the_policy(self) -> None:
-        assert "are skipped" in run_explanations.describe_pause_policy(Schedule())
-        assert "(coalesce)" in run_explanations.describe_pause_policy(Schedule(on_resume="misfire"))
+        assert "are skipped" in describe_pause_policy(Schedule())
+        assert "(coalesce)" in describe_pause_policy(Schedule(on_resume="misfire"))
 
 
 NOON = datetime(2026, 11, 30, 12, tzinfo=UTC)  # 19:00 in Jakarta

@@ -13,7 +13,7 @@ from django.test import Client
 from django.urls import reverse
 
 from distcron_app.admin.schedule_actions import ADMIN_ACTIONS
-from distcron_app.checks.doctor import diagnose
+from distcron_app.checks.doctor.runner import diagnose
 from distcron_app.models import AuditEntry, RunOutput, Schedule
 from distcron_app.operations import roles
 from tests.factories import make_run, make_schedule, make_user

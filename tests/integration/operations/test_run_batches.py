@@ -7,12 +7,12 @@ import pytest
 from django.core.exceptions import PermissionDenied
 from django.db import connection
 
-from distcron_app import job, operations
+from distcron_app import job
 from distcron_app.database.instants import database_now
 from distcron_app.errors import RunMovedOn, UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.models import Attempt, AuditEntry, Run, RunOutput, Schedule
-from distcron_app.operations.runs import cancel_each, retry_each
+from distcron_app.operations.runs import cancel_each, cancel_run, retry_each, retry_run, retry_runs
 from tests.factories import make_run, make_schedule, make_user
 from tests.integration.set_based import count_statements, outcome_of, signals_of
 
@@ -22,9 +22,9 @@ WHO = {"reason": "Outage", "actor": "ana", "via": "cli"}
 every_change = pytest.mark.parametrize(
     ("each", "single", "more"),
     [
-        (retry_each, operations.retry_run, {"behind": True}),
-        (retry_each, operations.retry_run, {"behind": False}),
-        (cancel_each, operations.cancel_run, {}),
+        (retry_each, retry_run, {"behind": True}),
+        (retry_each, retry_run, {"behind": False}),
+        (cancel_each, cancel_run, {}),
     ],
     ids=["retry behind", "retry", "cancel"],
 )
@@ -145,13 +145,13 @@ def test_a_denied_permission_is_raised(validated):
 def test_retry_runs_stops_at_the_first_run_that_cannot_start():
     runs = [make_run(state="failed"), make_run(state="failed", job="gone")]
     with pytest.raises(UnknownJob):
-        operations.retry_runs([*runs, make_run(state="failed")], **WHO)
+        retry_runs([*runs, make_run(state="failed")], **WHO)
     assert Run.objects.get(state="queued") == runs[0]
 
 
 def test_a_run_that_is_given_twice_is_retried_once():
     run = make_run(state="failed")
-    result = operations.retry_runs([run, run], **WHO)
+    result = retry_runs([run, run], **WHO)
     assert (result.queued, result.moved_on, AuditEntry.objects.count()) == ((run,), (run,), 1)
 
 

@@ -10,13 +10,14 @@ import pytest
 from django.db import connection
 from django.http import QueryDict
 
-from distcron_app import job, operations
+from distcron_app import job
 from distcron_app.clock import Clock
 from distcron_app.database.instants import database_now
 from distcron_app.jobs import registry
 from distcron_app.models import AuditEntry, Run, Schedule
-from distcron_app.operations import actions, batches, selections
+from distcron_app.operations import actions, batches, pauses, selections
 from distcron_app.operations.batches import Batch
+from distcron_app.operations.edits import delete_schedules
 from distcron_app.queries.history.run_search import RunSearch
 from distcron_app.queries.scheduling.schedules import schedules_matching
 from distcron_app.queries.selections import count_pause_reasons
@@ -28,7 +29,7 @@ BY = {"actor": "ops", "via": "cli", "reason": "outage", "user": None}
 
 
 def pause(schedule: Schedule, reason: str) -> None:
-    operations.pause([schedule], **BY | {"reason": reason})
+    pauses.pause([schedule], **BY | {"reason": reason})
 
 
 def keys(**filters: str) -> list[str]:
@@ -80,7 +81,7 @@ def test_the_pause_reason_is_matched_exactly() -> None:
 @pytest.mark.parametrize("reason", ["outage", ""])
 def test_resume_leaves_a_pause_that_changed_after_the_count(reason: str) -> None:
     kept, changed = make_schedule("kept"), make_schedule("changed")
-    operations.pause([kept, changed], **BY)
+    pauses.pause([kept, changed], **BY)
     batch = selections.select_schedules(schedules_matching(pause_reason=reason), reason)
     since = {} if reason else {"state_at": database_now() + timedelta(seconds=1)}
     Schedule.objects.filter(pk=changed.pk).update(state_reason="on holiday", **since)
@@ -99,7 +100,7 @@ def test_runs_that_cannot_be_retried_are_counted_and_do_not_stop_the_others() ->
     pruned, good = make_past_run(own, "failed"), make_past_run(own, "lost")
     make_past_run(own)
     batch = selections.select_runs(actions.RETRY_RUN, Run.objects.all())
-    operations.delete_schedules([deleted], **BY)
+    delete_schedules([deleted], **BY)
     pruned.delete()
     while batch.ids:
         selections.change(actions.RETRY_RUN, batch, BY | {"user": user})
@@ -151,7 +152,7 @@ def test_a_request_is_short_on_a_slow_database(name: str, slow_database: Clock) 
         batch = selections.select_runs(action, Run.objects.all())
     else:
         if name == "RESUME":
-            operations.pause(schedules, **BY)
+            pauses.pause(schedules, **BY)
         batch = selections.select_schedules(Schedule.objects.all())
     while batch.ids:
         started = slow_database.monotonic()

@@ -7,11 +7,12 @@ from django.contrib.admin.models import LogEntry
 from django.db import DataError, transaction
 from django.db.models.signals import pre_save
 
-from distcron_app import operations
 from distcron_app.database import bulk
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Calendar, ChainLink, Run, Schedule
 from distcron_app.models.schedule_batches import ROWS_PER_TRANSACTION
+from distcron_app.operations import pauses
+from distcron_app.operations.edits import delete_schedules, move_to_zone
 from tests.factories import make_run, make_schedule, make_user
 from tests.integration.set_based import count_statements, outcome_of, receiving, signals_of
 
@@ -19,11 +20,11 @@ pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 
 
 def pause(rows, **options):
-    return operations.pause(rows, reason="Outage", actor="ana", via="cli", **options)
+    return pauses.pause(rows, reason="Outage", actor="ana", via="cli", **options)
 
 
 def resume(rows, **options):
-    return operations.resume(rows, actor="ana", via="cli", **options)
+    return pauses.resume(rows, actor="ana", via="cli", **options)
 
 
 def resume_with_misfire(rows, **options):
@@ -31,11 +32,11 @@ def resume_with_misfire(rows, **options):
 
 
 def delete(rows, **options):
-    return operations.delete_schedules(rows, reason="Closed", actor="ana", via="cli", **options)
+    return delete_schedules(rows, reason="Closed", actor="ana", via="cli", **options)
 
 
 def move(rows, **options):
-    return operations.move_to_zone(rows, "Europe/Riga", actor="ana", via="cli", **options)
+    return move_to_zone(rows, "Europe/Riga", actor="ana", via="cli", **options)
 
 
 every_change = pytest.mark.parametrize("change", [pause, resume, resume_with_misfire, delete, move])

@@ -7,7 +7,7 @@ from datetime import timedelta
 from django.contrib import admin
 from django.test import Client
 
-from distcron_app import operations, urls
+from distcron_app import urls
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.forms.filters import ScheduleFilters
@@ -15,6 +15,7 @@ from distcron_app.lifecycle.history.expired_runs import next_schedules, searches
 from distcron_app.models import Node, Run, Schedule, ScheduleCounts
 from distcron_app.notifications.events import find_events
 from distcron_app.notifications.incidents import check_incidents
+from distcron_app.operations.tokens import create_token
 from distcron_app.queries.monitoring import badges
 from distcron_app.testing import run_due
 from distcron_app.views.cache import clear_caches
@@ -67,7 +68,7 @@ _FILTERS = (
 def readers():
     """Return functions without arguments, by name. A page's name is its URL, with keys for ids."""
     user = make_user(is_superuser=True)
-    _row, token = operations.create_token(user, "test", actor="ops", via="cli")
+    _row, token = create_token(user, "test", actor="ops", via="cli")
     client = Client(headers={"Authorization": f"Bearer {token}"})
     client.force_login(user)
 

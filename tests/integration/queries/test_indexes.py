@@ -16,7 +16,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import ClaimedRun, Finished, ScheduleSnapshot
 from distcron_app.lifecycle.nodes import Shard
 from distcron_app.models import Run, Schedule
-from distcron_app.scheduler.due import MIN_READ_ROWS, DueReader
+from distcron_app.scheduler.due.reader import MIN_READ_ROWS, DueReader
 from tests.factories import make_node, make_schedule
 from tests.integration.queries.plans import plan_of
 

@@ -11,18 +11,18 @@ from django.test import override_settings
 
 from distcron_app.clock import Clock
 from distcron_app.database.instants import database_now
-from distcron_app.locks import get_backend, get_level
+from distcron_app.locks.levels import get_backend, get_level
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Schedule
 from distcron_app.queries import locks
-from distcron_app.queries.locks import (
-    HeldLock,
+from distcron_app.queries.locks.release import release_effects
+from distcron_app.queries.locks.report import (
     held_locks,
     lock_by_name,
     lock_for_schedule,
     matching_locks,
-    release_effects,
 )
+from distcron_app.queries.locks.types import HeldLock
 from tests.factories import make_invoice_schedule, make_node, make_past_run
 from tests.integration.lock_rows import NO_REDIS, ODD, hold, remove_ttl
 from tests.messages import has_terms

@@ -8,9 +8,9 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.models import Run, Schedule
+from distcron_app.operations import pauses
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests.factories import make_run, make_schedule
 from tests.integration.lifecycle.fixtures import due_schedule
@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("frozen_clock")]
 
 
 def by_page(schedule: Schedule) -> None:
-    operations.resume([schedule], actor="siti", via="admin")
+    pauses.resume([schedule], actor="siti", via="admin")
 
 
 def by_command(schedule: Schedule) -> None:
@@ -43,7 +43,7 @@ def test_after_days_of_pause_the_next_scheduled_time_runs_and_none_before_it(
 ) -> None:
     """One row accounts for all that came due meanwhile."""
     schedule = make_schedule(kind="interval", cron="", interval_seconds=1)
-    operations.pause([schedule], reason="books", actor="siti", via="admin")
+    pauses.pause([schedule], reason="books", actor="siti", via="admin")
     began_at = database_now() - timedelta(days=days)
     Schedule.objects.filter(pk=schedule.pk).update(planned_from=began_at, next_run_at=None)
     schedule.refresh_from_db()

@@ -7,9 +7,10 @@ from asgiref.sync import sync_to_async
 
 from distcron_app import JobContext, job, schedules
 from distcron_app.database.instants import database_now
-from distcron_app.locks import get_backend, lock
+from distcron_app.locks import lock
+from distcron_app.locks.levels import get_backend
 from distcron_app.models import Run
-from distcron_app.queries.run_explanations import explain_run
+from distcron_app.queries.run_explanations.states import explain_run
 from distcron_app.testing import run_due
 from tests.integration.runs.public_jobs import DAILY, NINE
 from tests.integration.schedulerctl import ctl

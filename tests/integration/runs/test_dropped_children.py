@@ -6,10 +6,11 @@ import shlex
 import pytest
 from django.urls import reverse
 
-from distcron_app import lifecycle, operations, schedules
+from distcron_app import lifecycle, schedules
 from distcron_app.conf import get_config
 from distcron_app.models import Notification, Run
 from distcron_app.notifications import scanner
+from distcron_app.operations.runs import run_now
 from distcron_app.queries.chains.dropped_children import find_dropped
 from distcron_app.queries.monitoring.badges import badge
 from distcron_app.testing import run_due
@@ -146,7 +147,7 @@ def test_it_is_shown_until_every_parent_is_handled(node):
     for _ in range(2):
         run = Run.objects.get(pk__in=find_dropped().values())
         options = {"like": run, "actor": "siti", "via": "code"}
-        operations.run_now(run.schedule, nominal_at=run.scheduled_time, **options)
+        run_now(run.schedule, nominal_at=run.scheduled_time, **options)
         run_due()
 
     assert (find_dropped(), sorted(ctx.parent.run_id for ctx in seen)) == ({}, parents)

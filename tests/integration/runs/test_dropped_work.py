@@ -9,7 +9,7 @@ from distcron_app.checks.doctor.catching_up import check_catching_up
 from distcron_app.conf import get_config
 from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 from distcron_app.models import Run, Schedule
-from distcron_app.queries.run_explanations import explain_run
+from distcron_app.queries.run_explanations.states import explain_run
 from distcron_app.queries.scheduling.dropped_work import (
     count_dropped_one_offs,
     followers_that_may_skip,

@@ -2,9 +2,11 @@
 
 import pytest
 
-from distcron_app import cron, once, operations, schedules
+from distcron_app import cron, once, schedules
 from distcron_app.lifecycle.chains import queue_followers
 from distcron_app.models import AuditEntry, Notification, Run, Schedule
+from distcron_app.operations.maintenance import begin_maintenance
+from distcron_app.operations.silences import silence_failure
 from distcron_app.queries.scheduling.dropped_work import count_dropped_one_offs
 from distcron_app.testing import run_due, run_until
 from tests.integration.notifications.scans import make_finished_run, scan_now
@@ -154,7 +156,7 @@ def test_an_automatic_pause_counts_from_the_failure(clock, back_at, expected):
 
 def test_times_after_maintenance_follow_the_misfire_policy(clock):
     seen = recording("sync", HOURLY)
-    operations.begin_maintenance(until=END, **AUTHOR)
+    begin_maintenance(until=END, **AUTHOR)
     clock.move_to(NINE + 3 * HOUR + 10 * MINUTE)
     run_due()
     assert hours(seen) == [12]
@@ -167,7 +169,7 @@ def test_times_after_maintenance_follow_the_misfire_policy(clock):
 def test_a_silence_covers_the_failures_before_its_end(clock, failed_at, count):
     recording("sync", None)
     schedule = schedules.get("sync")
-    operations.silence_failure(schedule, "OSError in shop.send", until=END, **AUTHOR)
+    silence_failure(schedule, "OSError in shop.send", until=END, **AUTHOR)
     clock.move_to(END + 2 * SECOND)
     make_finished_run(schedule, ago=clock.now - failed_at)
     scan_now()

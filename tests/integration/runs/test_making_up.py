@@ -5,8 +5,10 @@ from django.contrib.auth import get_user
 from django.core import serializers
 from django.urls import reverse
 
-from distcron_app import operations, schedules
+from distcron_app import schedules
 from distcron_app.models import ChainStart, Run, RunDay
+from distcron_app.operations.runs import retry_run, run_now
+from distcron_app.operations.tokens import create_token
 from distcron_app.queries.history.reruns import count_made_up, find_rerun
 from distcron_app.testing import run_due
 from tests.integration.runs.public_jobs import DAILY, DAY, NINE, SECOND, link, recording
@@ -46,7 +48,7 @@ def by_admin(client, run):
 
 
 def by_api(client, _run):
-    _token, text = operations.create_token(get_user(client), "script", **AUTHOR)
+    _token, text = create_token(get_user(client), "script", **AUTHOR)
     client.post(
         "/cron/api/schedules/report/run",
         {"nominal_at": NINE.isoformat()},
@@ -60,7 +62,7 @@ def by_cli(_client=None, _run=None):
 
 
 def by_python(_client, run):
-    operations.run_now(run.schedule, nominal_at=NINE, **AUTHOR)
+    run_now(run.schedule, nominal_at=NINE, **AUTHOR)
 
 
 @pytest.mark.parametrize(
@@ -116,7 +118,7 @@ def test_a_whole_second_finds_the_skipped_child_of_a_manual_run(clock):
 def test_other_manual_runs_have_no_parent_and_make_up_for_nothing(at):
     seen, [failed] = failed_children("load", when=DAILY, failures=2)
 
-    operations.run_now(failed.schedule, nominal_at=at, **AUTHOR)
+    run_now(failed.schedule, nominal_at=at, **AUTHOR)
     run_due()
 
     assert (seen[2].parent, find_rerun(failed), count_made_up([failed.pk])) == (None, None, 0)
@@ -134,7 +136,7 @@ def test_they_outlast_the_earlier_runs_and_a_dump(is_natural):
     next(serializers.deserialize("json", dump)).save()
     assert own.get().schedule_id is None
 
-    operations.retry_run(new, **AUTHOR)
+    retry_run(new, **AUTHOR)
     run_due()
 
     assert work(seen[2]) == work(seen[0])

@@ -6,11 +6,12 @@ from datetime import UTC, datetime
 import pytest
 from django.urls import reverse
 
-from distcron_app import cron, every, notifications, schedules
+from distcron_app import cron, every, schedules
 from distcron_app.conf import get_config
 from distcron_app.models import Notification, Run, Schedule
 from distcron_app.models.failing import unresolved_misses
 from distcron_app.notifications.messages import compose
+from distcron_app.notifications.outbox import deliver
 from distcron_app.testing import run_due, run_until
 from distcron_app.timetable import limits
 from tests.factories import make_node, make_run
@@ -58,7 +59,7 @@ def test_runs_that_the_default_window_drops_alert_in_one_message(clock, mailoutb
     assert Run.objects.filter(reason="misfire").count() == 10
     assert alerts() == [(key, "failed") for key in dropped]
     assert sorted(run.schedule.key for run in unresolved_misses(Run)) == dropped
-    notifications.deliver(get_config())
+    deliver(get_config())
     assert len(mailoutbox) == 1
 
 
@@ -88,7 +89,7 @@ def test_overview_offers_to_run_the_latest_missed_time(clock, admin_user, client
 
 def backfill_as_advised(mailoutbox):
     scan_now()
-    notifications.deliver(get_config())
+    deliver(get_config())
     command = mailoutbox[-1].body.partition("Command: python manage.py schedulerctl ")[2]
     assert ctl(*shlex.split(command.splitlines()[0])).code == 0
     run_until(SECOND)

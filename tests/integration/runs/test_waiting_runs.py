@@ -3,14 +3,15 @@
 import pytest
 from django.urls import reverse
 
-from distcron_app import lifecycle, operations, schedules
+from distcron_app import lifecycle, schedules
 from distcron_app.conf import get_config
 from distcron_app.lifecycle.types import Failure
 from distcron_app.models import Run
+from distcron_app.operations.tokens import create_token
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring.backlog import backlog
 from distcron_app.queries.monitoring.stalls import classify_schedules
-from distcron_app.queries.run_explanations import explain_run
+from distcron_app.queries.run_explanations.states import explain_run
 from distcron_app.scheduler.due.pending import pending_work
 from distcron_app.testing import run_due, run_until
 from tests.factories import make_node, make_run
@@ -87,7 +88,7 @@ def test_resume_pages_count_held_runs(seen, admin_client, admin_user):
     for url in (reverse("distcron:resume", args=[pk]), f"{admin}?ids={pk}"):
         assert "3 queued runs" in admin_client.get(url).text
     url = reverse("distcron:api_resume", args=["sync"])
-    token = operations.create_token(admin_user, "test", actor="ops", via="cli")[1]
+    token = create_token(admin_user, "test", actor="ops", via="cli")[1]
     answer = admin_client.post(url, {}, "application/json", HTTP_AUTHORIZATION=f"Bearer {token}")
     assert answer.json()["held_runs"] == 3
 

@@ -19,7 +19,7 @@ from distcron_app.jobs.execution.runner import Assignment
 from distcron_app.lifecycle import nodes
 from distcron_app.lifecycle.attempts.execution import Limits, describe_execution, record_executions
 from distcron_app.lifecycle.history.totals import NodeTotals
-from distcron_app.locks import Level
+from distcron_app.locks.levels import Level
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.scheduler.claiming.dispatch import Dispatcher
 from distcron_app.scheduler.due.lanes import TASKS, Lane

@@ -10,7 +10,7 @@ import pytest
 from django.db import connections
 
 from distcron_app.locks.memory import MemoryLockBackend
-from distcron_app.scheduler.workers import ProcessPool
+from distcron_app.scheduler.workers.node_side.pool import ProcessPool
 from tests.integration.scheduler.members import CountingBackend, Member
 
 

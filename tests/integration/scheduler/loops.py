@@ -12,11 +12,11 @@ from distcron_app.conf import Config
 from distcron_app.jobs.execution.runner import Assignment, Outcome
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.lifecycle.nodes import register
-from distcron_app.locks import Level
+from distcron_app.locks.levels import Level
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.scheduler.logging.console import JsonConsole
 from distcron_app.scheduler.loop import Scheduler
-from distcron_app.scheduler.workers import Ended
+from distcron_app.scheduler.workers.events import Ended
 from tests.clock import OffsetClock
 from tests.factories import make_run
 

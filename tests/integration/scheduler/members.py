@@ -9,7 +9,8 @@ from distcron_app.conf import Config
 from distcron_app.database.instants import database_now
 from distcron_app.errors import LockUnavailable
 from distcron_app.lifecycle import Finished
-from distcron_app.locks import Lease, Level, LockBackend
+from distcron_app.locks.base import Lease, LockBackend
+from distcron_app.locks.levels import Level
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Node
 from distcron_app.scheduler.claiming import dispatch

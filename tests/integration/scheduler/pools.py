@@ -9,7 +9,8 @@ from typing import Any
 
 import tests.jobs  # noqa: F401 - registers the jobs that assignments name
 from distcron_app.jobs.execution.runner import Assignment, Outcome
-from distcron_app.scheduler.workers import Ended, ProcessPool, Returned, WorkerEvent
+from distcron_app.scheduler.workers.events import Ended, Returned, WorkerEvent
+from distcron_app.scheduler.workers.node_side.pool import ProcessPool
 from tests.clock import OffsetClock
 
 # A timeout or grace period that only runs out through ``skip()``.

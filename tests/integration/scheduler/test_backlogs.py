@@ -8,7 +8,7 @@ import pytest
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle.manual_runs import queue_retries
-from distcron_app.locks import new_owner_token
+from distcron_app.locks.base import new_owner_token
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Run, Schedule
 from distcron_app.queries.monitoring.queue_lines import (

@@ -17,12 +17,12 @@ from distcron_app.clock import Clock
 from distcron_app.database.instants import database_now
 from distcron_app.errors import ConfigurationError, LockUnavailable
 from distcron_app.lifecycle.nodes import SINGLE_SHARD, Shard
-from distcron_app.locks import Lease, Level, new_owner_token, schedule_lock_name
+from distcron_app.locks.base import Lease, new_owner_token, schedule_lock_name
+from distcron_app.locks.levels import Level
 from distcron_app.models import Run, Schedule
-from distcron_app.scheduler import due as due_reading
 from distcron_app.scheduler.claiming import dispatch
 from distcron_app.scheduler.claiming.dispatch import Dispatcher
-from distcron_app.scheduler.due import MIN_READ_ROWS
+from distcron_app.scheduler.due.reader import HEAD_START, MIN_READ_ROWS, DueReader
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import due_schedule, whole_second
@@ -196,7 +196,7 @@ class TestOneTick:
             tick = member.dispatcher.tick(member.row.pk, 100, shard=shard)
         assert tick.claimed.runs == ()
         assert 0 < tick.wait_seconds < 1
-        frozen_clock.advance(due_reading.HEAD_START.total_seconds())
+        frozen_clock.advance(HEAD_START.total_seconds())
         theirs = member.dispatcher.tick(member.row.pk, 100, shard=shard).claimed.runs
         assert {run.schedule.schedule_id for run in own + theirs} == herd
 
@@ -511,7 +511,7 @@ class TestQueued:
         monkeypatch.setattr("distcron_app.scheduler.due.queue.SAMPLE_SIZE", 3)
         monkeypatch.setattr("distcron_app.scheduler.due.reader.MIN_READ_ROWS", 1)
         runs = [make_run(state="queued", due_at=whole_second(ago - 20)) for ago in range(10)]
-        reader = due_reading.DueReader(dataclasses.replace(CONFIG, batch_size=2), Clock())
+        reader = DueReader(dataclasses.replace(CONFIG, batch_size=2), Clock())
 
         def read() -> list[int]:
             return [row.pk for row in reader.queued(3, 0, without=())]

@@ -11,19 +11,18 @@ from distcron_app.checks.doctor.shared_locks import check_shared_locks
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
-from distcron_app.locks import (
-    Level,
-    get_backend,
+from distcron_app.locks.base import (
     named_lock_name,
     new_owner_token,
     occurrence_lock_name,
     schedule_lock_name,
     scope_lock_name,
 )
+from distcron_app.locks.levels import Level, get_backend
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Run, Schedule
 from distcron_app.queries.cluster.nodes import read_membership
-from distcron_app.queries.locks import held_locks
+from distcron_app.queries.locks.report import held_locks
 from distcron_app.queries.monitoring.stalls import Cause, classify_schedules
 from distcron_app.scheduler.claiming.dispatch import Dispatcher
 from distcron_app.scheduler.due.pending import left_behind

@@ -17,7 +17,8 @@ from distcron_app.database import limits
 from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.errors import LockUnavailable
 from distcron_app.lifecycle import nodes
-from distcron_app.locks import Lease, Level, new_owner_token, schedule_lock_name
+from distcron_app.locks.base import Lease, new_owner_token, schedule_lock_name
+from distcron_app.locks.levels import Level
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Node
 from distcron_app.scheduler.liveness.heartbeat import Heartbeat

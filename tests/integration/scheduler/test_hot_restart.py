@@ -6,11 +6,11 @@ import pytest
 from django.db import OperationalError
 from django.test.utils import CaptureQueriesContext
 
-from distcron_app import operations
 from distcron_app.clock import Clock
 from distcron_app.db import connection
 from distcron_app.lifecycle.restarts import request_restart
 from distcron_app.models import AuditEntry, Node, NodeRestart, Run
+from distcron_app.operations.runs import cancel_run
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.scheduler.hot_restart import ParentLink
 from tests.factories import make_run
@@ -130,7 +130,7 @@ def test_a_retired_node_still_cancels_its_jobs():
     loop = HotLoop()
     (run_id,) = loop.accept(0)
     loop.step(retire=None)
-    operations.cancel_run(Run.objects.get(), reason="stuck", actor="ana", via="cli")
+    cancel_run(Run.objects.get(), reason="stuck", actor="ana", via="cli")
     loop.step()
     assert list(loop.pool.cancelled) == [run_id]
 

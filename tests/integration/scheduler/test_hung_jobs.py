@@ -8,6 +8,7 @@ from django.urls import reverse
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.jobs.execution.placement import Placement
+from distcron_app.lifecycle.manual_runs import queue_retry
 from distcron_app.models import AuditEntry, Node, Run
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.documents.runs import read_run_details
@@ -126,7 +127,7 @@ def test_forced_stop_follows_a_cancellation_and_its_grace_period():
     assert "run #98765" in advice(job)
 
     job.finish("cancelled", reason="cancelled")
-    assert lifecycle.queue_retry(job.run.pk).details is None
+    assert queue_retry(job.run.pk).details is None
 
 
 def test_celery_process_is_named_if_it_cannot_force_a_stop():

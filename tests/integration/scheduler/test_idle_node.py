@@ -5,10 +5,12 @@ from datetime import timedelta
 import pytest
 from django.db.models import F
 
-from distcron_app import job, operations
+from distcron_app import job
 from distcron_app.database.instants import database_now
 from distcron_app.jobs import registry
 from distcron_app.models import Run, Schedule
+from distcron_app.operations.backfills import BackfillRequest, backfill
+from distcron_app.operations.runs import run_now
 from tests.factories import make_schedule
 from tests.integration.scheduler.loops import Loop
 
@@ -59,7 +61,7 @@ def test_next_poll_claims_an_edited_schedule(idle, in_loop_lane):
 
 
 def test_next_poll_claims_a_manual_run(idle):
-    operations.run_now(Schedule.objects.get(), **WHO)
+    run_now(Schedule.objects.get(), **WHO)
     idle.scheduler._claim()
     assert Run.objects.get().node_id == idle.node_id
 
@@ -67,8 +69,8 @@ def test_next_poll_claims_a_manual_run(idle):
 def test_next_poll_claims_a_backfill(idle):
     Schedule.objects.update(starts_at=None)
     end = database_now() - timedelta(days=1)
-    request = operations.BackfillRequest(first_at=end - timedelta(days=1), last_at=end)
-    operations.backfill(Schedule.objects.get(), request, **WHO)
+    request = BackfillRequest(first_at=end - timedelta(days=1), last_at=end)
+    backfill(Schedule.objects.get(), request, **WHO)
     idle.scheduler._claim()
     assert Run.objects.get().node_id == idle.node_id
 

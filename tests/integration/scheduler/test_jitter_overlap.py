@@ -4,7 +4,7 @@ import pytest
 
 from distcron_app import lifecycle, schedules
 from distcron_app.lifecycle import node_pauses
-from distcron_app.locks import Level
+from distcron_app.locks.levels import Level
 from distcron_app.models import Node, Run
 from tests.integration.lifecycle.fixtures import due_schedule
 from tests.integration.scheduler.members import CountingBackend, Member

@@ -14,7 +14,8 @@ from django.urls import reverse
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import ClaimedRun, Failure
-from distcron_app.locks import new_owner_token
+from distcron_app.lifecycle.manual_runs import queue_retry
+from distcron_app.locks.base import new_owner_token
 from distcron_app.models import Node, Run, Schedule
 from tests.factories import make_node, make_past_run, make_schedule, make_user
 from tests.integration.lifecycle.attempts import failed, start_next_attempt, started
@@ -71,7 +72,7 @@ def test_first_start_is_kept_until_a_manual_retry(
     assert (second.first_started_at, row.first_started_at) == (started_at, started_at)
     assert row.started_at > started_at
     lifecycle.finish([failed(second, reason="timeout", failure=None)])
-    lifecycle.queue_retry(first.run_id)
+    queue_retry(first.run_id)
     assert start_next_attempt(node, first.run_id).first_started_at is None
     assert Run.objects.get().first_started_at > started_at
 

@@ -14,8 +14,8 @@ from distcron_app.jobs import registry
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Backfill, Calendar, Run, Schedule, ScopeLock, scope_bucket
 from distcron_app.scheduler.contention import RETRY_SECONDS, BlockedRows, locked_runs
-from distcron_app.scheduler.due import MIN_READ_ROWS
 from distcron_app.scheduler.due.locked import RECHECK_SECONDS
+from distcron_app.scheduler.due.reader import MIN_READ_ROWS
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import due_schedule

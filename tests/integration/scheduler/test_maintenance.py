@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 from django.test import Client
 
-from distcron_app import operations
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Maintenance
+from distcron_app.operations.maintenance import begin_maintenance, end_maintenance
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests.factories import make_user
 from tests.integration.schedulerctl import ctl
@@ -34,23 +34,23 @@ def test_it_is_off_at_first() -> None:
 
 
 def test_each_sweep_sees_it_from_on_to_off() -> None:
-    operations.begin_maintenance(reason="database move", **WHO)
+    begin_maintenance(reason="database move", **WHO)
     assert sweep_finds_maintenance()
-    assert operations.end_maintenance(**WHO) is not None
+    assert end_maintenance(**WHO) is not None
     assert not sweep_finds_maintenance()
 
 
 def test_it_is_over_when_its_end_has_come() -> None:
-    operations.begin_maintenance(reason="move", until=database_now() + timedelta(hours=1), **WHO)
+    begin_maintenance(reason="move", until=database_now() + timedelta(hours=1), **WHO)
     assert sweep_finds_maintenance()
     Maintenance.objects.update(until=database_now() - timedelta(seconds=1))
     assert not sweep_finds_maintenance()
-    assert operations.end_maintenance(**WHO) is None
+    assert end_maintenance(**WHO) is None
 
 
 def test_both_ways_are_in_the_audit() -> None:
-    operations.begin_maintenance(reason="move", **WHO)
-    operations.end_maintenance(reason="done", **WHO)
+    begin_maintenance(reason="move", **WHO)
+    end_maintenance(reason="done", **WHO)
     entries = AuditEntry.objects.order_by("id").values_list(
         "verb", "actor", "reason", "object_type", "after"
     )
@@ -61,14 +61,14 @@ def test_both_ways_are_in_the_audit() -> None:
 
 
 def test_on_while_it_is_on_replaces_reason_and_end() -> None:
-    operations.begin_maintenance(reason="move", until=database_now() + timedelta(hours=1), **WHO)
-    operations.begin_maintenance(reason="it takes longer", **WHO)
+    begin_maintenance(reason="move", until=database_now() + timedelta(hours=1), **WHO)
+    begin_maintenance(reason="it takes longer", **WHO)
     row = Maintenance.objects.get()
     assert (row.reason, row.until, row.by) == ("it takes longer", None, "siti")
 
 
 def test_off_while_it_is_off_changes_nothing() -> None:
-    assert operations.end_maintenance(**WHO) is None
+    assert end_maintenance(**WHO) is None
     assert not AuditEntry.objects.exists()
 
 
@@ -81,7 +81,7 @@ def test_off_while_it_is_off_changes_nothing() -> None:
 )
 def test_an_invalid_reason_is_refused(values: dict[str, str], problem: str) -> None:
     with pytest.raises(ValueError, match=problem):
-        operations.begin_maintenance(**values, **WHO)
+        begin_maintenance(**values, **WHO)
     assert not sweep_finds_maintenance()
 
 
@@ -89,7 +89,7 @@ def test_an_invalid_reason_is_refused(values: dict[str, str], problem: str) -> N
 def test_every_page_shows_its_actor_reason_and_end(admin_client: Client) -> None:
     assert "Maintenance" not in admin_client.get("/cron/").text
     until = database_now() + timedelta(hours=1)
-    operations.begin_maintenance(reason="database move", until=until, **WHO)
+    begin_maintenance(reason="database move", until=until, **WHO)
     for path in ("/cron/", "/cron/schedules/", "/cron/nodes/"):
         html = admin_client.get(path).text
         assert "Maintenance mode" in html

@@ -7,7 +7,7 @@ from django.db import models
 
 from distcron_app import lifecycle
 from distcron_app.models import Run, Schedule
-from distcron_app.scheduler.due import MIN_READ_ROWS
+from distcron_app.scheduler.due.reader import MIN_READ_ROWS
 from distcron_app.scheduler.housekeeping import replanning
 from tests.factories import make_node
 from tests.integration.lifecycle.fixtures import due_schedule

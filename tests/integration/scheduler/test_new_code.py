@@ -13,7 +13,7 @@ from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import ChainLink, Node, Run, Schedule
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring.stalls import classify_schedules
-from distcron_app.scheduler.due import MIN_READ_ROWS
+from distcron_app.scheduler.due.reader import MIN_READ_ROWS
 from tests.integration.lifecycle.fixtures import due_schedule, report, start_next
 from tests.integration.scheduler.members import Member
 

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.errors import NodeGone
 from distcron_app.models import AuditEntry, Node
+from distcron_app.operations.nodes import drain_node
 from tests.factories import make_node, make_user
 
 pytestmark = pytest.mark.django_db
@@ -22,7 +22,7 @@ def test_a_node_that_is_asked_to_drain_claims_nothing_more() -> None:
     node, other = make_node(name="web-1"), make_node(name="web-2")
     user = make_user("distcron.drain_node")
 
-    done = operations.drain_node(node, user=user, **WHO)
+    done = drain_node(node, user=user, **WHO)
 
     assert done.outcome == "asked"
     assert "web-1" in done.in_words()
@@ -39,9 +39,9 @@ def test_a_node_that_is_asked_to_drain_claims_nothing_more() -> None:
 
 def test_a_form_that_is_sent_twice_asks_once() -> None:
     node = make_node()
-    first = operations.drain_node(node, idempotency_key="k", **WHO)
-    assert operations.drain_node(node, idempotency_key="k", **WHO) == first
-    assert operations.drain_node(node, idempotency_key="other", **WHO).outcome == "drains_already"
+    first = drain_node(node, idempotency_key="k", **WHO)
+    assert drain_node(node, idempotency_key="k", **WHO) == first
+    assert drain_node(node, idempotency_key="other", **WHO).outcome == "drains_already"
     assert AuditEntry.objects.count() == 1
 
 
@@ -49,11 +49,11 @@ def test_a_form_that_is_sent_twice_asks_once() -> None:
 def test_a_node_that_is_gone_is_not_asked(state: str) -> None:
     node = make_node(state=state, expires_at=database_now() - timedelta(seconds=1))
     with pytest.raises(NodeGone):
-        operations.drain_node(node, **WHO)
+        drain_node(node, **WHO)
     assert Node.objects.get(pk=node.pk).state == state
     assert not AuditEntry.objects.exists()
 
 
 def test_a_drain_needs_a_reason() -> None:
     with pytest.raises(ValueError, match="reason"):
-        operations.drain_node(make_node(), **WHO | {"reason": " "})
+        drain_node(make_node(), **WHO | {"reason": " "})

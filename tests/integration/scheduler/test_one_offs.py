@@ -8,7 +8,7 @@ from distcron_app import lifecycle, once, schedules
 from distcron_app.database.instants import database_now
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Notification, Run, Schedule
-from distcron_app.transfer.sync import SyncActor, sync
+from distcron_app.transfer.sync.synchronizer import SyncActor, sync
 from tests.code import Code
 from tests.factories import make_run, make_schedule
 from tests.integration.notifications.scans import make_finished_run, scan_now

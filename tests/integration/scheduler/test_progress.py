@@ -12,11 +12,12 @@ from django.test.utils import CaptureQueriesContext
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import ClaimedRun
-from distcron_app.locks import new_owner_token
+from distcron_app.lifecycle.manual_runs import queue_retry
+from distcron_app.locks.base import new_owner_token
 from distcron_app.models import Attempt, Run, RunOutput, Schedule
 from distcron_app.scheduler.runs.assignments import build_assignment
 from distcron_app.scheduler.runs.progress_buffer import ProgressBuffer
-from distcron_app.scheduler.workers import Checkpointed, Printed, Progressed
+from distcron_app.scheduler.workers.events import Checkpointed, Printed, Progressed
 from tests.clock import ManualClock
 from tests.factories import make_node, make_schedule
 from tests.integration.lifecycle.attempts import failed, start_next_attempt, started
@@ -165,7 +166,7 @@ class TestLaterAttempts:
         lifecycle.store_checkpoints({run.run_id: [7]}, tokens(run))
         kill_node(node)
         lifecycle.recover()
-        assert lifecycle.queue_retry(run.run_id) is not None
+        assert queue_retry(run.run_id) is not None
         other = make_node()
         (second,) = lifecycle.claim_queued({run.run_id: new_owner_token()}, other.pk).runs
         context = build_assignment(second).context()

@@ -15,7 +15,7 @@ from distcron_app.scheduler.contention import RETRY_SECONDS
 from distcron_app.scheduler.housekeeping import replanning
 from distcron_app.scheduler.logging.console import JsonConsole
 from distcron_app.scheduler.session import NodeSession
-from distcron_app.scheduler.workers import Checkpointed, Printed, Progressed
+from distcron_app.scheduler.workers.events import Checkpointed, Printed, Progressed
 from tests.clock import OffsetClock
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import due_schedule

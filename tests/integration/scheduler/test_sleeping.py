@@ -9,14 +9,14 @@ from datetime import timedelta
 import pytest
 from django.db.models import F
 
-from distcron_app import operations
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import nodes
-from distcron_app.locks import get_level
+from distcron_app.locks.levels import get_level
 from distcron_app.locks.wakeup_pipes import read_pipes, wake_host
 from distcron_app.models import Node
+from distcron_app.operations.maintenance import begin_maintenance
 from distcron_app.scheduler.handover import Handover
 from distcron_app.scheduler.logging.console import JsonConsole
 from distcron_app.scheduler.sleeping import SleepingScheduler
@@ -120,7 +120,7 @@ def test_the_loop_replaces_another_containers_sleeper_and_stays_awake(scheduler)
 def test_it_stays_awake_during_maintenance(duration):
     assert next_wake(get_config()).allows_sleep
     until = duration and database_now() + duration
-    operations.begin_maintenance(reason="deploy", actor="tests", via="cli", until=until)
+    begin_maintenance(reason="deploy", actor="tests", via="cli", until=until)
     assert not next_wake(get_config()).allows_sleep
 
 

@@ -7,14 +7,15 @@ from django.utils import timezone
 
 from distcron_app import lifecycle, schedules
 from distcron_app.clock import Clock
+from distcron_app.lifecycle.manual_runs import queue_retry
 from distcron_app.lifecycle.repairs import unknown_jobs
 from distcron_app.models import Run, Schedule
 from distcron_app.queries.monitoring import queue_lines
 from distcron_app.queries.monitoring.queue_lines import LONG_LINE
-from distcron_app.scheduler.due import DueReader, queue, reader
+from distcron_app.scheduler.due import queue, reader
 from distcron_app.scheduler.due.lanes import TASKS, Lane
 from distcron_app.scheduler.due.queue import QueueReader
-from distcron_app.scheduler.due.reader import TaskReader
+from distcron_app.scheduler.due.reader import DueReader, TaskReader
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests import sample_tasks as tasks
 from tests.clock import OffsetClock
@@ -68,7 +69,7 @@ def test_paused_backlog_is_not_searched_but_a_retry_in_it_starts(monkeypatch):
 
     due = TaskReader(CONFIG, Clock(), lane=TASKS)
     assert (triggers(due), due.may_have_work(without=())) == ([], True)
-    lifecycle.queue_retry(last.pk)
+    queue_retry(last.pk)
     assert triggers(TaskReader(CONFIG, Clock(), lane=TASKS)) == ["task"]
 
 

@@ -13,8 +13,8 @@ from distcron_app.clock import Clock
 from distcron_app.database.instants import database_now
 from distcron_app.models import Calendar, CalendarEntry, Run, Schedule
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
-from distcron_app.timetable import tzdata_version
 from distcron_app.timetable.events import Event
+from distcron_app.timetable.zones import tzdata_version
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import due_schedule, whole_second
 from tests.integration.scheduler.members import CONFIG, Member

@@ -11,9 +11,10 @@ from django.core.exceptions import PermissionDenied, ValidationError
 from django.test import Client
 from django.urls import reverse
 
-from distcron_app import cron, job, operations, schedules
+from distcron_app import cron, job, schedules
 from distcron_app.errors import ScheduleBusy
 from distcron_app.models import Schedule
+from distcron_app.operations.tokens import create_token
 from tests.integration.admin import form_data, schedule_pages
 from tests.integration.schedulerctl import ctl
 
@@ -60,7 +61,7 @@ class Person:
     def __init__(self, user) -> None:
         self.user, self.client = user, Client()
         self.client.force_login(user)
-        _token, text = operations.create_token(user, "test", actor="ops", via="cli")
+        _token, text = create_token(user, "test", actor="ops", via="cli")
         self.headers = {"Authorization": f"Bearer {text}"}
 
     def api(self, method, url, body=None):

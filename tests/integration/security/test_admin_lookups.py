@@ -11,9 +11,9 @@ from django.contrib.auth.models import User
 from django.db.models import JSONField
 from django.urls import reverse
 
-from distcron_app import operations
 from distcron_app.admin import RunAdmin, ScheduleAdmin
 from distcron_app.models import ApiToken, Attempt, AuditEntry, Calendar, Node, Run, Schedule
+from distcron_app.operations.tokens import create_token
 from tests.factories import make_node, make_past_run, make_schedule, make_user
 
 pytestmark = pytest.mark.django_db
@@ -92,7 +92,7 @@ def test_an_action_across_all_pages_refuses_the_lookup_too(admin_client):
 
 
 def test_a_row_cannot_be_fetched_by_a_hidden_field(admin_client, admin_user):
-    token, _secret = operations.create_token(admin_user, "ci", actor="siti", via="cli")
+    token, _secret = create_token(admin_user, "ci", actor="siti", via="cli")
     url = reverse("admin:distcron_apitoken_change", args=[token.digest])
 
     assert admin_client.get(url, {"_to_field": "digest"}).status_code == 400

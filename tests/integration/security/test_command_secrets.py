@@ -7,7 +7,7 @@ import pytest
 from django.core.exceptions import ValidationError
 from django.core.management import BaseCommand, CommandError, get_commands
 
-from distcron_app import operations, schedules
+from distcron_app import schedules
 from distcron_app.errors import UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
@@ -16,6 +16,7 @@ from distcron_app.jobs.commands.command_parser import command_error
 from distcron_app.jobs.secrets.masking import MASK
 from distcron_app.jobs.secrets.restoring import ExposedSecret
 from distcron_app.models import AuditEntry, Run, Schedule
+from distcron_app.operations.tokens import create_token
 from distcron_app.queries.scheduling.command_search import is_job
 from tests.factories import make_schedule
 from tests.integration.api_client import client_for
@@ -184,7 +185,7 @@ def test_a_search_does_not_confirm_a_guess():
     ],
 )
 def test_the_api_and_the_audit_log_do_not_repeat_it(client, admin_user, values, status):
-    _token, text = operations.create_token(admin_user, "test", actor="ops", via="cli")
+    _token, text = create_token(admin_user, "test", actor="ops", via="cli")
     body = json.dumps({"key": "new", "cron": "0 2 * * *"} | values).replace("X", SECRET)
     headers = {"Authorization": f"Bearer {text}"}
     response = client.post("/cron/api/schedules", body, "application/json", headers=headers)

@@ -8,16 +8,17 @@ from itertools import zip_longest
 
 import pytest
 
-from distcron_app import job, operations
+from distcron_app import job
 from distcron_app.clock import Clock
 from distcron_app.jobs.concurrency_keys import masked_key, render_key
 from distcron_app.lifecycle import audit
 from distcron_app.locks.base import scope_lock_name
 from distcron_app.models import Attempt, AuditEntry, Backfill, Run, RunOutput, Schedule
 from distcron_app.operations.roles import OPERATOR, PERMISSIONS, VIEWER
+from distcron_app.operations.tokens import create_token
 from distcron_app.queries.documents.backfills import serialize_backfill
 from distcron_app.templatetags.distcron import masked
-from distcron_app.transfer import as_crontab
+from distcron_app.transfer.crontab.crontab_export import as_crontab
 from distcron_app.views.cache import clear_caches
 from tests.factories import make_node, make_past_run, make_schedule, make_user
 from tests.integration.lock_rows import hold, redis_locks
@@ -53,7 +54,7 @@ def sign_in(client, *perms):
     """Sign in to both the pages and the API."""
     user = make_user(*perms)
     client.force_login(user)
-    _token, text = operations.create_token(user, "test", actor="siti", via="cli")
+    _token, text = create_token(user, "test", actor="siti", via="cli")
     client.defaults["HTTP_AUTHORIZATION"] = f"Bearer {text}"
 
 

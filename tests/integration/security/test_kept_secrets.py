@@ -11,16 +11,18 @@ from django.contrib.admin.models import LogEntry
 from django.core import mail
 from django.urls import reverse
 
-from distcron_app import cron, job, notifications, operations, schedules
+from distcron_app import cron, job, schedules
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.errors import BackfillMovedOn
 from distcron_app.jobs import registry
 from distcron_app.jobs.secrets.masking import MASK
 from distcron_app.models import AuditEntry, Backfill, Notification, Run, RunOutput, Schedule
+from distcron_app.notifications.outbox import deliver
+from distcron_app.operations.backfills import BackfillRequest, backfill
 from distcron_app.operations.roles import PERMISSIONS
 from distcron_app.testing import run_due
-from distcron_app.transfer.sync import SyncActor, sync
+from distcron_app.transfer.sync.synchronizer import SyncActor, sync
 from tests.code import Code
 from tests.factories import make_past_run, make_schedule, make_user
 from tests.integration.notifications.scans import scan_now
@@ -141,9 +143,9 @@ def test_a_backfill_is_refused_if_the_job_changed_after_it_was_checked():
     schedule = make_schedule(job=CHARGE, arguments={"card": SECRET})
     Schedule.objects.update(job=OPEN, arguments={})
     at = schedule.next_run_at - timedelta(days=3)
-    request = operations.BackfillRequest(first_at=at, last_at=at, arguments={"card": SECRET})
+    request = BackfillRequest(first_at=at, last_at=at, arguments={"card": SECRET})
     with pytest.raises(BackfillMovedOn, match="job has changed"):
-        operations.backfill(schedule, request, actor="ops", via="cli")
+        backfill(schedule, request, actor="ops", via="cli")
 
 
 def test_sync_does_not_move_an_overridden_secret_to_a_job_that_shows_it(code):
@@ -244,7 +246,7 @@ def test_no_sequence_of_edits_publishes_a_secret(seed, owner, caplog):
     Schedule.objects.update(state="active", next_run_at=database_now())
     run_due()
     scan_now()
-    notifications.deliver(get_config())
+    deliver(get_config())
     assert SECRET in json.dumps(Run.objects.earliest("pk").arguments)
     assert any("RuntimeError" in email.body for email in mail.outbox)
     assert [place for place, text in everything_published(owner) if leaks(text)] == []

@@ -7,15 +7,16 @@ import pytest
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
-from distcron_app import job, operations
+from distcron_app import job
 from distcron_app.forms.arguments import format_json
 from distcron_app.jobs.commands import command_names
 from distcron_app.operations.actor import Actor
 from distcron_app.operations.batches import parse_ids
+from distcron_app.operations.tokens import create_token
 from distcron_app.parsing.calendars import read_file
 from distcron_app.timetable.ical_source import split_source
 from distcron_app.timetable.ical_zones import Zones
-from distcron_app.transfer import ImportEntry, import_schedules
+from distcron_app.transfer.importer import ImportEntry, import_schedules
 from tests.factories import make_schedule
 
 pytestmark = pytest.mark.django_db
@@ -37,7 +38,7 @@ def sized(text: str = "", numbers: list[int] | None = None) -> None:
 def api(client, admin_user, settings):
     settings.DISTCRON = {"LOCK_BACKEND": "memory"}
     make_schedule("sized", job="tests.sized")
-    _token, text = operations.create_token(admin_user, "test", actor="ops", via="cli")
+    _token, text = create_token(admin_user, "test", actor="ops", via="cli")
 
     def send(method, path, body):
         url, headers = f"/cron/api/schedules/sized{path}", {"Authorization": f"Bearer {text}"}

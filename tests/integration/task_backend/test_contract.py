@@ -18,6 +18,7 @@ from distcron_app.errors import RunStopped
 from distcron_app.jobs import registry
 from distcron_app.jobs.secrets import masking
 from distcron_app.jobs.tasks.django_tasks import CALL
+from distcron_app.lifecycle.manual_runs import queue_retry
 from distcron_app.models import Run, RunOutput
 from distcron_app.task_backend import Backend, calls
 from distcron_app.task_backend.framework import InvalidTask, update
@@ -255,7 +256,7 @@ def test_retries_show_in_the_result_and_the_context(use_tasks):
 
 def test_manual_retry_keeps_the_earlier_error():
     result = finished(tasks.succeed_in_attempt.enqueue(2))
-    lifecycle.queue_retry(Run.objects.get().pk)
+    queue_retry(Run.objects.get().pk)
     finished(result)
 
     assert [error.exception_class for error in result.errors] == [tasks.Declined]

@@ -13,7 +13,7 @@ from django.urls import reverse
 from sentry_sdk.integrations.dedupe import DedupeIntegration
 from sentry_sdk.integrations.logging import LoggingIntegration
 
-from distcron_app import operations, schedules
+from distcron_app import schedules
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.errors import DistcronError
@@ -29,6 +29,9 @@ from distcron_app.models import (
     ScheduleCounts,
 )
 from distcron_app.notifications.messages import compose
+from distcron_app.operations.edits import delete_schedules, duplicate, move_to_zone
+from distcron_app.operations.jitter import spread
+from distcron_app.operations.reverts import plan_revert
 from distcron_app.queries.cluster.nodes import running_tasks
 from distcron_app.queries.monitoring.run_counts import count_outcomes
 from distcron_app.testing import run_due
@@ -184,10 +187,10 @@ REFUSALS = {
     "replace": lambda site: error_message(schedules.create_or_update, KEY, JOB, None),
     "apply": lambda site: error_message(schedules.apply, [schedules.Entry(KEY, JOB, None)]),
     "run_now": lambda site: error_message(schedules.run_now, KEY),
-    "duplicate": lambda site: error_message(operations.duplicate, site.task, **BY),
-    "zone": lambda site: error_message(operations.move_to_zone, [site.task], "Asia/Tokyo", **BY),
-    "jitter": lambda site: error_message(operations.spread, [site.task.pk], 60, **BY),
-    "revert": lambda site: error_message(operations.plan_revert, site.task, change_of(site.task)),
+    "duplicate": lambda site: error_message(duplicate, site.task, **BY),
+    "zone": lambda site: error_message(move_to_zone, [site.task], "Asia/Tokyo", **BY),
+    "jitter": lambda site: error_message(spread, [site.task.pk], 60, **BY),
+    "revert": lambda site: error_message(plan_revert, site.task, change_of(site.task)),
     "dashboard run": lambda site: site.page(
         "run_now", site.task.pk, data={"idempotency_key": "a" * 32}
     ),
@@ -264,7 +267,7 @@ def test_a_task_in_the_code_cannot_be_deleted(site):
     assert f"task {PATH!r}" in DELETIONS["CLI"](site)
     DELETIONS["dashboard"](site)
     site.page("admin:distcron_schedule_act", "delete", query=f"?ids={site.task.pk}", data=FORM)
-    assert operations.delete_schedules([site.task], reason="test", **BY).changed == ()
+    assert delete_schedules([site.task], reason="test", **BY).changed == ()
     assert schedules.get(KEY).state == "paused"
     assert "Delete…" not in site.page("schedule", site.task.pk)
 

@@ -15,9 +15,11 @@ from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.db import atomic, db_alias
 from distcron_app.jobs import registry
+from distcron_app.lifecycle.manual_runs import queue_retry
 from distcron_app.lifecycle.repairs.clock_steps import rewind_open_runs
 from distcron_app.lifecycle.repairs.unknown_jobs import UnknownJobRuns
-from distcron_app.locks import new_owner_token, wakeup
+from distcron_app.locks import wakeup
+from distcron_app.locks.base import new_owner_token
 from distcron_app.models import ChainLink, Notification, NotificationLook, Run, Schedule
 from distcron_app.models.failing import latest_task_failures
 from distcron_app.notifications import scanner, wake_times
@@ -27,8 +29,8 @@ from distcron_app.queries.monitoring.health import failing_runs
 from distcron_app.queries.monitoring.moving_tasks import moving_calls
 from distcron_app.queries.monitoring.stalls import classify_schedules
 from distcron_app.queries.monitoring.task_loads import read_task_loads
-from distcron_app.scheduler.due import QueuedRun
 from distcron_app.scheduler.due.queue import _within_limits
+from distcron_app.scheduler.due.types import QueuedRun
 from distcron_app.testing import run_due
 from tests import sample_tasks as tasks
 from tests.factories import make_manual_schedule, make_node, make_run, make_schedule
@@ -104,7 +106,7 @@ def test_retry_of_a_cancelled_task_keeps_its_time():
     tasks.add.using(run_after=timezone.now() + DAY).enqueue(1)
     run = Run.objects.get()
     lifecycle.request_cancel([run.pk], cause="by siti: a mistake")
-    lifecycle.queue_retry(run.pk)
+    queue_retry(run.pk)
 
     assert run_due() == []
     assert len(run_due(2 * DAY)) == 1

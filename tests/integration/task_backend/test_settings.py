@@ -7,16 +7,17 @@ from types import ModuleType
 import pytest
 from django.core.exceptions import ImproperlyConfigured, ValidationError
 
-from distcron_app import job, operations, schedules
+from distcron_app import job, schedules
 from distcron_app.errors import JobError
 from distcron_app.jobs import registry
 from distcron_app.jobs.inspection import needs_process
 from distcron_app.models import Run, Schedule
 from distcron_app.operations.link_plans import Link, LinkRequest, plan_links
+from distcron_app.operations.runs import run_now
 from distcron_app.task_backend import Backend, registration
 from distcron_app.task_backend.framework import InvalidTask
 from distcron_app.testing import run_due
-from distcron_app.transfer.sync import SyncActor, sync
+from distcron_app.transfer.sync.synchronizer import SyncActor, sync
 from distcron_app.transfer.task_schedules import store_task_schedules
 from tests import sample_tasks as tasks
 from tests.factories import make_schedule
@@ -193,7 +194,7 @@ def test_only_enqueue_starts_a_task():
 
     for arguments in (None, run.arguments):
         with pytest.raises(JobError, match=r"Only enqueue\(\)"):
-            operations.run_now(row, actor="siti", via="cli", arguments=arguments, behind=True)
+            run_now(row, actor="siti", via="cli", arguments=arguments, behind=True)
     with pytest.raises(ValidationError, match=r"Only enqueue\(\)"):
         Schedule(key="mine", name="Mine", kind="manual", job=row.job).full_clean()
     link = Link(make_schedule().key, "succeeded", ADD)

@@ -7,7 +7,7 @@ import pytest
 
 from distcron_app import job, once, schedules
 from distcron_app.models import AuditEntry, Schedule
-from distcron_app.transfer.sync import SyncActor, sync
+from distcron_app.transfer.sync.synchronizer import SyncActor, sync
 from tests.code import Code
 from tests.integration.import_builders import import_file
 from tests.integration.schedulerctl import ctl

@@ -13,7 +13,8 @@ from hypothesis import strategies as st
 from distcron_app import job
 from distcron_app.management.cli.output.progress import Progress
 from distcron_app.models import Calendar, ChainLink, Schedule
-from distcron_app.transfer import COLUMNS, to_yaml
+from distcron_app.transfer.documents import to_yaml
+from distcron_app.transfer.importer import COLUMNS
 from tests.integration.import_builders import (
     OTHER_ENCODINGS,
     SAVED_FORMS,

@@ -5,8 +5,8 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Any
 
-from distcron_app import operations
 from distcron_app.models import Backfill, Schedule
+from distcron_app.operations.backfills import BackfillRequest, backfill
 from tests.factories import make_schedule
 
 
@@ -15,9 +15,7 @@ def make_daily(**given: Any) -> Schedule:
 
 
 def start_backfill(schedule: Schedule) -> Backfill:
-    request = operations.BackfillRequest(
+    request = BackfillRequest(
         first_at=datetime(2026, 5, 31, tzinfo=UTC), last_at=datetime(2026, 6, 3, tzinfo=UTC)
     )
-    return operations.backfill(
-        schedule, request, actor="siti", via="cli", reason="after the outage"
-    )
+    return backfill(schedule, request, actor="siti", via="cli", reason="after the outage")

@@ -17,11 +17,12 @@ from django.db import OperationalError, connection
 from django.test import Client
 from django.test.utils import CaptureQueriesContext
 
-from distcron_app import operations
 from distcron_app.clock import utc_now
 from distcron_app.database.instants import database_now
-from distcron_app.locks import get_backend, new_owner_token
+from distcron_app.locks.base import new_owner_token
+from distcron_app.locks.levels import get_backend
 from distcron_app.models import ApiToken, AuditEntry, Run, RunOutput
+from distcron_app.operations.tokens import create_token, revoke_token
 from distcron_app.queries.history.run_search import PAGE_SIZE
 from tests.factories import VIEWS, make_node, make_past_run, make_schedule, make_user
 from tests.integration.schedulerctl import ctl
@@ -42,9 +43,7 @@ class Program:
 
     def __init__(self, *codenames: str, name: str = "siti") -> None:
         self.user = make_user(*(codenames or VIEWS), username=name, is_staff=False)
-        self.token, self.text = operations.create_token(
-            self.user, "deploy script", actor="ops", via="cli"
-        )
+        self.token, self.text = create_token(self.user, "deploy script", actor="ops", via="cli")
         # Enforce CSRF checks, which API requests must not be subject to.
         self._client = Client(enforce_csrf_checks=True)
 
@@ -419,9 +418,9 @@ def test_a_session_is_not_a_token() -> None:
 def test_a_revoked_token_ends_at_once() -> None:
     program = Program(*VIEWS)
     program.get("schedules")
-    assert operations.revoke_token(program.token, actor="ops", via="cli") is True
+    assert revoke_token(program.token, actor="ops", via="cli") is True
     assert "revoked" in program.get("schedules", 401)["error"]
-    assert operations.revoke_token(program.token, actor="ops", via="cli") is False
+    assert revoke_token(program.token, actor="ops", via="cli") is False
     entry = AuditEntry.objects.get(object_type="apitoken", verb="delete")
     assert entry.before == {"user": "siti", "name": "deploy script", "expires_at": None}
 

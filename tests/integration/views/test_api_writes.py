@@ -15,8 +15,8 @@ from django.http import HttpResponse
 from django.test import Client
 from django.urls import include, path
 
-from distcron_app import operations
 from distcron_app.models import AuditEntry, IdempotencyKey, Run, Schedule
+from distcron_app.operations.runs import run_now
 from tests.factories import VIEWS, make_past_run, make_schedule, make_user
 from tests.integration.api_client import client_for
 from tests.integration.concurrency import count_running
@@ -262,9 +262,7 @@ def test_a_body_must_be_utf8(api, save):
 
 def test_a_key_that_is_stored_only_in_the_audit_log_replays(api, admin_user):
     key = uuid.uuid5(uuid.NAMESPACE_OID, f"{admin_user.pk}:deploy-1234").hex
-    queued = operations.run_now(
-        make_schedule("close"), actor="admin", via="api", idempotency_key=key
-    )
+    queued = run_now(make_schedule("close"), actor="admin", via="api", idempotency_key=key)
     assert api("POST schedules/close/run", headers=KEY)["run"]["id"] == queued.pk
 
 

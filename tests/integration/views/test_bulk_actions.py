@@ -10,10 +10,12 @@ from typing import Any
 import pytest
 from django.test import Client
 
-from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.operations import batches
+from distcron_app.operations.pauses import pause
+from distcron_app.operations.runs import run_now
+from distcron_app.operations.tokens import create_token
 from tests.factories import make_past_run, make_run, make_schedule
 from tests.integration.schedulerctl import ctl
 
@@ -39,9 +41,7 @@ def customers(monkeypatch: pytest.MonkeyPatch) -> list[Schedule]:
 @pytest.fixture
 def api(client: Client, admin_user: Any) -> Any:
     def send(path: str, body: Any = None, status: int = 200, user: Any = admin_user) -> Any:
-        token = operations.create_token(
-            user, f"t{AuditEntry.objects.count()}", actor="o", via="cli"
-        )
+        token = create_token(user, f"t{AuditEntry.objects.count()}", actor="o", via="cli")
         call = client.get if body is None else client.post
         headers = {"Authorization": f"Bearer {token[1]}"}
         answer = call(f"/cron/api/{path}", body, content_type="application/json", headers=headers)
@@ -65,8 +65,8 @@ def finish(client: Client, url: str, page: Any, **values: str) -> Any:
 
 
 def pause_for_two_reasons(customers: list[Schedule]) -> None:
-    operations.pause(customers[:1], reason="on holiday", actor="ops", via="cli")
-    operations.pause(customers, reason="outage & <more>", actor="ops", via="cli")
+    pause(customers[:1], reason="on holiday", actor="ops", via="cli")
+    pause(customers, reason="outage & <more>", actor="ops", via="cli")
 
 
 @pytest.mark.tier("ci")
@@ -242,7 +242,7 @@ def test_the_api_refuses_a_bad_filter(api: Any, body: dict[str, Any]) -> None:
 def test_a_clean_up_spares_a_new_run_for_an_old_time(api, admin_client, customers):
     past = database_now() - timedelta(days=3)
     old = make_run(customers[0], "queued", due_at=past)
-    new = operations.run_now(customers[1], nominal_at=past, actor="ops", via="cli")
+    new = run_now(customers[1], nominal_at=past, actor="ops", via="cli")
     until = {"state": ["queued"], "until": (past + timedelta(days=1)).isoformat()}
     period = until | {"since": (past - timedelta(days=1)).isoformat()}
     counts = [api("bulk/cancel", {"filter": x, "reason": "Old"})["total"] for x in (until, period)]

@@ -11,9 +11,10 @@ from django.core.exceptions import ValidationError
 from django.test import Client
 from django.urls import reverse
 
-from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, ChainLink, ChainStart, Run, Schedule
+from distcron_app.operations.pauses import pause, resume
+from distcron_app.operations.runs import run_now
 from distcron_app.queries.scheduling import forecast as outlook
 from distcron_app.queries.time_explanations import explain_time
 from distcron_app.timetable.text import describe, timetable_warnings
@@ -301,15 +302,15 @@ class TestManualSchedule:
 
     def test_a_resumed_one_is_active_and_leaves_no_row(self) -> None:
         schedule = make_manual_schedule()
-        operations.pause([schedule], reason="x", actor="siti", via="cli")
+        pause([schedule], reason="x", actor="siti", via="cli")
         schedule.refresh_from_db()
-        operations.resume([schedule], actor="siti", via="cli")
+        resume([schedule], actor="siti", via="cli")
         schedule.refresh_from_db()
         assert (schedule.state, schedule.next_run_at) == ("active", None)
         assert not Run.objects.exists()
 
     def test_it_runs_manually(self) -> None:
-        assert operations.run_now(make_manual_schedule(), actor="siti", via="cli").state == "queued"
+        assert run_now(make_manual_schedule(), actor="siti", via="cli").state == "queued"
 
     def test_words_marks_and_forecast(self) -> None:
         schedule = make_manual_schedule()

@@ -16,7 +16,8 @@ from distcron_app.clock import Clock
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle.history import totals
 from distcron_app.lifecycle.history.totals import NodeTotals
-from distcron_app.locks import get_backend, new_owner_token
+from distcron_app.locks.base import new_owner_token
+from distcron_app.locks.levels import get_backend
 from distcron_app.models import FailureSilence, Node, Run, RunTotal, Schedule, ScheduleCounts
 from distcron_app.queries.monitoring.run_counts import OUTCOMES
 from distcron_app.views.cache import clear_caches

@@ -10,9 +10,11 @@ import jsonschema
 import pytest
 from django.apps import apps
 
-from distcron_app import job, operations, urls
+from distcron_app import job, urls
 from distcron_app.jobs import registry
 from distcron_app.models import ApiToken
+from distcron_app.operations import backfills
+from distcron_app.operations.tokens import create_token
 from distcron_app.views.api.responses import STATUS_BY_CODE
 from tests.docs import ROOT
 from tests.factories import make_node, make_past_run, make_schedule
@@ -39,7 +41,7 @@ def token(admin_user, settings, monkeypatch):
     def close_invoices(batch: int = 100):
         pass
 
-    return operations.create_token(admin_user, "test", actor="ops", via="cli")[1]
+    return create_token(admin_user, "test", actor="ops", via="cli")[1]
 
 
 def stored_rows():
@@ -125,10 +127,10 @@ def test_every_operation_refuses_an_unknown_query_and_succeeds_with_its_example(
 def test_schemathesis(live_server, token, tmp_path, options):
     make_node("web-1", environment="")
     failed = make_past_run(make_schedule("invoice-close"), "failed")
-    period = operations.BackfillRequest(
+    period = backfills.BackfillRequest(
         first_at=datetime(2025, 6, 1, tzinfo=UTC), last_at=datetime(2025, 6, 3, tzinfo=UTC)
     )
-    backfill = operations.backfill(make_schedule("obsolete"), period, actor="ops", via="cli")
+    backfill = backfills.backfill(make_schedule("obsolete"), period, actor="ops", via="cli")
     (tmp_path / "schemathesis.toml").write_text(f"""
         headers = {{ Authorization = "Bearer {token}", If-Match = "*" }}
 

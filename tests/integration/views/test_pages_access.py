@@ -17,7 +17,8 @@ from django.test import Client
 from django.urls import clear_script_prefix, reverse, set_script_prefix
 
 from distcron_app.database.instants import database_now
-from distcron_app.locks import get_backend, new_owner_token
+from distcron_app.locks.base import new_owner_token
+from distcron_app.locks.levels import get_backend
 from distcron_app.models import AuditEntry, Node, Run, RunOutput, Schedule
 from tests.factories import VIEWS, make_node, make_past_run, make_schedule, make_user
 

@@ -10,10 +10,10 @@ import pytest
 from django.test import Client
 from django.urls import reverse
 
-from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.jobs.registry import get
 from distcron_app.models import AuditEntry, Run, Schedule
+from distcron_app.operations.pauses import pause
 from tests.factories import VIEWS, make_past_run, make_schedule, make_user
 
 pytestmark = pytest.mark.django_db
@@ -43,7 +43,7 @@ def test_an_unpaused_schedule_has_nothing_to_resume(admin_client: Client) -> Non
     page = admin_client.get(reverse("distcron:resume", args=[schedule.pk])).text
     assert "nothing to resume" in page
     assert "idempotency_key" not in page
-    operations.pause([schedule], reason="x", actor="siti", via="dashboard")
+    pause([schedule], reason="x", actor="siti", via="dashboard")
     page = admin_client.get(reverse("distcron:resume", args=[schedule.pk])).text
     assert '<option value="" selected>Schedule setting: ' in page
 
@@ -143,7 +143,7 @@ def test_resume_continues_from_now(admin_client: Client) -> None:
 def paused_for_three_days() -> Schedule:
     """Return a schedule that missed three runs while it was paused."""
     schedule = make_schedule("close")
-    operations.pause([schedule], reason="vendor outage", actor="siti", via="cli")
+    pause([schedule], reason="vendor outage", actor="siti", via="cli")
     since = database_now() - timedelta(days=3)
     Schedule.objects.filter(pk=schedule.pk).update(planned_from=since)
     return schedule

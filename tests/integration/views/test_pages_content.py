@@ -11,7 +11,8 @@ from django.test import Client
 from django.urls import reverse
 
 from distcron_app.database.instants import database_now
-from distcron_app.locks import get_backend, new_owner_token
+from distcron_app.locks.base import new_owner_token
+from distcron_app.locks.levels import get_backend
 from distcron_app.models import Attempt, Run, RunOutput, Schedule
 from distcron_app.views.cache import clear_caches
 from tests.factories import make_node, make_past_run, make_schedule

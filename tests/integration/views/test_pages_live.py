@@ -15,7 +15,7 @@ from django.test.utils import CaptureQueriesContext
 from django.urls import reverse
 
 from distcron_app.database.instants import database_now
-from distcron_app.locks import get_backend
+from distcron_app.locks.levels import get_backend
 from distcron_app.models import Attempt, Run, RunOutput
 from distcron_app.views.charting.run_line import run_line
 from tests.factories import VIEWS, make_node, make_past_run, make_schedule, make_user

@@ -11,7 +11,7 @@ import pytest
 from django.test import Client, override_settings
 from django.urls import reverse
 
-from distcron_app.locks import get_backend, get_level
+from distcron_app.locks.levels import get_backend, get_level
 from distcron_app.models import Attempt, AuditEntry, Run, Schedule
 from tests.factories import VIEWS, make_node, make_past_run, make_run, make_schedule, make_user
 from tests.integration.lock_rows import NO_REDIS, ODD, hold, is_held, remove_ttl

@@ -11,11 +11,13 @@ import pytest
 from django.test import Client, override_settings
 from django.urls import reverse
 
-from distcron_app import __version__, operations
-from distcron_app.checks.doctor import diagnose
+from distcron_app import __version__
+from distcron_app.checks.doctor.runner import diagnose
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import audit
 from distcron_app.models import AuditEntry, Maintenance, Node, Schedule
+from distcron_app.operations.pauses import pause
+from distcron_app.operations.runs import cancel_run, retry_run
 from distcron_app.templatetags.distcron import unbroken
 from distcron_app.views.cache import QueryCache
 from tests.factories import VIEWS, make_node, make_past_run, make_schedule, make_user
@@ -178,9 +180,9 @@ def test_changes_by_another_process_are_seen_immediately(admin_client: Client) -
     pages["/cron/failures/"] = admin_client.get("/cron/failures/").text
     assert waiting.get_absolute_url() in pages["/cron/queue/"]
     assert "shop.send" in pages["/cron/failures/"]
-    operations.cancel_run(waiting, reason="wrong day", actor="siti", via="cli")
-    operations.retry_run(failed, actor="siti", via="cli")
-    operations.pause([schedule], reason="vendor outage", actor="siti", via="cli")
+    cancel_run(waiting, reason="wrong day", actor="siti", via="cli")
+    retry_run(failed, actor="siti", via="cli")
+    pause([schedule], reason="vendor outage", actor="siti", via="cli")
     assert "vendor outage" in admin_client.get("/cron/").text
     assert waiting.get_absolute_url() not in admin_client.get("/cron/queue/").text
     assert "shop.send" not in admin_client.get("/cron/failures/").text

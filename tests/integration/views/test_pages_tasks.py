@@ -10,9 +10,10 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
-from distcron_app import job, operations
+from distcron_app import job
 from distcron_app.database.instants import database_now
 from distcron_app.models import Run, Schedule
+from distcron_app.operations import pauses
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.history import run_search
 from distcron_app.queries.history.run_search import RunSearch
@@ -52,7 +53,7 @@ def rows(client):
 
 
 def pause(schedule):
-    operations.pause([schedule], reason="an incident", actor="siti", via="cli")
+    pauses.pause([schedule], reason="an incident", actor="siti", via="cli")
 
 
 def act_on_matches(client, url):

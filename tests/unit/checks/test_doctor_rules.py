@@ -12,7 +12,6 @@ import pytest
 from django.core import checks
 
 from distcron_app import __version__
-from distcron_app.checks.doctor import AREAS, OK, PROBLEM, WARNING, Finding
 from distcron_app.checks.doctor.database_rules import (
     DatabaseInfo,
     evaluate_connections,
@@ -45,6 +44,7 @@ from distcron_app.checks.doctor.system_checks import evaluate_messages
 from distcron_app.checks.doctor.timing import evaluate_timing
 from distcron_app.conf import Config
 from distcron_app.models import Node
+from distcron_app.queries.findings import AREAS, OK, PROBLEM, WARNING, Finding
 from tests.messages import assert_mentions
 
 ROOT = Path(__file__).resolve().parents[3]

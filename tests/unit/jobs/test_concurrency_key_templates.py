@@ -10,7 +10,7 @@ import pytest
 from distcron_app import JobContext, job
 from distcron_app.jobs import registry
 from distcron_app.jobs.concurrency_keys import MAX_KEY_LENGTH, key_problem, render_key
-from distcron_app.locks import is_scope_lock, schedule_id_of, scope_lock_name
+from distcron_app.locks.base import is_scope_lock, schedule_id_of, scope_lock_name
 from tests.messages import assert_mentions
 
 

@@ -11,10 +11,10 @@ from django.contrib.admin.utils import flatten_fieldsets
 from distcron_app import cron, every, job, once
 from distcron_app.admin import fieldsets
 from distcron_app.jobs import registry
+from distcron_app.jobs.defined import defined_keys
 from distcron_app.jobs.definitions import Definition, Options, default_key
 from distcron_app.models import DEFINED_FIELDS, TIMETABLE_FIELDS, Schedule
-from distcron_app.transfer.from_code.code_schedules import code_schedules
-from distcron_app.transfer.sync import check_definitions, defined_keys
+from distcron_app.transfer.from_code.code_schedules import check_definitions, code_schedules
 from tests.code import Code
 from tests.messages import assert_mentions
 

@@ -1,7 +1,7 @@
 import pytest
 
 from distcron_app.jobs.option_names import suggest_option
-from distcron_app.transfer import COLUMNS
+from distcron_app.transfer.importer import COLUMNS
 
 
 @pytest.mark.parametrize(

@@ -7,14 +7,10 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from distcron_app.conf import Config
-from distcron_app.locks import (
-    get_backend,
-    new_owner_token,
-    occurrence_lock_name,
-    schedule_lock_name,
-)
+from distcron_app.locks.base import new_owner_token, occurrence_lock_name, schedule_lock_name
 from distcron_app.locks.breaker import CircuitBreaker
 from distcron_app.locks.file import FileLockBackend
+from distcron_app.locks.levels import get_backend
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.locks.none import NoLockBackend
 

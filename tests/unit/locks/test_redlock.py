@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 
 from distcron_app.clock import Clock
-from distcron_app.locks.redlock import drift_ms, lease_end, quorum_size
+from distcron_app.locks.redlock.backend import drift_ms, lease_end, quorum_size
 from distcron_app.locks.redlock.voters import Voter
 
 

@@ -10,20 +10,12 @@ from django.utils import translation
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from distcron_app.parsing import (
-    decode_text,
-    parse_boolean,
-    parse_date,
-    parse_duration,
-    parse_instant,
-    parse_integer,
-    parse_number,
-    parse_seconds,
-    parse_time,
-    parse_zone,
-)
-from distcron_app.parsing.datetimes import match_time
-from distcron_app.timetable.zones import nearest_zone, zone
+from distcron_app.parsing.dates import parse_date
+from distcron_app.parsing.datetimes import match_time, parse_instant, parse_time
+from distcron_app.parsing.durations import parse_duration, parse_seconds
+from distcron_app.parsing.numbers import parse_boolean, parse_integer, parse_number
+from distcron_app.parsing.text import decode_text
+from distcron_app.timetable.zones import nearest_zone, parse_zone, zone
 
 in_jakarta = partial(parse_instant, default_zone=zone("Asia/Jakarta"))
 in_new_york = partial(parse_instant, default_zone=zone("America/New_York"))

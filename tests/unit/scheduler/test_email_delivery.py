@@ -15,8 +15,8 @@ from anymail.exceptions import AnymailUnsupportedFeature
 from django.core.mail.backends import locmem
 
 from distcron_app.conf import get_config
-from distcron_app.notifications import NotSent, send
 from distcron_app.notifications.messages import Message
+from distcron_app.notifications.sending import NotSent, send
 from tests.mail_backends import use_backend
 from tests.receivers import WebhookServer, webhook_server
 

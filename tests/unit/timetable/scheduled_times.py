@@ -1,6 +1,6 @@
 """The times of a timetable, as text that a test can compare."""
 
-from distcron_app.timetable import Timetable
+from distcron_app.timetable.kinds import Timetable
 from tests.clock import utc
 
 

@@ -8,9 +8,9 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from distcron_app.errors import TimetableError
-from distcron_app.timetable import Cron, Interval, Once, Timetable, Union
 from distcron_app.timetable.calendars import Excluding, Exclusions
 from distcron_app.timetable.events import Event
+from distcron_app.timetable.kinds import Cron, Interval, Once, Timetable, Union
 from tests import oracle
 from tests.clock import utc
 from tests.cost import at_most_calls

@@ -10,8 +10,9 @@ import pytest
 from croniter import croniter
 
 from distcron_app.errors import TimetableError
-from distcron_app.timetable import build, canonical, fields
-from distcron_app.timetable.grammar import FIELDS, equivalent, stored_spelling
+from distcron_app.timetable.fields import fields
+from distcron_app.timetable.grammar import FIELDS, canonical, equivalent, stored_spelling
+from distcron_app.timetable.rules import build
 from distcron_app.timetable.text import describe
 from distcron_app.timetable.text.suggested_fixes import suggest_fix
 from distcron_app.timetable.text.warnings import cron_warnings

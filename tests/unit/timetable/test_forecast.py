@@ -5,15 +5,8 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from distcron_app.timetable import (
-    CalendarInterval,
-    Cron,
-    Interval,
-    Once,
-    Timetable,
-    Union,
-    forecast,
-)
+from distcron_app.timetable import forecast
+from distcron_app.timetable.kinds import CalendarInterval, Cron, Interval, Once, Timetable, Union
 from tests import oracle
 from tests.clock import utc
 from tests.cost import at_most_calls

@@ -8,9 +8,12 @@ from typing import Any
 
 import pytest
 
-from distcron_app.timetable import Cron, build, canonical, fields
+from distcron_app.timetable.fields import fields
+from distcron_app.timetable.grammar import canonical
+from distcron_app.timetable.kinds import Cron
 from distcron_app.timetable.limits import MAX_CRON_LINES
 from distcron_app.timetable.repeats import Repeat, read_repeat
+from distcron_app.timetable.rules import build
 from distcron_app.timetable.text import timetable_warnings
 from distcron_app.timetable.text.suggested_fixes import suggest_fix
 

@@ -6,9 +6,9 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from distcron_app import timetable
 from distcron_app.errors import TimetableError
-from distcron_app.timetable import ClockChange, Cron, Interval, Once, build, first_after, latest
+from distcron_app.timetable.kinds import Cron, Interval, Once, Timetable
+from distcron_app.timetable.rules import ClockChange, build, clock_change, first_after, latest
 from tests.clock import utc
 from tests.messages import assert_mentions
 
@@ -99,7 +99,7 @@ class TestBuild:
 
 class TestEveryKind:
     @pytest.mark.parametrize("rule", ALL_KINDS)
-    def test_naive_datetime_is_refused(self, rule: timetable.Timetable) -> None:
+    def test_naive_datetime_is_refused(self, rule: Timetable) -> None:
         naive = datetime(2026, 1, 1)  # noqa: DTZ001
         with pytest.raises(ValueError, match="has no time zone"):
             rule.next_after(naive)
@@ -109,7 +109,7 @@ class TestEveryKind:
             list(rule.between(naive, naive))
 
     @pytest.mark.parametrize("rule", ALL_KINDS)
-    def test_occurrences_are_returned_in_utc_for_any_zone(self, rule: timetable.Timetable) -> None:
+    def test_occurrences_are_returned_in_utc_for_any_zone(self, rule: Timetable) -> None:
         jakarta = utc("2026-11-29T10:00").astimezone(ZoneInfo("Asia/Jakarta"))
         instant = rule.next_after(jakarta)
         assert instant is not None
@@ -117,14 +117,14 @@ class TestEveryKind:
         assert instant == rule.next_after(utc("2026-11-29T10:00"))
 
     @pytest.mark.parametrize("rule", ALL_KINDS)
-    def test_next_is_strictly_later_than_its_argument(self, rule: timetable.Timetable) -> None:
+    def test_next_is_strictly_later_than_its_argument(self, rule: Timetable) -> None:
         instant = rule.next_after(utc("2026-11-29T10:00"))
         assert instant is not None
         later = rule.next_after(instant)
         assert later is None or later > instant
 
     @pytest.mark.parametrize("rule", ALL_KINDS)
-    def test_only_occurrences_match(self, rule: timetable.Timetable) -> None:
+    def test_only_occurrences_match(self, rule: Timetable) -> None:
         instant = rule.next_after(utc("2026-11-29T10:00"))
         assert instant is not None
         assert rule.matches(instant)
@@ -268,14 +268,14 @@ class TestBounds:
 class TestClockChange:
     def test_run_moved_by_a_gap_names_the_missing_wall_time(self) -> None:
         rule = cron("30 2 * * *", "America/New_York")
-        assert timetable.clock_change(rule, utc("2026-03-08T07:00")) == ClockChange(
+        assert clock_change(rule, utc("2026-03-08T07:00")) == ClockChange(
             kind="gap",
             wall=datetime(2026, 3, 8, 2, 30),  # noqa: DTZ001
         )
 
     def test_run_in_the_first_pass_of_a_fold_names_the_repeated_wall_time(self) -> None:
         rule = cron("30 1 * * *", "America/New_York")
-        assert timetable.clock_change(rule, utc("2026-11-01T05:30")) == ClockChange(
+        assert clock_change(rule, utc("2026-11-01T05:30")) == ClockChange(
             kind="fold",
             wall=datetime(2026, 11, 1, 1, 30),  # noqa: DTZ001
         )
@@ -292,7 +292,7 @@ class TestClockChange:
         ],
     )
     def test_other_occurrences_are_unchanged(self, expression: str, at: str) -> None:
-        assert timetable.clock_change(cron(expression, "America/New_York"), utc(at)) is None
+        assert clock_change(cron(expression, "America/New_York"), utc(at)) is None
 
     def test_only_cron_rules_are_touched(self) -> None:
-        assert timetable.clock_change(EVERY_90_S, ANCHOR) is None
+        assert clock_change(EVERY_90_S, ANCHOR) is None

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from distcron_app import timetable
 from distcron_app.errors import TimetableError
+from distcron_app.timetable import rules
 from tests.cost import at_most_calls
 
 CASES = json.loads((Path(__file__).parents[2] / "cases" / "cron.json").read_text("utf-8"))
@@ -24,7 +24,7 @@ def expression_of(case: dict[str, Any]) -> str:
 
 def actual_times(case: dict[str, Any], length: int) -> list[datetime] | str:
     try:
-        rule = timetable.build(kind="cron", cron=expression_of(case), timezone=case["tz"])
+        rule = rules.build(kind="cron", cron=expression_of(case), timezone=case["tz"])
     except TimetableError:
         return "error"
     start = datetime.fromisoformat(case["start"])

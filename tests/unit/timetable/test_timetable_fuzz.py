@@ -9,8 +9,10 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from distcron_app import timetable
 from distcron_app.errors import TimetableError
+from distcron_app.timetable import rules
+from distcron_app.timetable.grammar import canonical
+from distcron_app.timetable.kinds import Cron
 from tests.cost import at_most_calls
 from tests.sizes import size
 
@@ -40,10 +42,10 @@ TEXTS = st.one_of(NEARLY, st.lists(TOKENS, max_size=14).map("".join), st.text(ma
 def test_any_text_is_a_timetable_or_refused_with_little_work(text: str) -> None:
     with at_most_calls(100_000):
         try:
-            built = timetable.build(kind="cron", cron=text)
+            built = rules.build(kind="cron", cron=text)
         except TimetableError as error:
             assert error.field == "cron"
             assert 10 < len(str(error)) < 400
             return
-    assert isinstance(built, timetable.Cron)
-    assert timetable.canonical(built.expression) == built.expression
+    assert isinstance(built, Cron)
+    assert canonical(built.expression) == built.expression

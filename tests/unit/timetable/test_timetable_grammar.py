@@ -8,16 +8,18 @@ from datetime import UTC, datetime
 
 import pytest
 
-from distcron_app import timetable
 from distcron_app.errors import TimetableError
-from distcron_app.timetable import canonical, fields
+from distcron_app.timetable import rules as time_rules
+from distcron_app.timetable.fields import fields
+from distcron_app.timetable.grammar import canonical
+from distcron_app.timetable.kinds import Cron
 from tests.cost import at_most_calls
 from tests.messages import assert_mentions
 
 
 def refusal(expression: str) -> TimetableError:
     with pytest.raises(TimetableError) as caught:
-        timetable.build(kind="cron", cron=expression)
+        time_rules.build(kind="cron", cron=expression)
     assert caught.value.field == "cron"
     return caught.value
 
@@ -95,7 +97,7 @@ def test_number_instead_of_a_hash_is_that_of_the_schedule() -> None:
     found = set()
     for name in range(300):
         with pytest.raises(TimetableError) as caught:
-            timetable.build(kind="cron", cron="H * * * *", spread_key=f"schedule {name}")
+            time_rules.build(kind="cron", cron="H * * * *", spread_key=f"schedule {name}")
         found.add(str(caught.value).rpartition("Write ")[2])
     assert len(found) > 50
 
@@ -154,7 +156,7 @@ def test_value_that_is_not_text_is_refused(value: object) -> None:
 def test_hostile_text_is_handled_with_little_work(text: str) -> None:
     with at_most_calls(50_000):
         try:
-            timetable.build(kind="cron", cron=text)
+            time_rules.build(kind="cron", cron=text)
         except TimetableError as error:
             assert len(str(error)) < 400
 
@@ -188,7 +190,7 @@ def test_day_fields_are_ored_unless_one_starts_with_a_star() -> None:
 
 
 def test_ampersand_before_the_weekday_requires_both_day_fields() -> None:
-    friday_13th = timetable.build(kind="cron", cron="0 0 13 * &fri", timezone="UTC")
+    friday_13th = time_rules.build(kind="cron", cron="0 0 13 * &fri", timezone="UTC")
     first = friday_13th.next_after(datetime(2026, 1, 1, tzinfo=UTC))
     assert first == datetime(2026, 2, 13, tzinfo=UTC)
     assert friday_13th.next_after(first) == datetime(2026, 3, 13, tzinfo=UTC)
@@ -234,12 +236,12 @@ def test_full_range_means_every_value() -> None:
 
 
 def test_day_that_does_not_exist_contributes_nothing() -> None:
-    rule = timetable.build(kind="cron", cron="0 0 31 2 0")
+    rule = time_rules.build(kind="cron", cron="0 0 31 2 0")
     assert rule.next_after(datetime(2026, 2, 1, tzinfo=UTC)) == datetime(2026, 2, 8, tzinfo=UTC)
 
 
 def test_leap_day_on_a_monday_is_accepted() -> None:
-    rule = timetable.build(kind="cron", cron="0 0 */28 2 1#5")
+    rule = time_rules.build(kind="cron", cron="0 0 */28 2 1#5")
     assert rule.next_after(datetime(2026, 1, 1, tzinfo=UTC)) == datetime(2044, 2, 29, tzinfo=UTC)
 
 
@@ -249,7 +251,7 @@ def test_many_threads_get_the_same_results() -> None:
     seen: list[list[datetime | None]] = []
 
     def compute() -> None:
-        rules = [timetable.Cron(expression=text, timezone="America/New_York") for text in texts]
+        rules = [Cron(expression=text, timezone="America/New_York") for text in texts]
         seen.append([rule.next_after(after) for rule in rules])
 
     threads = [threading.Thread(target=compute) for _ in range(8)]

@@ -8,27 +8,30 @@ import pytest
 
 from distcron_app import timetable
 from distcron_app.errors import TimetableError
-from distcron_app.timetable import (
+from distcron_app.timetable import grammar as cron_grammar
+from distcron_app.timetable import kinds, zone_walk, zones
+from distcron_app.timetable import walk as cron_calendar
+from distcron_app.timetable.fields import fields as cron_fields
+from distcron_app.timetable.kinds import (
+    FOLDS,
+    GAPS,
+    UNITS,
     CalendarInterval,
-    ClockChange,
     Cron,
     Interval,
     Once,
     Timetable,
     Union,
+)
+from distcron_app.timetable.rules import (
+    ClockChange,
     build,
     clock_change,
     first_after,
-    kinds,
     latest,
     plan,
     union,
-    zone_walk,
-    zones,
 )
-from distcron_app.timetable import fields as cron_fields
-from distcron_app.timetable import grammar as cron_grammar
-from distcron_app.timetable import walk as cron_calendar
 from tests import oracle
 from tests.clock import utc
 from tests.messages import assert_mentions
@@ -115,7 +118,7 @@ class TestCalendarInterval:
 
     @pytest.mark.tier("ci")
     def test_ends_with_the_calendar(self) -> None:
-        for unit in timetable.UNITS:
+        for unit in UNITS:
             rule = every(1, unit, "2026-11-29T10:00", "Asia/Jakarta")
             assert rule.next_after(datetime.max.replace(tzinfo=UTC)) is None
             assert rule.count(utc("9000-01-01"), datetime.max.replace(tzinfo=UTC)) > 11_000
@@ -197,8 +200,8 @@ class TestPolicies:
             assert rule.count(*map(utc, NEW_YORK_FOLD)) == len(expected)
 
     def test_wildcard_follows_the_real_clock_whatever_its_policy(self) -> None:
-        for gap in timetable.GAPS:
-            for fold in timetable.FOLDS:
+        for gap in GAPS:
+            for fold in FOLDS:
                 rule = Cron(
                     expression="*/30 1-2 * * *", timezone="America/New_York", gap=gap, fold=fold
                 )

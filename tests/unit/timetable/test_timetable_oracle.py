@@ -11,7 +11,16 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from croniter import croniter
 
-from distcron_app import timetable
+from distcron_app.timetable import rules
+from distcron_app.timetable.kinds import (
+    FOLDS,
+    GAPS,
+    UNITS,
+    CalendarInterval,
+    Cron,
+    Timetable,
+    Union,
+)
 from tests import oracle
 from tests.sizes import size
 
@@ -40,9 +49,7 @@ ZONES = [
 ]
 
 
-POLICIES = [("shift", "first")] * 3 + [
-    (gap, fold) for gap in timetable.GAPS for fold in timetable.FOLDS
-]
+POLICIES = [("shift", "first")] * 3 + [(gap, fold) for gap in GAPS for fold in FOLDS]
 
 
 def at(minute: int) -> datetime:
@@ -68,7 +75,7 @@ def test_next_previous_and_match_agree_with_a_minute_scan_around_clock_changes(z
         gap, fold = pick.choice(POLICIES)
         walls = oracle.wall_minutes(zone, first, WINDOW)
         indexes = oracle.occurrences(oracle.Rule(text), walls, gap=gap, fold=fold)
-        rule = timetable.Cron(expression=text, timezone=zone, gap=gap, fold=fold)
+        rule = Cron(expression=text, timezone=zone, gap=gap, fold=fold)
         compare(rule, [at(first + index) for index in indexes], first, pick)
 
 
@@ -80,13 +87,13 @@ def test_calendar_interval_agrees_with_a_minute_scan_around_clock_changes(zone: 
     for _ in range(max(1, TRIPLES // len(ZONES) // 200)):
         first = pick.choice(first_minutes)
         walls = oracle.wall_minutes(zone, first, WINDOW)
-        unit, every = pick.choice(timetable.UNITS), pick.randint(1, 3)
+        unit, every = pick.choice(UNITS), pick.randint(1, 3)
         day = pick.choice(walls) // oracle.DAY - pick.choice([0, 0, 0, 7, 14, 28, 31, 59, 61, 365])
         start = day * oracle.DAY + pick.choice(walls) % oracle.DAY
         gap, fold = pick.choice(POLICIES)
         scanned = oracle.Every(every, unit, start)
         indexes = oracle.occurrences(scanned, walls, gap=gap, fold=fold)
-        rule = timetable.CalendarInterval(
+        rule = CalendarInterval(
             every=every,
             unit=unit,
             start=at(start).replace(tzinfo=None),
@@ -97,9 +104,7 @@ def test_calendar_interval_agrees_with_a_minute_scan_around_clock_changes(zone: 
         compare(rule, [at(first + index) for index in indexes], first, pick)
 
 
-def compare(
-    rule: timetable.Timetable, runs: list[datetime], first: int, pick: random.Random
-) -> None:
+def compare(rule: Timetable, runs: list[datetime], first: int, pick: random.Random) -> None:
     """Check next, previous and match at random seconds of the window against its runs."""
     for _ in range(STARTS_PER_RULE):
         start = at(first) + timedelta(seconds=pick.randrange(WINDOW * 60))
@@ -133,10 +138,10 @@ def test_count_between_and_latest_agree_with_a_minute_scan(zone: str) -> None:
         runs = [at(first + index) for index in indexes]
         start, end = sorted(at(first + pick.randrange(WINDOW)) for _ in range(2))
         expected = [run for run in runs if start < run <= end]
-        rule = timetable.Cron(expression=text, timezone=zone, gap=gap, fold=fold)
+        rule = Cron(expression=text, timezone=zone, gap=gap, fold=fold)
         assert rule.count(start, end) == len(expected), (rule, start, end)
-        assert timetable.Union((rule, rule)).count(start, end) == len(expected), (rule, start, end)
-        newest = timetable.latest(rule, after=start, until=end)
+        assert Union((rule, rule)).count(start, end) == len(expected), (rule, start, end)
+        newest = rules.latest(rule, after=start, until=end)
         assert newest == (expected[-1] if expected else None), (rule, start, end)
         if len(expected) < 200:
             assert list(rule.between(start, end)) == expected, (rule, start, end)
@@ -160,7 +165,7 @@ def test_utc_agrees_with_a_day_scan_over_decades() -> None:
         text = oracle.random_rule(pick)
         start = pick.randrange(0, 80 * 365 * oracle.DAY)
         wall = oracle.Rule(text).next_wall(start, days=45 * 366)
-        rule = timetable.Cron(expression=text, timezone="UTC")
+        rule = Cron(expression=text, timezone="UTC")
         expected = None if wall is None else at(wall)
         assert rule.next_after(at(start)) == expected, (text, at(start))
 
@@ -178,7 +183,7 @@ def test_utc_agrees_with_croniter_where_one_day_field_is_free() -> None:
             expected = croniter(text.lower(), start).get_next(datetime)
         except ValueError:  # croniter finds no date
             continue
-        rule = timetable.Cron(expression=text, timezone="UTC")
+        rule = Cron(expression=text, timezone="UTC")
         assert rule.next_after(start) == expected, (text, start)
         compared += 1
 

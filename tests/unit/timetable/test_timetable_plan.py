@@ -5,7 +5,8 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from distcron_app.timetable import Cron, Interval, Once, Plan, Span, plan
+from distcron_app.timetable.kinds import Cron, Interval, Once
+from distcron_app.timetable.rules import Plan, Span, plan
 from tests.clock import utc
 from tests.cost import at_most_calls
 

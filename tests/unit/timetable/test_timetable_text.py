@@ -8,17 +8,10 @@ import pytest
 from django.utils import translation
 
 from distcron_app.errors import TimetableError
-from distcron_app.timetable import (
-    CalendarInterval,
-    Cron,
-    Interval,
-    Once,
-    Timetable,
-    Union,
-    canonical,
-    zone_walk,
-)
+from distcron_app.timetable import zone_walk
 from distcron_app.timetable.calendars import Excluding, Exclusions
+from distcron_app.timetable.grammar import canonical
+from distcron_app.timetable.kinds import CalendarInterval, Cron, Interval, Once, Timetable, Union
 from distcron_app.timetable.text import (
     Grid,
     Outline,

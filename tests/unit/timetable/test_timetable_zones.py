@@ -9,7 +9,6 @@ from importlib import resources
 import pytest
 import tzdata
 
-from distcron_app import timetable
 from distcron_app.errors import TimetableError
 from distcron_app.timetable import zones
 from tests.cost import at_most_calls
@@ -24,7 +23,7 @@ def epoch_second(text: str) -> int:
     "name", ["UTC", "Asia/Jakarta", "America/Argentina/Buenos_Aires", "Etc/GMT+7", "US/Pacific"]
 )
 def test_iana_name_is_accepted_as_it_is(name: str) -> None:
-    assert timetable.check_timezone(name) == name
+    assert zones.check_timezone(name) == name
 
 
 @pytest.mark.parametrize(
@@ -42,14 +41,14 @@ def test_iana_name_is_accepted_as_it_is(name: str) -> None:
 )
 def test_similar_name_is_suggested(name: str, nearest: str) -> None:
     with pytest.raises(TimetableError) as caught:
-        timetable.check_timezone(name)
+        zones.check_timezone(name)
     assert_mentions(caught.value, repr(name), f"mean {nearest}?")
 
 
 @pytest.mark.parametrize("name", ["localtime", "/etc/localtime", "posixrules", "SYSTEM", "local"])
 def test_host_local_zone_is_rejected_with_a_specific_error(name: str) -> None:
     with pytest.raises(TimetableError) as caught:
-        timetable.check_timezone(name)
+        zones.check_timezone(name)
     assert f"{name!r}" in str(caught.value) and "host" in str(caught.value)
 
 
@@ -75,7 +74,7 @@ def test_host_local_zone_is_rejected_with_a_specific_error(name: str) -> None:
 )
 def test_name_that_is_not_a_place_is_refused_quickly(name: str) -> None:
     with at_most_calls(100_000), pytest.raises(TimetableError) as caught:
-        timetable.check_timezone(name)
+        zones.check_timezone(name)
     assert caught.value.field == "timezone"
     assert len(str(caught.value)) < 200
 
@@ -83,7 +82,7 @@ def test_name_that_is_not_a_place_is_refused_quickly(name: str) -> None:
 @pytest.mark.parametrize("value", [None, 7, ["UTC"]])
 def test_value_that_is_not_text_is_refused(value: object) -> None:
     with pytest.raises(TimetableError):
-        timetable.check_timezone(value)  # type: ignore[arg-type]
+        zones.check_timezone(value)  # type: ignore[arg-type]
 
 
 @pytest.fixture
@@ -91,7 +90,7 @@ def system_says_jakarta_is_utc(tmp_path):
     def search(directories):
         zoneinfo.reset_tzpath(directories)
         zoneinfo.ZoneInfo.clear_cache(only_keys=["Asia/Jakarta"])
-        timetable.zone.cache_clear()
+        zones.zone.cache_clear()
 
     (tmp_path / "Asia").mkdir()
     utc = resources.files("tzdata.zoneinfo") / "UTC"
@@ -105,18 +104,18 @@ def system_says_jakarta_is_utc(tmp_path):
 def test_zone_data_comes_from_the_package_and_not_from_the_system(system_says_jakarta_is_utc):
     moment = datetime(2020, 1, 1, tzinfo=UTC)
     assert moment.astimezone(zoneinfo.ZoneInfo("Asia/Jakarta")).utcoffset() == timedelta(0)
-    jakarta = timetable.zone("Asia/Jakarta")
+    jakarta = zones.zone("Asia/Jakarta")
     assert moment.astimezone(jakarta).utcoffset() == timedelta(hours=7)
     assert jakarta.key == "Asia/Jakarta"
 
 
 def test_zone_is_loaded_once() -> None:
-    assert timetable.zone("Asia/Jakarta") is timetable.zone("Asia/Jakarta")
+    assert zones.zone("Asia/Jakarta") is zones.zone("Asia/Jakarta")
 
 
 def test_version_of_the_zone_data_is_reported() -> None:
-    assert timetable.tzdata_version() == tzdata.IANA_VERSION
-    assert re.fullmatch(r"\d{4}[a-z]+", timetable.tzdata_version())
+    assert zones.tzdata_version() == tzdata.IANA_VERSION
+    assert re.fullmatch(r"\d{4}[a-z]+", zones.tzdata_version())
 
 
 def test_changes_are_found_to_the_second() -> None:
@@ -140,7 +139,7 @@ def test_zone_without_changes_has_an_empty_table() -> None:
 def test_probing_misses_no_change_of_any_zone_since_1970() -> None:
     for name in ["Africa/Casablanca", "America/Argentina/San_Luis", "Asia/Gaza", "Africa/Cairo"]:
         coarse = zones.changes(name, 0, 6)
-        place = timetable.zone(name)
+        place = zones.zone(name)
         for at in range(0, coarse.until, 6 * 3600):
             offset = datetime.fromtimestamp(at, place).utcoffset()
             assert offset is not None

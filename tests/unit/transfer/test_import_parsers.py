@@ -17,8 +17,9 @@ from distcron_app.models import Schedule
 from distcron_app.timetable.fields import fields
 from distcron_app.timetable.grammar import FIELDS
 from distcron_app.timetable.translation import from_celery, from_croniter
-from distcron_app.transfer import parse_document, to_yaml
 from distcron_app.transfer.crontab.shell_syntax import expand, tokenize
+from distcron_app.transfer.documents import to_yaml
+from distcron_app.transfer.loading import parse_document
 from distcron_app.transfer.other_schedulers.celery_beat_tasks import CRONTAB_FIELDS
 
 seeded = settings(derandomize=True, max_examples=80)

@@ -11,8 +11,11 @@ from django.core.management import get_commands, load_command_class
 from django.template import Context, Template
 
 import distcron_app
-from distcron_app.queries.run_explanations import app_frames, escape_control_characters
-from distcron_app.queries.run_explanations.output import without_last_error
+from distcron_app.queries.run_explanations.output import (
+    app_frames,
+    escape_control_characters,
+    without_last_error,
+)
 from distcron_app.templatetags.distcron import duration, offset, relative, runs_url
 from distcron_app.views.display import Display
 

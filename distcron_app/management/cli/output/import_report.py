@@ -16,9 +16,9 @@ from distcron_app.models import Schedule
 from distcron_app.queries.documents.schedules import LINK_CHANGE
 from distcron_app.queries.json_schema import BOOLEAN, OBJECT, STRING, array, enum, nullable, record
 from distcron_app.queries.scheduling.duplicates import find_duplicates
-from distcron_app.transfer import ImportEntry, ImportResult
 from distcron_app.transfer.allowlists import required_settings, unsafe_entries
 from distcron_app.transfer.calendars import CalendarPlan
+from distcron_app.transfer.importer import ImportEntry, ImportResult
 from distcron_app.transfer.removals import removal_warning, unpaused
 
 IMPORT_REPORT = record(

@@ -12,8 +12,8 @@ from distcron_app.formatting import format_attempt, format_duration, format_logg
 from distcron_app.management.cli.output import states, times
 from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.models import Run
-from distcron_app.queries import run_explanations
 from distcron_app.queries.documents.runs import RUN
+from distcron_app.queries.run_explanations.states import node_label
 
 # When a run is followed, its stored output may be truncated between two reads. To find where to
 # continue, search the new output for this many characters from the end of the text that was already
@@ -38,7 +38,7 @@ def run_row(run: Run, zone_name: str, now: datetime) -> list[Cell | str]:
         _state_with_attempt(run),
         times.format_short_datetime(run.scheduled_time, zone_name, now),
         "-" if duration is None else format_duration(duration),
-        run_explanations.node_label(run) or "-",
+        node_label(run) or "-",
         error_summary(run),
     ]
 

@@ -9,7 +9,6 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app import operations
 from distcron_app.jobs.commands.command_names import (
     command_arguments,
     command_line,
@@ -47,7 +46,7 @@ from distcron_app.management.cli.schedule_fields import (
 from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import Schedule, default_timezone
 from distcron_app.models.schedule_validation import refuse_tasks
-from distcron_app.parsing import parse_zone
+from distcron_app.operations.permissions import ADD_SCHEDULES
 from distcron_app.parsing.durations import parse_seconds
 from distcron_app.queries.chains.parents import load_parents
 from distcron_app.queries.json_schema import (
@@ -59,7 +58,8 @@ from distcron_app.queries.json_schema import (
     nullable,
     record,
 )
-from distcron_app.transfer import ImportEntry, import_schedules
+from distcron_app.timetable.zones import parse_zone
+from distcron_app.transfer.importer import ImportEntry, import_schedules
 
 HELP = gettext_lazy("Create a schedule.")
 EXAMPLES = (
@@ -114,7 +114,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
-    actor = permitted_actor(options, operations.ADD_SCHEDULES)
+    actor = permitted_actor(options, ADD_SCHEDULES)
     key, dry_run = options["key"], options["dry_run"]
     if not options["if_missing"] and (stored := Schedule.objects.filter(key=key).first()):
         refuse_tasks(stored)

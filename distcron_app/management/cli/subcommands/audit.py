@@ -19,7 +19,7 @@ from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.models import AuditEntry
 from distcron_app.queries.documents.audit import AUDIT_ENTRY
 from distcron_app.queries.json_schema import Schemas, array, record
-from distcron_app.timetable import zone
+from distcron_app.timetable.zones import zone
 
 HELP = gettext_lazy("Show the audit log.")
 EXAMPLES = ("invoice-close", "--action pause --since 24h --json")

@@ -9,7 +9,6 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
-from distcron_app import operations
 from distcron_app.formatting import format_approximate
 from distcron_app.jobs import registry
 from distcron_app.management.cli.arguments import (
@@ -29,23 +28,24 @@ from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import Backfill, Schedule
-from distcron_app.operations import (
+from distcron_app.operations import actions
+from distcron_app.operations.backfill_document import BACKFILL_PLAN, serialize_plan
+from distcron_app.operations.backfills import (
     MAX_CONCURRENT_RUNS,
     MAX_PER_MINUTE,
     BackfillPlan,
     BackfillRequest,
-    actions,
+    plan_backfill,
 )
-from distcron_app.operations.backfill_document import BACKFILL_PLAN, serialize_plan
 from distcron_app.parsing.instants import read_end, read_instant
 from distcron_app.queries.documents.backfills import BACKFILL, serialize_backfill
 from distcron_app.queries.json_schema import BOOLEAN, Schemas, nullable, record
-from distcron_app.queries.run_explanations import (
+from distcron_app.queries.run_explanations.backfills import (
     describe_backfill_exclusions,
     describe_backfill_pace,
 )
 from distcron_app.queries.scheduling.dropped_work import describe_skipping_followers
-from distcron_app.timetable import zone
+from distcron_app.timetable.zones import zone
 
 HELP = gettext_lazy("Run a schedule for a past date range.")
 EXAMPLES = (
@@ -114,7 +114,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     user = authorize(options, actions.BACKFILL, schedule)
     request = _request(schedule, options)
     actions.BACKFILL.check(user, schedule, request=request)
-    plan = operations.plan_backfill(schedule, request)
+    plan = plan_backfill(schedule, request)
     if warning := describe_skipping_followers([schedule.pk], plan.count):
         console.info(warning, "yellow")
     if options["dry_run"] or not plan.instants:

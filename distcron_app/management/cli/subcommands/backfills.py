@@ -37,7 +37,7 @@ from distcron_app.models import Backfill, BackfillProgress, Run
 from distcron_app.operations import actions
 from distcron_app.queries.documents.backfills import BACKFILL, serialize_backfill
 from distcron_app.queries.json_schema import BOOLEAN, COUNT, Schemas, array, record
-from distcron_app.queries.run_explanations import describe_backfill_pace
+from distcron_app.queries.run_explanations.backfills import describe_backfill_pace
 
 HELP = gettext_lazy("List, inspect or cancel backfills.")
 EXAMPLES = ("--all", "--schedule invoice-close --json")

@@ -13,13 +13,14 @@ from django.utils.translation import gettext_lazy
 from distcron_app.clock import Clock
 from distcron_app.database.instants import database_now
 from distcron_app.errors import LockUnavailable
-from distcron_app.locks import get_backend, named_lock_name, new_owner_token
+from distcron_app.locks.base import named_lock_name, new_owner_token
+from distcron_app.locks.levels import get_backend
 from distcron_app.management.cli.arguments import seconds
 from distcron_app.management.cli.exits import DEPENDENCY_DOWN, Exit
 from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.models import Schedule
 from distcron_app.queries.json_schema import NUMBER, STRING, Schemas, array, record
-from distcron_app.timetable import build
+from distcron_app.timetable.rules import build
 from distcron_app.timetable.text.phrases import group_digits
 
 HELP = gettext_lazy("Benchmark the database, locks and cron evaluation.")

@@ -14,29 +14,21 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
 import distcron_app
-from distcron_app.checks.doctor import (
-    AREAS,
-    OK,
-    PROBLEM,
-    WARNING,
-    Finding,
-    diagnose,
-    merge_passed,
-    serialize_finding,
-)
 from distcron_app.checks.doctor.host import evaluate_start_method
+from distcron_app.checks.doctor.runner import diagnose
 from distcron_app.checks.doctor.waiting import wait_for_nodes
 from distcron_app.clock import Clock, utc_now
 from distcron_app.conf import get_config, setting_errors
 from distcron_app.jobs.execution.memory import resident_mb
-from distcron_app.locks import close_backends
+from distcron_app.locks.levels import close_backends
 from distcron_app.management.cli.arguments import seconds
 from distcron_app.management.cli.exits import DEPENDENCY_DOWN, FAILED, USAGE, Exit
 from distcron_app.management.cli.output import states
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.output.width import display_width, pad, wrap
 from distcron_app.platforms import IS_POSIX
-from distcron_app.queries.documents.findings import DIAGNOSIS
+from distcron_app.queries.documents.findings import DIAGNOSIS, serialize_finding
+from distcron_app.queries.findings import AREAS, OK, PROBLEM, WARNING, Finding, merge_passed
 from distcron_app.queries.json_schema import Schemas, iso
 
 HELP = gettext_lazy("Run health checks; exit 1 if any fail.")

@@ -13,7 +13,6 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app import operations
 from distcron_app.errors import StaleVersion
 from distcron_app.lifecycle import audit
 from distcron_app.management.cli.arguments import (
@@ -44,6 +43,7 @@ from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import OVERRIDABLE_FIELDS, Schedule
 from distcron_app.models.schedule_validation import refuse_tasks
 from distcron_app.operations.actor import Actor
+from distcron_app.operations.permissions import MANAGE_SCHEDULES
 from distcron_app.parsing.text import decode_text
 from distcron_app.platforms import native
 from distcron_app.queries.json_schema import (
@@ -57,14 +57,9 @@ from distcron_app.queries.json_schema import (
     nullable,
     record,
 )
-from distcron_app.timetable import zone
-from distcron_app.transfer import (
-    ImportEntry,
-    ImportResult,
-    editable_text,
-    import_schedules,
-    parse_edited,
-)
+from distcron_app.timetable.zones import zone
+from distcron_app.transfer.documents import editable_text, parse_edited
+from distcron_app.transfer.importer import ImportEntry, ImportResult, import_schedules
 
 HELP = gettext_lazy("Edit a schedule with --set or in a text editor.")
 EXAMPLES = (
@@ -96,7 +91,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
-    actor = permitted_actor(options, operations.MANAGE_SCHEDULES)
+    actor = permitted_actor(options, MANAGE_SCHEDULES)
     schedule = find_schedule(options["key"])
     refuse_tasks(schedule)
     pairs = assignments(options)

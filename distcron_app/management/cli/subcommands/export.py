@@ -14,7 +14,7 @@ from distcron_app.management.cli.output.console import Console
 from distcron_app.models import Schedule
 from distcron_app.models.schedule_validation import refuse_tasks
 from distcron_app.queries.json_schema import OBJECT, Schemas, array, record
-from distcron_app.transfer import VERSION, export_document, to_yaml
+from distcron_app.transfer.documents import VERSION, export_document, to_yaml
 
 HELP = gettext_lazy("Export schedules as YAML or JSON.")
 EXAMPLES = ("--json", "invoice-close mail-digest")

@@ -15,7 +15,7 @@ from distcron_app.management.cli.exits import PARTIAL, Exit
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.subcommands.export import schedules_to_export
 from distcron_app.queries.json_schema import COUNT, STRING, Schemas, array, record
-from distcron_app.transfer import as_crontab
+from distcron_app.transfer.crontab.crontab_export import as_crontab
 
 HELP = gettext_lazy("Export shell and management command schedules as a crontab.")
 EXAMPLES = ("", "clear-sessions --quiet")

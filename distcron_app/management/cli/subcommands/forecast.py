@@ -16,8 +16,8 @@ from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.queries.json_schema import COUNT, DATETIME, Schemas, array, iso, record
 from distcron_app.queries.scheduling import forecast
-from distcron_app.timetable import zone as find_zone
 from distcron_app.timetable.forecast import MAX_HOURS
+from distcron_app.timetable.zones import zone as find_zone
 
 HELP = gettext_lazy("Show upcoming runs per hour and the busiest minutes.")
 EXAMPLES = ("", "--hours 48 --tz Asia/Jakarta --json")

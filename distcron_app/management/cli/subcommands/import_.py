@@ -30,11 +30,12 @@ from distcron_app.management.cli.output.import_report import (
 from distcron_app.management.cli.schedule_fields import warn_about_zones
 from distcron_app.models.schedule_batches import in_transaction
 from distcron_app.operations.actor import Actor
-from distcron_app.parsing import decode_text
+from distcron_app.parsing.text import decode_text
 from distcron_app.queries.json_schema import Schemas
-from distcron_app.transfer import ImportResult, loading, read_document
+from distcron_app.transfer import loading
 from distcron_app.transfer.calendars import create_calendars, plan_calendars
-from distcron_app.transfer.documents import top_level_warnings
+from distcron_app.transfer.documents import read_document, top_level_warnings
+from distcron_app.transfer.importer import ImportResult
 from distcron_app.transfer.plans import plan_import
 
 HELP = gettext_lazy("Create or update schedules from a YAML or JSON file.")

@@ -11,7 +11,7 @@ from distcron_app.management.cli.importing import add_scheduler_flags, import_fr
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.output.import_report import IMPORT_REPORT
 from distcron_app.queries.json_schema import Schemas
-from distcron_app.transfer import celery_beat
+from distcron_app.transfer.other_schedulers.scheduler_tables import celery_beat
 
 HELP = gettext_lazy("Import schedules from django-celery-beat.")
 EXAMPLES = ("--dry-run", "--job shop.tasks.close=invoice_close --paused --yes")

@@ -25,10 +25,11 @@ from distcron_app.management.cli.importing import (
 )
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.output.import_report import IMPORT_REPORT, ImportSource
-from distcron_app.parsing import decode_text
+from distcron_app.parsing.text import decode_text
 from distcron_app.queries.json_schema import Schemas
 from distcron_app.timetable import crontab
-from distcron_app.transfer import files, read_crontab
+from distcron_app.transfer import files
+from distcron_app.transfer.crontab.crontabs import read_crontab
 from distcron_app.transfer.removals import removal_warning, unpaused
 
 HELP = gettext_lazy("Import schedules from a crontab.")

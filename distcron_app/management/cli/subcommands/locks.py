@@ -13,10 +13,9 @@ from django.utils import formats
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.formatting import format_approximate, format_duration
-from distcron_app.locks import level_problem
+from distcron_app.locks.levels import level_problem
 from distcron_app.management.cli.arguments import (
     HelpFormatter,
     add_django_flags,
@@ -35,7 +34,7 @@ from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.management.cli.output.watch import watch
 from distcron_app.models import Schedule
 from distcron_app.operations import actions
-from distcron_app.queries import locks as lock_queries
+from distcron_app.operations.locks import LockRelease
 from distcron_app.queries.documents.locks import LOCK, LOCK_REPORT
 from distcron_app.queries.json_schema import (
     BOOLEAN,
@@ -46,7 +45,14 @@ from distcron_app.queries.json_schema import (
     nullable,
     record,
 )
-from distcron_app.queries.locks import HeldLock, LockReport
+from distcron_app.queries.locks.release import release_effects
+from distcron_app.queries.locks.report import (
+    held_locks,
+    lock_by_name,
+    lock_for_schedule,
+    matching_locks,
+)
+from distcron_app.queries.locks.types import EXPIRES, HEALTHY, STUCK, HeldLock, LockReport
 
 HELP = gettext_lazy("List, inspect or release locks.")
 EXAMPLES = ("--wide", "--level standard --json")
@@ -71,9 +77,9 @@ SCHEMAS: Schemas = {
 
 _MAX_LISTED = 10  # maximum locks listed in an error
 _VERDICTS = {
-    lock_queries.HEALTHY: gettext_lazy("healthy"),
-    lock_queries.EXPIRES: gettext_lazy("expiring"),
-    lock_queries.STUCK: gettext_lazy("STUCK"),
+    HEALTHY: gettext_lazy("healthy"),
+    EXPIRES: gettext_lazy("expiring"),
+    STUCK: gettext_lazy("STUCK"),
 }
 _COLUMNS = (
     Column(title=gettext_lazy("NAME"), flexible=True),
@@ -141,7 +147,7 @@ def _show_all(console: Console, options: dict[str, Any], held: LockReport) -> No
 
 
 def _held(options: dict[str, Any], now: datetime) -> LockReport:
-    return lock_queries.held_locks(now, level=options["level"] or "")
+    return held_locks(now, level=options["level"] or "")
 
 
 def _at_level(held: LockReport, level: str) -> LockReport:
@@ -161,7 +167,7 @@ def _show(console: Console, held: LockReport) -> None:
         return
     console.table(_COLUMNS, [_row(lock) for lock in locks])
     for lock in locks:
-        if lock.verdict == lock_queries.STUCK:
+        if lock.verdict == STUCK:
             name = shlex.quote(lock.handle)
             command = f"python manage.py schedulerctl locks release {name} --reason TEXT"
             console.info(f"{lock.handle}: {lock.why} {command}", "red")
@@ -214,7 +220,7 @@ def _find_lock(options: dict[str, Any]) -> HeldLock:
     """Find a lock that is held or belongs to an active run. Raise Exit unless one matches."""
     name, level = options["name"], options["level"] or ""
     held = _held(options, database_now())
-    locks = lock_queries.matching_locks(held, name, level) or _expected_locks(name, held)
+    locks = matching_locks(held, name, level) or _expected_locks(name, held)
     if len(locks) == 1:
         return locks[0]
     if locks:
@@ -231,11 +237,7 @@ def _expected_locks(name: str, held: LockReport) -> list[HeldLock]:
     """
     schedule = Schedule.objects.filter(key=name).first()
     now = database_now()
-    found = (
-        lock_queries.lock_for_schedule(schedule, now)
-        if schedule
-        else lock_queries.lock_by_name(name, now)
-    )
+    found = lock_for_schedule(schedule, now) if schedule else lock_by_name(name, now)
     return list(found.locks)
 
 
@@ -264,7 +266,7 @@ def _confirm(console: Console, lock: HeldLock, *, confirmed: bool) -> None:
     if not console.options.as_json:
         for title, text in _details(lock):
             console.info(f"{title}: {text}")
-        for text in lock_queries.release_effects(lock):
+        for text in release_effects(lock):
             console.info(text, "yellow")
     question = _("Release the lock %r?") % lock.handle
     console.confirm(question, _("Not confirmed. Add --yes."), confirmed=confirmed)
@@ -336,7 +338,7 @@ def _seconds_text(seconds: float) -> str:
     return str(formats.number_format(seconds, 1)) if seconds < 100 else str(math.floor(seconds))
 
 
-def _serialize_release(lock: HeldLock, result: operations.LockRelease) -> dict[str, Any]:
+def _serialize_release(lock: HeldLock, result: LockRelease) -> dict[str, Any]:
     return {
         "name": lock.name,
         "level": lock.level,

@@ -21,7 +21,7 @@ from distcron_app.models import Run, RunOutput
 from distcron_app.queries.documents.runs import RUN
 from distcron_app.queries.history.attempts import attempt_output
 from distcron_app.queries.json_schema import STRING, Schemas, record
-from distcron_app.queries.run_explanations import escape_control_characters
+from distcron_app.queries.run_explanations.output import escape_control_characters
 
 HELP = gettext_lazy("Print the output of a run.")
 EXAMPLES = ("88122", "88122 --follow")

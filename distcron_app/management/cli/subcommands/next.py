@@ -37,7 +37,11 @@ from distcron_app.queries.documents.schedules import (
 )
 from distcron_app.queries.history.run_search import run_page, runs_matching
 from distcron_app.queries.json_schema import COUNT, STRING, Schemas, array, nullable, record
-from distcron_app.queries.run_explanations import UpcomingRun, describe_pause, upcoming_runs
+from distcron_app.queries.run_explanations.upcoming import (
+    UpcomingRun,
+    describe_pause,
+    upcoming_runs,
+)
 from distcron_app.queries.scheduling.schedules import schedule_warnings
 from distcron_app.timetable.text import TimetableWarning, timetable_warnings
 from distcron_app.timetable.text.warnings import spelling_warnings

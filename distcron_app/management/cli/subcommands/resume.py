@@ -8,7 +8,6 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
-from distcron_app import operations
 from distcron_app.management.cli.arguments import add_reason, add_selection
 from distcron_app.management.cli.lookup import actor_kwargs, authorize
 from distcron_app.management.cli.output.console import Console
@@ -16,6 +15,7 @@ from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.management.cli.state_changes import STATE_CHANGE, change_state, selected_schedules
 from distcron_app.models import Schedule
 from distcron_app.operations import actions
+from distcron_app.operations.pauses import plan_catch_up
 from distcron_app.queries.json_schema import Schemas
 from distcron_app.queries.monitoring.backlog import count_held, describe_held
 from distcron_app.queries.scheduling.dropped_work import (
@@ -78,7 +78,7 @@ def _advice(options: dict[str, Any]) -> str:
 
 
 def _announce_catch_up(console: Console, paused: list[Schedule], missed: str) -> None:
-    plans = [operations.plan_catch_up(schedule, missed) for schedule in paused]
+    plans = [plan_catch_up(schedule, missed) for schedule in paused]
     count = sum(plan.count for plan in plans if plan)
     text = ngettext("%d missed run to catch up.", "%d missed runs to catch up.", count)
     console.info(text % count)

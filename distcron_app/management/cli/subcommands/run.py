@@ -39,7 +39,7 @@ from distcron_app.operations import actions
 from distcron_app.parsing.instants import read_instant
 from distcron_app.queries.documents.runs import RUN
 from distcron_app.queries.json_schema import BOOLEAN, Schemas, record
-from distcron_app.timetable import zone
+from distcron_app.timetable.zones import zone
 
 HELP = gettext_lazy("Run a schedule now.")
 EXAMPLES = (

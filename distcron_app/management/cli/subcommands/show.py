@@ -27,7 +27,6 @@ from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.management.cli.subcommands.audit import COLUMNS as AUDIT_COLUMNS
 from distcron_app.management.cli.subcommands.audit import audit_row
 from distcron_app.models import DEFINED_FIELDS, Attempt, Run, RunOutput, Schedule
-from distcron_app.queries import run_explanations
 from distcron_app.queries.documents.audit import AUDIT_ENTRY
 from distcron_app.queries.documents.runs import (
     RUN,
@@ -44,8 +43,14 @@ from distcron_app.queries.documents.schedules import (
 from distcron_app.queries.history.run_search import run_page, runs_matching
 from distcron_app.queries.history.shutdowns import translate_error
 from distcron_app.queries.json_schema import OBJECT, STRING, Schemas, array, record
-from distcron_app.queries.run_explanations import upcoming_runs
-from distcron_app.queries.run_explanations.output import logged_error_advice
+from distcron_app.queries.run_explanations.output import (
+    app_frames,
+    escape_control_characters,
+    logged_error_advice,
+)
+from distcron_app.queries.run_explanations.states import describe_trigger, node_label
+from distcron_app.queries.run_explanations.tasks import task_call
+from distcron_app.queries.run_explanations.upcoming import upcoming_runs
 from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.queries.scheduling.schedules import recent_changes
 from distcron_app.transfer.from_code.deploy_problems import problems_of
@@ -205,11 +210,7 @@ def _show_run(console: Console, run_id: int) -> None:
             console.line("")
             if details.attempts:
                 console.line(_("attempt %d") % number, "bold")
-            console.out.write(
-                run_explanations.escape_control_characters(
-                    run_explanations.app_frames(traceback)
-                ).rstrip()
-            )
+            console.out.write(escape_control_characters(app_frames(traceback)).rstrip())
     _print_hints(console, run, text)
 
 
@@ -222,8 +223,8 @@ def _run_details(details: RunDetails, zone_name: str) -> Iterator[tuple[str, str
     yield _("summary"), explanation.why
     yield _("advice"), explanation.advice or logged_error_advice(run)
     yield _("warning"), explanation.warning
-    yield _("triggered by"), run_explanations.describe_trigger(run)
-    task = run_explanations.task_call(run)
+    yield _("triggered by"), describe_trigger(run)
+    task = task_call(run)
     yield _("enqueued") if task else _("scheduled time"), format_time(run.scheduled_time)
     if span := explanation.stretch:
         values = {"count": span.count, "last": format_time(span.last)}
@@ -235,7 +236,7 @@ def _run_details(details: RunDetails, zone_name: str) -> Iterator[tuple[str, str
         yield _("duration"), format_duration(run.duration_seconds)
     if run.lag_seconds is not None:
         yield _("start delay"), format_duration(run.lag_seconds)
-    yield _("node"), run_explanations.node_label(run)
+    yield _("node"), node_label(run)
     if task:
         yield _("task"), str(task)
         yield _("result ID"), task.result_id
@@ -257,7 +258,7 @@ def _run_details(details: RunDetails, zone_name: str) -> Iterator[tuple[str, str
 def _attempt_text(attempt: Attempt, zone_name: str) -> str:
     parts = [
         _("attempt %d") % attempt.number,
-        run_explanations.node_label(attempt),
+        node_label(attempt),
         times.format_datetime(attempt.ended_at, zone_name),
         translate_error(attempt.error) or str(attempt.get_reason_display()),
         format_logged_errors(attempt.logged_error_count),

@@ -21,7 +21,7 @@ from distcron_app.db import connection
 from distcron_app.formatting import LATENESS_LABELS
 from distcron_app.lifecycle.nodes import ALIVE, computed_state
 from distcron_app.lifecycle.unsynced import find_unsynced
-from distcron_app.locks import get_backend
+from distcron_app.locks.levels import get_backend
 from distcron_app.management.cli.arguments import add_watch
 from distcron_app.management.cli.exits import DEPENDENCY_DOWN, FAILED, Exit
 from distcron_app.management.cli.output import states

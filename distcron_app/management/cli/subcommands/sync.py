@@ -10,14 +10,15 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
-from distcron_app import operations
+from distcron_app.jobs.defined import defined_keys
 from distcron_app.management.cli.arguments import add_dry_run, add_user
 from distcron_app.management.cli.exits import FAILED, NOT_FOUND, REFUSED, Exit
 from distcron_app.management.cli.lookup import actor_name, permitted_user
 from distcron_app.management.cli.output.console import Cell, Column, Console
+from distcron_app.operations.permissions import ADD_SCHEDULES, MANAGE_SCHEDULES
 from distcron_app.queries.documents.schedules import LINK_CHANGE
 from distcron_app.queries.json_schema import BOOLEAN, STRING, Schemas, array, record
-from distcron_app.transfer.sync import SyncActor, SyncReport, SyncResult, defined_keys, sync
+from distcron_app.transfer.sync.synchronizer import SyncActor, SyncReport, SyncResult, sync
 
 HELP = gettext_lazy("Sync schedules defined in code to the database.")
 EXAMPLES = ("--dry-run", "--json")
@@ -75,7 +76,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
-    user = permitted_user(options["user"], operations.ADD_SCHEDULES, operations.MANAGE_SCHEDULES)
+    user = permitted_user(options["user"], ADD_SCHEDULES, MANAGE_SCHEDULES)
     _check_adopted(options["adopt"])
     report = sync(
         SyncActor(actor=actor_name(user), user=user),

@@ -33,7 +33,7 @@ from distcron_app.models import Run, RunOutput, RunQuerySet, Schedule
 from distcron_app.queries.documents.runs import RUN
 from distcron_app.queries.history.run_search import with_schedule_and_node
 from distcron_app.queries.json_schema import INTEGER, STRING, Schemas, array, enum, nullable, record
-from distcron_app.queries.run_explanations import escape_control_characters
+from distcron_app.queries.run_explanations.output import escape_control_characters
 
 HELP = gettext_lazy("Show or follow recent runs with their output.")
 EXAMPLES = ("mail-digest --since 1h --level warning", "88122 --follow")

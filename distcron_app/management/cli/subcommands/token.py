@@ -11,7 +11,6 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.formatting import format_relative
 from distcron_app.management.cli.arguments import (
@@ -31,6 +30,7 @@ from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.models import ApiToken
 from distcron_app.models.relations import related_rows
 from distcron_app.models.users import with_users
+from distcron_app.operations.tokens import create_token, revoke_token
 from distcron_app.queries.json_schema import (
     BOOLEAN,
     DATETIME,
@@ -139,7 +139,7 @@ def _create(console: Console, options: dict[str, Any]) -> None:
     dry_run = options["dry_run"]
     try:
         with rollback_if_dry_run(console, dry_run):
-            token, text = operations.create_token(
+            token, text = create_token(
                 owner, options["name"], expires_at=until, actor=actor_name(), via="cli"
             )
     except ValueError as error:
@@ -169,7 +169,7 @@ def _revoke(console: Console, options: dict[str, Any]) -> None:
     related = related_rows(ApiToken, [token.pk]).get(token.pk)
     also = "; ".join(describe_rows(related.deleted if related else ()))
     with rollback_if_dry_run(console, dry_run):
-        operations.revoke_token(token, reason=options["reason"], actor=actor_name(), via="cli")
+        revoke_token(token, reason=options["reason"], actor=actor_name(), via="cli")
     if console.options.as_json:
         console.json("token", dry_run=dry_run, revoked=data)
         return

@@ -4,9 +4,10 @@ from datetime import timedelta
 
 import pytest
 
-from distcron_app import operations
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Maintenance, Schedule
+from distcron_app.operations.maintenance import begin_maintenance, end_maintenance
+from distcron_app.operations.tokens import create_token
 from distcron_app.queries.time_explanations import explain_time
 from tests.factories import make_node, make_run, make_schedule, make_user
 from tests.integration.schedulerctl import ctl
@@ -33,14 +34,14 @@ def schedule(hour):
 
 
 def past_maintenance(since, until, *, has_expired=False):
-    operations.begin_maintenance(reason="new disks", **AUTHOR)
+    begin_maintenance(reason="new disks", **AUTHOR)
     started = AuditEntry.objects.filter(pk=AuditEntry.objects.latest("pk").pk)
     started.update(at=since)
     if has_expired:
         started.update(after={"is_on": True, "until": until.isoformat()})
         Maintenance.objects.update(until=until)
     else:
-        operations.end_maintenance(**AUTHOR)
+        end_maintenance(**AUTHOR)
         AuditEntry.objects.filter(pk=AuditEntry.objects.latest("pk").pk).update(at=until)
 
 
@@ -54,7 +55,7 @@ def explain(schedule, at):
 
 
 def test_while_it_is_on(schedule, hour):
-    operations.begin_maintenance(reason="new disks", until=hour + 3 * HOUR, **AUTHOR)
+    begin_maintenance(reason="new disks", until=hour + 3 * HOUR, **AUTHOR)
     due = ctl("explain", "close", "--at", hour.isoformat(), "--json").data
     assert due["code"] == "due_maintenance"
     assert CREDIT in due["text"]
@@ -86,7 +87,7 @@ def test_the_user_and_reason_need_the_audit_permission(client, schedule, hour, m
     run = missed(schedule, hour - 6 * HOUR)
     user = make_user("view_schedule", "view_run", *["view_auditentry"] * may_audit)
     client.force_login(user)
-    _row, token = operations.create_token(user, "script", **AUTHOR)
+    _row, token = create_token(user, "script", **AUTHOR)
     api = client.get(f"/cron/api/runs/{run.pk}", headers={"Authorization": f"Bearer {token}"})
     page = client.get("/cron/explain/", {"schedule": "close", "at": run.due_at.isoformat()})
     for text in (client.get(run.get_absolute_url()).text, page.text, api.json()["why"]):

@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
-from distcron_app.checks.doctor import diagnose
+from distcron_app.checks.doctor.runner import diagnose
 from distcron_app.conf import get_config
 from distcron_app.lifecycle import nodes
 from distcron_app.models import Node

@@ -5,11 +5,14 @@ from datetime import timedelta
 
 import pytest
 
-from distcron_app import lifecycle, operations
+from distcron_app import lifecycle
 from distcron_app.checks.doctor.schedules import check_schedules
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.models import Notification, Run, Schedule
+from distcron_app.operations.pauses import pause
+from distcron_app.operations.silences import silence_failure
+from distcron_app.operations.tokens import create_token
 from distcron_app.queries.monitoring.badges import badge
 from distcron_app.queries.monitoring.health import failing_runs
 from distcron_app.views.cache import clear_caches
@@ -77,13 +80,13 @@ def take_step(schedule, step, ago):
             first = Run.objects.filter(pk=schedule.runs.order_by("pk")[0].pk)
             first.update(state="succeeded", attempt=2, finished_at=database_now() - ago)
         case "pause":
-            operations.pause([schedule], **AUTHOR)
+            pause([schedule], **AUTHOR)
         case "auto-pause":
             Schedule.objects.filter(pk=schedule.pk).update(auto_pause_after=1)
-            operations.pause([schedule], reason="failed", actor="distcron", via="scheduler")
+            pause([schedule], reason="failed", actor="distcron", via="scheduler")
         case "silence":
             fingerprint = schedule.runs.get().fingerprint
-            operations.silence_failure(schedule, fingerprint, until=database_now() + DAY, **AUTHOR)
+            silence_failure(schedule, fingerprint, until=database_now() + DAY, **AUTHOR)
         case "old-failure":
             make_finished_run(schedule, "failed", 50 * DAY)
         case "pruned-success":
@@ -110,7 +113,7 @@ def test_every_interface_agrees(admin_client, admin_user):
     expected = {each.key for history, each in schedules.items() if HISTORIES[history][0]}
     make_node()
     clear_caches()
-    _row, token = operations.create_token(admin_user, "monitor", actor="operator", via="cli")
+    _row, token = create_token(admin_user, "monitor", actor="operator", via="cli")
 
     def get(path):
         return admin_client.get(path, headers={"Authorization": f"Bearer {token}"})

@@ -8,7 +8,7 @@ from datetime import timedelta
 import pytest
 
 from distcron_app.database.instants import database_now
-from distcron_app.operations import create_token
+from distcron_app.operations.tokens import create_token
 from distcron_app.queries.history import run_search
 from distcron_app.queries.history.run_search import RunSearch
 from tests.docs import ROOT

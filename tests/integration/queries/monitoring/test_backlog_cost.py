@@ -10,12 +10,13 @@ from django.test import Client
 from django.test.utils import CaptureQueriesContext
 
 from benchmarks.rows import analyze, copy_rows, execute
-from distcron_app import lifecycle, operations, schedules
+from distcron_app import lifecycle, schedules
 from distcron_app.database.instants import database_now
 from distcron_app.errors import ScheduleBusy
 from distcron_app.lifecycle import Finished
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import ChainLink, Run
+from distcron_app.operations.runs import cancel_run
 from distcron_app.views.cache import clear_caches
 from tests.factories import make_run, make_schedule, make_user
 from tests.integration.queries.sample_history import counting_reads
@@ -77,7 +78,7 @@ class Backlog:
             schedules.run_now("uploads")
 
     def cancel(self):
-        operations.cancel_run(self.first, reason="Not needed", actor="siti", via="code")
+        cancel_run(self.first, reason="Not needed", actor="siti", via="code")
 
     def execute(self):
         """Claim and finish a batch, which includes the run of another schedule."""

@@ -8,14 +8,18 @@ from django.db import connection
 from django.urls import reverse
 from django.utils import translation
 
-from distcron_app import notifications, operations
 from distcron_app.checks.doctor.nodes import evaluate_nodes
 from distcron_app.checks.doctor.schedules import check_schedules
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.models import Incident, Node, Notification, NotificationLook, Run
 from distcron_app.notifications.incidents import check_incidents
-from distcron_app.notifications.scanner import scan
+from distcron_app.notifications.notifier import Notifier
+from distcron_app.notifications.outbox import deliver
+from distcron_app.notifications.scanner import rescan_from, scan
+from distcron_app.operations.pauses import pause
+from distcron_app.operations.silences import silence_failure
+from distcron_app.operations.tokens import create_token
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring.health import read_health
 from distcron_app.views.cache import clear_caches
@@ -201,8 +205,8 @@ class TestHealthyCases:
 
     def test_an_acknowledged_failure(self, schedule):
         run = make_finished_run(schedule)
-        operations.silence_failure(schedule, run.fingerprint, until=database_now() + DAY, **AUTHOR)
-        operations.pause([make_finished_run(make_schedule()).schedule], **AUTHOR)
+        silence_failure(schedule, run.fingerprint, until=database_now() + DAY, **AUTHOR)
+        pause([make_finished_run(make_schedule()).schedule], **AUTHOR)
         assert problems() == {}
 
     @pytest.mark.parametrize(("count", "age"), [(2, HOUR), (10, timedelta())])
@@ -319,13 +323,13 @@ def test_failures_are_reported_after_the_clock_was_set_back(schedule):
     make_finished_run(schedule)
     scan_now()
     scan_now()
-    notifications.deliver(get_config())
+    deliver(get_config())
     assert [row.kind for row in Notification.objects.in_state("sent")] == ["failed", "failed"]
 
 
 def test_a_failure_that_is_stored_late_is_reported(schedule):
     scan_now()
-    notifications.rescan_from(make_finished_run(schedule, ago=HOUR).finished_at, database_now())
+    rescan_from(make_finished_run(schedule, ago=HOUR).finished_at, database_now())
     scan(get_config())
     assert Notification.objects.get().kind == "failed"
 
@@ -384,7 +388,7 @@ def test_the_scheduler_has_a_verdict_of_its_own(
     schedule, client, admin_user, cause, is_healthy, is_scheduler_healthy
 ):
     cause(schedule)
-    _token, text = operations.create_token(admin_user, "test", actor="ops", via="cli")
+    _token, text = create_token(admin_user, "test", actor="ops", via="cli")
 
     whole, alone = ctl("status", "--json"), ctl("status", "--json", "--scheduler-only")
     api = client.get("/cron/api/health", headers={"Authorization": f"Bearer {text}"}).json()
@@ -399,7 +403,7 @@ def test_the_scheduler_has_a_verdict_of_its_own(
 def test_every_interface_shows_a_node_that_cannot_scan(monkeypatch, admin_client, schedule):
     monkeypatch.setattr("distcron_app.notifications.notifier.scan", lambda *_, **__: 1 / 0)
     clock = OffsetClock()
-    notifier = notifications.Notifier(config=get_config(), clock=clock)
+    notifier = Notifier(config=get_config(), clock=clock)
     notifier.poll(check_stalls=False)
     notifier.wait(30)
     clock.ahead += 5

@@ -18,9 +18,9 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.execution.runner import Assignment, Outcome
 from distcron_app.models import IsolatedSchedule, Run, Schedule
 from distcron_app.scheduler.due.lanes import Lane, loop_job_names
-from distcron_app.scheduler.workers import Died, ProcessPool, Progressed, Stuck
-from distcron_app.scheduler.workers.events import OverLimit
+from distcron_app.scheduler.workers.events import Died, OverLimit, Progressed, Stuck
 from distcron_app.scheduler.workers.node_side import loop_handle, timeouts
+from distcron_app.scheduler.workers.node_side.pool import ProcessPool
 from tests.factories import make_run, make_schedule
 from tests.integration.scheduler.pools import collect, ended, limited_assignment, outcome_of
 from tests.services import wait_for

@@ -31,19 +31,19 @@ from distcron_app.jobs.execution.runner import Assignment
 from distcron_app.jobs.tasks.django_tasks import JOB_PREFIX
 from distcron_app.platforms.origin import Invocation
 from distcron_app.scheduler.celery.jobs import CeleryJobs
-from distcron_app.scheduler.workers import (
+from distcron_app.scheduler.workers.events import (
     Died,
     Ended,
     OverLimit,
     PoolBroken,
-    ProcessPool,
     Progressed,
     Recycled,
     Returned,
     UnsafeToFork,
-    unsafe_to_fork,
 )
+from distcron_app.scheduler.workers.fork_safety.forking import unsafe_to_fork
 from distcron_app.scheduler.workers.ipc import FrameReader, encode
+from distcron_app.scheduler.workers.node_side.pool import ProcessPool
 from distcron_app.scheduler.workers.node_side.server_client import spawn_server
 from tests.cost import hang_guard
 from tests.integration.concurrency import count_running
@@ -284,7 +284,7 @@ def test_when_the_node_is_killed_its_workers_end_with_it() -> None:
         """
         import os, django
         django.setup()
-        from distcron_app.scheduler.workers import ProcessPool
+        from distcron_app.scheduler.workers.node_side.pool import ProcessPool
         from tests.integration.scheduler.pools import assignment, collect, ended
         pool = ProcessPool(processes=2, threads=1, output_limit_bytes=1000)
         pool.start()

@@ -9,11 +9,11 @@ from hypothesis import given
 from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
 
-from distcron_app import operations
 from distcron_app.errors import InvalidArguments
 from distcron_app.jobs import registry
 from distcron_app.models import ChainLink, Schedule
-from distcron_app.transfer import read_crontab
+from distcron_app.operations.edits import duplicate
+from distcron_app.transfer.crontab.crontabs import read_crontab
 from tests.factories import make_invoice_schedule
 from tests.integration.import_builders import (
     OTHER_ENCODINGS,
@@ -342,7 +342,7 @@ class TestRepeatedImports:
 
     def test_a_duplicate_is_not_a_removed_line(self, load):
         load(self.WEEKDAYS)
-        operations.duplicate(Schedule.objects.get(), actor="ops", via="cli")
+        duplicate(Schedule.objects.get(), actor="ops", via="cli")
 
         assert load(self.WEEKDAYS, "--pause-removed").data["removed"] == []
 

@@ -15,15 +15,17 @@ from django.core.management.sql import emit_post_migrate_signal
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
-from distcron_app import cron, every, once, operations
+from distcron_app import cron, every, once
 from distcron_app.clock import Clock
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Calendar, Run, Schedule
+from distcron_app.operations import pauses
 from distcron_app.scheduler.contention import BlockedRows
 from distcron_app.scheduler.housekeeping import sweeper
 from distcron_app.scheduler.housekeeping.time_slice import TimeSlices
-from distcron_app.transfer import sync
-from distcron_app.transfer.sync import SyncActor, SyncReport
+from distcron_app.transfer.sync import synchronizer
+from distcron_app.transfer.sync.post_migrate import sync_after_migrate
+from distcron_app.transfer.sync.synchronizer import SyncActor, SyncReport
 from tests.code import Code
 from tests.factories import make_schedule, make_user
 from tests.messages import has_terms
@@ -36,7 +38,7 @@ WHO: dict[str, Any] = {"actor": "siti", "via": "admin"}
 
 
 def synced(**options: Any) -> SyncReport:
-    return sync.sync(SyncActor(actor="cli:deploy"), **options)
+    return synchronizer.sync(SyncActor(actor="cli:deploy"), **options)
 
 
 def outcomes(report: SyncReport) -> dict[str, str]:
@@ -246,7 +248,7 @@ def test_a_row_that_an_older_node_could_not_run_is_fixed(code: Code) -> None:
 def test_manual_pause_survives_every_sync(code: Code) -> None:
     code.define(DAILY)
     synced()
-    operations.pause([row()], reason="books are closed", **WHO)
+    pauses.pause([row()], reason="books are closed", **WHO)
     pause = ("paused", "books are closed", "siti")
 
     synced()
@@ -319,11 +321,11 @@ def test_resumed_schedule_removed_from_code_is_not_paused_again(code: Code) -> N
     synced()
     code.define()
     synced()
-    operations.resume([row()], **WHO)
+    pauses.resume([row()], **WHO)
 
     assert outcomes(synced()) == {}
     assert row().state == "active"
-    operations.pause([row()], reason="enough", **WHO)
+    pauses.pause([row()], reason="enough", **WHO)
     code.define(DAILY)
     synced()
     assert (row().state, row().state_reason) == ("paused", "enough")
@@ -333,7 +335,7 @@ def test_a_pause_with_an_end_does_not_end_after_the_schedule_left_the_code(code:
     code.define(DAILY)
     synced()
     soon = database_now() + timedelta(seconds=30)
-    operations.pause([row()], reason="until soon", until=soon, **WHO)
+    pauses.pause([row()], reason="until soon", until=soon, **WHO)
     code.drop()
     synced()
     Schedule.objects.filter(key=KEY).update(
@@ -355,9 +357,9 @@ def test_manual_pause_after_removal_from_code_expires_normally(code: Code) -> No
     synced()
     code.drop()
     synced()
-    operations.resume([row()], **WHO)
+    pauses.resume([row()], **WHO)
     soon = database_now() + timedelta(seconds=30)
-    operations.pause([row()], reason="until soon", until=soon, **WHO)
+    pauses.pause([row()], reason="until soon", until=soon, **WHO)
     Schedule.objects.filter(key=KEY).update(
         paused_until=database_now() - timedelta(seconds=1), state_at=row().state_at
     )
@@ -383,7 +385,7 @@ def test_user_created_schedule_is_not_adopted(code: Code) -> None:
 
 def test_an_adopted_schedule_keeps_its_history_and_its_pause(code: Code) -> None:
     schedule = make_schedule(key=KEY, cron="0 9 * * *")
-    operations.pause([schedule], reason="books are closed", **WHO)
+    pauses.pause([schedule], reason="books are closed", **WHO)
     code.define(DAILY)
 
     assert outcomes(synced(adopt=[KEY])) == {KEY: "adopted"}
@@ -446,7 +448,7 @@ def test_a_dry_run_says_it_all_and_writes_nothing(code: Code) -> None:
 def test_the_requesting_user_is_audited(code: Code) -> None:
     user = make_user(username="ratna")
     code.define(DAILY)
-    sync.sync(SyncActor(actor="ratna", user=user))
+    synchronizer.sync(SyncActor(actor="ratna", user=user))
     assert AuditEntry.objects.get().user == user
 
 
@@ -532,7 +534,7 @@ def test_the_setting_keeps_migrate_from_syncing(code: Code, settings: Any) -> No
 def test_a_migration_of_another_database_syncs_nothing(code: Code, settings: Any) -> None:
     settings.DISTCRON = {**settings.DISTCRON, "SYNC_ON_MIGRATE": True}
     code.define(DAILY)
-    sync.sync_after_migrate(using="ledger", verbosity=1)
+    sync_after_migrate(using="ledger", verbosity=1)
     assert Schedule.objects.count() == 0
 
 

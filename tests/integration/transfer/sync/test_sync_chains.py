@@ -11,12 +11,15 @@ from django.core.exceptions import ValidationError
 from django.core.management.sql import emit_post_migrate_signal
 from django.urls import reverse
 
-from distcron_app import after, cron, schedules, transfer
+from distcron_app import after, cron, schedules
 from distcron_app.models import AuditEntry, ChainLink, Schedule
 from distcron_app.operations.actor import Actor
 from distcron_app.testing import frozen_clock, run_due
-from distcron_app.transfer import sync
+from distcron_app.transfer.documents import export_document, read_document
+from distcron_app.transfer.from_code.code_schedules import check_definitions
 from distcron_app.transfer.from_code.deploy_problems import code_problems
+from distcron_app.transfer.importer import ImportResult, import_schedules
+from distcron_app.transfer.sync import synchronizer
 from tests.factories import make_run, make_schedule
 from tests.integration.admin.form_data import ADD, inputs, new_schedule_data
 from tests.integration.admin.schedule_pages import url
@@ -29,8 +32,8 @@ LINK = ("invoices", "succeeded", "close")
 JOB = "project.demo.heartbeat"
 
 
-def synced(**options: Any) -> sync.SyncResult:
-    report = sync.sync(sync.SyncActor(actor="deploy"), **options)
+def synced(**options: Any) -> synchronizer.SyncResult:
+    report = synchronizer.sync(synchronizer.SyncActor(actor="deploy"), **options)
     return next(entry for entry in report.entries if entry.key == "close")
 
 
@@ -43,9 +46,9 @@ def link(parent: str, follower: str) -> None:
     ChainLink.objects.create(schedule=rows[parent], follower=rows[follower])
 
 
-def imported(*rows: dict[str, Any]) -> list[transfer.ImportResult]:
-    entries = transfer.read_document({"schedules": list(rows)})
-    return transfer.import_schedules(entries, Actor("test", None, "cli", ""))
+def imported(*rows: dict[str, Any]) -> list[ImportResult]:
+    entries = read_document({"schedules": list(rows)})
+    return import_schedules(entries, Actor("test", None, "cli", ""))
 
 
 def test_the_parent_may_be_defined_later_and_a_second_sync_writes_nothing(code):
@@ -99,7 +102,7 @@ def test_an_open_run_starts_its_follower_after_the_parent_has_a_new_key(code):
     make_run(Schedule.objects.get(key="invoices"), "queued", trigger="manual")
     code.define(after("bills", key="close"), cron("0 2 29 2 *", key="bills"))
     for _deploy in range(2):
-        assert sync.sync(sync.SyncActor(actor="deploy")).problems == []
+        assert synchronizer.sync(synchronizer.SyncActor(actor="deploy")).problems == []
     assert [run.schedule.key for run in run_due()] == ["invoices", "close"]
     assert code_problems() == []
     synced()
@@ -119,7 +122,7 @@ def test_an_invalid_definition_keeps_its_link(code):
     code.define(after("invoices", key="close"), DAILY)
     synced()
     code.define(after("invoices", outcome="success", key="close"), DAILY)
-    (message,) = sync.check_definitions(None)
+    (message,) = check_definitions(None)
     assert "outcome: got 'success'. Choose one of succeeded, failed, skipped." in message.msg
     assert (synced().outcome, links()) == ("unusable", {LINK: True})
 
@@ -152,7 +155,7 @@ def test_the_link_appears_when_the_parent_is_created(code, admin_client, way):
 
 def test_a_cycle_in_code_fails_the_check(code):
     code.define(after("b", key="close"), after("close", key="b"), after("b", key="outside"))
-    first, _second = sync.check_definitions(None)
+    first, _second = check_definitions(None)
     assert "b → close → b" in first.msg
     assert (synced().outcome, links()) == ("unusable", {})
 
@@ -199,7 +202,7 @@ class TestAParentThatAUserMade:
         assert links() == {("bills", "succeeded", "close"): True}
 
     def test_an_import_or_the_api_keeps_the_link(self, parent):
-        (row,) = transfer.export_document([parent], with_secrets=False)["schedules"]
+        (row,) = export_document([parent], with_secrets=False)["schedules"]
         assert imported(row | {"starts": []})[0].outcome == "unchanged"
         schedules.update("invoices", starts=[])
         assert links() == {LINK: True}
@@ -210,7 +213,7 @@ class TestAParentThatAUserMade:
 
 def test_an_export_carries_the_links_from_schedules_in_code(code):
     code.define(DAILY)
-    sync.sync(sync.SyncActor(actor="deploy"))
+    synchronizer.sync(synchronizer.SyncActor(actor="deploy"))
     follower = make_schedule("close", kind="manual", cron="")
     link("invoices", "close")
     (row,) = ctl("export", "--json").data["schedules"]

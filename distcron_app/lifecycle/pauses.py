@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any
 
 from distcron_app.database import instances
@@ -11,23 +11,6 @@ from distcron_app.models import Run, Schedule
 from distcron_app.models.failing import failure_streaks, is_counted
 from distcron_app.models.replanning import Dropped
 from distcron_app.timetable import rules
-
-_TICK = timedelta(microseconds=1)
-
-
-def skip_paused(schedule: Schedule, since: datetime, until: datetime) -> Run | None:
-    """Record all occurrences in (``since``, ``until``] as one skipped run, if there are any.
-
-    The occurrences are counted, not enumerated. The caller must lock the schedule row.
-    """
-    first = since if schedule.starts_at is None else max(since, schedule.starts_at - _TICK)
-    last = until if schedule.ends_at is None else min(until, schedule.ends_at)
-    span = rules.span(schedule.timetable(), after=first, until=last)
-    if span is None:
-        return None
-    run = _skipped_run(schedule, span, Run.Reason.PAUSED, until)
-    run.save(using=schedule._state.db)
-    return run
 
 
 def skip_dropped(*, dropped: Sequence[Dropped], **_: Any) -> None:

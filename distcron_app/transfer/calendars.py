@@ -33,14 +33,6 @@ class CalendarPlan:
     differences: Sequence[str]
 
 
-def import_calendars(document: Mapping[str, Any], *, dry_run: bool) -> list[str]:
-    """Create the missing calendars and return their names. Raise ValueError before any write."""
-    plans = plan_calendars(document)
-    if not dry_run:
-        create_calendars(plans)
-    return [plan.calendar.name for plan in plans if plan.is_new]
-
-
 def plan_calendars(document: Mapping[str, Any]) -> list[CalendarPlan]:
     """Validate the calendars of a document. Raise ValueError for the first invalid one."""
     plans: dict[str, CalendarPlan] = {}

@@ -7,7 +7,6 @@ tokens are ignored.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from datetime import datetime
 from typing import Any
 
 from distcron_app.database.bulk import update_instances
@@ -67,24 +66,6 @@ def add_details(details: Mapping[int, dict[str, Any]], tokens: Tokens) -> None:
         for run in rows:
             run.details = (run.details or {}) | details[run.pk]
         update_instances(rows, ["details"])
-
-
-def record_late_starts(starts: Mapping[int, datetime], tokens: Tokens) -> None:
-    """Correct ``started_at`` for jobs that began later than their recorded start.
-
-    ``starts`` maps run ids to the actual times. This is idempotent. Successful runs are updated
-    too, because a transactional run has already committed its own success.
-    """
-    with atomic():
-        owned = lock_owned(tokens, [Run.State.RUNNING, Run.State.SUCCEEDED])
-        fields = ["started_at", "first_started_at"]
-        rows = list(Run.objects.filter(pk__in=owned).only(*fields, "attempt", "finished_at"))
-        for run in rows:
-            start = min(starts[run.pk], run.finished_at or starts[run.pk])
-            run.started_at = max(start, run.started_at or start)
-            if run.attempt == 1:
-                run.first_started_at = run.started_at
-        update_instances(rows, fields)
 
 
 def record_timeout_exceeded(tokens: Tokens) -> None:

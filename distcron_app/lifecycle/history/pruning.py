@@ -66,11 +66,6 @@ def prune(
     return Pruned(count=count, after=after if is_full and count else next_after)
 
 
-def count_prunable(limits: PruneOptions | None = None) -> int:
-    """Return how many runs pruning would delete now. Slow for a long history."""
-    return count_prunable_and_protected(limits)[0]
-
-
 def count_prunable_and_protected(limits: PruneOptions | None = None) -> tuple[int, int]:
     """Return how many expired runs pruning would delete, and how many it would have to keep.
 

@@ -16,7 +16,7 @@ from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import Decision, PruneOptions
 from distcron_app.lifecycle.history import expired_runs
-from distcron_app.lifecycle.history.pruning import count_prunable, delete_runs
+from distcron_app.lifecycle.history.pruning import count_prunable_and_protected, delete_runs
 from distcron_app.locks.base import new_owner_token
 from distcron_app.models import Attempt, Run, RunDay, RunOutput, Schedule
 from tests.factories import make_node, make_run, make_schedule
@@ -157,7 +157,7 @@ class TestDeletedRuns:
             for number in range(9)
             for schedule in schedules
         ]
-        assert count_prunable() == 18
+        assert count_prunable_and_protected()[0] == 18
         assert prune_all(batch=2) == 18
         assert remaining_run_ids() == {run.pk for run in runs[-9:]}
 
@@ -174,7 +174,7 @@ class TestDeletedRuns:
 
     def test_a_run_over_both_limits_is_counted_once(self) -> None:
         fill_history([make_schedule(keep_succeeded=1)], 3, database_now() - timedelta(days=31))
-        assert count_prunable() == 3
+        assert count_prunable_and_protected()[0] == 3
         assert prune_all() == 3
 
     def test_many_schedules_are_walked_in_steps(self, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -203,7 +203,7 @@ class TestDeletedRuns:
             make_finished_run(schedule, "failed", days=2)
             make_finished_run(schedule, "failed", days=1)
         limits = PruneOptions(schedule_id=wanted.pk, keep_days=5, keep_failed=1)
-        assert count_prunable(limits) == 2
+        assert count_prunable_and_protected(limits)[0] == 2
         assert prune_all(limits=limits) == 2
         assert Run.objects.filter(schedule=other).count() == 3
 
@@ -215,7 +215,7 @@ class TestRetainedRuns:
         make_finished_run(
             make_schedule(keep_succeeded=1, keep_failed=1), state, days=4000, finished_at=None
         )
-        assert count_prunable() == 0
+        assert count_prunable_and_protected()[0] == 0
         assert prune_all() == 0
 
     def test_a_scheduled_time_that_may_still_be_planned_stays(self) -> None:
@@ -226,7 +226,7 @@ class TestRetainedRuns:
             for number in range(3)
         ]
         Schedule.objects.filter(pk=schedule.pk).update(next_run_at=at + timedelta(days=1))
-        assert count_prunable() == 1
+        assert count_prunable_and_protected()[0] == 1
         assert prune_all() == 1
         assert remaining_run_ids() == {runs[1].pk, runs[2].pk}
 

@@ -17,13 +17,15 @@ from distcron_app.errors import ChainCycle
 from distcron_app.lifecycle import Skip
 from distcron_app.lifecycle.chains import MAX_CHAIN_DEPTH
 from distcron_app.lifecycle.manual_runs import queue_retry
-from distcron_app.lifecycle.pauses import skip_paused
+from distcron_app.lifecycle.pauses import skip_dropped
 from distcron_app.lifecycle.policies.overlap import REPLACE_CAUSE
 from distcron_app.lifecycle.sent_tasks import finish_sent
 from distcron_app.locks.base import new_owner_token
 from distcron_app.models import ChainLink, ChainStart, Node, Run, RunQuerySet, Schedule
 from distcron_app.models.chains import find_path
+from distcron_app.models.replanning import Dropped
 from distcron_app.scheduler.housekeeping.replanning import plan_unplanned
+from distcron_app.timetable.rules import Span
 from tests.factories import make_manual_schedule, make_node, make_run
 from tests.integration.concurrency import at_once
 from tests.integration.lifecycle.fixtures import (
@@ -314,7 +316,8 @@ class TestTriggerEvents:
         followers = follower_per_event(parent)
         now = database_now()
         held = jittered_run(parent)
-        assert skip_paused(parent, now, now + timedelta(hours=1)) is not None
+        missed = Span(first=now + timedelta(hours=1), last=now + timedelta(hours=2), count=2)
+        skip_dropped(dropped=[Dropped(parent, missed, Run.Reason.PAUSED, now)])
         Schedule.objects.filter(pk=parent.pk).update(state="paused")
         claim_queued(held, make_node())
         assert started(followers) == {}

@@ -10,7 +10,7 @@ from django.core.exceptions import ValidationError
 from django.db import connections
 
 from distcron_app.database.instants import database_now
-from distcron_app.lifecycle.history.pruning import count_prunable
+from distcron_app.lifecycle.history.pruning import count_prunable_and_protected
 from distcron_app.models import Run, RunDay
 from distcron_app.queries.history.statistics import daily_counts
 from tests.factories import make_schedule
@@ -135,7 +135,7 @@ def test_more_runs_than_a_batch_of_each_schedule_are_pruned_and_summed_up() -> N
     fill_history(schedules, 3_600, database_now() - timedelta(days=40))
     kept = make_finished_run(schedules[0], days=1)
 
-    assert count_prunable() == 3_600
+    assert count_prunable_and_protected()[0] == 3_600
     assert prune_all() == 3_600
 
     assert remaining_run_ids() == {kept.pk}

@@ -21,7 +21,7 @@ from django.test import override_settings
 
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import PruneOptions
-from distcron_app.lifecycle.history.pruning import count_prunable
+from distcron_app.lifecycle.history.pruning import count_prunable_and_protected
 from distcron_app.management.cli.output import progress
 from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.operations.pruning import prune_history
@@ -171,7 +171,7 @@ def test_stops_between_batches_on_request(history: Schedule) -> None:
         PruneOptions(), actor="cli:ops", via="cli", batch=1, should_continue=should_continue
     )
     assert (done, reported) == (2, [1, 2])
-    assert count_prunable() == 1
+    assert count_prunable_and_protected()[0] == 1
     assert AuditEntry.objects.get().after == {"deleted": 2}
 
 

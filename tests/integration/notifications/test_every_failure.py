@@ -16,7 +16,7 @@ from distcron_app import lifecycle
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
-from distcron_app.lifecycle.history.pruning import count_prunable
+from distcron_app.lifecycle.history.pruning import count_prunable_and_protected
 from distcron_app.models import (
     DeletedSchedule,
     FailureKey,
@@ -182,7 +182,7 @@ class TestLongBreak:
             runs = lifecycle.prune().count
             return runs, prune_one_offs(should_continue=lambda _count: True, **AUTHOR)
 
-        assert (count_prunable(), prune()) == (0, (0, 0))
+        assert (count_prunable_and_protected()[0], prune()) == (0, (0, 0))
         assert mails() == [(OPS, "Chained failed; Once failed")]
         assert prune() == (2, 1)
 

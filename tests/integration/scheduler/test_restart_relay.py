@@ -4,6 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from distcron_app.clock import Clock
 from distcron_app.scheduler import hot_restart
 from tests.factories import make_node
 
@@ -17,8 +18,9 @@ def test_the_loop_learns_of_a_failed_restart_before_it_is_stored(monkeypatch):
         node.refresh_from_db()
         seen.append((relay.problem, node.alert))
 
-    link = SimpleNamespace(parent_id=node.pk, restart_id=None, started_at=None)
-    session, shutdown = SimpleNamespace(node_id=node.pk), SimpleNamespace(is_draining=False)
+    link = SimpleNamespace(parent_id=node.pk, restart_id=None, started_at=Clock().monotonic())
+    session = SimpleNamespace(node_id=node.pk, clock=Clock())
+    shutdown = SimpleNamespace(is_draining=False)
     relay = hot_restart.RestartRelay(link, session, shutdown, publish_status)
     relay.check_requests()
 

@@ -1,11 +1,12 @@
-"""The released name of ``000_schema_0020``, for the migrations of projects that depend on it.
+"""An empty step whose name databases have recorded, and on which projects may depend.
 
-It has a dependency and a dependent so that it is neither ``__first__`` nor ``__latest__``. The
-dependency is the first migration, because a database that was migrated backwards keeps this record.
+It stands in for 0019, which changed only choices that are now in the earlier migrations.
 """
 
 from django.db import migrations
 
 
 class Migration(migrations.Migration):
-    dependencies = [("distcron", "0001_initial")]
+    replaces = [("distcron", "0019_rejected_reason")]
+
+    dependencies = [("distcron", "0018_idempotency_keys")]

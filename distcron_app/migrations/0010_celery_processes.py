@@ -1,21 +1,21 @@
-"""Mark the processes of Celery among the nodes.
-
-Old code may run beside this: it takes them for nodes, which costs a moment with each herd.
-"""
+"""Mark Celery's processes among the nodes."""
 
 from django.db import migrations, models
 
 
 class Migration(migrations.Migration):
+    initial = True  # for --fake-initial
 
     dependencies = [
-        ('distcron', '0009_leases_lost'),
+        ("distcron", "0001_initial"),
     ]
 
     operations = [
         migrations.AddField(
-            model_name='node',
-            name='is_celery',
-            field=models.BooleanField(db_default=False, default=False, verbose_name='of Celery'),
+            model_name="node",
+            name="is_celery",
+            field=models.BooleanField(
+                db_default=False, default=False, verbose_name="Celery worker"
+            ),
         ),
     ]

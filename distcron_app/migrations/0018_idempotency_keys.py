@@ -1,3 +1,5 @@
+"""Add the idempotency keys of API requests."""
+
 from django.db import migrations, models
 
 import distcron_app.clock
@@ -5,8 +7,13 @@ import distcron_app.database.instants
 
 
 class Migration(migrations.Migration):
+    initial = True  # for --fake-initial
+
     dependencies = [
-        ("distcron", "0017_labels"),
+        # Django leaves out a partly applied 0011. It would then report two leaves and advise a
+        # merge, before refuse_interrupted_upgrade() can explain.
+        ("distcron", "0010_celery_processes"),
+        ("distcron", "0011_incidents"),
     ]
 
     operations = [

@@ -5,6 +5,8 @@ import distcron_app.database.instants
 
 
 class Migration(migrations.Migration):
+    initial = True  # for --fake-initial
+
     dependencies = [
         ("distcron", "0020_callable_choices"),
     ]

@@ -1,4 +1,4 @@
-"""Remember the last success among pruned runs. Old code may run beside this."""
+"""Remember the last success among pruned runs."""
 
 from django.db import migrations
 
@@ -6,6 +6,8 @@ import distcron_app.database.instants
 
 
 class Migration(migrations.Migration):
+    initial = True  # for --fake-initial
+
     dependencies = [
         ("distcron", "0022_environments"),
     ]

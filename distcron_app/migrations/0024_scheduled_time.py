@@ -1,4 +1,4 @@
-"""Store the scheduled time of manual, chained and backfill runs. Old code may run beside this."""
+"""Store the scheduled time of manual, chained and backfill runs."""
 
 from django.db import migrations, models
 
@@ -9,7 +9,6 @@ class Migration(migrations.Migration):
     initial = True  # for --fake-initial
 
     dependencies = [
-        ("distcron", "0000_squashed_0020"),
         ("distcron", "0023_last_success"),
     ]
 

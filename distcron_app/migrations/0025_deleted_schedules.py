@@ -1,4 +1,4 @@
-"""Keep the alert settings of deleted schedules. Old code may run beside this."""
+"""Keep the alert settings of deleted schedules."""
 
 from datetime import UTC, datetime, timedelta
 

@@ -1,4 +1,4 @@
-"""Record the environment of runs and alerts. Old code may run beside this."""
+"""Record the environment of runs and alerts."""
 
 import django.db.models.deletion
 from django.db import migrations, models

@@ -1,4 +1,4 @@
-"""Add the option ``alert_after``. Old code may run beside this."""
+"""Add the option ``alert_after``."""
 
 from django.db import migrations, models
 

@@ -1,4 +1,4 @@
-"""Index the queued runs in the order in which they start. Old code may run beside this."""
+"""Index the queued runs in the order in which they start."""
 
 from django.db import models
 

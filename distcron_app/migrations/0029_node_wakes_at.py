@@ -1,4 +1,4 @@
-"""Add the time until which a node sleeps. Old code may run beside this."""
+"""Add the time until which a node sleeps."""
 
 from django.db import migrations
 

@@ -1,4 +1,4 @@
-"""Mark the chain links that ``after()`` made. Old code may run beside this."""
+"""Mark the chain links that ``after()`` made."""
 
 from django.db import migrations, models
 

@@ -1,4 +1,4 @@
-"""Remember the parent that a chained schedule has lost. Old code may run beside this."""
+"""Remember the parent that a chained schedule has lost."""
 
 from django.db import migrations, models
 

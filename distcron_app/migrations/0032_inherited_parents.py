@@ -1,4 +1,4 @@
-"""Let a manual run have a copy of a chained run's start. Old code may run beside this."""
+"""Let a manual run have a copy of a chained run's start."""
 
 from django.db import migrations, models
 

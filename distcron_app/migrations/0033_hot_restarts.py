@@ -1,4 +1,4 @@
-"""Add hot restarts, and a node's environment and code. Old code may run beside this."""
+"""Add hot restarts, and a node's environment and code."""
 
 from django.db import migrations, models
 

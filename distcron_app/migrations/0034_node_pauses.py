@@ -1,4 +1,4 @@
-"""Add node pauses, and a node's drain period. Old code may run beside this."""
+"""Add node pauses, and a node's drain period."""
 
 from django.db import migrations, models
 

@@ -1,4 +1,4 @@
-"""Add logged errors and the option ``fail_on_logged_error``. Old code may run beside this."""
+"""Add logged errors and the option ``fail_on_logged_error``."""
 
 from django.db import migrations, models
 

@@ -1,4 +1,4 @@
-"""Let a node report the schedules in its code that are not synced. Old code may run beside this."""
+"""Let a node report the schedules in its code that are not synced."""
 
 from django.db import migrations, models
 

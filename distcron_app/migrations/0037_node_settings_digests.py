@@ -1,4 +1,4 @@
-"""Let a node store checksums of its settings. Old code may run beside this."""
+"""Let a node store checksums of its settings."""
 
 from django.db import migrations, models
 

@@ -1,4 +1,4 @@
-"""Let a task store its exact return value or exception class. Old code may run beside this."""
+"""Let a task store its exact return value or exception class."""
 
 from django.db import migrations, models
 

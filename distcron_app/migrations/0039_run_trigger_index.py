@@ -1,4 +1,4 @@
-"""Index the runs that are not tasks. Old code may run beside this."""
+"""Index the runs that are not tasks."""
 
 from django.db import models
 

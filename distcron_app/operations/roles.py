@@ -28,7 +28,6 @@ from distcron_app.operations.permissions import (
 )
 
 VIEWER, OPERATOR = "Cron viewer", "Cron operator"
-_FIRST = ("0001_initial", "000_schema_0020")
 
 _VIEW_PERMISSIONS = (
     VIEW_DASHBOARD,
@@ -85,7 +84,7 @@ def create_default_groups(
     ours = Permission.objects.using(using).filter(content_type__app_label=sender.label)
     # ``flush`` sends no plan. It has emptied the tables, so treat them as new.
     has_new_tables = plan is None or any(
-        migration.app_label == sender.label and migration.name in _FIRST and not backwards
+        migration.app_label == sender.label and migration.name == "0001_initial" and not backwards
         for migration, backwards in plan
     )
     if not has_new_tables and ours.exists():

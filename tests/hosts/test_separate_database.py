@@ -120,15 +120,6 @@ for delete in (
     entry.refresh_from_db()
     assert (status(token), entry.user, entry.actor, found("")) == (401, None, "siti", ["root"])
 """
-# From here, migrate continues with the original migrations instead of the squashed one.
-EARLY_SCHEMA = """
-from django.db.migrations.executor import MigrationExecutor
-from django.db.migrations.loader import MigrationLoader
-
-executor = MigrationExecutor(connections["scheduler"])
-executor.loader = MigrationLoader(executor.connection, replace_migrations=False)
-executor.migrate([("distcron", "0005_tokens_and_releases")])
-"""
 # What a later migration does, with the state that migrate would give it. SQLite rebuilds the table.
 ALTER_TABLES = """
 from django.db import migrations, models
@@ -189,7 +180,7 @@ def test_a_node_and_its_job_each_use_their_database(make_host):
 def test_users_work_after_an_upgrade_and_a_table_rebuild(make_host, database, separate):
     host = make_host(database=database, separate=separate, jobs=JOBS, migrate=False)
     host.manage("migrate")
-    shell(host, EARLY_SCHEMA)
+    host.manage("migrate", "distcron", "0010", "--database=scheduler")
     host.manage("migrate", "--database=scheduler")
     host.manage("makemigrations", "--check", "--dry-run")
     assert (

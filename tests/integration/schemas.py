@@ -37,11 +37,18 @@ def drop_tables():
 
 
 def rebuild_tables(last_migration):
-    """Create the tables with the individual migrations, up to this one."""
+    """Create the tables as they are after this migration."""
     drop_tables()
-    executor = MigrationExecutor(connection)
-    executor.loader = MigrationLoader(connection, replace_migrations=False)
-    executor.migrate([last_migration])
+    MigrationExecutor(connection).migrate([last_migration])
+
+
+def record_only(names):
+    """Replace the app's migration history, without changing a table."""
+    recorder = MigrationRecorder(connection)
+    recorder.migration_qs.filter(app="distcron").delete()
+    recorder.migration_qs.bulk_create(
+        recorder.Migration(app="distcron", name=name) for name in names
+    )
 
 
 def migrate():
@@ -56,8 +63,7 @@ def migrate():
 @functools.cache
 def released_apps(release):
     """Return the models as the released code knows them."""
-    loader = MigrationLoader(None, replace_migrations=False)
-    return loader.project_state(release.last_migration).apps
+    return MigrationLoader(None).project_state(release.last_migration).apps
 
 
 def insert_released_rows(release):

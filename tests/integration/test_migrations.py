@@ -1,26 +1,37 @@
-"""A new database gets the schema of an upgraded one, and labels need no migration."""
+"""Databases of every release, and projects that depend on any released name, can migrate."""
 
 import functools
 
 import pytest
 from django.apps import apps
 from django.contrib.auth.models import Group, Permission
-from django.core.management import call_command
+from django.core.management import CommandError, call_command
 from django.db import connection
 from django.db.migrations import Migration
+from django.db.migrations.executor import MigrationExecutor
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.recorder import MigrationRecorder
 
 from tests.compatibility import RELEASES
-from tests.integration.schemas import describe_schema, drop_tables, migrate, rebuild_tables
+from tests.integration.schemas import (
+    describe_schema,
+    drop_tables,
+    migrate,
+    rebuild_tables,
+    record_only,
+    released_apps,
+)
 from tests.sizes import size
 
-SQUASHED, RELEASED_NAME = "000_schema_0020", "0000_squashed_0020"
+BY_AGE = sorted(RELEASES, key=lambda release: release.last_migration)
+RELEASED_NAMES = sorted({name for release in RELEASES for name in release.migrations})
+SQUASH_NAMES = ("0000_squashed_0020", "000_schema_0020")
+STEPS = [name for name in RELEASED_NAMES if name not in SQUASH_NAMES]
 
 
 def recorded():
     applied = MigrationRecorder(connection).applied_migrations()
-    return {(app, name) for app, name in applied if app == "distcron"}
+    return {name for app, name in applied if app == "distcron"}
 
 
 @functools.cache
@@ -30,49 +41,145 @@ def fresh_database():
     The tables are rebuilt, because joining partitions in an earlier test renames constraints.
     """
     drop_tables()
-    assert migrate()[0] == SQUASHED
+    migrate()
     return describe_schema(), recorded()
+
+
+class ProjectLoader(MigrationLoader):
+    """Adds a project's migration that depends on some of ours."""
+
+    KEY = ("shop", "0001_data")
+
+    def __init__(self, connection, *names, **options):
+        self.added = Migration("0001_data", "shop")
+        self.added.dependencies = [("distcron", name) for name in names]
+        super().__init__(connection, **options)
+
+    def load_disk(self):
+        super().load_disk()
+        self.disk_migrations[self.KEY] = self.added
+
+
+@pytest.mark.parametrize("release", RELEASES, ids=str)
+def test_last_migration_of_a_release_gives_the_columns_that_it_stored(release):
+    for label, row in release.rows:
+        if label.startswith("distcron."):
+            fields = released_apps(release).get_model(label)._meta.concrete_fields
+            assert {field.column for field in fields} == set(row), label
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize("release", RELEASES, ids=str)
+def test_released_history_needs_only_the_later_migrations(release):
+    record_only(release.migrations)
+    executor = MigrationExecutor(connection)
+    executor.loader.check_consistent_history(connection)
+    assert executor.loader.detect_conflicts() == {}
+
+    graph = executor.loader.graph
+    (newest,) = graph.leaf_nodes("distcron")
+    everything = graph.forwards_plan(newest)
+    later = everything[everything.index(release.last_migration) + 1 :]
+    assert [("distcron", each.name) for each, _back in executor.migration_plan([newest])] == later
+
+
+@pytest.mark.django_db
+def test_new_database_records_every_released_name():
+    """Otherwise, nodes of the previous release would report unapplied migrations."""
+    assert recorded() >= set(RELEASED_NAMES)
+
+
+@pytest.mark.every_database
+@pytest.mark.django_db
+def test_first_migration_adds_what_the_models_cannot_declare():
+    schema = describe_schema()
+    if connection.vendor == "postgresql":
+        definitions = schema["distcron_schedule"]["definitions"]
+        assert {"fillfactor=50", "autovacuum_vacuum_scale_factor=0.02"} <= set(definitions)
+        assert any(each.startswith("distcron_schedule_not_negative") for each in definitions)
+    else:
+        assert "distcron_run_open_due" in dict(schema["distcron_run"]["constraints"])
 
 
 @pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
-def test_fresh_upgraded_and_half_upgraded_schemas_are_identical():
-    fresh, fresh_records = fresh_database()
-    assert {release.last_migration for release in RELEASES} < fresh_records
-
-    # The first release (every release at full size), and an interrupted upgrade.
-    released = sorted(each.last_migration for each in RELEASES)
-    stops = sorted({*size(released[:1], full=released), ("distcron", "0015_imported_from")})
-    rebuild_tables(stops[0])
-    for _app, name in stops[1:]:
-        call_command("migrate", "distcron", name, verbosity=0)
-    assert SQUASHED not in migrate()
-
-    upgraded = describe_schema()
-    assert list(upgraded) == list(fresh)
-    for table in fresh:
-        assert upgraded[table] == fresh[table], table
-    assert recorded() == fresh_records
-
-    # Back to the middle from the squashed state, and forwards again.
-    call_command("migrate", "distcron", "0015", verbosity=0)
-    assert SQUASHED not in migrate()
-    assert describe_schema() == fresh
+@pytest.mark.parametrize("release", size(BY_AGE[:1], full=BY_AGE), ids=str)
+def test_upgraded_schema_equals_a_new_one(release):
+    fresh = fresh_database()
+    rebuild_tables(release.last_migration)
+    record_only(release.migrations)
+    migrate()
+    assert (describe_schema(), recorded()) == fresh
 
 
-def test_both_paths_end_in_the_same_models():
-    squashed = MigrationLoader(None).project_state(("distcron", SQUASHED))
-    steps = MigrationLoader(None, replace_migrations=False)
-    last = steps.get_migration("distcron", SQUASHED).replaces[-1]
-    for key, model in steps.project_state(last).models.items():
-        if key[0] == "distcron":
-            other = squashed.models[key]
-            assert _declaration(other) == _declaration(model), key
+@pytest.mark.tier("ci")
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("name", size(["0010"], full=["zero", "0001", "0010", "0018", "0023"]))
+def test_migrating_back_and_forth_restores_the_schema(name):
+    fresh = fresh_database()
+    call_command("migrate", "distcron", name, verbosity=0)
+    assert migrate()
+    assert (describe_schema(), recorded()) == fresh
 
 
-def _declaration(model):
-    fields = [(name, field.deconstruct()[1:]) for name, field in model.fields.items()]
-    return fields, {name: value for name, value in model.options.items() if value != []}
+@pytest.mark.django_db
+@pytest.mark.parametrize("count", size([1, 8, 11, 16], full=[*range(1, 9), *range(11, 17)]))
+def test_upgrade_that_stopped_within_a_folded_migration_is_refused(count):
+    record_only(STEPS[:count])
+    with pytest.raises(CommandError, match=f"stopped after {count:04}.* Install distcron 0.9.0"):
+        call_command("migrate", verbosity=0, skip_checks=True)
+    assert recorded() == set(STEPS[:count])
+
+
+@pytest.mark.tier("ci")
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize(
+    ("tables", "count"),
+    size(
+        [("0011", 17)], full=[("0001", 9), ("0011", 17), ("0018", 19), ("0018", 20), ("0021", 21)]
+    ),
+)
+def test_upgrade_that_stopped_elsewhere_is_completed(tables, count):
+    fresh = fresh_database()
+    drop_tables()
+    call_command("migrate", "distcron", tables, verbosity=0)
+    record_only(STEPS[:count])
+    migrate()
+    assert (describe_schema(), recorded()) == fresh
+
+
+@pytest.mark.parametrize("name", [*STEPS[:23], *SQUASH_NAMES, "__first__", "__latest__"])
+def test_dependency_is_applied_after_the_step_that_it_names(name):
+    aliases = {"__first__": STEPS[0], **dict.fromkeys([*SQUASH_NAMES, "__latest__"], STEPS[18])}
+    graph = ProjectLoader(None, name).graph
+    plan = graph.forwards_plan(ProjectLoader.KEY)
+    applied = {*plan, *(each for key in plan for each in graph.nodes[key].replaces)}
+    assert ("distcron", aliases.get(name, name)) in applied
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize("release", RELEASES, ids=str)
+def test_applied_dependents_keep_a_released_history_consistent(release):
+    record_only(release.migrations)
+    MigrationRecorder(connection).record_applied(*ProjectLoader.KEY)
+    dependencies = [release.migrations, ["__first__"]]
+    if "0020_callable_choices" in release.migrations:
+        dependencies.append(["__latest__"])
+    for names in dependencies:
+        loader = ProjectLoader(connection, *names)
+        loader.check_consistent_history(connection)
+        assert loader.detect_conflicts() == {}
+
+
+def test_latest_stays_at_0020():
+    graph = ProjectLoader(None, "__latest__").graph
+    assert graph.forwards_plan(ProjectLoader.KEY)[-2] == ("distcron", "000_schema_0020")
+
+
+def test_sqlmigrate_finds_every_name_that_makemigrations_has_written():
+    """The command ignores ``replaces``, and fails for every app if a dependency has no file."""
+    names = [release.last_migration[1] for release in RELEASES]
+    ProjectLoader(None, *names, "0001_initial", *SQUASH_NAMES, replace_migrations=False)
 
 
 def test_number_selects_one_migration():
@@ -80,82 +187,17 @@ def test_number_selects_one_migration():
     assert loader.get_migration_by_prefix("distcron", "0001").name == "0001_initial"
 
 
-class ProjectLoader(MigrationLoader):
-    """Adds a project's migration that depends on one of ours."""
-
-    def __init__(self, connection, dependency):
-        self.added = Migration("0001_data", "shop")
-        self.added.dependencies = [("distcron", dependency)]
-        super().__init__(connection)
-
-    def load_disk(self):
-        super().load_disk()
-        self.disk_migrations["shop", "0001_data"] = self.added
-
-
-@pytest.mark.parametrize("name", ["__first__", "__latest__", "0001_initial", RELEASED_NAME])
-def test_dependencies_get_the_squashed_tables(name):
-    plan = ProjectLoader(None, name).graph.forwards_plan(("shop", "0001_data"))
-    assert ("distcron", SQUASHED) in plan
-
-
-@pytest.mark.django_db
-@pytest.mark.parametrize("name", ["__first__", "0001_initial", RELEASED_NAME])
-@pytest.mark.parametrize("last", ["0001", "0010", "0018", "0020", "0023"])
-def test_history_with_a_projects_migration_is_consistent(name, last):
-    records = MigrationRecorder(connection).migration_qs
-    kept = {"0000"} if name == RELEASED_NAME else set()  # also after migrating backwards
-    kept |= {f"{number:04}" for number in range(1, int(last) + 1)}
-    for record in records.filter(app="distcron"):
-        if record.name[:4] not in kept:
-            record.delete()
-    records.create(app="shop", name="0001_data")
-
-    loader = ProjectLoader(connection, name)
-    loader.check_consistent_history(connection)
-    assert loader.detect_conflicts() == {}
-
-
 @pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
-def test_database_with_an_applied_dependent_of_latest_upgrades_in_any_order():
-    current, _records = fresh_database()
-    rebuild_tables(("distcron", "0023_last_success"))
-    for app, name in (("distcron", RELEASED_NAME), ("shop", "0001_data")):
-        MigrationRecorder(connection).record_applied(app, name)
-
-    for step in (["auth"], ["distcron", "0025"], [], ["distcron", "0023"], []):
-        loader = ProjectLoader(connection, "__latest__")
-        loader.check_consistent_history(connection)
-        assert loader.detect_conflicts() == {}
-        call_command("migrate", *step, verbosity=0)
-    ProjectLoader(connection, "__latest__").check_consistent_history(connection)
-    assert (describe_schema(), migrate()) == (current, [])
-
-
-@pytest.mark.tier("ci")
-@pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize("name", size([RELEASED_NAME], full=[RELEASED_NAME, "0023", "0025"]))
-def test_partial_migrate_is_completed_by_the_next(name):
-    current, _records = fresh_database()
-    drop_tables()
-    call_command("migrate", "distcron", name, verbosity=0)
-    assert "distcron_schedule" in describe_schema()
-    assert migrate()
-    assert describe_schema() == current
-
-
-@pytest.mark.tier("ci")
-@pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize("tables", [None, RELEASED_NAME, *size([], full=["0023"])])
+@pytest.mark.parametrize("tables", [None, "0010", *size([], full=["0018", "0023"])])
 def test_fake_initial_recognizes_the_tables(tables):
-    current, records = fresh_database()
+    fresh = fresh_database()
     drop_tables()
     call_command("migrate", "distcron", *filter(None, [tables]), verbosity=0)
-    MigrationRecorder(connection).migration_qs.filter(app="distcron").delete()
+    record_only([])
 
     call_command("migrate", fake_initial=True, verbosity=0)
-    assert (describe_schema(), recorded()) == (current, records)
+    assert (describe_schema(), recorded()) == fresh
 
 
 @pytest.mark.django_db

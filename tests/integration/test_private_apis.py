@@ -15,7 +15,6 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from importlib import import_module
 from types import SimpleNamespace
 
 import celery
@@ -29,7 +28,6 @@ from django.core.cache.backends.redis import RedisCache, RedisCacheClient
 from django.core.exceptions import ValidationError
 from django.db import connections, transaction
 from django.db.backends.postgresql.base import DatabaseWrapper
-from django.db.migrations.state import ProjectState
 from django.db.utils import ConnectionHandler
 from packaging.version import Version
 
@@ -351,16 +349,6 @@ def transaction_mode(monkeypatch):
     handler.settings["default"]["OPTIONS"]["transaction_mode"] = "IMMEDIATE"
     handler["default"].get_connection_params()
     assert handler["default"].transaction_mode == "IMMEDIATE"
-
-
-@listed(CONTRACTS, "ProjectState.reload_models")
-def migration_state(monkeypatch):
-    squashed = import_module("distcron_app.migrations.000_schema_0020")
-    state = ProjectState()
-    rendered = state.apps
-    assert vars(state)["apps"] is rendered and callable(state.reload_models)
-    squashed.CreateModels(*squashed.Migration.tables[:2]).state_forwards("distcron", state)
-    assert state.apps is rendered and len(rendered.get_models()) == 2
 
 
 @listed(CONTRACTS, "sys._getframe")

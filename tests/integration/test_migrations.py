@@ -23,7 +23,6 @@ from tests.integration.schemas import (
 )
 from tests.sizes import size
 
-BY_AGE = sorted(RELEASES, key=lambda release: release.last_migration)
 RELEASED_NAMES = sorted({name for release in RELEASES for name in release.migrations})
 SQUASH_NAMES = ("0000_squashed_0020", "000_schema_0020")
 STEPS = [name for name in RELEASED_NAMES if name not in SQUASH_NAMES]
@@ -89,6 +88,7 @@ def test_new_database_records_every_released_name():
     assert recorded() >= set(RELEASED_NAMES)
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.every_database
 @pytest.mark.django_db
 def test_first_migration_adds_what_the_models_cannot_declare():
@@ -103,7 +103,7 @@ def test_first_migration_adds_what_the_models_cannot_declare():
 
 @pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize("release", size(BY_AGE[:1], full=BY_AGE), ids=str)
+@pytest.mark.parametrize("release", size(RELEASES[:1], full=RELEASES), ids=str)
 def test_upgraded_schema_equals_a_new_one(release):
     fresh = fresh_database()
     rebuild_tables(release.last_migration)

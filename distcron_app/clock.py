@@ -10,8 +10,6 @@ import threading
 import time
 from datetime import UTC, datetime
 
-__all__ = ["Clock", "utc_now"]
-
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 # The clock that keeps counting during suspend: CLOCK_BOOTTIME on Linux, CLOCK_MONOTONIC on macOS.

@@ -19,7 +19,7 @@ from typing import Any
 
 from django.dispatch import Signal
 
-__all__ = ["emit", "node_dead", "run_finished", "run_lost", "schedule_paused"]
+__all__ = ["node_dead", "run_finished", "run_lost", "schedule_paused"]
 
 logger = logging.getLogger("distcron.signals")
 

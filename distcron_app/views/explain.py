@@ -15,7 +15,8 @@ from distcron_app.parsing.instants import MAX_DATETIME_LENGTH, read_datetime
 from distcron_app.queries.history.run_search import with_schedule_and_node
 from distcron_app.queries.history.runs import recent_runs
 from distcron_app.queries.scheduling.schedule_search import search_schedules
-from distcron_app.queries.time_explanations import TimeExplanation, explain_time
+from distcron_app.queries.time_explanations.explain import explain_time
+from distcron_app.queries.time_explanations.types import TimeExplanation
 from distcron_app.views.lookups import schedule_or_404
 from distcron_app.views.page import Page
 

@@ -78,7 +78,7 @@ from distcron_app.queries.scheduling.schedules import (
     recent_changes,
     schedule_warnings,
 )
-from distcron_app.timetable.text import TimetableWarning
+from distcron_app.timetable.text.warnings import TimetableWarning
 from distcron_app.transfer.from_code.deploy_problems import problems_of
 from distcron_app.views.access import usable_admin_sites
 from distcron_app.views.charting import sparklines, trends

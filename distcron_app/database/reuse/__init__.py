@@ -5,8 +5,3 @@ stored, and Django considers it closed. The next ``connect()`` in any thread rec
 a new one, so Django's set-up and the ``connection_created`` receivers run as usual. A connection
 that cannot be reset is closed.
 """
-
-from distcron_app.database.reuse.hooks import ConnectionHooks, hooks_of
-from distcron_app.database.reuse.idle import IdleSessions
-
-__all__ = ["ConnectionHooks", "IdleSessions", "hooks_of"]

@@ -16,7 +16,8 @@ from django.db.backends.signals import connection_created
 from distcron_app.clock import Clock
 from distcron_app.database.error_kinds import is_read_only
 from distcron_app.database.failover import close_if_outdated, is_demoted, retire_connections
-from distcron_app.database.reuse import ConnectionHooks, IdleSessions, hooks_of
+from distcron_app.database.reuse.hooks import ConnectionHooks, hooks_of
+from distcron_app.database.reuse.idle import IdleSessions
 from distcron_app.db import is_separate
 from distcron_app.jobs.execution import finished_threads
 from distcron_app.private_apis import has_private

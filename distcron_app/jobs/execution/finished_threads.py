@@ -20,7 +20,7 @@ from typing import Any
 from django.db import DatabaseError
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from distcron_app.database.reuse import hooks_of
+from distcron_app.database.reuse.hooks import hooks_of
 from distcron_app.errors import RunStopped
 from distcron_app.jobs.context import JobContext, current_context
 

@@ -11,7 +11,7 @@ from django.utils.translation import ngettext
 
 from distcron_app.models import Schedule
 from distcron_app.models.predictions import Prediction, resumes_at
-from distcron_app.timetable.text import TimetableWarning, timetable_warnings
+from distcron_app.timetable.text.warnings import TimetableWarning, timetable_warnings
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)

@@ -19,8 +19,7 @@ from distcron_app.jobs.conversion import short_repr
 from distcron_app.models import Schedule
 from distcron_app.timetable.kinds import Cron, parts
 from distcron_app.timetable.limits import MAX_CRON_INPUT, MAX_CRON_TEXT
-from distcron_app.timetable.text import dst_warning, timetable_warnings
-from distcron_app.timetable.text.warnings import spelling_warnings
+from distcron_app.timetable.text.warnings import dst_warning, spelling_warnings, timetable_warnings
 from distcron_app.timetable.walk import DAY_MINUTES
 from distcron_app.timetable.zones import zone
 

@@ -27,8 +27,7 @@ from distcron_app.models.predictions import Prediction
 from distcron_app.queries.history.statistics import p95_duration
 from distcron_app.queries.scheduling.command_search import is_job, job_contains, mentions_command
 from distcron_app.queries.scheduling.reasons import translate_reason
-from distcron_app.timetable.text import TimetableWarning, timetable_warnings
-from distcron_app.timetable.text.warnings import drift_warning
+from distcron_app.timetable.text.warnings import TimetableWarning, drift_warning, timetable_warnings
 from distcron_app.timetable.zones import zone
 
 # The filters of ``schedules_matching()`` that also select runs, through their schedule.

@@ -3,8 +3,3 @@
 An explanation states only what the database proves. If that is inconclusive, the code is
 ``unknown``, ``pruned`` or ``before_edit``, and the details list everything that is known.
 """
-
-from distcron_app.queries.time_explanations.explain import explain_time
-from distcron_app.queries.time_explanations.types import Detail, TimeExplanation
-
-__all__ = ["Detail", "TimeExplanation", "explain_time"]

@@ -55,20 +55,6 @@ from distcron_app.timetable.text.phrases import (
     ordinal,
     weekday_name,
 )
-from distcron_app.timetable.text.warnings import TimetableWarning, dst_warning, timetable_warnings
-
-__all__ = [
-    "MAX_ITEMS",
-    "Grid",
-    "Outline",
-    "Steps",
-    "Times",
-    "TimetableWarning",
-    "describe",
-    "dst_warning",
-    "outline",
-    "timetable_warnings",
-]
 
 _SHORTEST_MONTH, _LONGEST_MONTH = 28, 31
 

@@ -14,7 +14,7 @@ from distcron_app.locks.levels import get_backend
 from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.operations.locks import release_lock
 from distcron_app.queries.locks.report import held_locks, lock_for_schedule
-from distcron_app.queries.time_explanations import explain_time
+from distcron_app.queries.time_explanations.explain import explain_time
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.keyed_schedules import claim, make_due_for, occupy, run_of
 from tests.integration.lock_rows import redis_locks

@@ -22,7 +22,7 @@ from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.management.commands import runscheduler
 from distcron_app.models import Run, Schedule
 from distcron_app.queries.run_explanations.states import explain_run
-from distcron_app.queries.time_explanations import explain_time
+from distcron_app.queries.time_explanations.explain import explain_time
 from distcron_app.scheduler.claiming.dispatch import Dispatcher
 from distcron_app.scheduler.due.reader import MIN_READ_ROWS
 from tests.factories import make_node, make_run, make_schedule

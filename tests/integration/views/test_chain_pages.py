@@ -16,8 +16,9 @@ from distcron_app.models import AuditEntry, ChainLink, ChainStart, Run, Schedule
 from distcron_app.operations.pauses import pause, resume
 from distcron_app.operations.runs import run_now
 from distcron_app.queries.scheduling import forecast as outlook
-from distcron_app.queries.time_explanations import explain_time
-from distcron_app.timetable.text import describe, timetable_warnings
+from distcron_app.queries.time_explanations.explain import explain_time
+from distcron_app.timetable.text import describe
+from distcron_app.timetable.text.warnings import timetable_warnings
 from tests.factories import make_manual_schedule, make_run, make_schedule, make_user
 from tests.integration.schedulerctl import ctl
 from tests.messages import Terms, has_terms

@@ -12,7 +12,7 @@ from django.urls import reverse
 
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Backfill, Run, Schedule
-from distcron_app.queries.time_explanations import explain_time
+from distcron_app.queries.time_explanations.explain import explain_time
 from tests.factories import VIEWS, make_past_run, make_user
 from tests.integration.views.backfills import make_daily, start_backfill
 from tests.messages import Terms, has_terms

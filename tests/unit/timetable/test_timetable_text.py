@@ -12,18 +12,10 @@ from distcron_app.timetable import zone_walk
 from distcron_app.timetable.calendars import Excluding, Exclusions
 from distcron_app.timetable.grammar import canonical
 from distcron_app.timetable.kinds import CalendarInterval, Cron, Interval, Once, Timetable, Union
-from distcron_app.timetable.text import (
-    Grid,
-    Outline,
-    Steps,
-    Times,
-    TimetableWarning,
-    describe,
-    dst_warning,
-    outline,
-    timetable_warnings,
-)
+from distcron_app.timetable.text import describe
+from distcron_app.timetable.text.outlines import Grid, Outline, Steps, Times, outline
 from distcron_app.timetable.text.phrases import data_size
+from distcron_app.timetable.text.warnings import TimetableWarning, dst_warning, timetable_warnings
 from tests import oracle
 from tests.messages import assert_mentions
 from tests.sizes import size

@@ -27,7 +27,8 @@ from distcron_app.queries.json_schema import (
     nullable,
     record,
 )
-from distcron_app.queries.time_explanations import Detail, explain_time
+from distcron_app.queries.time_explanations.explain import explain_time
+from distcron_app.queries.time_explanations.types import Detail
 from distcron_app.timetable.rules import latest
 
 HELP = gettext_lazy("Explain why a schedule did or did not run at a given time.")

@@ -43,8 +43,11 @@ from distcron_app.queries.run_explanations.upcoming import (
     upcoming_runs,
 )
 from distcron_app.queries.scheduling.schedules import schedule_warnings
-from distcron_app.timetable.text import TimetableWarning, timetable_warnings
-from distcron_app.timetable.text.warnings import spelling_warnings
+from distcron_app.timetable.text.warnings import (
+    TimetableWarning,
+    spelling_warnings,
+    timetable_warnings,
+)
 
 HELP = gettext_lazy("Show the next times of a schedule or cron expression.")
 EXAMPLES = (

@@ -8,7 +8,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Maintenance, Schedule
 from distcron_app.operations.maintenance import begin_maintenance, end_maintenance
 from distcron_app.operations.tokens import create_token
-from distcron_app.queries.time_explanations import explain_time
+from distcron_app.queries.time_explanations.explain import explain_time
 from tests.factories import make_node, make_run, make_schedule, make_user
 from tests.integration.schedulerctl import ctl
 

@@ -41,9 +41,6 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 __all__ = [
-    "BrokerAway",
-    "CannotRevert",
-    "ChainCycle",
     "ConfigurationError",
     "DistcronError",
     "DuplicateJob",
@@ -55,17 +52,12 @@ __all__ = [
     "LockNotAcquired",
     "LockUnavailable",
     "LoggedError",
-    "NodeGone",
     "NotCommitted",
-    "NotYet",
-    "PartitionsRefused",
     "RetryLater",
-    "RunMovedOn",
     "RunStopped",
     "RunTimedOut",
     "ScheduleBusy",
     "StaleVersion",
-    "TimetableError",
     "UnknownJob",
 ]
 

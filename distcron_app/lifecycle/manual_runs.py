@@ -129,25 +129,15 @@ def _busy_error(schedule: Schedule, blocking: Run | None) -> ScheduleBusy:
     return ScheduleBusy(schedule.key, blocking.pk, other)
 
 
-def queue_retry(
-    run_id: int, *, behind: bool = False, ended_by: datetime | None = None
-) -> Run | None:
-    """Queue one more attempt of a failed, cancelled or lost run, at a user's request.
-
-    This does not reset the retry limit. Return None if the run is in another state, it ended after
-    ``ended_by`` or its schedule was deleted. Raise ScheduleBusy at the concurrency limit, unless
-    ``behind`` is set.
-    """
-    result = queue_retries([run_id], behind=behind, ended_by=ended_by).get(run_id)
-    if isinstance(result, ScheduleBusy):
-        raise result
-    return result
-
-
 def queue_retries(
     run_ids: Sequence[int], *, behind: bool, ended_by: datetime | None
 ) -> dict[int, Run | ScheduleBusy]:
-    """Apply ``queue_retry`` to a batch of distinct runs, omitting those that no longer qualify."""
+    """Queue one more attempt of each of these distinct runs, at a user's request.
+
+    This does not reset the retry limit. Omit a run that is not failed, cancelled or lost, that
+    ended after ``ended_by``, or whose schedule was deleted. A run at the concurrency limit gets a
+    ScheduleBusy instead, unless ``behind`` is set.
+    """
     retryable = Run.objects.filter(state__in=Run.RETRYABLE_STATES).order_by("pk")
     keys = dict(retryable.filter(pk__in=run_ids).values_list("pk", "concurrency_key"))
     with atomic():

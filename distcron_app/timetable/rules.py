@@ -53,7 +53,7 @@ _LABELS = {
     "fold": _("DST repeated times"),
     "calendar_unit": _("Calendar unit"),
 }
-RUN_LATEST, RUN_ALL, SKIP = MISFIRES = ("run_latest", "run_all", "skip")
+RUN_LATEST, RUN_ALL, SKIP = "run_latest", "run_all", "skip"
 SHORTEST_CATCHUP = timedelta(minutes=5)
 _LONGEST_CATCHUP = timedelta(hours=24)
 

@@ -236,13 +236,8 @@ def _may_repeat(run: Run) -> bool:
     return run.delivery in Schedule.REPEATING_DELIVERIES and not run.cancel_requested_at
 
 
-def cancel_without_schedule() -> int:
-    """Cancel runs of deleted schedules that wait in the queue or in Celery; return how many."""
-    return len(cancel_orphans())
-
-
 def cancel_orphans() -> list[Run]:
-    """Like ``cancel_without_schedule()``, but return the cancelled runs."""
+    """Cancel and return the runs of deleted schedules that wait in the queue or in Celery."""
     orphaned = _without_schedule()
     if not orphaned.exists():
         return []

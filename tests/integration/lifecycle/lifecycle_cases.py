@@ -16,7 +16,7 @@ from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.errors import ScheduleBusy
 from distcron_app.lifecycle import ClaimedRun, Skip, nodes
 from distcron_app.lifecycle.cancel import CancelResult, StopRequests
-from distcron_app.lifecycle.repairs.recovery import cancel_without_schedule
+from distcron_app.lifecycle.repairs.recovery import cancel_orphans
 from distcron_app.lifecycle.types import TRANSITIONS
 from distcron_app.locks.base import new_owner_token
 from distcron_app.models import Attempt, Node, Run, RunOutput, Schedule
@@ -524,7 +524,7 @@ class TestRecovery:
         schedule = make_schedule()
         run = lifecycle.queue_manual(schedule, by="operator")
         schedule.delete()
-        assert cancel_without_schedule() == 1
+        assert len(cancel_orphans()) == 1
         run.refresh_from_db()
         assert (run.state, run.reason) == ("cancelled", "deleted")
 

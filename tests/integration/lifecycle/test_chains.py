@@ -16,7 +16,6 @@ from distcron_app.database.instants import database_now
 from distcron_app.errors import ChainCycle
 from distcron_app.lifecycle import Skip
 from distcron_app.lifecycle.chains import MAX_CHAIN_DEPTH
-from distcron_app.lifecycle.manual_runs import queue_retry
 from distcron_app.lifecycle.pauses import skip_dropped
 from distcron_app.lifecycle.policies.overlap import REPLACE_CAUSE
 from distcron_app.lifecycle.sent_tasks import finish_sent
@@ -36,6 +35,7 @@ from tests.integration.lifecycle.fixtures import (
     report,
     start_next,
 )
+from tests.integration.manual_retries import queue_retry
 from tests.sizes import size
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]

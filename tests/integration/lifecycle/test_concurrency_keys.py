@@ -15,7 +15,6 @@ from django.db import close_old_connections, connection
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.errors import ScheduleBusy
-from distcron_app.lifecycle.manual_runs import queue_retry
 from distcron_app.lifecycle.policies.overlap import OpenRuns, overlap_action
 from distcron_app.locks.base import new_owner_token, schedule_lock_name, scope_lock_name
 from distcron_app.locks.memory import MemoryLockBackend
@@ -25,6 +24,7 @@ from distcron_app.scheduler.claiming.dispatch import OVERLAP_GRACE_SECONDS
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import decide
 from tests.integration.lifecycle.keyed_schedules import KEY, claim, make_due_for, occupy, run_of
+from tests.integration.manual_retries import queue_retry
 from tests.integration.scheduler.members import Member
 from tests.sizes import size
 

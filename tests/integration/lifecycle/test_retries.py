@@ -11,11 +11,11 @@ from django.core.exceptions import ValidationError
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.errors import ScheduleBusy
-from distcron_app.lifecycle.manual_runs import queue_retry
 from distcron_app.models import Attempt, Run, Schedule
 from tests.factories import make_node, make_schedule
 from tests.integration.lifecycle.attempts import failed, start_next_attempt, started
 from tests.integration.lifecycle.fixtures import claim_next
+from tests.integration.manual_retries import queue_retry
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 

@@ -34,7 +34,6 @@ from distcron_app.database.instants import database_now
 from distcron_app.errors import ScheduleBusy
 from distcron_app.jobs import registry
 from distcron_app.lifecycle import ClaimedRun, Decision, Failure, Finished, nodes
-from distcron_app.lifecycle.manual_runs import queue_retry
 from distcron_app.lifecycle.nodes import NodeStats
 from distcron_app.lifecycle.task_runs import with_result_id
 from distcron_app.lifecycle.types import TRANSITIONS
@@ -51,6 +50,7 @@ from distcron_app.transfer.task_schedules import store_task_schedules
 from tests import sample_tasks
 from tests.clock import OffsetClock
 from tests.factories import make_node, make_schedule
+from tests.integration.manual_retries import queue_retry
 from tests.sizes import size
 
 EXAMPLES = int(os.environ.get("DISTCRON_MACHINE_EXAMPLES", size(5, full=12)))

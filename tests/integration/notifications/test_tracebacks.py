@@ -13,7 +13,6 @@ from distcron_app.conf import get_config
 from distcron_app.jobs.execution.runner import Assignment, execute
 from distcron_app.jobs.output.capture import write
 from distcron_app.jobs.secrets.masking import MASK
-from distcron_app.lifecycle.manual_runs import queue_retry
 from distcron_app.models import Notification, Run, RunOutput, Schedule
 from distcron_app.notifications.outbox import deliver
 from distcron_app.notifications.scanner import scan
@@ -24,6 +23,7 @@ from distcron_app.notifications.tracebacks import (
 )
 from tests.factories import make_node, make_user
 from tests.integration.lifecycle.fixtures import report, started_run
+from tests.integration.manual_retries import queue_retry
 
 pytestmark = [pytest.mark.django_db, pytest.mark.every_database]
 

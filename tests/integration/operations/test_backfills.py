@@ -19,7 +19,7 @@ from distcron_app.conf import Config
 from distcron_app.database.instants import database_now
 from distcron_app.errors import BackfillMovedOn, InvalidArguments, InvalidBackfill
 from distcron_app.lifecycle import Finished
-from distcron_app.lifecycle.repairs.recovery import cancel_without_schedule
+from distcron_app.lifecycle.repairs.recovery import cancel_orphans
 from distcron_app.locks.levels import Level
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import AuditEntry, Backfill, Calendar, Node, Run, Schedule
@@ -574,7 +574,7 @@ def test_it_ends_with_its_schedule() -> None:
     schedule = make_schedule()
     backfill = start_backfill(schedule)
     schedule.delete()
-    assert cancel_without_schedule() == 10
+    assert len(cancel_orphans()) == 10
     assert lifecycle.finish_backfills() == 1
     backfill.refresh_from_db()
     assert backfill.state == "cancelled"

@@ -13,7 +13,6 @@ from django.db import connection
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.errors import InvalidArguments, RunMovedOn, ScheduleBusy, UnknownJob
-from distcron_app.lifecycle.manual_runs import queue_retry
 from distcron_app.locks.base import (
     Lease,
     LockBackend,
@@ -29,6 +28,7 @@ from distcron_app.operations.pauses import StateChange, pause, resume
 from distcron_app.operations.runs import cancel_run, retry_run, run_now
 from project.service_urls import cache_settings
 from tests.factories import make_node, make_run, make_schedule, make_user
+from tests.integration.manual_retries import queue_retry
 from tests.services import free_port
 
 pytestmark = pytest.mark.django_db

@@ -13,13 +13,13 @@ from django.db import transaction
 
 from distcron_app import current_context, job, schedules
 from distcron_app.errors import LoggedError
-from distcron_app.lifecycle.manual_runs import queue_retry
 from distcron_app.models import AuditEntry
 from distcron_app.testing import run_due, run_job, run_until
 from tests.cost import at_most_calls
 from tests.factories import make_user
 from tests.integration.admin.form_data import inputs
 from tests.integration.api_client import client_for
+from tests.integration.manual_retries import queue_retry
 from tests.integration.runs.public_jobs import DAILY, HOUR, NINE, link, recording
 from tests.integration.scenarios.options import IS_SEPARATE
 from tests.integration.schedulerctl import ctl

@@ -29,7 +29,7 @@ from distcron_app.errors import BrokerAway, NotYet
 from distcron_app.jobs.output import capture
 from distcron_app.lifecycle.celery_dispatch import start_if_ready
 from distcron_app.lifecycle.nodes import SINGLE_SHARD
-from distcron_app.lifecycle.repairs.recovery import cancel_without_schedule
+from distcron_app.lifecycle.repairs.recovery import cancel_orphans
 from distcron_app.locks.base import schedule_lock_name
 from distcron_app.locks.levels import get_level
 from distcron_app.models import Node, Run, RunOutput, Schedule
@@ -527,7 +527,7 @@ def codes() -> set[str]:
 def test_a_run_in_celery_whose_schedule_is_deleted_is_cancelled(consumer: Consumer) -> None:
     run = dispatched()
     Schedule.objects.filter(pk=run.schedule_id).delete()
-    assert cancel_without_schedule() == 1
+    assert len(cancel_orphans()) == 1
     assert execute(consumer, run) == ""
     run.refresh_from_db()
     assert (run.state, run.reason) == ("cancelled", "deleted")

@@ -14,12 +14,12 @@ from django.urls import reverse
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import ClaimedRun, Failure
-from distcron_app.lifecycle.manual_runs import queue_retry
 from distcron_app.locks.base import new_owner_token
 from distcron_app.models import Node, Run, Schedule
 from tests.factories import make_node, make_past_run, make_schedule, make_user
 from tests.integration.lifecycle.attempts import failed, start_next_attempt, started
 from tests.integration.lifecycle.fixtures import claim_next, due_schedule
+from tests.integration.manual_retries import queue_retry
 from tests.integration.schedulerctl import ctl
 from tests.messages import Terms, has_terms
 

@@ -12,7 +12,6 @@ from django.test.utils import CaptureQueriesContext
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import ClaimedRun
-from distcron_app.lifecycle.manual_runs import queue_retry
 from distcron_app.locks.base import new_owner_token
 from distcron_app.models import Attempt, Run, RunOutput, Schedule
 from distcron_app.scheduler.runs.assignments import build_assignment
@@ -22,6 +21,7 @@ from tests.clock import ManualClock
 from tests.factories import make_node, make_schedule
 from tests.integration.lifecycle.attempts import failed, start_next_attempt, started
 from tests.integration.lifecycle.fixtures import kill_node, report, started_run
+from tests.integration.manual_retries import queue_retry
 
 pytestmark = pytest.mark.django_db
 

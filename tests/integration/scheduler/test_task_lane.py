@@ -7,7 +7,6 @@ from django.utils import timezone
 
 from distcron_app import lifecycle, schedules
 from distcron_app.clock import Clock
-from distcron_app.lifecycle.manual_runs import queue_retry
 from distcron_app.lifecycle.repairs import unknown_jobs
 from distcron_app.models import Run, Schedule
 from distcron_app.queries.monitoring import queue_lines
@@ -20,6 +19,7 @@ from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests import sample_tasks as tasks
 from tests.clock import OffsetClock
 from tests.factories import make_node, make_run, make_schedule
+from tests.integration.manual_retries import queue_retry
 from tests.integration.scheduler.members import CONFIG
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("use_tasks")]

@@ -18,12 +18,12 @@ from distcron_app.errors import RunStopped
 from distcron_app.jobs import registry
 from distcron_app.jobs.secrets import masking
 from distcron_app.jobs.tasks.django_tasks import CALL
-from distcron_app.lifecycle.manual_runs import queue_retry
 from distcron_app.models import Run, RunOutput
 from distcron_app.task_backend import Backend, calls
 from distcron_app.task_backend.framework import InvalidTask, update
 from distcron_app.testing import frozen_clock, run_due, run_until
 from tests import sample_tasks as tasks
+from tests.integration.manual_retries import queue_retry
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("use_tasks")]
 RETRIES = {

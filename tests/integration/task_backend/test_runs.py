@@ -15,7 +15,6 @@ from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.db import atomic, db_alias
 from distcron_app.jobs import registry
-from distcron_app.lifecycle.manual_runs import queue_retry
 from distcron_app.lifecycle.repairs.clock_steps import rewind_open_runs
 from distcron_app.lifecycle.repairs.unknown_jobs import UnknownJobRuns
 from distcron_app.locks import wakeup
@@ -34,6 +33,7 @@ from distcron_app.scheduler.due.types import QueuedRun
 from distcron_app.testing import run_due
 from tests import sample_tasks as tasks
 from tests.factories import make_manual_schedule, make_node, make_run, make_schedule
+from tests.integration.manual_retries import queue_retry
 from tests.integration.notifications.incidents import check
 from tests.integration.schedulerctl import ctl
 from tests.integration.sleepers import make_sleeper

@@ -6,6 +6,7 @@ import collections
 import contextlib
 import os
 import re
+import weakref
 from collections.abc import Sequence
 from typing import Any, Protocol
 
@@ -191,13 +192,11 @@ class _ServerRoute:
 
     def __init__(self, pool: Any) -> None:
         self._pool = pool
-        self._is_closed = False
         self._connection = take_connection(pool)
-
-    def __del__(self) -> None:
-        # The _connection attribute is missing if __init__() could not get a connection.
-        if hasattr(self, "_connection"):
-            self.close()
+        # A finalizer runs at most once, so the connection is never taken from its next user. It
+        # does not run while the interpreter exits, when redis-py may already be torn down.
+        self._release = weakref.finalize(self, pool.release, self._connection)
+        self._release.atexit = False
 
     def execute(self, commands: Sequence[_Command], now: float) -> list[Any]:
         try:
@@ -218,11 +217,7 @@ class _ServerRoute:
         return replies
 
     def close(self) -> None:
-        if self._is_closed:
-            # Releasing the connection twice would take it away from its next user.
-            return
-        self._is_closed = True
-        self._pool.release(self._connection)
+        self._release()
 
     def _reconnect(self) -> None:
         self._connection.disconnect()

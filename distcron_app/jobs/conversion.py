@@ -25,7 +25,7 @@ anything else, none    any JSON                                 the JSON value
 =====================  =======================================  ====================
 
 (*) Only with ``@job(convert=True)``, which also converts the values of ``dict[str, X]``. Otherwise
-these count as "anything else", because released jobs receive them as text.
+these count as "anything else", and the job receives them as text.
 """
 
 from __future__ import annotations

@@ -18,17 +18,16 @@ from distcron_app.models.backfills import Backfill, BackfillProgress, BackfillQu
 from distcron_app.models.calendars import Calendar, CalendarEntry, default_timezone
 from distcron_app.models.chains import ChainGraph, ChainLink, ChainStart
 from distcron_app.models.dashboard import Dashboard
-from distcron_app.models.deletions import DeletedSchedule as DeletedSchedule
+from distcron_app.models.deletions import DeletedSchedule
 from distcron_app.models.idempotency import IdempotencyKey
-from distcron_app.models.incidents import Incident
-from distcron_app.models.incidents import ParallelIncident as ParallelIncident
+from distcron_app.models.incidents import Incident, ParallelIncident
 from distcron_app.models.isolation import IsolatedSchedule
 from distcron_app.models.maintenance import Maintenance
 from distcron_app.models.node_pauses import NodePause
 from distcron_app.models.nodes import Deployment, Node
 from distcron_app.models.notifications import Notification, NotificationLook
 from distcron_app.models.policies import POLICY_FIELDS, is_exclusive
-from distcron_app.models.restarts import NodeRestart as NodeRestart
+from distcron_app.models.restarts import NodeRestart
 from distcron_app.models.runs import Attempt, Run, RunDay, RunOutput, RunQuerySet, ended_attempt
 from distcron_app.models.schedule_fields import (
     DEFINED_FIELDS,
@@ -63,6 +62,7 @@ __all__ = [
     "ChainLink",
     "ChainStart",
     "Dashboard",
+    "DeletedSchedule",
     "Deployment",
     "FailureKey",
     "FailureSilence",
@@ -73,8 +73,10 @@ __all__ = [
     "Maintenance",
     "Node",
     "NodePause",
+    "NodeRestart",
     "Notification",
     "NotificationLook",
+    "ParallelIncident",
     "Run",
     "RunDay",
     "RunOutput",

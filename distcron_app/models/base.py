@@ -7,8 +7,8 @@ is still respected.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
-from typing import Any, ClassVar, Generic, Self, TypeVar, cast
+from collections.abc import Collection, Iterable
+from typing import Any, ClassVar, Self, TypeVar
 
 from django.conf import settings
 from django.core.checks import CheckMessage
@@ -17,22 +17,6 @@ from django.db import models, router
 from distcron_app.database.bulk import MAX_PARAMETERS
 
 M = TypeVar("M", bound=models.Model)
-T = TypeVar("T")
-
-
-class annotatable(Generic[T]):
-    """A computed attribute that gives way to an annotation of the same name.
-
-    Use it instead of ``property`` for an attribute that is added to a released model. Django
-    cannot assign to a property, so a project's queryset that annotates the name would fail.
-    """
-
-    def __init__(self, compute: Callable[[Any], T]) -> None:
-        self._compute = compute
-        self.__doc__ = compute.__doc__
-
-    def __get__(self, instance: Any, owner: type | None = None) -> T:
-        return cast("T", self) if instance is None else self._compute(instance)
 
 
 class Choices(models.TextChoices):

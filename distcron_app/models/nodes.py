@@ -14,7 +14,7 @@ from distcron_app.conf import current_environment
 from distcron_app.database.instants import DatabaseNow, InstantField
 from distcron_app.language import gettext_lazy as _
 from distcron_app.lazy import deferred
-from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet, annotatable
+from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
 from distcron_app.models.node_pauses import NodePause
 
 if TYPE_CHECKING:
@@ -217,12 +217,12 @@ class Node(PrimaryModel):
         stored: str | None = self.environment
         return current_environment().stamp if stored is None else stored
 
-    @annotatable
+    @property
     def is_here(self) -> bool:
         """Return whether the node is among ``Node.objects.here()``."""
         return self.environment_stamp == current_environment().stamp
 
-    @annotatable
+    @property
     def takes_runs(self) -> bool:
         """Return whether the node, if it is alive, is among ``Node.objects.accepting()``."""
         return not self.is_celery and self.state != self.State.DRAINING
@@ -246,7 +246,7 @@ class Node(PrimaryModel):
         """Return whether the node reports that it cannot detect or record alerts."""
         return self.ALERTS_FAILED in self.alert
 
-    @annotatable
+    @property
     def has_lock_outage(self) -> bool:
         """Return whether the node reports that it cannot reach a lock backend.
 

@@ -28,7 +28,7 @@ from distcron_app.jobs.tasks.django_tasks import is_task_job
 from distcron_app.language import gettext_lazy as _
 from distcron_app.lazy import deferred
 from distcron_app.models import one_off_skips, replanning, schedule_validation
-from distcron_app.models.base import Choices, annotatable
+from distcron_app.models.base import Choices
 from distcron_app.models.calendars import Calendar, default_timezone
 from distcron_app.models.deletions import DeletedSchedule
 from distcron_app.models.environments import HAS_OWN_ENVIRONMENTS
@@ -508,7 +508,7 @@ class Schedule(Policies):
         waits = self.kind == self.Kind.ONCE and self.overlap == self.Overlap.SKIP
         return self.Overlap.QUEUE_ALL if waits and self.max_queued else self.overlap
 
-    @annotatable
+    @property
     def is_task(self) -> bool:
         """Return whether this row holds a task's options and pause, and is no user's schedule."""
         return is_task_job(str(self.job))
@@ -564,12 +564,12 @@ class Schedule(Policies):
         left, since = self.left_code_at, self.state_at
         return left is not None and (since is None or since <= left)
 
-    @annotatable
+    @property
     def is_removed(self) -> bool:
         """Return whether the schedule has been paused ever since it was removed from the code."""
         return self.state == self.State.PAUSED and self.waits_for_code
 
-    @annotatable
+    @property
     def state_label(self) -> str:
         """Return the state as lists show it. "Removed" is not a stored state."""
         return self.get_state_label()

@@ -20,8 +20,6 @@ from distcron_app.models import (
 )
 from distcron_app.models.relations import unprotected
 from distcron_app.operations.actor import Actor, audit_key, check_until, idempotent, require_reason
-from distcron_app.operations.runs import RetryResult as RetryResult
-from distcron_app.operations.runs import retry_runs as retry_runs
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser

@@ -10,19 +10,16 @@ from urllib.parse import parse_qs, urlencode
 from zoneinfo import ZoneInfo
 
 import pytest
-from django.contrib.messages import get_messages
 from django.http import QueryDict
 from django.urls import reverse
 
-from distcron_app import __version__
 from distcron_app.forms.repeat.controls import CONTROLS, controls_of
 from distcron_app.forms.timing import TIMING_FIELDS, TimingForm
 from distcron_app.forms.values import button_value
 from distcron_app.models import AuditEntry, Calendar, Schedule
-from tests.factories import make_node, make_schedule
+from tests.factories import make_schedule
 from tests.integration.admin.form_data import ADD, inputs, new_schedule_data
 from tests.integration.admin.schedule_pages import url
-from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db
 
@@ -525,16 +522,3 @@ def test_dates_with_and_without_a_time_are_in_the_schedules_zone(settings, use_t
     assert form.is_valid()
     assert form.instance.starts_at == datetime(2090, 3, 1, 5, tzinfo=UTC)
     assert form.instance.ends_at == datetime(2090, 3, 2, 15, tzinfo=UTC)
-
-
-@pytest.mark.tier("ci")
-@pytest.mark.parametrize(("version", "warns"), [("0.3.0", True), (__version__, False)])
-def test_saving_warns_about_a_node_that_cannot_read_the_days(admin_client, version, warns):
-    make_node("web-1", version=version)
-    make_node("expired", version="0.2.0", heartbeat_age_seconds=3600)
-    values = new_schedule_data(**MONTHLY, plain_on="before_end", plain_before_end=3)
-    messages = get_messages(admin_client.post(reverse(ADD), values).wsgi_request)
-    added = ctl("add", "other", values["job"], "0 9 L-3 * *")
-    for text in (" ".join(map(str, messages)), added.error):
-        assert ("web-1" in text, "expired" in text) == (warns, False)
-    assert "web-1" not in ctl("edit", "other", "--set", "cron=0 9 L * *").error

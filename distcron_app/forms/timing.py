@@ -19,7 +19,7 @@ from distcron_app.clock import utc_now
 from distcron_app.errors import TimetableError
 from distcron_app.forms.pickers import DateTimePicker, PickedDateTimeField
 from distcron_app.forms.repeat import controls
-from distcron_app.forms.repeat.ends import EndingRepeatForm
+from distcron_app.forms.repeat.ends import EndingRepeatForm, RunLimitInput
 from distcron_app.forms.repeat.layout import Layout
 from distcron_app.forms.values import SET_BUTTON
 from distcron_app.forms.widgets import (
@@ -96,6 +96,7 @@ class TimingForm(EndingRepeatForm):
             "run_at": DateTimePicker(),
             "starts_at": DateTimePicker(implied=DAY_START),
             "ends_at": DateTimePicker(implied=DAY_END),
+            "max_runs": RunLimitInput(),
         }
         field_classes = {
             **dict.fromkeys(_NUMBER_FIELDS, parsed.IntegerField),

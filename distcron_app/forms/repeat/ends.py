@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from django import forms
@@ -16,6 +16,22 @@ _MISSING = {"ends_at": _("Enter a date."), "max_runs": _("Enter a number of runs
 END_FIELDS = tuple(_MISSING)
 # The fields that each choice sets. The remaining end fields are cleared.
 _FIELDS = {"never": (), "date": ("ends_at",), "runs": ("max_runs",), "either": END_FIELDS}
+
+
+class RunLimitInput(forms.NumberInput):
+    """The input for ``max_runs``, which a page posts as ``NAME_count``.
+
+    During an upgrade, a web process of 0.9.0 may receive the page, and it needs that name.
+    """
+
+    def get_context(self, name: str, value: Any, attrs: dict[str, Any] | None) -> dict[str, Any]:
+        return super().get_context(f"{name}_count", value, attrs)
+
+    def value_from_datadict(self, data: Mapping[str, Any], files: Any, name: str) -> Any:
+        return data.get(name, data.get(f"{name}_count"))
+
+    def value_omitted_from_data(self, data: Mapping[str, Any], files: Any, name: str) -> bool:
+        return self.value_from_datadict(data, files, name) is None
 
 
 class EndingRepeatForm(RepeatForm):

@@ -522,3 +522,16 @@ def test_dates_with_and_without_a_time_are_in_the_schedules_zone(settings, use_t
     assert form.is_valid()
     assert form.instance.starts_at == datetime(2090, 3, 1, 5, tzinfo=UTC)
     assert form.instance.ends_at == datetime(2090, 3, 2, 15, tzinfo=UTC)
+
+
+@pytest.mark.tier("ci")
+def test_the_page_posts_the_inputs_that_the_last_release_reads(admin_client):
+    schedule = make_schedule(max_runs=50, fail_on_logged_error=True)
+    posted = inputs(admin_client.get(url(schedule)).text)
+    assert (posted["max_runs_count"], "max_runs" in posted) == (["50"], False)
+    assert posted["initial-fail_on_logged_error"] == ["True"]
+
+    del posted["fail_on_logged_error"]
+    assert admin_client.post(url(schedule), posted | {"ends": "never"}).status_code == 302
+    schedule.refresh_from_db()
+    assert (schedule.max_runs, schedule.fail_on_logged_error) == (None, False)

@@ -12,8 +12,8 @@ from distcron_app.scheduler.workers.wire import COMMON_FIELDS
 # serves the node only if it knows the node's protocol.
 _PROTOCOL = " ".join(("2", *COMMON_FIELDS))
 UPGRADED = "distcron was upgraded while this node was running. Restart the node."
-# The protocol ends the options with these constants. They say that the node reads an outcome's
-# logged errors, its named fields, and the "cancelling" event.
+# A worker of 0.9.0 needs these constants after the options. They say that the node reads an
+# outcome's logged errors, its named fields, and the "cancelling" event.
 _TRAILER = (True, {"reports_extras": True, "reports_cancelling": True})
 
 

@@ -30,9 +30,7 @@ _STEP_SECONDS = 3.0
 _FIRST_STEP = 5
 _BATCH_SIZE = 500  # the most rows that one query reads
 _MAX_REASONS = 10
-# Change this with the fields of ``Batch``. A batch that is in progress during an upgrade must then
-# be counted again, instead of continuing with a field missing.
-SALT = "distcron.batch.2"
+_SALT = "distcron.batch"
 _WERE_SKIPPED = ngettext_lazy(
     "%(count)s was skipped. %(reason)s", "%(count)s were skipped. %(reason)s", "n"
 )
@@ -53,8 +51,6 @@ class Batch:
     # not ``pause_reason`` if that is set.
     latest: datetime | None = None
     pause_reason: str = ""
-    # Whether a filter selected the objects.
-    is_by_filter: bool = False
     step_size: int = _FIRST_STEP
     changed: int = 0
     unchanged: int = 0
@@ -73,7 +69,7 @@ class Batch:
         if not data.get("progress"):
             return cls(ids=ids, total=int(total) if re.fullmatch("[0-9]{1,9}", total) else 0)
         try:
-            state = signing.loads(data["progress"], salt=SALT)
+            state = signing.loads(data["progress"], salt=_SALT)
         except signing.BadSignature:
             return cls(ids=[])
         latest = state.pop("latest")
@@ -90,7 +86,7 @@ class Batch:
         return {
             "ids": ",".join(map(str, self.ids)),
             "total": str(self.total),
-            "progress": signing.dumps(state, salt=SALT, compress=True),
+            "progress": signing.dumps(state, salt=_SALT, compress=True),
         }
 
     def next_form(self, values: Mapping[str, Any]) -> dict[str, str]:
@@ -103,6 +99,18 @@ class Batch:
             for name, value in values.items()
         }
         return fields | self.form_fields()
+
+    @property
+    def is_by_filter(self) -> bool:
+        """Whether a filter selected the objects.
+
+        It is in ``notes``, where a web process of 0.9.0 reads it during an upgrade.
+        """
+        return bool(self.notes.get("by_filter"))
+
+    @is_by_filter.setter
+    def is_by_filter(self, value: bool) -> None:
+        self.notes["by_filter"] = value
 
     @property
     def done(self) -> int:

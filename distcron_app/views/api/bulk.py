@@ -18,7 +18,7 @@ from distcron_app.forms.actions import action_form
 from distcron_app.forms.filters import RunFilters, ScheduleFilters
 from distcron_app.models import Run
 from distcron_app.operations import actions, selections
-from distcron_app.operations.batches import SALT, Batch
+from distcron_app.operations.batches import Batch
 from distcron_app.queries.json_schema import COUNT, DATETIME, STRING, array, iso, nullable, record
 from distcron_app.queries.selections import (
     BATCH,
@@ -104,7 +104,7 @@ class _BulkEndpoint(ActionEndpoint):
         return batch
 
     def _salt(self) -> str:
-        return f"{SALT}.{self.verb}.{self.request.user.pk}"
+        return f"distcron.bulk.{self.verb}.{self.request.user.pk}"
 
 
 class _RunsEndpoint(_BulkEndpoint):

@@ -193,8 +193,7 @@ class _ServerRoute:
     def __init__(self, pool: Any) -> None:
         self._pool = pool
         self._connection = take_connection(pool)
-        # A finalizer runs at most once, so the connection is never taken from its next user. It
-        # does not run while the interpreter exits, when redis-py may already be torn down.
+        # Unlike __del__(), this does not run at exit, when redis-py may already be torn down.
         self._release = weakref.finalize(self, pool.release, self._connection)
         self._release.atexit = False
 
@@ -217,7 +216,10 @@ class _ServerRoute:
         return replies
 
     def close(self) -> None:
-        self._release()
+        # Releasing the connection twice would take it away from its next user. Calling the
+        # finalizer would do nothing in an exit handler.
+        if self._release.detach():
+            self._pool.release(self._connection)
 
     def _reconnect(self) -> None:
         self._connection.disconnect()

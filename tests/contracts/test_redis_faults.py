@@ -7,6 +7,7 @@ import os
 import signal
 import threading
 import time
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -19,6 +20,7 @@ from distcron_app.locks.base import Lease, schedule_lock_name
 from distcron_app.locks.levels import get_backend
 from distcron_app.locks.redis import RedisLockBackend
 from distcron_app.locks.redis_clients import get_client
+from distcron_app.locks.redis_connection import publish
 from tests.contracts.conftest import LOCK_DATABASE, documented_acl
 from tests.contracts.lock_contract import LONG, take
 from tests.services import wait_for
@@ -515,6 +517,14 @@ def test_broken_connection_is_returned_to_the_pool_once(proxied, proxy):
     gc.collect()
     pool = get_client("distcron").connection_pool
     assert (len(pool._in_use_connections), pool._available_connections) == (1, [])
+
+
+def test_publishing_in_an_exit_handler_returns_the_connection(backend, monkeypatch):
+    pool = get_client("distcron").connection_pool
+    before = len(pool._in_use_connections)
+    monkeypatch.setattr(weakref.finalize, "_shutdown", True)  # as its own exit handler sets it
+    publish("distcron", "test:wakeup")
+    assert len(pool._in_use_connections) == before
 
 
 def test_forked_child_does_not_use_the_parents_connection(backend):

@@ -136,4 +136,6 @@ class Browser:
     def add_schedule(self, key, job, seconds, **values):
         """Create an interval schedule in the admin."""
         timing = {"kind": "interval", "interval_seconds": seconds, "interval_seconds_unit": 1}
+        if "max_runs" in values:
+            timing |= {"ends": "runs", "max_runs_count": values.pop("max_runs")}
         self.submit("admin/distcron/schedule/add/", key=key, name=key, job=job, **timing, **values)

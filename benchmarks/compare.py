@@ -28,6 +28,7 @@ from benchmarks.figures import paired_ratio
 from benchmarks.nodes import ROOT, Nodes
 from benchmarks.peers.queues import Figures
 from benchmarks.reporting import progress
+from benchmarks.servers import SqliteFile
 from benchmarks.turns import WORKLOADS
 
 MAXIMUM_RATIO = 1.1
@@ -59,7 +60,8 @@ def _measure(job: str, roots: Mapping[str, Path], seconds: int) -> dict[str, lis
     with contextlib.ExitStack() as stack:
         workloads = {}
         for name, root in roots.items():
-            nodes = stack.enter_context(Nodes(1))
+            database = SqliteFile() if job.endswith("-sqlite") else None
+            nodes = stack.enter_context(Nodes(1, database=database))
             nodes.root = root
             workloads[name] = WORKLOADS[job](nodes)
             stack.enter_context(workloads[name].running())

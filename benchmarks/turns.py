@@ -7,12 +7,13 @@ import os
 import signal
 import time
 from collections.abc import Callable, Iterator, Mapping
+from datetime import datetime
 from typing import Any
 
 import redis
 
 from benchmarks.backlog import Backlog, Backlogs
-from benchmarks.counting import schedule_counts
+from benchmarks.counting import executions, schedule_counts
 from benchmarks.figures import percentile
 from benchmarks.nodes import Nodes, exact_cpu_seconds
 from benchmarks.peers.queues import WORKERS, Figures
@@ -29,6 +30,13 @@ _PUBLISHED = f"{_OPEN} AND node_id IS NULL"
 _RUNS = """
 SELECT state, job, result, extract(epoch FROM finished_at)::float
 FROM distcron_run WHERE id > %s
+"""
+_ENQUEUE = """
+from django.db import transaction
+from benchmarks.queued import tasks
+with transaction.atomic():
+    for _ in range({count}):
+        tasks.{call}
 """
 _LAST_ID = "SELECT coalesce(max(id), 0) FROM distcron_run"
 
@@ -158,6 +166,52 @@ class IdleWorkload(Workload):
         return {"cpu_seconds_an_hour": (cpu - cpu_before) / (now - since) * 3600}
 
 
+class TaskWorkload(Workload):
+    """``size`` tasks that are committed together, on a node without Redis."""
+
+    def __init__(self, nodes: Nodes, size: int, wait_seconds: float = 0.0) -> None:
+        super().__init__(nodes, size, {})
+        call = f"slow.enqueue({wait_seconds})" if wait_seconds else "QUERIES[0].enqueue()"
+        self._enqueue = _ENQUEUE.format(count=size, call=call)
+
+    @contextlib.contextmanager
+    def running(self) -> Iterator[None]:
+        self._nodes.overrides = {
+            "DJANGO_SETTINGS_MODULE": "benchmarks.queued.settings",
+            "DISTCRON_BENCH_SYSTEM": "distcron",
+            "DISTCRON_BENCH_SCHEDULE": "",
+            "REDIS_URL": "",
+        }
+        self._nodes.start()
+        yield
+        self._nodes.drain()
+
+    def burst(self) -> Figures:
+        """Return the time from the first claim to the last outcome."""
+        nodes, size = self._nodes, self._backlog.size
+        self._bursts += 1
+        last_id, before = self._value(_LAST_ID), self._cpu_seconds()
+        nodes.manage("shell", "--verbosity", "0", "--command", self._enqueue)
+        self._wait(lambda: executions(nodes.trace) >= self._bursts * size)
+        self._wait(lambda: not self._value(_OPEN))
+        cpu = {name: self._cpu_seconds()[name] - before[name] for name in ("node", "workers")}
+        runs = f"FROM distcron_run WHERE id > {last_id} AND state = 'succeeded'"
+        count = self._value(f"SELECT count(*) {runs}")
+        if (count, executions(nodes.trace)) != (size, self._bursts * size):
+            raise SystemExit("A task did not run and succeed exactly once.")
+        first, last = (
+            datetime.fromisoformat(str(self._value(f"SELECT {column} {runs}")))
+            for column in ("min(claimed_at)", "max(finished_at)")
+        )
+        return {
+            "burst_ms": (last - first).total_seconds() * 1000,
+            **{f"{name}_us": seconds / size * 1e6 for name, seconds in cpu.items()},
+        }
+
+    def _value(self, query: str) -> Any:
+        return self._nodes.database.value(query)
+
+
 WORKLOADS: Mapping[str, Callable[[Nodes], Workload]] = {
     "noop": lambda nodes: Workload(nodes, 2000, {"job": "benchmarks.count"}),
     "query": lambda nodes: Workload(nodes, 500, {"job": "benchmarks.query"}),
@@ -165,6 +219,10 @@ WORKLOADS: Mapping[str, Callable[[Nodes], Workload]] = {
         nodes, 150, {"job": "benchmarks.count", "queue": "celery"}
     ),
     "waiting": lambda nodes: Workload(nodes, 500, {"job": "benchmarks.query_and_wait"}),
+    "tasks": lambda nodes: TaskWorkload(nodes, 2000),
+    "tasks-2ms": lambda nodes: TaskWorkload(nodes, 2000, 0.002),
+    "tasks-200ms": lambda nodes: TaskWorkload(nodes, 160, 0.2),
+    "tasks-sqlite": lambda nodes: TaskWorkload(nodes, 2000),
     "single": lambda nodes: StartDelays(nodes, 1, {"job": "benchmarks.timed_query"}),
     "mixed": lambda nodes: StartDelays(nodes, 70, {"job": "benchmarks.timed_query"}),
     "idle": lambda nodes: IdleWorkload(nodes, 20, {"job": "benchmarks.count"}),

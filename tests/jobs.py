@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import ctypes
 import io
 import logging
 import os
@@ -76,6 +77,13 @@ def cooperative(ctx: JobContext) -> None:
     """Run until cancelled, then raise RunStopped."""
     ctx.progress(1, "waits")
     ctx.wait(3600)
+
+
+@job(name="tests.hold_gil_until")
+def hold_gil_until(pipe: str) -> None:
+    """Hold the GIL from when the named pipe is opened for writing, until it is closed."""
+    with open(pipe, "rb") as file:
+        ctypes.PyDLL(None).read(file.fileno(), ctypes.create_string_buffer(1), 1)
 
 
 @job(name="tests.stubborn")

@@ -5,11 +5,12 @@
       │        │  └─────────┴─────────┘   └────► lost ──► succeeded, failed, cancelled
       │        │   requeued, recovered, retried    (late outcome from its node)
       │        └──► skipped     overlap or pause at the end of the start jitter
-      ├──► claimed, or running if delivery is at least once
+      ├──► claimed
       └──► skipped
 
     queued, claimed ──► cancelled, failed     before the job has started
     failed, cancelled, lost ──► queued        by a manual retry
+    lost ──► queued                           if its node reports a retry, or that it never began
 
 Runs dispatched to Celery (``celery_dispatch``) stay claimed, without a node, until a worker starts
 them. Chained runs (``chains``) are inserted in the transaction that finishes their parent. An open
@@ -17,8 +18,9 @@ run whose next transition the database rejects is failed (``rejected``).
 
 Each transition is one conditional write. It checks the current state and, if a node owns the run,
 the owner and fencing tokens. Losing a race is reported in the return value, not raised. On
-PostgreSQL, an ordinary claim, a start and a finish take one statement per batch. Everything else
-uses the portable path, which locks rows in key order, decides in Python and writes.
+PostgreSQL, an ordinary claim, a start and a finish take one statement per batch, and a slot's
+finish shares that of its next start. Everything else uses the portable path, which locks rows in
+key order, decides in Python and writes.
 
 Two independent guards ensure one claim per occurrence: the schedule's ``next_run_at`` advances by
 compare-and-set in the transaction that inserts the run, and (schedule, scheduled_at) is unique. The
@@ -41,6 +43,7 @@ from distcron_app.lifecycle.attempts.progress import (
     store_live_output,
 )
 from distcron_app.lifecycle.attempts.starting import start
+from distcron_app.lifecycle.attempts.succession import finish_and_start
 from distcron_app.lifecycle.backfills import (
     cancel_backfill,
     finish_backfills,

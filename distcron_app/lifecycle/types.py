@@ -12,7 +12,7 @@ from distcron_app.jobs.context import ParentRun
 
 # The states that may follow each state; "" stands for a new row.
 TRANSITIONS: dict[str, frozenset[str]] = {
-    "": frozenset({"queued", "claimed", "running", "skipped"}),
+    "": frozenset({"queued", "claimed", "skipped"}),
     "queued": frozenset({"claimed", "cancelled", "skipped", "failed"}),
     "claimed": frozenset({"running", "queued", "cancelled", "failed"}),
     "running": frozenset({"succeeded", "failed", "cancelled", "queued", "lost"}),
@@ -150,7 +150,7 @@ class EndedAttempt:
 
 
 class ClaimedRun(NamedTuple):
-    """A run that this node owns. ``state`` is "running" if it was started with its claim."""
+    """A run that this node owns. ``state`` is "running" once its start is known to be stored."""
 
     run_id: int
     scheduled_at: datetime
@@ -262,6 +262,13 @@ class Finished(NamedTuple):
     # The columns of RunOutput with these names, which only a task has.
     exact_result: str = ""
     exception_class: str = ""
+
+    @property
+    def is_plain_success(self) -> bool:
+        """Return True for a success that has nothing to store outside the run's own row."""
+        texts = self.output or self.traceback or self.exact_result
+        extras = texts or self.logged_error_count or self.caveats or self.committed
+        return self.state == "succeeded" and not extras
 
     @property
     def stored_fingerprint(self) -> str | None:

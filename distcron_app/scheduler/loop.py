@@ -195,7 +195,6 @@ class Scheduler:
             clock=session.clock,
             find_level=find_level,
             leases=session.leases,
-            may_start=not self._pool.is_spawning,
             lane=lane,
             gate=self._gate,
             ended_runs=supervisor.ended_runs,
@@ -259,7 +258,7 @@ class Scheduler:
         if self._is_on_hold:
             self._supervisor.requeue_waiting()
         for slots in self._supervisor.all_slots:
-            if slots.is_blocked:
+            if slots.is_blocked or self._shutdown.is_stopping:
                 self._supervisor.requeue_waiting(slots)
         if self._heartbeat.may_claim:
             self._supervisor.start_ready()
@@ -271,7 +270,13 @@ class Scheduler:
         if self._is_on_hold or not self._heartbeat.may_claim:
             return pause
         timeout = self._claim()
+        if self._supervisor.refill(min(FLUSH_SECONDS, self._seconds_until_due), self._is_needed):
+            return 0.0
         return min(timeout, SLICE_SECONDS) if self._has_backlog else timeout
+
+    def _is_needed(self) -> bool:
+        """Return True if the next iteration should begin now."""
+        return self._woken.is_set() or not self._heartbeat.may_claim
 
     def _finish_jobs(self) -> float:
         """Run one iteration of a node that a hot restart has replaced; return the poll timeout.

@@ -179,7 +179,11 @@ class NodeSession:
     def flush(self, *, force: bool = False) -> None:
         """Write the progress and outcomes that are due, and then release the finished runs."""
         self.progress.write(self.runs.tokens)
-        if finished := self.outcomes.flush(force=force):
+        self.outcomes.flush(force=force)
+        self.forget_finished()
+
+    def forget_finished(self) -> None:
+        if finished := self.outcomes.take_written():
             self.forget(finished)
 
     def cancel_lost_leases(self) -> None:

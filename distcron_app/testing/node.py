@@ -210,7 +210,7 @@ class _InlineNode:
         for pk, reason in errors.items():
             Schedule.objects.filter(pk=pk).mark_invalid(reason)
         for decision in decisions:
-            for run in lifecycle.claim([decision], self.id, may_start=False).runs:
+            for run in lifecycle.claim([decision], self.id).runs:
                 self._run(run)
         # Stop if a job has drained or paused the node. Its claims are then refused, so the
         # schedules would stay due forever.
@@ -228,7 +228,8 @@ class _InlineNode:
             outcome, error = self._attempt(run)
             self._progress.write(self._active.tokens, now=[run.run_id])
             self._outcomes.add([outcome])
-            self._active.remove(self._outcomes.flush(force=True))
+            self._outcomes.flush(force=True)
+            self._active.remove(self._outcomes.take_written())
         if error is not None and self._raise_errors:
             raise error
 

@@ -358,19 +358,9 @@ class Protocol:
             return world, None
         old = rows[index] if claim.kind == "queued" else Row("")
         assert old is not None
-        starts = claim.kind == "due" and self.delivery == "at_least_once"
-        new = old._replace(
-            state="running" if starts else "claimed",
-            owner=owner,
-            token=claim.token,
-            fencing=fencing,
-            attempt=old.attempt + starts,
-        )
+        new = old._replace(state="claimed", owner=owner, token=claim.token, fencing=fencing)
         world = self._write(world, (place, claim.occurrence, index), new)
-        if starts:
-            world = self._started(world, place, fencing)
-        phase = "started" if starts else "ready"
-        return world, Owned(place, claim.occurrence, index, fencing, claim.token, "", phase)
+        return world, Owned(place, claim.occurrence, index, fencing, claim.token, "", "ready")
 
     def _settle_claim(self, world: World, number: int, process: Process, plan: Plan) -> Step[World]:
         """Look up a claim by token, as after a lost COMMIT response."""
@@ -389,11 +379,6 @@ class Protocol:
             and row is not None
             and row.state in ACTIVE
         ]
-        if not found and self._lacks("read back"):
-            phase = "started" if self.delivery == "at_least_once" else "ready"
-            place, fencing = plan.schedule, world.schedules[plan.schedule].fencing + 1
-            lease = plan.lease
-            found = [Owned(place, plan.occurrence, plan.row, fencing, plan.token, lease, phase)]
         if found:
             after = process._replace(plan=None, owned=(*process.owned, *found))
             return Step(
@@ -424,11 +409,14 @@ class Protocol:
             yield from self._start(world, number, process, owned)
         elif owned.phase == "starting":
             is_there = is_of(row, (number, process.life), owned.token)
-            if is_there and row is not None and row.state in ACTIVE:
+            if self._lacks("read back"):
+                yield Step(f"{name} assumes that {run} has started", False, become("started"))
+            elif is_there and row is not None and row.state in ACTIVE:
                 phase = "ready" if row.state == "claimed" else "started"
                 yield Step(f"{name} reads back that {run} is {row.state}", False, become(phase))
             else:
-                yield Step(f"{name} does not find {run} any more", False, become("letting go"))
+                back = self._given_back(world, owned, "running")._replace(faults=world.faults)
+                yield Step(f"{name} does not find {run} active", False, become("letting go", back))
         elif owned.phase == "started":
             past = world.past[owned.schedule][owned.occurrence]
             begun = with_past(world, owned, past._replace(begun=past.begun + 1))
@@ -512,11 +500,12 @@ class Protocol:
         """Requeue an unstarted run without counting an attempt."""
         paid = world._replace(faults=world.faults - 1)
         row = row_of(world, owned)
-        if row is None or not owns(row, owned) or row.state != known_as:
+        states = ("running", "lost") if known_as == "running" else (known_as,)
+        if row is None or not owns(row, owned) or row.state not in states:
             return paid
         attempt = row.attempt - (known_as == "running")
         back = row._replace(state="queued", owner=None, token=0, attempt=attempt)
-        return self._write(paid, (owned.schedule, owned.occurrence, owned.row), back)
+        return self._write(paid, owned[:3], back, is_owner=True)
 
     def _may_start(self, process: Process, owned: Owned, row: Row | None) -> bool:
         if row is None or (process.leases[-1] != "alive" and not self._lacks("lease at the start")):
@@ -550,10 +539,10 @@ class Protocol:
             return world, "refused"
         assert row is not None
         used = row.attempt - row.recoveries
-        may_repeat = used < self.max_attempts and not row.stop and row.state == "running"
+        may_repeat = used < self.max_attempts and not row.stop and row.state in ("running", "lost")
         if owned.phase == "failed" and may_repeat:
             retried = row._replace(state="queued", owner=None, token=0)
-            return self._write(world, key, retried), "failed, to be tried again"
+            return self._write(world, key, retried, is_owner=True), "failed, to be tried again"
         late = ", late" if row.state == "lost" else ""
         is_owner = owns(row, owned)
         world = self._write(world, key, row._replace(state=owned.phase), is_owner=is_owner)

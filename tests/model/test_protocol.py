@@ -165,8 +165,8 @@ WITHOUT: list[tuple[str, str, dict[str, Any]]] = [
     ("strays", "stuck", {"faults": 1, "kinds": {"unanswered"}}),
     (
         "read back",
-        "no job begins without its row",
-        {"faults": 1, "kinds": {"unanswered"}, "delivery": AGAIN},
+        TOO_OFTEN,
+        {"faults": 1, "kinds": {"unanswered"}, "only": TOO_OFTEN},
     ),
     ("backstop", "stuck", {"faults": 1, "kinds": {"plant"}, "redis": "steady"}),
     (

@@ -22,11 +22,14 @@ from distcron_app.models import Attempt, Run, Schedule, ended_attempt
 
 
 def queue_retries(reports: Sequence[Finished]) -> dict[int, datetime]:
-    """Requeue the runs that have retries left, and return their due times."""
+    """Requeue the runs that have retries left, and return their due times.
+
+    That includes a run that was marked as lost before its node could report the failure.
+    """
     if not reports:
         return {}
     by_id = {report.run_id: report for report in reports}
-    owned = lock_owned(tokens_of(reports), ["running"])
+    owned = lock_owned(tokens_of(reports), ["running", "lost"])
     now = database_now()
     retried: dict[int, datetime] = {}
     rows: list[Run] = []
@@ -51,6 +54,7 @@ def queue_retries(reports: Sequence[Finished]) -> dict[int, datetime]:
         run.postpone(due_at)
         run.error, run.owner_token, run.node_id = by_id[run.pk].error, "", None
         run.progress_percent, run.progress_message, run.details = None, "", None
+        run.finished_at = run.fingerprint = None
         rows.append(run)
     store_attempts(attempts)
     update_instances(rows, _RETRY_FIELDS)
@@ -125,4 +129,6 @@ _RETRY_FIELDS = (
     "progress_percent",
     "progress_message",
     "details",
+    "finished_at",
+    "fingerprint",
 )

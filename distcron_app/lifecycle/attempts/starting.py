@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 from uuid import UUID
 
 from distcron_app.database.bulk import (
@@ -43,14 +44,13 @@ EXISTS (SELECT 1 FROM distcron_node n
 """
 # CASE hides the state condition from the planner. Its statistics say that almost no run is open, so
 # it might otherwise scan once per run instead of using the primary key.
-_START_SQL = f"""
+START_UPDATE = f"""
 UPDATE distcron_run r SET {START_ASSIGNMENTS}
-FROM unnest(%(ids)s::bigint[], %(fencing)s::bigint[], %(tokens)s::text[])
+FROM unnest(%(start_ids)s::bigint[], %(start_fencing)s::bigint[], %(start_tokens)s::text[])
      AS p(id, fencing_token, owner_token)
-WHERE r.id = ANY (%(ids)s::bigint[]) AND CASE WHEN r.state = 'claimed' THEN true END
+WHERE r.id = ANY (%(start_ids)s::bigint[]) AND CASE WHEN r.state = 'claimed' THEN true END
   AND r.id = p.id AND r.fencing_token = p.fencing_token AND r.owner_token = p.owner_token
   AND {NODE_IS_ALIVE}
-RETURNING r.id
 """  # noqa: S608
 
 
@@ -79,19 +79,24 @@ def start_batch(
     if connection.vendor == "postgresql":
         with atomic(), connection.cursor() as cursor:
             force_index_scan(cursor, len(runs))
-            cursor.execute(
-                _START_SQL,
-                {
-                    "ids": array_literal([run.run_id for run in runs]),
-                    "fencing": array_literal([run.fencing_token for run in runs]),
-                    "tokens": array_literal([run.owner_token for run in runs]),
-                    "node": node_id,
-                    "new_token": new_token,
-                },
-            )
+            parameters = start_parameters(runs, node_id, new_token)
+            cursor.execute(f"{START_UPDATE} RETURNING r.id", parameters)
             return {run_id for (run_id,) in cursor.fetchall()}
     with atomic():
         return _start_portable(runs, node_id, new_token)
+
+
+def start_parameters(
+    runs: Sequence[ClaimedRun], node_id: UUID, new_token: str | None = None
+) -> dict[str, Any]:
+    """Return the parameters of ``START_UPDATE``."""
+    return {
+        "start_ids": array_literal([run.run_id for run in runs]),
+        "start_fencing": array_literal([run.fencing_token for run in runs]),
+        "start_tokens": array_literal([run.owner_token for run in runs]),
+        "node": node_id,
+        "new_token": new_token,
+    }
 
 
 def _start_portable(runs: Sequence[ClaimedRun], node_id: UUID, new_token: str | None) -> set[int]:

@@ -18,7 +18,7 @@ from distcron_app.lifecycle.types import (
 )
 
 
-def claim(decisions: Sequence[Decision], node_id: UUID, *, may_start: bool = True) -> Claimed:
+def claim(decisions: Sequence[Decision], node_id: UUID) -> Claimed:
     """Claim a batch of due occurrences and return the runs that this node now owns.
 
     In one transaction:
@@ -30,8 +30,7 @@ def claim(decisions: Sequence[Decision], node_id: UUID, *, may_start: bool = Tru
     5. Insert the runs.
 
     Schedules that another node has locked or advanced are ignored. Only the first decision per
-    concurrency key is applied; the others stay due. At-least-once runs are inserted as running
-    unless ``may_start`` is False.
+    concurrency key is applied; the others stay due.
 
     Ordinary runs take one statement on PostgreSQL. After a DatabaseError the result is unknown;
     use ``committed_claims`` to find out.
@@ -47,19 +46,19 @@ def claim(decisions: Sequence[Decision], node_id: UUID, *, may_start: bool = Tru
         ordered = sorted(decisions, key=operator.attrgetter("schedule_id"))
         if not ordered:
             return Claimed()
-        claimed = _write(ordered, node_id, may_start=may_start)
+        claimed = _write(ordered, node_id)
         catching_up.mark_skips(catching_up.blockers_of(claimed.skipped))
         mark_missed(ordered, claimed.skipped)
         return claimed
 
 
-def _write(decisions: Sequence[Decision], node_id: UUID, *, may_start: bool) -> Claimed:
+def _write(decisions: Sequence[Decision], node_id: UUID) -> Claimed:
     is_postgres = connection.vendor == "postgresql"
     ordinary = [each for each in decisions if each.is_ordinary] if is_postgres else []
-    runs = claim_postgres.claim_ordinary(ordinary, node_id, may_start=may_start) if ordinary else []
+    runs = claim_postgres.claim_ordinary(ordinary, node_id) if ordinary else []
     claimed_ids = {run.schedule.schedule_id for run in runs}
     rest = [each for each in decisions if each.schedule_id not in claimed_ids]
-    claimed = claim_portable.claim(rest, node_id, may_start=may_start) if rest else Claimed()
+    claimed = claim_portable.claim(rest, node_id) if rest else Claimed()
     return dataclasses.replace(claimed, runs=(*runs, *claimed.runs))
 
 

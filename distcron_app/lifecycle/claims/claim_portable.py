@@ -83,7 +83,7 @@ class _Claim:
         return Scope(self.decision.schedule_id, self.decision.concurrency_key)
 
 
-def claim(decisions: Sequence[Decision], node_id: UUID, *, may_start: bool) -> Claimed:
+def claim(decisions: Sequence[Decision], node_id: UUID) -> Claimed:
     """Implement ``lifecycle.claim`` in the caller's transaction."""
     # Lock before reading anything else: under REPEATABLE READ, the first plain read takes the
     # snapshot, which must include the runs of the previous holders of these locks.
@@ -108,7 +108,7 @@ def claim(decisions: Sequence[Decision], node_id: UUID, *, may_start: bool) -> C
     replaced = replace_runs(replacing, now)
     environment = current_environment().name or None
     runs = insert_occurrences(
-        _new_run(claims[pk], row, admission, node_id, now, environment, may_start=may_start)
+        _new_run(claims[pk], row, admission, node_id, now, environment)
         for pk, rows in admitted.items()
         for row, admission in rows
     )
@@ -208,13 +208,8 @@ def _new_run(
     node_id: UUID,
     now: datetime,
     environment: str | None,
-    *,
-    may_start: bool,
 ) -> NewRun:
     schedule, state = claim.schedule, _STATES[admission.action]
-    starts = (
-        state == "claimed" and may_start and schedule.delivery == Schedule.Delivery.AT_LEAST_ONCE
-    )
     return NewRun(
         schedule_id=schedule.schedule_id,
         scheduled_at=planned.scheduled_at,
@@ -226,16 +221,13 @@ def _new_run(
         queue=schedule.queue,
         priority=schedule.priority,
         concurrency_key=planned.concurrency_key,
-        state="running" if starts else state,
+        state=state,
         reason=admission.reason,
         details=admission.details,
-        attempt=1 if starts else 0,
         fencing_token=claim.fencing_token,
         owner_token=planned.owner_token if state == "claimed" else "",
         node_id=None if state == "queued" else node_id,
         claimed_at=None if state == "queued" else now,
-        started_at=now if starts else None,
-        first_started_at=now if starts else None,
         finished_at=now if state == "skipped" else None,
         environment=environment,
     )
@@ -257,7 +249,6 @@ def _claimed(run_id: int, run: NewRun, claim: _Claim) -> ClaimedRun:
         fencing_token=run.fencing_token,
         owner_token=run.owner_token,
         schedule=claim.schedule,
-        first_started_at=run.first_started_at,
     )
 
 
@@ -287,17 +278,15 @@ class NewRun(NamedTuple):
     state: str
     reason: str
     details: dict[str, Any] | None
-    attempt: int
     fencing_token: int
     owner_token: str
     node_id: UUID | None
     claimed_at: datetime | None
-    started_at: datetime | None
-    first_started_at: datetime | None
     finished_at: datetime | None
     environment: str | None = None
     trigger: str = Run.Trigger.TIMETABLE.value
     triggered_by: str = ""
+    attempt: int = 0
     recoveries: int = 0
     cancel_cause: str = ""
     late: bool = False

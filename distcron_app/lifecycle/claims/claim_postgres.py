@@ -20,9 +20,7 @@ from distcron_app.lifecycle.types import (
 from distcron_app.models import Run, Schedule
 
 
-def claim_ordinary(
-    decisions: Sequence[Decision], node_id: UUID, *, may_start: bool = True
-) -> list[ClaimedRun]:
+def claim_ordinary(decisions: Sequence[Decision], node_id: UUID) -> list[ClaimedRun]:
     """Claim through the single-statement fast path, ignoring schedules that do not qualify."""
     with connection.cursor() as cursor:
         cursor.execute(
@@ -38,12 +36,11 @@ def claim_ordinary(
                 "exhausted": str(Schedule.EXHAUSTED_REASON),
                 "node": node_id,
                 "environment": current_environment().name or None,
-                "may_start": may_start,
             },
         )
         run_ids = dict(cursor.fetchall())
     return [
-        _ordinary_run(each, run_ids[each.schedule_id], may_start=may_start)
+        _ordinary_run(each, run_ids[each.schedule_id])
         for each in decisions
         if each.schedule_id in run_ids
     ]
@@ -53,14 +50,12 @@ def _digests(decisions: Sequence[Decision]) -> str:
     return array_literal(["NULL" if each.digest is None else each.digest for each in decisions])
 
 
-def _ordinary_run(decision: Decision, run_id: int, *, may_start: bool) -> ClaimedRun:
+def _ordinary_run(decision: Decision, run_id: int) -> ClaimedRun:
     at, snapshot = decision.seen_next_run_at, decision.snapshot
     assert snapshot is not None  # noqa: S101 - implied by is_ordinary
-    starts = may_start and snapshot.delivery == Schedule.Delivery.AT_LEAST_ONCE
-    state, attempt = (Run.State.RUNNING, 1) if starts else (Run.State.CLAIMED, 0)
     fencing_token = decision.seen_fencing_token + 1
     return ClaimedRun(
-        run_id, at, at, state, attempt, fencing_token, decision.owner_token, schedule=snapshot
+        run_id, at, at, Run.State.CLAIMED, 0, fencing_token, decision.owner_token, schedule=snapshot
     )
 
 
@@ -115,19 +110,16 @@ WITH locked AS MATERIALIZED (
   -- ctid avoids a second index lookup. A row changed since the snapshot waits for the next poll.
   WHERE s.ctid = p.place
   RETURNING s.id, s.name, s.job, s.arguments, s.delivery, s.queue, s.priority, s.fencing_token,
-            p.seen, p.owner_token, %(may_start)s AND s.delivery = 'at_least_once' AS starts
+            p.seen, p.owner_token
 )
 INSERT INTO distcron_run (
   schedule_id, schedule_name, job, arguments, delivery, "trigger", triggered_by,
   scheduled_at, due_at, state, reason, attempt, recoveries, fencing_token, owner_token,
-  node_id, claimed_at, started_at, first_started_at, late, progress_message, error, cancel_cause,
+  node_id, claimed_at, late, progress_message, error, cancel_cause,
   queue, priority, concurrency_key, environment)
 SELECT id, name, job, arguments, delivery, 'timetable', '',
-       seen, seen, CASE WHEN starts THEN 'running' ELSE 'claimed' END, '',
-       CASE WHEN starts THEN 1 ELSE 0 END, 0, fencing_token, owner_token,
-       %(node)s::uuid, statement_timestamp(),
-       CASE WHEN starts THEN statement_timestamp() END,
-       CASE WHEN starts THEN statement_timestamp() END, false, '', '', '',
+       seen, seen, 'claimed', '', 0, 0, fencing_token, owner_token,
+       %(node)s::uuid, statement_timestamp(), false, '', '', '',
        queue, priority, '', %(environment)s::text
 FROM moved
 {UNIQUE_RUN_GUARD}

@@ -77,19 +77,21 @@ def requeue_unstarted(runs: Sequence[ClaimedRun]) -> int:
     """Requeue runs that no worker has begun, and return how many this node still owned.
 
     A run is ignored if its state changed after the claim, because its job may have begun. A
-    reverted start does not count as an attempt.
+    reverted start does not count as an attempt, even if the run has been marked as lost.
     """
     claimed = {run.run_id: run for run in runs}
     with atomic():
         rows = [
             run
             for run in Run.objects.select_for_update()
-            .filter(pk__in=claimed, state__in=Run.ACTIVE_STATES)
+            .filter(pk__in=claimed, state__in=[*Run.ACTIVE_STATES, Run.State.LOST])
             .order_by("pk")
             if _matches_claim(run, claimed[run.pk])
         ]
         for run in rows:
-            if run.state == Run.State.RUNNING:
+            if run.state == Run.State.LOST:
+                run.reason, run.error, run.fingerprint, run.finished_at = "", "", None, None
+            if run.state != Run.State.CLAIMED:
                 run.attempt -= 1
                 run.started_at = None
                 run.first_started_at = run.first_started_at if run.attempt else None
@@ -100,7 +102,8 @@ def requeue_unstarted(runs: Sequence[ClaimedRun]) -> int:
 
 def _matches_claim(run: Run, claimed: ClaimedRun) -> bool:
     expected = (claimed.state, claimed.fencing_token, claimed.owner_token)
-    return (run.state, run.fencing_token, run.owner_token) == expected
+    state = Run.State.RUNNING if run.state == Run.State.LOST else run.state
+    return (state, run.fencing_token, run.owner_token) == expected
 
 
 def recover(

@@ -77,7 +77,6 @@ class CeleryPublisher:
             clock=clock,
             find_level=find_level,
             leases=self._leases,
-            may_start=False,
         )
         self._broker = Broker() if config.dispatched_queues else None
         self._wake = threading.Event()

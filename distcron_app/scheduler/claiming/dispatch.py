@@ -64,10 +64,9 @@ class Tick:
 class Dispatcher:
     """Claims due schedules and queued runs for one node.
 
-    If ``may_start`` is False, a claim never also marks its run as running, so another process can
-    still execute the run. ``gate`` acquires the locks, and is shared by all dispatchers of a node's
-    lanes. ``ended_runs`` returns the ids of this node's runs whose job has ended and whose outcome
-    is about to be written.
+    ``gate`` acquires the locks, and is shared by all dispatchers of a node's lanes. ``ended_runs``
+    returns the ids of this node's runs whose job has ended and whose outcome is about to be
+    written.
 
     The methods that claim take ``active_here``, the ids of the runs that this node already has.
     They leave those ids to other nodes, so that this one never executes two attempts with one id at
@@ -81,7 +80,6 @@ class Dispatcher:
         clock: Clock,
         find_level: FindLevel,
         leases: LeaseRegistry,
-        may_start: bool = True,
         lane: Lane = ALL_WORK,
         gate: LockGate | None = None,
         ended_runs: Callable[[], Collection[int]] = tuple,
@@ -89,7 +87,6 @@ class Dispatcher:
         self._ended_runs = ended_runs
         self._config = config
         self._leases = leases
-        self._may_start = may_start
         self.gate = gate or LockGate(config, clock, find_level)
         self._reader = (TaskReader if lane.tasks else DueReader)(config, clock, lane=lane)
         self._planner = Planner(config, self.gate.level)
@@ -465,7 +462,7 @@ class Dispatcher:
         rejected: dict[int, str] = {}
         self._locked_schedules.writes.write(
             admitted,
-            lambda batch: parts.append(lifecycle.claim(batch, node_id, may_start=self._may_start)),
+            lambda batch: parts.append(lifecycle.claim(batch, node_id)),
             key=operator.attrgetter("schedule_id"),
             settle=lambda decision, cause: rejected.update(
                 {decision.schedule_id: REJECTED % cause}

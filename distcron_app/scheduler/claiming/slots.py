@@ -15,10 +15,8 @@ from distcron_app.scheduler.workers.node_side.pool import ProcessPool
 # Besides filling its slots, a node claims as many runs as it can execute in this time, at its
 # recent rate.
 CLAIM_AHEAD_SECONDS = 0.5
-# Workers are sent this many seconds of work beyond what their threads can start, so that they need
-# not wait for the node's loop between short jobs. This also limits the unstarted work that a crash
-# of the node interrupts.
-SUBMIT_AHEAD_SECONDS = 0.05
+# A lane's jobs count as short if its slots together end at least one in this time.
+SHORT_SECONDS = 0.05
 # If no job ends for this long, the runs that wait for a slot return to the shared queue.
 REQUEUE_SECONDS = 2.0
 MAX_CLAIM_SECONDS = 0.5
@@ -77,15 +75,12 @@ class Slots:
 
     @property
     def can_start(self) -> bool:
-        # Recording the start of a batch takes one transaction. While the workers have runs waiting,
-        # hold back until there is room for a larger batch.
-        batch_size = min(len(self._waiting), self._ahead(SUBMIT_AHEAD_SECONDS) // 2)
-        if not self._waiting or self._room < max(1, batch_size):
+        if not (self._waiting and self._room):
             return False
         return self._is_urgent(self._waiting[0]) or self._ordinary_room > 0
 
     def take(self) -> list[ClaimedRun]:
-        """Remove and return the runs that the workers can start now or in a moment."""
+        """Remove and return the runs that the workers can begin now."""
         if not self.can_start:
             return []
         free, room = self._room, self._ordinary_room
@@ -123,12 +118,12 @@ class Slots:
     @property
     def is_saturated(self) -> bool:
         """Return True while there is claimed work for every slot."""
-        return len(self._waiting) >= self._config.slots + 2 * self._ahead(SUBMIT_AHEAD_SECONDS)
+        return len(self._waiting) >= self._config.slots + 2 * self._ahead(SHORT_SECONDS)
 
     @property
     def has_short_jobs(self) -> bool:
-        """Return True if jobs are so short that workers get them before a thread is free."""
-        return self._ahead(SUBMIT_AHEAD_SECONDS) > 0
+        """Return True if jobs are so short that polls would take much of the node's time."""
+        return self._ahead(SHORT_SECONDS) > 0
 
     @property
     def is_blocked(self) -> bool:
@@ -148,26 +143,26 @@ class Slots:
     @property
     def _ordinary_room(self) -> int:
         """Return how many more runs below the reserved priority may take a slot."""
-        taken = len(self._ordinary)
-        ahead = self._ahead(SUBMIT_AHEAD_SECONDS)
-        return self._config.slots + ahead - self._config.reserved_slots - taken
+        return self._config.slots - self._config.reserved_slots - len(self._ordinary)
 
     @property
     def _room(self) -> int:
-        """Return how many runs may be submitted to the workers now."""
-        return self._pool.room(self._ahead(SUBMIT_AHEAD_SECONDS), for_tasks=self._for_tasks)
+        """Return the number of free slots.
+
+        No run is sent to a worker in advance: it would be stored as running, and lost in a crash.
+        """
+        return self._pool.room(for_tasks=self._for_tasks)
 
     def _ahead(self, seconds: float) -> int:
-        """Return how many extra runs the workers can execute in ``seconds``, to prefetch them.
+        """Return how many extra runs the workers can execute in ``seconds``.
 
-        Return 0 if the node has reserved slots, because a slow prefetched job could occupy one of
-        them.
+        Return 0 if the node has reserved slots, whose capacity such runs would use up.
         """
         return 0 if self._config.reserved_slots else self.prefetch.runs_within(seconds)
 
 
 class LoopSlots(Slots):
-    """The slots on the node's event loops. None is reserved, and no run waits in a worker."""
+    """The slots on the node's event loops. None is reserved."""
 
     def __init__(self, config: Config, pool: ProcessPool, clock: Clock) -> None:
         config = dataclasses.replace(config, threads=config.async_concurrency, reserved_slots=0)
@@ -236,10 +231,6 @@ class PrefetchEstimator:
         self._polled_at = self._clock.monotonic()
         if not is_busy:
             self._ended_at = self._polled_at
-
-    def reset(self) -> None:
-        """Discard the average run time, so that nothing is prefetched until a job ends."""
-        self._count = 0
 
     def record_run(self, seconds: float) -> None:
         self._ended_at = self._clock.monotonic()

@@ -20,6 +20,8 @@ class ActiveRun:
     # The monotonic time at which the run was first sent to a worker. It may be sent again, because
     # a worker can return a run that it has not started.
     submitted_at: float | None = None
+    # How many workers have died with this run before they began it.
+    dead_worker_count: int = 0
     duration_seconds: float = 0.0
     # The latest request to stop the job.
     stop_reason: str = ""
@@ -95,6 +97,11 @@ class ActiveRuns:
         run = self._runs[run_id]
         run.claim = run.claim._replace(state=Run.State.RUNNING, attempt=run.claim.attempt_number)
         return run.claim
+
+    def count_dead_worker(self, run_id: int) -> int:
+        """Record that a worker died before it began the run; return how many have."""
+        self._runs[run_id].dead_worker_count += 1
+        return self._runs[run_id].dead_worker_count
 
     def mark_stopping(self, causes: Mapping[int, str], reason: str) -> None:
         for run_id, cause in causes.items():

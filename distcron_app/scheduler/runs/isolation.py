@@ -17,9 +17,10 @@ from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import database_now
 from distcron_app.db import atomic
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
-from distcron_app.jobs.execution.runner import Assignment
+from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment
 from distcron_app.jobs.inspection import needs_process
-from distcron_app.models import IsolatedSchedule, Run
+from distcron_app.lifecycle import ClaimedRun
+from distcron_app.models import IsolatedSchedule, Run, Schedule
 
 Reason = IsolatedSchedule.Reason
 # How long a schedule stays isolated after its last crash: enough for a monthly one to run again.
@@ -57,14 +58,17 @@ class IsolationPolicy:
             return assignment._replace(dedicated_process=True)
         return assignment
 
-    def apply_on_loop(self, assignment: Assignment) -> Assignment:
-        """Like ``apply``, but for a run that was claimed for an event loop.
+    def allows_loop(self, run: ClaimedRun) -> bool:
+        """Return whether a run that was claimed for an event loop can execute on one.
 
-        Isolate it only if this node has already isolated its schedule. The queries for such runs
-        exclude the schedules that other nodes have isolated. Other recovered runs stay on the loop,
-        because no thread slot was claimed for them.
+        Its schedule may have been edited or isolated after the node had read it.
         """
-        return self.apply(assignment) if assignment.schedule_id in self._isolated else assignment
+        schedule = run.schedule
+        return not (
+            schedule.schedule_id in self._isolated
+            or schedule.isolation == Schedule.Isolation.OWN
+            or schedule.delivery == TRANSACTIONAL
+        )
 
     def record_crash(self, schedule_ids: Iterable[int]) -> None:
         """Isolate the schedules that had runs in a worker that died."""

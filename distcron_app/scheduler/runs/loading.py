@@ -24,7 +24,7 @@ class SpawningSupervisor(RunSupervisor):
     def start_ready(self) -> None:
         """Reserve workers for the runs that have a slot, and start those whose worker is ready."""
         for slots in self.all_slots:
-            if taken := slots.take():
+            if taken := self._take(slots):
                 self._reserve(taken, slots)
         self.requeue([run for run in self.loading if self._has_lost_lock(run)])
         ready = self._runs.claims(self._pool.ready_runs)

@@ -5,20 +5,21 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence
 from datetime import datetime
-from typing import Any
+from typing import Any, TypeVar
+from uuid import UUID
 
 from django.utils.translation import gettext as _
 
 from distcron_app import lifecycle, signals
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
-from distcron_app.database.rejections import write_apart
+from distcron_app.database.rejections import Settle, write_apart
 from distcron_app.jobs.execution.runner import Outcome
 from distcron_app.jobs.tasks.django_tasks import is_task_job
 from distcron_app.lifecycle import ClaimedRun, Failure, Finished, FinishResult, Recovered
 from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.lifecycle.repairs.recovery import requeue_disconnected
-from distcron_app.lifecycle.repairs.rejected import store_reduced
+from distcron_app.lifecycle.repairs.rejected import fail_owned, store_reduced
 from distcron_app.lifecycle.sent_tasks import detach_sent
 from distcron_app.models import Run, Schedule
 from distcron_app.notifications.pings import RunPinger
@@ -30,7 +31,9 @@ from distcron_app.scheduler.runs.active_runs import ActiveRuns
 from distcron_app.scheduler.runs.assignments import log_failure
 from distcron_app.scheduler.runs.progress_buffer import ProgressBuffer
 
-# A batch is written when it reaches this age or this size.
+T = TypeVar("T", bound=Finished | ClaimedRun)
+
+# A batch is written with the next start, or when it reaches this age or this size.
 FLUSH_SECONDS = 0.05
 FLUSH_ROWS = 500
 _INTERRUPTIONS = (*Run.SYSTEM_STOP_REASONS, Run.Reason.WORKER_DIED, Run.Reason.CONNECTION_LOST)
@@ -102,22 +105,42 @@ class OutcomeWriter:
             self._progress.discard(run.run_id, keep_checkpoint=outcome.state != "succeeded")
             self._pending.append(_build_report(run, outcome, finished_at))
 
-    def flush(self, *, force: bool = False) -> list[int]:
-        """Write one batch if it is due; return the ids of its runs. Raise DatabaseError."""
-        if not self._pending:
-            return []
+    def flush(self, *, force: bool = False) -> None:
+        """Write one batch if it is due. Raise DatabaseError."""
         is_full = len(self._pending) >= FLUSH_ROWS
-        if not (force or is_full or self._clock.monotonic() >= self._flush_at):
-            return []
-        reports = self._pending[: self._config.batch_size]
-        if self._blocked is None:
-            if rejected := write_apart(reports, self._write, self._write_reduced):
-                # The database rejected these even in reduced form. Write them again, so that its
-                # error reaches the caller.
-                self._write(rejected)
-        elif deferred := self._blocked.write(reports, self._write, settle=self._write_reduced):
-            self._remove(deferred)
-            self._pending += deferred
+        if self._pending and (force or is_full or self._clock.monotonic() >= self._flush_at):
+            reports = self._pending[: self._config.batch_size]
+            self._write_unblocked(reports, self._write, self._write_reduced)
+
+    def flush_and_start(self, runs: Sequence[ClaimedRun], node_id: UUID) -> set[int]:
+        """Write all outcomes and start claimed runs; return the ids of those that may execute.
+
+        A run whose row is locked is not started. Raise DatabaseError.
+        """
+        started: set[int] = set()
+
+        def write(items: Sequence[Finished | ClaimedRun]) -> None:
+            def finish(reports: Sequence[Finished]) -> FinishResult:
+                claims = [each for each in items if isinstance(each, ClaimedRun)]
+                result, run_ids = lifecycle.finish_and_start(reports, claims, node_id)
+                started.update(run_ids)
+                return result
+
+            self._write([each for each in items if isinstance(each, Finished)], finish)
+
+        def settle(item: Finished | ClaimedRun, cause: str) -> None:
+            if isinstance(item, Finished):
+                self._write_reduced(item, cause)
+            else:
+                fail_owned(item, cause)
+
+        # The outcomes come first, so that they are also written first if the batch is split.
+        batch: list[Finished | ClaimedRun] = [*self._pending, *runs]
+        self._write_unblocked(batch, write, settle)
+        return started
+
+    def take_written(self) -> list[int]:
+        """Return the ids of the runs whose outcome was written since the last call."""
         written, self._written = self._written, []
         return written
 
@@ -131,18 +154,33 @@ class OutcomeWriter:
     def count_skipped(self, count: int) -> None:
         self._totals.ended(Run.State.SKIPPED, self._database_time(), count)
 
+    def _write_unblocked(
+        self, items: Sequence[T], write: Callable[[Sequence[T]], None], settle: Settle[T]
+    ) -> None:
+        if self._blocked is None:
+            if rejected := write_apart(items, write, settle):
+                # The database rejected these even in reduced form. Write them again, so that its
+                # error reaches the caller.
+                write(rejected)
+        elif deferred := {each.run_id for each in self._blocked.write(items, write, settle=settle)}:
+            self._pending.sort(key=lambda report: report.run_id in deferred)
+
     def _remove(self, reports: Sequence[Finished]) -> None:
         removed = {report.run_id for report in reports}
         self._pending = [report for report in self._pending if report.run_id not in removed]
 
-    def _write(self, reports: Sequence[Finished]) -> None:
+    def _write(
+        self,
+        reports: Sequence[Finished],
+        finish: Callable[[Sequence[Finished]], FinishResult] | None = None,
+    ) -> None:
         # Write progress first: a checkpoint can be stored only while its run is still running.
         self._progress.write(self._runs.tokens, now={report.run_id for report in reports})
         for report in filter(self._needs_recovery, reports):
             self._recover(report)
         detached = {report.run_id for report in detach_sent(reports)}
         ended = [report for report in reports if report.run_id not in detached]
-        result = lifecycle.finish(ended)
+        result = (finish or lifecycle.finish)(ended)
         self.count_skipped(result.followers_skipped)
         self._remove(reports)
         if lost := result.uncommitted:

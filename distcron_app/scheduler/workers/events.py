@@ -9,9 +9,9 @@ from typing import Any, Literal, NamedTuple
 from django.utils.translation import gettext as _
 
 from distcron_app.errors import DistcronError
-from distcron_app.jobs.execution.runner import Assignment, Outcome
+from distcron_app.jobs.execution.runner import Outcome
 
-Fault = Literal["loop_blocked", "no_descriptors"]
+Fault = Literal["loop_blocked", "worker_blocked", "no_descriptors"]
 _MAX_SUSPECTS = 3
 # This untranslated mark precedes the text of describe_growth() in a node's alert, so that doctor
 # can find that text in any language.
@@ -102,6 +102,8 @@ def describe_fault(fault: Fault, schedules: Sequence[str]) -> str:
     culprit = (_("schedule %s") if len(schedules) == 1 else _("one of the schedules %s")) % keys
     if fault == "loop_blocked":
         return _("a shared event loop is blocked by %s") % culprit
+    if fault == "worker_blocked":
+        return _("a worker process does not respond, probably because %s holds the GIL") % culprit
     return _("a worker's file descriptors were used up by %s") % culprit
 
 
@@ -123,10 +125,11 @@ def describe_growth(pid: int, grown_mb: int, jobs: Sequence[str]) -> str:
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Returned:
-    """A worker returned assignments that it had not started. They must be submitted again."""
+    """No worker has begun these runs, or will. They must be submitted again."""
 
-    assignments: tuple[Assignment, ...]
-    from_loop: bool = False
+    run_ids: tuple[int, ...]
+    # How their worker exited, if that is the cause.
+    crash: str = ""
 
 
 _PROGRESS_EVENTS: dict[str, type[Progressed | Checkpointed | Printed]] = {

@@ -16,7 +16,7 @@ import selectors
 import socket
 import struct
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 _LENGTH = struct.Struct(">I")
@@ -72,7 +72,10 @@ class WorkerConnection:
         selector.register(sock, selectors.EVENT_READ, owner)
 
     def send(self, command: str, payload: list[Any] | None = None) -> None:
-        self._outbox += encode([command, payload or []])
+        self.send_all([(command, payload or [])])
+
+    def send_all(self, commands: Iterable[tuple[str, list[Any]]]) -> None:
+        self._outbox += b"".join(map(encode, commands))
         self.flush()
 
     def flush(self) -> None:

@@ -10,11 +10,10 @@ from distcron_app.scheduler.workers.wire import COMMON_FIELDS
 
 # A spawned worker loads the code on disk, which may be of another release than its node's. It
 # serves the node only if it knows the node's protocol.
-_PROTOCOL = " ".join(("2", *COMMON_FIELDS))
+_PROTOCOL = " ".join(("3", *COMMON_FIELDS))
+# A node of 0.9.0 differs only in that it sends no "take_by" command.
+_SERVED_PROTOCOLS = (_PROTOCOL, " ".join(("2", *COMMON_FIELDS)))
 UPGRADED = "distcron was upgraded while this node was running. Restart the node."
-# A worker of 0.9.0 needs these constants after the options. They say that the node reads an
-# outcome's logged errors, its named fields, and the "cancelling" event.
-_TRAILER = (True, {"reports_extras": True, "reports_cancelling": True})
 
 
 class WorkerOptions(NamedTuple):
@@ -31,13 +30,13 @@ class WorkerOptions(NamedTuple):
         """Serialize the options for a spawned worker, which reads them by position."""
         transact = self.transact and f"{self.transact.__module__}.{self.transact.__qualname__}"
         options = (self.threads, self.output_limit_bytes, transact, self.relays_log, self.is_fresh)
-        return [_PROTOCOL, *options, *_TRAILER]
+        return [_PROTOCOL, *options]
 
     @classmethod
     def from_json(cls, values: list[Any]) -> WorkerOptions:
         """Read the result of ``to_json``; exit if the node runs an incompatible version."""
         protocol, *options = values
-        if protocol != _PROTOCOL:
+        if protocol not in _SERVED_PROTOCOLS:
             raise SystemExit(UPGRADED)
         threads, output_limit_bytes, path, relays_log, is_fresh, *_trailer = options
         transact = deferred(":".join(path.rsplit(".", 1))) if path else None

@@ -64,12 +64,6 @@ class TestClaim:
         schedule.refresh_from_db()
         assert (schedule.next_run_at, schedule.fencing_token) == (decision.next_run_at, 1)
 
-    def test_at_least_once_starts_with_the_claim(self) -> None:
-        run = claimed_run(make_node(), delivery="at_least_once")
-        row = Run.objects.get()
-        assert (run.state, row.state, row.attempt) == ("running", "running", 1)
-        assert row.started_at is not None
-
     @both_claims
     def test_a_second_claim_of_the_same_occurrence_gets_nothing(self, decide: Any) -> None:
         schedule = due_schedule()

@@ -60,7 +60,9 @@ def claim_all(schedules: list[Schedule], node: Node) -> list[ClaimedRun]:
 
 
 def running(count: int, node: Node) -> list[ClaimedRun]:
-    return claim_all(due_schedules(count, delivery="at_least_once"), node)
+    runs = claim_all(due_schedules(count, delivery="at_least_once"), node)
+    lifecycle.start(runs, node.pk)
+    return runs
 
 
 def session_status(name: str) -> int:

@@ -47,7 +47,7 @@ class TestMarks:
     def start(self, node, key):
         queued = Run.objects.filter(schedule__key=key, state="queued").order_by("pk").first()
         if queued is None:
-            claimed = lifecycle.claim([decide(schedules.get(key))], node.pk, may_start=False)
+            claimed = lifecycle.claim([decide(schedules.get(key))], node.pk)
         else:
             claimed = lifecycle.claim_queued({queued.pk: f"{queued.pk:032}"}, node.pk)
         lifecycle.start(claimed.runs, node.pk)
@@ -118,7 +118,7 @@ class TestMarks:
         recording("load", FIVE_MINUTES)
         clock.move_to(NINE + 5 * MINUTE)
         for _ in range(2):
-            lifecycle.claim([decide(schedules.get("load"))], node.pk, may_start=False)
+            lifecycle.claim([decide(schedules.get("load"))], node.pk)
         assert skips() == [True]
 
 

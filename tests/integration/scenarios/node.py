@@ -133,7 +133,8 @@ class Node:
             outcome, _error = execute(assignment._replace(timeout_seconds=None), context)
             self._progress.write(self._active.tokens, now=[run_id])
             self._outcomes.add([outcome])
-            self._active.remove(self._outcomes.flush(force=True))
+            self._outcomes.flush(force=True)
+            self._active.remove(self._outcomes.take_written())
         self._leases.release_runs([run_id])
         del self.jobs[run_id]
 

@@ -16,7 +16,7 @@ from distcron_app.locks.levels import Level
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.scheduler.logging.console import JsonConsole
 from distcron_app.scheduler.loop import Scheduler
-from distcron_app.scheduler.workers.events import Ended
+from distcron_app.scheduler.workers.events import Ended, Returned
 from tests.clock import OffsetClock
 from tests.factories import make_run
 
@@ -26,7 +26,7 @@ class Pool:
 
     stuck = 0
     is_spawning = False
-    faults = ()
+    faults = blocking_jobs = ()
     growing = None
     keeps_idle_workers = True
 
@@ -47,8 +47,8 @@ class Pool:
     def free_slots(self) -> int:
         return self.slots - len(self.runs)
 
-    def room(self, ahead: int, *, for_tasks: bool = False) -> int:
-        return self.free_slots + ahead
+    def room(self, *, for_tasks: bool = False) -> int:
+        return self.free_slots
 
     def submit(self, assignments: Iterable[Assignment]) -> None:
         self.runs += [each.run_id for each in assignments]
@@ -109,6 +109,11 @@ class Loop:
         self.pool.runs.remove(run_id)
         outcome = Outcome(run_id=run_id, fencing_token=0, state="succeeded", seconds=seconds)
         self.scheduler._supervisor.handle_events([Ended(outcome)])
+        self.scheduler._supervisor.start_ready()
+
+    def give_back(self, run_id: int, crash: str = "") -> None:
+        self.pool.runs.remove(run_id)
+        self.scheduler._supervisor.handle_events([Returned((run_id,), crash)])
         self.scheduler._supervisor.start_ready()
 
     @property

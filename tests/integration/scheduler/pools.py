@@ -66,12 +66,12 @@ def collect(
     deadline = time.monotonic() + seconds
     while not enough(events):
         assert time.monotonic() < deadline, f"not enough events: {events}"
-        polled = pool.poll(0.1)
-        for item in polled:
-            if isinstance(item, Returned):
-                pool.submit(item.assignments)
-        events.extend(item for item in polled if not isinstance(item, Returned))
+        events += pool.poll(0.1)
     return events
+
+
+def returned(events: list[WorkerEvent]) -> list[int]:
+    return sorted(pk for item in events if isinstance(item, Returned) for pk in item.run_ids)
 
 
 def ended(events: list[WorkerEvent]) -> dict[int, Ended]:

@@ -114,9 +114,9 @@ def test_a_ticket_lets_a_process_of_celery_execute_the_run_once(consumer: Consum
     assert Run.objects.get(pk=run.pk).attempt == 1
 
 
-@pytest.mark.parametrize(("is_recovered", "state"), [(False, "queued"), (True, "lost")])
+@pytest.mark.parametrize("is_recovered", [False, True])
 def test_a_job_does_not_begin_if_the_process_was_declared_dead_during_its_start(
-    consumer: Consumer, monkeypatch: pytest.MonkeyPatch, is_recovered: bool, state: str
+    consumer: Consumer, monkeypatch: pytest.MonkeyPatch, is_recovered: bool
 ) -> None:
     def start(delivery, node_id, levels, real=Delivery.start):
         started = real(delivery, node_id, levels)
@@ -130,7 +130,7 @@ def test_a_job_does_not_begin_if_the_process_was_declared_dead_during_its_start(
     run = dispatched(job="tests.echo", arguments={"text": "hello"})
     assert execute(consumer, run) == ""
     run.refresh_from_db()
-    assert (run.state, run.result) == (state, None)
+    assert (run.state, run.attempt, run.result) == ("queued", 0, None)
 
 
 def test_a_ticket_of_an_earlier_claim_counts_no_more(consumer: Consumer) -> None:

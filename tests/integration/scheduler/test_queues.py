@@ -25,6 +25,7 @@ from distcron_app.queries.run_explanations.states import explain_run
 from distcron_app.queries.time_explanations.explain import explain_time
 from distcron_app.scheduler.claiming.dispatch import Dispatcher
 from distcron_app.scheduler.due.reader import MIN_READ_ROWS
+from distcron_app.scheduler.workers.events import Returned
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import due_schedule, whole_second
 from tests.integration.scheduler.loops import Loop
@@ -234,23 +235,41 @@ class TestStarting:
         loop.end(high)
         assert loop.scheduler._supervisor.slots.capacity() == (0, 2)
 
-    def test_a_run_whose_start_came_with_its_claim_waits_at_the_node_for_a_free_thread(
-        self,
-    ) -> None:
-        # If submitted at once, it could wait behind a long job while another thread is free.
-        loop = Loop(1)
-        (long,) = loop.accept(0)
-        (waiting,) = loop.accept(0, state="running")
-        assert loop.in_flight == {long}
-        loop.end(long)
-        assert loop.in_flight == {waiting}
+    def test_no_run_is_stored_as_running_without_a_free_thread(self) -> None:
+        loop = Loop(2)
+        claimed = loop.accept(*[0] * 9)
+        for number, run_id in enumerate(claimed[:7]):
+            loop.end(run_id, seconds=0.0001)
+            running = Run.objects.filter(state="running").values_list("pk", flat=True)
+            assert set(running) == loop.in_flight == set(claimed[number + 1 : number + 3])
+            assert Run.objects.get(pk=run_id).state == "succeeded"
 
-    def test_short_jobs_are_handed_over_ahead_of_a_free_thread(self) -> None:
+    def test_a_returned_run_takes_the_next_slot_without_another_attempt(self) -> None:
         loop = Loop(1)
-        first, *others = loop.accept(*[0] * 9)
-        loop.end(first, seconds=0.01)
-        # As many as take 50 ms together, beside the one that has the thread.
-        assert loop.in_flight == set(others[:6])
+        first, _second = loop.accept(0, 0)
+        loop.give_back(first)
+        assert loop.in_flight == {first}
+        assert Run.objects.get(pk=first).attempt == 1
+
+    def test_a_run_fails_once_three_workers_have_died_before_beginning_it(self) -> None:
+        loop = Loop(1)
+        (run_id,) = loop.accept(0)
+        for state in ("running", "running", "failed"):
+            loop.give_back(run_id, crash="worker process failed to start")
+            run = Run.objects.get(pk=run_id)
+            assert run.state == state
+        assert (run.error, loop.in_flight) == ("worker process failed to start", set())
+
+    @pytest.mark.django_db(transaction=True)
+    def test_a_run_that_is_returned_during_a_drain_goes_to_the_queue(self) -> None:
+        loop = Loop(1)
+        (run_id,) = loop.accept(0)
+        loop.scheduler._shutdown.begin_drain()
+        loop.pool.runs.remove(run_id)
+        loop.scheduler._supervisor.handle_events([Returned((run_id,))])
+        loop.scheduler._run_once()
+        run = Run.objects.get(pk=run_id)
+        assert (run.state, run.attempt, loop.in_flight) == ("queued", 0, set())
 
     def test_claimed_work_that_finds_no_slot_goes_back_to_the_queue(self) -> None:
         loop = Loop(1)
@@ -289,9 +308,9 @@ class TestStarting:
         loop = Loop(1)
         loop.accept(0)
         (claimed,) = loop.accept(0)
-        (started_with_claim,) = loop.accept(0, state="running")
+        (returned,) = loop.accept(0, state="running")
         loop.scheduler._shutdown.begin_drain()
-        back = Run.objects.filter(pk__in=[claimed, started_with_claim])
+        back = Run.objects.filter(pk__in=[claimed, returned])
         assert {run.state for run in back} == {"queued"}
         assert loop.scheduler._shutdown.finish_drain() is None
         loop.end(*loop.in_flight)

@@ -640,7 +640,9 @@ def store(run, outcome):
         database_time=database_now,
     )
     writer.add([outcome])
-    assert writer.flush(force=True) + writer.flush(force=True) == [run.pk]
+    writer.flush(force=True)
+    writer.flush(force=True)
+    assert writer.take_written() == [run.pk]
     run.refresh_from_db()
 
 

@@ -15,22 +15,13 @@ class Pool:
     def __init__(self, taken_slots):
         self.taken_slots = taken_slots
 
-    def room(self, ahead, *, for_tasks=False):
-        return max(0, CONFIG.slots + ahead - self.taken_slots)
+    def room(self, *, for_tasks=False):
+        return CONFIG.slots - self.taken_slots
 
 
-# Jobs of 1/64 s give the ten threads a backlog of up to 32 runs.
-@pytest.mark.parametrize(
-    ("job_seconds", "taken", "waiting", "started"),
-    [
-        pytest.param(1 / 64, 27, 100, 0, id="waits while the backlog is large"),
-        pytest.param(1 / 64, 26, 100, 16, id="refills a half-empty backlog"),
-        pytest.param(1 / 64, 40, 2, 2, id="starts the last runs if they fit"),
-        pytest.param(1 / 64, 9, 100, 33, id="never leaves a thread idle"),
-        pytest.param(60, 9, 100, 1, id="starts slow jobs one by one"),
-    ],
-)
-def test_starts_are_batched_only_while_workers_have_a_backlog(job_seconds, taken, waiting, started):
+@pytest.mark.parametrize("job_seconds", [0.0001, 60])
+@pytest.mark.parametrize(("taken", "waiting", "started"), [(10, 100, 0), (3, 100, 7), (3, 2, 2)])
+def test_only_runs_with_a_free_slot_are_started(job_seconds, taken, waiting, started):
     slots = Slots(CONFIG, Pool(taken), PrefetchEstimator(Clock(), CONFIG))
     slots.record_run(job_seconds)
     schedule = SimpleNamespace(priority=0)

@@ -37,10 +37,10 @@ class FreshPool(ProcessPool):
     def is_loading(self) -> bool:
         return self._workers.starting_count() > 0
 
-    def room(self, ahead: int, *, for_tasks: bool = False) -> int:
+    def room(self, *, for_tasks: bool = False) -> int:
         """Return how many runs have a slot, and can begin to load the project now."""
-        loading = self._workers.starting_count(for_tasks) + self._waiting.count(for_tasks)
-        return min(super().room(0, for_tasks=for_tasks), max(0, self._max_starting - loading))
+        loading = self._workers.starting_count(for_tasks) + len(self._waiting_in(for_tasks))
+        return min(super().room(for_tasks=for_tasks), max(0, self._max_starting - loading))
 
     def submit(self, assignments: Iterable[Assignment]) -> None:
         super().submit(each._replace(own_process=True) for each in assignments)

@@ -7,27 +7,31 @@ import math
 import selectors
 import signal
 import socket
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Literal
 
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
 from distcron_app.errors import RunStopped, RunTimedOut
-from distcron_app.jobs.context import SHUTDOWN, TIMEOUT, WORKER_DIED
+from distcron_app.jobs.context import LEASE_LOST, SHUTDOWN, TIMEOUT, WORKER_DIED
 from distcron_app.jobs.execution.error_text import with_statement_hint
 from distcron_app.jobs.execution.runner import Assignment, Outcome
-from distcron_app.platforms import SIGKILL, native
-from distcron_app.scheduler.workers.events import Died, Ended, Returned, WorkerEvent
+from distcron_app.platforms import IS_POSIX, SIGKILL, native
+from distcron_app.scheduler.workers.events import Died, Ended, WorkerEvent
 from distcron_app.scheduler.workers.fork_server.server import WorkerKind
 from distcron_app.scheduler.workers.ipc import WorkerConnection
 from distcron_app.scheduler.workers.node_side.growth import GrowthMonitor
+from distcron_app.scheduler.workers.wire import assignment_commands
 from distcron_app.scheduler.workers.worker_side.children import with_kill_note
 
 # Time for a worker to flush its buffers and exit, before it is killed.
 EXIT_SECONDS = 30.0
+# Time for a shared worker to take the runs that it was sent.
+TAKE_SECONDS = 2.0
 # The kinds of worker that execute several runs at once.
 SHARED_KINDS = ("shared", "loop")
+_NODE_STOPS = (SHUTDOWN, LEASE_LOST)
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -79,12 +83,18 @@ class WorkerHandle:
         # 0 until the fork server has reported it.
         self.pid = 0
         self.running: dict[int, Assignment] = {}
+        # The runs that were sent to the worker, and that no thread has reported taking.
+        self.untaken: set[int] = set()
+        # A shared worker declines the runs that it has not taken by this time.
+        self.take_by = 0.0
+        self.take_seconds = TAKE_SECONDS
         self.run_count = 0
         # When a run last ended here, or the worker last became busy or ready.
         self.quiet_since = 0.0
         # Whether the worker has loaded the project.
         self.is_ready = False
-        self.is_recalling = False
+        # Whether the worker has not answered a probe in time.
+        self.is_blocked = False
         self.is_retired = False
         self.stop: StopRequest | None = None
         # For a worker that executes several runs: the stop requests, by run id, that may be
@@ -139,8 +149,22 @@ class WorkerHandle:
         self.running[assignment.run_id] = assignment
         self.run_count += 1
 
+    def send_runs(self, batch: Sequence[Assignment]) -> None:
+        self.take_by = self._clock.monotonic() + self.take_seconds
+        # On Windows, the death of a worker can drop its last reports, so every run may have begun.
+        if IS_POSIX:
+            self.untaken.update([each.run_id for each in batch])
+        self.connection.send_all([("take_by", [self.take_by]), *assignment_commands(batch)])
+
+    @property
+    def returnable_runs(self) -> list[int]:
+        """Return the untaken runs, except those that a cancellation or a timeout is ending."""
+        stops = {pk: self.stops.get(pk, self.stop) for pk in self.running if pk in self.untaken}
+        return [pk for pk, stop in stops.items() if not stop or stop.reason in _NODE_STOPS]
+
     def release(self, run_id: int) -> None:
         self.running.pop(run_id, None)
+        self.untaken.discard(run_id)
         self.stops.pop(run_id, None)
         self.quiet_since = self._clock.monotonic()
         if self.is_retired:
@@ -148,20 +172,6 @@ class WorkerHandle:
 
     def cancel(self, causes: Mapping[int, str], reason: str) -> None:
         self.connection.send("cancel", [[pk, cause, reason] for pk, cause in causes.items()])
-
-    def begin_recall(self) -> None:
-        """Ask the worker to return the assignments that no thread has started."""
-        self.is_recalling = True
-        self.connection.send("return")
-
-    def returned(self, run_ids: list[int]) -> Returned:
-        """Return the ``Returned`` event for runs that the worker has given back unstarted.
-
-        Call it before ``release()``, which forgets their assignments.
-        """
-        self.is_recalling = False
-        self.run_count -= len(run_ids)
-        return Returned(tuple(self.running[pk] for pk in run_ids), from_loop=self.kind == "loop")
 
     def retire(self) -> None:
         """Give the worker no more runs, and ask it to exit once its jobs have finished."""
@@ -199,8 +209,6 @@ class WorkerHandle:
 
     def shutdown_events(self) -> list[WorkerEvent]:
         """Return the events for the runs of a process that died of the node's stop signal."""
-        if not self.is_ready:
-            return [self.returned(list(self.running))]
         stop = StopRequest(SHUTDOWN, "the node is stopping")
         return [
             self.ended(stop.outcome(run, "stopped by SIGTERM")) for run in self.running.values()
@@ -225,16 +233,16 @@ class WorkerHandle:
         elif exit_code == -signal.SIGTERM:
             how = "stopped by SIGTERM"
         else:
-            how = self._describe_exit(exit_code)
+            how = self.describe_exit(exit_code)
         return [self.ended(self.stop.outcome(each, how)) for each in self.running.values()]
 
     def died(self, run_ids: Iterable[int], exit_code: int) -> Died:
-        how = self._describe_exit(exit_code)
+        how = self.describe_exit(exit_code)
         if self.killed_programs:
             how += f"; its processes were killed ({', '.join(self.killed_programs)})"
         return Died(tuple(run_ids), how, is_crash=self.is_ready)
 
-    def _describe_exit(self, exit_code: int) -> str:
+    def describe_exit(self, exit_code: int) -> str:
         process = "worker process" if self.kind in SHARED_KINDS else "the job's own process"
         if not self.is_ready and self.is_hung:
             return f"{process} failed to start: loading the project took too long"

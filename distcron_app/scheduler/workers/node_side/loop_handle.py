@@ -5,73 +5,28 @@ from __future__ import annotations
 import math
 from typing import Any
 
-from distcron_app.scheduler.workers.events import Broken, Died, WorkerEvent
-from distcron_app.scheduler.workers.node_side.handle import WorkerHandle
+from distcron_app.scheduler.workers.events import Died, WorkerEvent
+from distcron_app.scheduler.workers.node_side.shared_handle import SharedHandle
 
 # A worker with a stuck job is killed despite its other runs if it is unresponsive for this long.
 UNRESPONSIVE_SECONDS = 30.0
-# A loop is blocked if it does not answer a probe within this time.
-BLOCKED_SECONDS = 2.0
-# How long a blocked worker has to name the blocking job, which it cannot do if that job holds the
-# GIL. After this time, all of its runs are suspects.
-_BLAME_SECONDS = 1.0
 
 
-class LoopHandle(WorkerHandle):
+class LoopHandle(SharedHandle):
+    _FAULT = "loop_blocked"
+    # The worker has this long to name the blocking job, which it cannot if that job holds the GIL.
+    _BLAME_SECONDS = 1.0
+
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
         # Runs that are still executing after their grace period.
         self._stuck: set[int] = set()
         self._answer_by = math.inf
-        self._probed_at = math.inf
-        self._blocked_at = math.inf
-        # Set while the loop is blocked, once the cause is known.
-        self.blockage: Broken | None = None
 
-    @property
-    def is_blocked(self) -> bool:
-        return self._blocked_at < math.inf
-
-    def probe(self) -> Broken | None:
-        """Send the event loop a message to check that it responds, or follow up on the last one.
-
-        If the loop does not answer, ask the worker which job blocks it. Return a ``Broken`` event
-        if the worker has not named that job in time.
-        """
-        now = self._clock.monotonic()
-        if self._probed_at == math.inf:
-            if self.is_ready and self.running:
-                self._probed_at = now
-                self.connection.send("probe")
-        elif not self.is_blocked and now - self._probed_at >= BLOCKED_SECONDS:
-            self._blocked_at = now
-            self.connection.send("blame")
-            self.begin_recall()
-        elif now - self._blocked_at >= _BLAME_SECONDS:
-            return self.blame(
-                list(dict.fromkeys(run.schedule_key for run in self.running.values()))
-            )
-        return None
-
-    def blame(self, schedules: list[str]) -> Broken | None:
-        """Record the keys of the schedules that may be blocking the loop.
-
-        Return a ``Broken`` event the first time for each blockage, and None after that.
-        """
-        if self.blockage or not (self.is_blocked and schedules):
-            return None
-        self.blockage = Broken(self.pid, "loop_blocked", tuple(schedules))
-        return self.blockage
-
-    def mark_turning(self) -> None:
-        self._probed_at = self._blocked_at = math.inf
-        self.blockage = None
-
-    @property
-    def suspect_jobs(self) -> set[str]:
-        """Return the jobs that may be blocking the loop."""
-        keys = self.blockage.schedules if self.blockage else None
-        return {run.job for run in self.running.values() if not keys or run.schedule_key in keys}
+    def _mark_blocked(self) -> None:
+        """Ask the worker to name the blocking job, and to return the runs that wait behind it."""
+        super()._mark_blocked()
+        self.connection.send_all([("blame", []), ("return", [])])
 
     def release(self, run_id: int) -> None:
         super().release(run_id)

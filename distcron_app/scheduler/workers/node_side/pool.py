@@ -19,11 +19,11 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
-from distcron_app.jobs.context import CANCELLED, LEASE_LOST
+from distcron_app.jobs.context import CANCELLED, LEASE_LOST, SHUTDOWN
 from distcron_app.jobs.execution import stop_signal
 from distcron_app.jobs.execution.memory import resident_mb
 from distcron_app.jobs.execution.placement import Placement
-from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment, Outcome, Transact
+from distcron_app.jobs.execution.runner import Assignment, Outcome, Transact
 from distcron_app.jobs.tasks.django_tasks import is_task_job
 from distcron_app.platforms import SIGKILL, native
 from distcron_app.platforms.origin import Invocation
@@ -41,19 +41,24 @@ from distcron_app.scheduler.workers.events import (
 )
 from distcron_app.scheduler.workers.fork_safety.forking import unsafe_to_fork
 from distcron_app.scheduler.workers.fork_server.server import WorkerKind
-from distcron_app.scheduler.workers.node_side.handle import SHARED_KINDS, StopRequest, WorkerHandle
+from distcron_app.scheduler.workers.node_side.handle import (
+    SHARED_KINDS,
+    TAKE_SECONDS,
+    StopRequest,
+    WorkerHandle,
+)
 from distcron_app.scheduler.workers.node_side.loop_handle import LoopHandle
-from distcron_app.scheduler.workers.node_side.process_queue import ProcessQueue
 from distcron_app.scheduler.workers.node_side.server_client import (
     Launcher,
     fork_server,
     spawn_server,
 )
+from distcron_app.scheduler.workers.node_side.shared_handle import SharedHandle
 from distcron_app.scheduler.workers.node_side.timeouts import FLUSH_SECONDS, TimeoutEnforcer
-from distcron_app.scheduler.workers.node_side.worker_list import RECALL_SECONDS, WorkerList
+from distcron_app.scheduler.workers.node_side.worker_list import WorkerList
 from distcron_app.scheduler.workers.processes import ProcessTable, kill_all
 from distcron_app.scheduler.workers.spawning import loading_limit, run_worker
-from distcron_app.scheduler.workers.wire import assignment_commands, decode_outcome
+from distcron_app.scheduler.workers.wire import decode_outcome
 from distcron_app.scheduler.workers.worker_options import WorkerOptions
 
 # How many single-use processes are kept ready once one has been needed. A fork costs milliseconds,
@@ -66,15 +71,14 @@ MAX_STARTING = 4
 IDLE_SECONDS = 120.0
 # Time for a spawned worker to load the project.
 START_SECONDS = 120.0
-# A reserved run fails once this many of its workers were killed while loading.
-LOAD_CRASHES = 3
+# A run fails once this many workers have died before they could begin it.
+MAX_FALSE_STARTS = 3
 CHECK_SECONDS = 2.0
 PROBE_SECONDS = 0.5
 # How long the node's alert names a worker that ran out of file descriptors.
 LEAK_ALERT_SECONDS = 600.0
-# The longest that poll() delays an outcome in order to batch it. Workers get about this much work
-# in advance, so they do not become idle meanwhile.
-BATCH_SECONDS = 0.05
+# How often to check whether the node has had a stop signal, after a worker died of one.
+_SETTLE_SECONDS = 0.25
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -93,6 +97,10 @@ def _synchronized(
 
 def _process_kind(assignment: Assignment) -> WorkerKind:
     return "own" if assignment.own_process else "dedicated"
+
+
+def _load(worker: WorkerHandle) -> int:
+    return len(worker.running)
 
 
 @dataclasses.dataclass(slots=True)
@@ -134,11 +142,12 @@ class ProcessPool:
         self._max_memory_mb = max_memory_mb
         self._clock = clock or Clock()
         self._mutex = threading.RLock()
-        self._workers = WorkerList(self._clock, threads=threads, slots=self._slots)
+        self._workers = WorkerList()
         self._worker_by_run: dict[int, WorkerHandle] = {}
         # Jobs that have started a process from a shared worker, and now get a separate process.
         self._process_jobs: set[str] = set()
-        self._waiting = ProcessQueue(self._clock)
+        # The submitted runs that wait for a separate process to start, by id.
+        self._waiting: dict[int, Assignment] = {}
         self._pending_events: list[WorkerEvent] = []
         self._is_spawning = False
         # The runs passed to reserve(), by id. They may already have a worker, but are not sent to
@@ -223,7 +232,7 @@ class ProcessPool:
     @property
     def taken_task_slots(self) -> int:
         """Return how many of the runs in flight are tasks."""
-        count = self._waiting.count(for_tasks=True)
+        count = len(self._waiting_in(for_tasks=True))
         for worker in self._workers:
             if worker.for_tasks:
                 count += len(worker.running)
@@ -233,8 +242,8 @@ class ProcessPool:
 
     @property
     def faults(self) -> list[Broken]:
-        """Return the blocked loops, and the last worker that recently ran out of descriptors."""
-        faults = [worker.blockage for worker in self._workers.loops() if worker.blockage]
+        """Return the blocked workers, and the last one that recently ran out of descriptors."""
+        faults = [worker.blockage for worker in self._workers.shared() if worker.blockage]
         if self._last_leak and self._clock.monotonic() < self._last_leak[1]:
             faults.append(self._last_leak[0])
         return faults
@@ -245,13 +254,14 @@ class ProcessPool:
         found = [each.growth.event() for each in self._workers if each.growth]
         return max(filter(None, found), key=lambda event: event.grown_mb, default=None)
 
-    def room(self, ahead: int, *, for_tasks: bool = False) -> int:
-        """Return how many runs may be submitted if ``ahead`` of them may wait for a thread.
+    @property
+    def blocking_jobs(self) -> set[str]:
+        """Return the jobs that must not be given to an event loop for now."""
+        return self._workers.blocking_jobs()
 
-        Runs that end up waiting behind slow jobs come back as ``Returned``.
-        """
-        taken = self.taken_task_slots if for_tasks else self.taken_slots
-        return max(0, self._slots + ahead - taken)
+    def room(self, *, for_tasks: bool = False) -> int:
+        """Return how many more runs can begin at once."""
+        return max(0, self._slots - (self.taken_task_slots if for_tasks else self.taken_slots))
 
     def wake(self) -> None:
         """Interrupt a waiting ``poll``. Safe from any thread and from signal handlers."""
@@ -261,16 +271,17 @@ class ProcessPool:
     def submit(self, assignments: Iterable[Assignment]) -> None:
         """Send runs to the workers with the most free threads, in one frame per worker.
 
-        A run that needs a separate process waits until one is available.
+        Submit no more than ``room``. A run that needs a separate process waits until one is
+        available.
         """
         batches: dict[WorkerHandle, list[Assignment]] = {}
-        shared = self._ensure_shared_workers()
+        shared, blocking = self._ensure_shared_workers(), self.blocking_jobs
         for assignment in assignments:
-            if self._needs_process(assignment):
-                self._waiting.add(assignment)
+            if self._needs_process(assignment) or assignment.job in blocking:
+                self._waiting[assignment.run_id] = assignment
                 continue
             is_task = is_task_job(assignment.job)
-            worker = self._task_worker() if is_task else self._workers.least_busy(shared)
+            worker = self._task_worker() if is_task else min(shared, key=_load)
             self._assign(worker, assignment)
             batches.setdefault(worker, []).append(assignment)
             if self._max_runs and worker.run_count >= self._max_runs:
@@ -287,19 +298,11 @@ class ProcessPool:
         A blocked loop gets no runs and does not count.
         """
         batches: dict[WorkerHandle, list[Assignment]] = {}
-        loops, blocking = self._workers.usable_loops(), self._workers.blocking_jobs()
+        loops = self._workers.serving("loop", for_tasks=False)
         for each in assignments:
-            if each.job in blocking:
-                self.submit([each._replace(dedicated_process=True)])
-                continue
-            if each.own_process or each.dedicated_process or each.delivery == TRANSACTIONAL:
-                # This run needs a thread or a process, although it was claimed for an event loop.
-                # Its schedule was edited or isolated after the node had read it.
-                self.submit([each])
-                continue
             if len(loops) < self._processes and all(worker.running for worker in loops):
                 loops.append(self._spawn("loop"))
-            worker = min(loops, key=lambda worker: len(worker.running))
+            worker = min(loops, key=_load)
             self._assign(worker, each)
             batches.setdefault(worker, []).append(each)
             if self._max_runs and worker.run_count >= self._max_runs:
@@ -312,8 +315,7 @@ class ProcessPool:
     def reserve(self, assignments: Iterable[Assignment], *, on_loop: bool = False) -> None:
         """Find or start workers for runs, but execute nothing.
 
-        Each must be passed to ``withdraw`` or, once it is in ``ready_runs``, to ``begin``,
-        unless it comes back as ``Returned``.
+        Each must be passed to ``withdraw`` or, once it is in ``ready_runs``, to ``begin``.
         """
         assignments = list(assignments)
         for each in assignments:
@@ -401,7 +403,9 @@ class ProcessPool:
         for run_id in [run_id for run_id in self._waiting if run_id in causes]:
             stop = StopRequest(reason, causes[run_id])
             outcome = stop.outcome(self._waiting.pop(run_id), "it had not started")
-            self._pending_events.append(Ended(outcome))
+            self._pending_events.append(
+                Returned((run_id,)) if reason == SHUTDOWN else Ended(outcome)
+            )
         for worker in self._workers:
             if affected := {pk: causes[pk] for pk in worker.running if pk in causes}:
                 worker.cancel(affected, reason)
@@ -441,24 +445,12 @@ class ProcessPool:
 
     @_synchronized
     def poll(self, seconds: float) -> list[WorkerEvent]:
-        """Wait up to ``seconds`` for events. Raise PoolBroken if the fork server has exited.
-
-        Outcomes are batched, because the node makes several queries each time this returns. They
-        are collected for up to ``BATCH_SECONDS`` while runs wait for a separate process, or until a
-        shared worker has used half of its prefetched runs.
-        """
+        """Wait up to ``seconds`` for events. Raise PoolBroken if the fork server has exited."""
         deadline = self._clock.monotonic() + seconds
-        refill_at = self._workers.shortest_backlog() // 2
-        events: list[WorkerEvent] = []
         while True:
-            new, may_continue = self._poll_once(seconds)
-            events += new
-            now = self._clock.monotonic()
-            if events:
-                may_continue &= self._may_delay(new, refill_at)
-                deadline = min(deadline, now + BATCH_SECONDS)
-            seconds = deadline - now
-            if not may_continue or seconds <= 0 or self.ready_runs:
+            events, may_continue = self._poll_once(seconds)
+            seconds = deadline - self._clock.monotonic()
+            if events or not may_continue or seconds <= 0 or self.ready_runs:
                 return events
 
     @_synchronized
@@ -466,12 +458,14 @@ class ProcessPool:
         """Kill the workers and the processes of their runs. Blocks until they are gone.
 
         With ``flush``, they first get a moment to flush their buffers. Return the unreported
-        checkpoints and outcomes; all other runs were interrupted, or are still reserved.
+        checkpoints and outcomes, and the runs that had not begun. All other runs were interrupted,
+        or are still reserved.
         """
         if self._server.is_closed:
             return []
         for run_id in self._reserved:
             self._unplace(run_id)
+        returned = [Returned(tuple(self._waiting))] if self._waiting else []
         self._waiting.clear()
         outcomes = {each.outcome.run_id: each.outcome for each in self._workers if each.outcome}
         workers = list(self._workers)
@@ -482,9 +476,9 @@ class ProcessPool:
             # failure may have been caused by the exit handlers, so that run counts as interrupted.
             if isinstance(event, Ended) and event.outcome.state == "succeeded":
                 outcomes[event.outcome.run_id] = event.outcome
-        self._disconnect()
-        checkpoints = [event for event in late if isinstance(event, Checkpointed)]
-        return [*checkpoints, *map(Ended, outcomes.values())]
+        returned += self._disconnect()
+        kept = [event for event in late if isinstance(event, Checkpointed | Returned)]
+        return [*kept, *returned, *map(Ended, outcomes.values())]
 
     # Starting and stopping
 
@@ -501,16 +495,23 @@ class ProcessPool:
         self._selector.register(self._wakeup, selectors.EVENT_READ)
         self._ensure_shared_workers()
 
-    def _disconnect(self) -> None:
+    def _disconnect(self) -> list[Returned]:
+        """Kill the remaining workers, and return the runs that they had not begun."""
         if not self._server.close():
             pids = [worker.pid for worker in self._workers if worker.pid]
             kill_all(lambda: ProcessTable().started_by(pids))
+        returned = []
         for worker in self._workers:
+            for kind, run_id, *_rest in (each for each in worker.connection.receive() if each[1:]):
+                if kind == "taken":
+                    worker.untaken.discard(run_id)
+            returned += self._take_back(worker, worker.returnable_runs)
             worker.connection.close()
         self._workers.clear()
         self._terminated.clear()
         self._selector.close()
         self._wakeup.close()
+        return returned
 
     def _stop_workers(self, seconds: float) -> list[WorkerEvent]:
         events: list[WorkerEvent] = []
@@ -526,7 +527,7 @@ class ProcessPool:
 
     def _spawn(self, kind: WorkerKind, for_tasks: bool = False) -> WorkerHandle:
         sock, ready_by = self._server.spawn(kind), self._clock.monotonic() + START_SECONDS
-        handle_class = LoopHandle if kind == "loop" else WorkerHandle
+        handle_class = {"loop": LoopHandle, "shared": SharedHandle}.get(kind, WorkerHandle)
         worker = handle_class(
             kind,
             sock,
@@ -550,7 +551,7 @@ class ProcessPool:
         workers = self._workers.serving("shared", for_tasks=True)
         if len(workers) < self._processes and all(worker.running for worker in workers):
             return self._spawn("shared", for_tasks=True)
-        return self._workers.least_busy(workers)
+        return min(workers, key=_load)
 
     def _check_workers(self) -> None:
         """Stop workers that are idle, use too much memory or hang on start or exit."""
@@ -561,9 +562,10 @@ class ProcessPool:
         for worker in self._workers.idle("dedicated"):
             if worker.is_ready and now - worker.quiet_since > IDLE_SECONDS:
                 worker.retire()
-        for worker in self._workers.usable_loops()[self._processes :]:
-            # This surplus worker was started while another event loop was blocked, and is now idle.
-            if not worker.running:
+        for worker in self._workers.shared():
+            surplus = self._workers.serving(worker.kind, worker.for_tasks)[self._processes :]
+            # A surplus worker was started while another was blocked.
+            if worker in surplus and not worker.running:
                 worker.retire()
         for worker in self._workers:
             if worker.is_hung and worker.pid:
@@ -575,12 +577,23 @@ class ProcessPool:
                 if used is not None and used > self._max_memory_mb:
                     self._recycle(worker, f"at {used:.0f} MB")
 
-    def _probe_loops(self) -> list[Broken]:
+    def _probe_workers(self) -> list[WorkerEvent]:
         now = self._clock.monotonic()
         if now < self._probe_at:
             return []
         self._probe_at = now + PROBE_SECONDS
-        return [event for worker in self._workers.loops() if (event := worker.probe())]
+        events: list[WorkerEvent] = []
+        for worker in self._workers.shared():
+            events += filter(None, [worker.probe()])
+            if worker.kind == "shared" and worker.is_blocked and now > worker.take_by:
+                # A thread reports a run and then checks the deadline. If no report has arrived by
+                # now, it will therefore decline the run.
+                events += self._read_worker(worker)
+                if returned := self._take_back(worker, worker.returnable_runs):
+                    # The worker still has these runs in its queue, so it must not get them again.
+                    worker.retire()
+                    events += returned
+        return events
 
     def _handle_leak(self, worker: WorkerHandle, schedules: list[str]) -> Broken | None:
         if worker.is_retired:
@@ -607,12 +620,14 @@ class ProcessPool:
             or assignment.job in self._process_jobs
         )
 
+    def _waiting_in(self, for_tasks: bool) -> list[Assignment]:
+        return [each for each in self._waiting.values() if is_task_job(each.job) == for_tasks]
+
     def _start_waiting(self) -> None:
-        """Give waiting runs a separate process, in order, while slots are free."""
+        """Give waiting runs a separate process, in order."""
         if self._waiting:
             for for_tasks in (False, True):
-                first = self._waiting.first(self._workers.idle_slots(for_tasks), for_tasks)
-                self._find_processes(first, for_tasks)
+                self._find_processes(self._waiting_in(for_tasks), for_tasks)
 
     def _find_processes(self, assignments: Sequence[Assignment], for_tasks: bool) -> None:
         """Start these waiting runs in separate processes, as far as those can be had.
@@ -656,37 +671,28 @@ class ProcessPool:
 
         If no worker can load the project, the run would otherwise wait forever.
         """
-        for assignment in self._waiting.first(len(self._waiting), worker.for_tasks):
+        for assignment in self._waiting_in(worker.for_tasks):
             if _process_kind(assignment) == worker.kind:
                 self._assign(worker, self._waiting.pop(assignment.run_id))
                 return
-
-    def _recall(self) -> list[WorkerEvent]:
-        """Take back prefetched runs that find no slot, so that the node can requeue them."""
-        now = self._clock.monotonic()
-        for worker in self._workers:
-            is_stalled = self._workers.has_backlog(worker) and self._workers.is_stalled(worker, now)
-            if is_stalled and self._reserved.keys().isdisjoint(worker.running):
-                worker.begin_recall()
-        events: list[WorkerEvent] = []
-        for for_tasks in (False, True) if self._waiting else ():
-            keep = self._workers.idle_slots(for_tasks)
-            late = self._waiting.recall(
-                keep=keep, after_seconds=RECALL_SECONDS, for_tasks=for_tasks
-            )
-            for each in late:
-                self._reserved.pop(each.run_id, None)
-            events += [Returned(late)] if late else []
-        return events
 
     def _assign(self, worker: WorkerHandle, assignment: Assignment) -> None:
         worker.assign(assignment)
         self._worker_by_run[assignment.run_id] = worker
 
     def _send(self, worker: WorkerHandle, assignments: Iterable[Assignment]) -> None:
-        batch = [each for each in assignments if each.run_id not in self._reserved]
-        for command, payload in assignment_commands(batch):
-            worker.connection.send(command, payload)
+        if batch := [each for each in assignments if each.run_id not in self._reserved]:
+            worker.send_runs(batch)
+
+    def _take_back(
+        self, worker: WorkerHandle, run_ids: Iterable[int], crash: str = ""
+    ) -> list[Returned]:
+        """Release runs that the worker has not begun and never will."""
+        returned = tuple(pk for pk in run_ids if pk in worker.running)
+        worker.run_count -= len(returned)
+        for run_id in returned:
+            self._release(worker, run_id)
+        return [Returned(returned, crash)] if returned else []
 
     def _unplace(self, run_id: int) -> None:
         """Remove a reserved run from its worker or the waiting list, and drop any end event."""
@@ -703,26 +709,13 @@ class ProcessPool:
 
     # Handling messages
 
-    def _may_delay(self, events: Sequence[WorkerEvent], refill_at: int) -> bool:
-        """Return whether ``poll`` may hold back these events to collect a larger batch.
-
-        It may if all of them are outcomes, and the workers have enough waiting runs to stay busy.
-        Shared workers have enough while each has more than ``refill_at``.
-        """
-        threads_are_busy = self._workers.shortest_backlog() > refill_at
-        return all(
-            isinstance(event, Ended)
-            and (self._waiting if event.process_seconds > 0 else threads_are_busy)
-            for event in events
-        )
-
     def _poll_once(self, seconds: float) -> tuple[list[WorkerEvent], bool]:
         """Return the events of one wait, and False if it timed out or ``wake`` ended it."""
         self._check_workers()
         events, self._pending_events = self._pending_events, []
         timeout = 0.0 if events else min(seconds, self._timeouts.wait_seconds)
-        if self._waiting or self._terminated or any(map(self._workers.has_backlog, self._workers)):
-            timeout = min(timeout, RECALL_SECONDS)
+        if self._terminated:
+            timeout = min(timeout, _SETTLE_SECONDS)
         ready, is_woken = self._select(max(0.0, timeout)), False
         for key, mask in ready:
             if key.fileobj is self._server:
@@ -740,10 +733,9 @@ class ProcessPool:
             events += self._settle_terminated()
         events += self._timeouts.enforce()
         self._start_waiting()
-        # Recall only after reading the messages. A worker may look stalled merely because the node
+        # Probe only after reading the messages. A worker may look blocked merely because the node
         # was too busy to read them.
-        events += self._recall()
-        events += self._probe_loops()
+        events += self._probe_workers()
         return events, bool(ready) and not is_woken
 
     def _select(self, seconds: float) -> list[tuple[selectors.SelectorKey, int]]:
@@ -762,11 +754,12 @@ class ProcessPool:
         match message:
             case ["ended", *fields]:
                 return self._handle_outcome(worker, decode_outcome(fields))
+            case ["taken", run_id]:
+                worker.untaken.discard(run_id)
             case ["returned", run_ids]:
-                returned = worker.returned(run_ids)
-                for run_id in run_ids:
-                    self._release(worker, run_id)
-                return returned
+                # A worker that was merely slow gets more time, so that it cannot decline for ever.
+                worker.take_seconds += TAKE_SECONDS
+                return next(iter(self._take_back(worker, run_ids)), None)
             case ["began", run_id, started_at]:
                 self._timeouts.start_timeout(worker, run_id, started_at)
             case ["ready"]:
@@ -778,7 +771,7 @@ class ProcessPool:
                 self._timeouts.clear(run_id)
             case ["pong"] if isinstance(worker, LoopHandle):
                 worker.mark_responsive()
-            case ["turning"] if isinstance(worker, LoopHandle):
+            case ["turning"] if isinstance(worker, SharedHandle):
                 worker.mark_turning()
             case ["broken", "loop_blocked", schedules] if isinstance(worker, LoopHandle):
                 return worker.blame(schedules)
@@ -831,6 +824,7 @@ class ProcessPool:
         if self._is_spawning and not (worker.is_ready or worker.is_retired or worker.running):
             self._assign_to_failed(worker)
         displaced = self._take_reserved(worker, exit_code)
+        events += self._take_back(worker, worker.returnable_runs, worker.describe_exit(exit_code))
         if exit_code == -signal.SIGTERM and worker.running and not (worker.stop or worker.outcome):
             # SIGTERM ends a worker that is still starting, or whose job has restored the default
             # handler. Wait briefly to see whether the node gets a stop signal too.
@@ -849,8 +843,8 @@ class ProcessPool:
         for each in [each for each in worker.running.values() if each.run_id in self._reserved]:
             reservation = self._reserved[each.run_id]
             reservation.crashes += 1
-            may_repeat = exit_code < 0 and not worker.is_hung and reservation.crashes < LOAD_CRASHES
-            if worker.is_ready or may_repeat:
+            was_killed = exit_code < 0 and not worker.is_hung
+            if worker.is_ready or (was_killed and reservation.crashes < MAX_FALSE_STARTS):
                 displaced.append(each)
             else:
                 self._early_ends[each.run_id] = self._load_failure(worker, each, exit_code)

@@ -69,6 +69,7 @@ class DedicatedWorker(Worker):
     def _run_one(self, assignment: Assignment) -> bool:
         """Execute and report one attempt; return whether the process can be reused."""
         signal.set_wakeup_fd(self._wake_write, warn_on_full_buffer=False)
+        self._report_taken(assignment.run_id)
         if assignment.timeout_seconds is not None:
             # Send from this thread, because a job that holds the GIL would block the sender thread.
             self._events.send(["began", assignment.run_id, self._clock.monotonic()])

@@ -68,6 +68,8 @@ class LoopWorker(Worker):
             self._loop.call_soon_threadsafe(self._threads.calls.submit, self._events.put, ["pong"])
         elif command == "probe":
             self._loop.call_soon_threadsafe(self._events.put, ["turning"])
+        elif command == "return":
+            self._events.put(["returned", [each.run_id for each in self._take_unstarted()]])
         elif command == "blame":
             for run_id, scope in self._scopes.copy().items():
                 if scope.is_executing and (context := self._contexts.get(run_id)):
@@ -106,6 +108,7 @@ class LoopWorker(Worker):
         run_id = assignment.run_id
         if self._unstarted.pop(run_id, None) is None:
             return
+        self._report_taken(run_id)
         context, scope = self._contexts[run_id], self._scopes[run_id]
         self._reporter.begin(context)
         attempt = LoopAttempt(assignment, context, scope=scope, threads=self._threads)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import abc
 import contextlib
 import logging
+import math
 import os
 import queue
 import socket
@@ -61,6 +62,8 @@ class Worker(abc.ABC):
         self._events = EventSender(link)
         self._contexts: dict[int, JobContext] = {}
         self._assignments = AssignmentReader()
+        # The time after which the node may give the runs that no thread has taken to others.
+        self._take_by = math.inf
         self._reporter = ProgressReporter(self._events.put)
         self._children = ChildTracker(self._contexts)
         self._leaks = LeakDetector(link, self._clock)
@@ -121,8 +124,10 @@ class Worker(abc.ABC):
             stop_signal.announce()
         elif command == "reconnect":
             retire_connections(payload[0])
-        elif command == "return":
-            self._events.put(["returned", [each.run_id for each in self._take_unstarted()]])
+        elif command == "take_by":
+            self._take_by = payload[0]
+        elif command == "probe":
+            self._events.put(["turning"])
         elif command == "cancel":
             for run_id, cause, reason in payload:
                 context = self._contexts.get(run_id)
@@ -179,6 +184,11 @@ class Worker(abc.ABC):
         )
         return assignment
 
+    def _report_taken(self, run_id: int) -> None:
+        """Tell the node that a job is about to begin. After a crash, it repeats all other runs."""
+        if self._take_by < math.inf:
+            self._events.send_first(["taken", run_id])
+
     def _execute(self, assignment: Assignment) -> Outcome:
         context = self._contexts[assignment.run_id]
         self._reporter.begin(context)
@@ -234,7 +244,9 @@ class SharedWorker(Worker):
         connections.close_all()
 
     def _run_one(self, assignment: Assignment) -> None:
-        if self._leaking:
+        # Report first, so that a node that has had no report by the deadline knows the result.
+        self._report_taken(assignment.run_id)
+        if self._leaking or self._clock.monotonic() > self._take_by:
             del self._contexts[assignment.run_id]
             self._events.put(["returned", [assignment.run_id]])
             return

@@ -12,7 +12,7 @@ from distcron_app.models import Run
 from distcron_app.platforms.origin import Invocation
 from distcron_app.scheduler.workers.ipc import encode
 from distcron_app.scheduler.workers.node_side.fresh_pool import FreshPool
-from distcron_app.scheduler.workers.node_side.pool import LOAD_CRASHES
+from distcron_app.scheduler.workers.node_side.pool import MAX_FALSE_STARTS
 from tests.integration.scheduler.loops import Loop
 from tests.integration.scheduler.pools import assignment, collect
 
@@ -70,7 +70,7 @@ def test_a_project_that_always_crashes_fails_the_run_after_a_few_loads(start, tm
     count = f"open({str(loads)!r}, 'ab', 0).write(b'x')"
     death = end_of(start(f"import os; {count}; os.kill(os.getpid(), 9)"))
     assert (death.run_ids, death.is_crash) == ((1,), False)
-    assert len(loads.read_text()) == LOAD_CRASHES
+    assert len(loads.read_text()) == MAX_FALSE_STARTS
 
 
 def test_a_project_that_hangs_fails_the_run(start, monkeypatch):
@@ -84,7 +84,7 @@ def test_cancelling_does_not_wait_for_the_project_to_load(start, monkeypatch):
     pool = start("import signal; signal.pause()")
     pool.cancel({1: "enough"}, reason="cancelled")
     assert "not started" in end_of(pool).outcome.error
-    assert collect(pool, lambda _events: pool.room(0) == 1) == []
+    assert collect(pool, lambda _events: pool.room() == 1) == []
 
 
 def test_the_fork_server_does_not_import_django(start, monkeypatch, tmp_path):
@@ -102,14 +102,14 @@ def test_a_run_is_running_only_while_it_has_a_ready_worker(start, monkeypatch, f
     assert run.get() == ("claimed", 0)
     collect(loop.pool, lambda _events: loop.pool.ready_runs)
 
-    def commit_start(*args, real=lifecycle.start):
+    def commit_start(*args, real=lifecycle.finish_and_start):
         started = real(*args)
         loop.set_heartbeat(is_late=fault == "late_reply")
         if fault == "lost_reply":
             raise OperationalError
         return started
 
-    monkeypatch.setattr(lifecycle, "start", commit_start)
+    monkeypatch.setattr(lifecycle, "finish_and_start", commit_start)
     if fault == "drain":
         loop.scheduler._shutdown.begin_drain()
     elif fault == "lost_lock":

@@ -38,7 +38,6 @@ from distcron_app.scheduler.workers.events import (
     PoolBroken,
     Progressed,
     Recycled,
-    Returned,
     UnsafeToFork,
 )
 from distcron_app.scheduler.workers.fork_safety.forking import unsafe_to_fork
@@ -54,6 +53,7 @@ from tests.integration.scheduler.pools import (
     ended,
     limited_assignment,
     outcome_of,
+    returned,
     skip,
     time_out,
 )
@@ -103,7 +103,7 @@ def test_a_batch_is_spread_and_every_run_comes_back_once(pool: ProcessPool) -> N
     events = collect(pool, lambda seen: len(seen) >= 500)
     assert sorted(ended(events)) == list(range(500))
     assert pool.in_flight == 0
-    assert pool.room(0) == 4
+    assert pool.room() == 4
 
 
 def test_each_run_of_a_batch_keeps_its_own_fail_on_logged_error(
@@ -232,25 +232,6 @@ def test_a_stopped_worker_does_not_block_its_node(pool: ProcessPool) -> None:
         for pid in pids:
             os.kill(pid, signal.SIGCONT)
     assert len(ended(collect(pool, lambda seen: len(ended(seen)) == 200))) == 200
-
-
-def test_runs_waiting_behind_long_jobs_are_returned_unstarted(
-    make_pool: Callable[..., ProcessPool], tmp_path: Path
-) -> None:
-    pool = make_pool(processes=1, threads=1)
-    gate = tmp_path / "gate"
-    pool.submit([assignment(1)])
-    outcome_of(pool, 1)
-    assert pool.room(ahead=3) == 4
-    pool.submit([assignment(2, "tests.stubborn", gate=str(gate)), assignment(3), assignment(4)])
-    back: list[int] = []
-    while not back:
-        returned = [item for item in pool.poll(1) if isinstance(item, Returned)]
-        back = [each.run_id for item in returned for each in item.assignments]
-    assert back == [3, 4]
-    assert pool.in_flight == 1
-    gate.touch()
-    assert outcome_of(pool, 2).result == "through"
 
 
 def test_a_killed_template_breaks_the_pool_and_takes_the_workers_with_it() -> None:
@@ -405,7 +386,7 @@ def test_a_timeout_kills_a_blocked_job_and_spares_the_others(pool, tmp_path):
         [limited_assignment(1, "tests.ignore_sigterm", timeout_seconds=0.2, kill_grace_seconds=0.2)]
     )
     outcome = outcome_of(pool, 1)
-    assert (outcome.state, outcome.reason, pool.room(0)) == ("failed", "timeout", 1)
+    assert (outcome.state, outcome.reason, pool.room()) == ("failed", "timeout", 1)
     gate.touch()
     others = ended(collect(pool, lambda seen: len(ended(seen)) == 3))
     assert {each.outcome.result for each in others.values()} == {"through"}
@@ -460,7 +441,7 @@ def test_each_isolated_run_has_a_process_and_a_group_and_takes_one_slot(
     pool: ProcessPool,
 ) -> None:
     pool.submit([in_own_process(1, "tests.cooperative"), in_own_process(2, "tests.cooperative")])
-    assert (pool.room(0), pool.taken_slots) == (2, 2)
+    assert (pool.room(), pool.taken_slots) == (2, 2)
     pool.cancel({1: "enough", 2: "enough"}, reason="cancelled")
     collect(pool, lambda seen: len(ended(seen)) == 2)
     pool.submit([in_own_process(3, "tests.own_pid"), in_own_process(4, "tests.own_pid")])
@@ -469,7 +450,7 @@ def test_each_isolated_run_has_a_process_and_a_group_and_takes_one_slot(
     assert first != second
     for pid in (first, second):
         wait_for_exit(pid)
-    assert pool.room(0) == 4
+    assert pool.room() == 4
 
 
 @pytest.mark.tier("ci")
@@ -689,7 +670,7 @@ def test_a_worker_finishes_its_runs_while_it_is_replaced(
     pool = make_pool(processes=1, threads=2, max_runs=1)
     gate = tmp_path / "gate"
     pool.submit([assignment(1, "tests.stubborn", gate=str(gate))])
-    assert pool.room(0) == 1
+    assert pool.room() == 1
     pool.submit([assignment(2, text="at once")])
     assert outcome_of(pool, 2).result == "at once"
     gate.touch()
@@ -830,44 +811,23 @@ def test_a_worker_that_cannot_start_fails_its_run(monkeypatch, program):
     assert death.run_ids == (1,) and "failed to start" in death.cause
 
 
-# --- more runs than slots ------------------------------------------------------------
+# --- separate processes --------------------------------------------------------------
 
 
 @pytest.mark.tier("ci")
-def test_isolated_runs_beyond_the_slots_wait_for_one(
-    make_pool: Callable[..., ProcessPool],
-) -> None:
-    pool = make_pool(processes=1, threads=2)
-    pool.submit(in_own_process(number, "tests.cooperative") for number in (1, 2, 3, 4))
-    collect(pool, lambda seen: sum(isinstance(item, Progressed) for item in seen) == 2)
-    assert (pool.room(0), pool.taken_slots, pool.in_flight) == (0, 4, 4)
-    pool.cancel({4: "enough"}, reason="cancelled")
-    outcome = outcome_of(pool, 4)
-    assert (outcome.state, outcome.reason) == ("cancelled", "cancelled")
-    assert "RunStopped" in outcome.error
-    assert "enough" in outcome.error
-    assert "not started" in outcome.error
-    pool.cancel({1: "enough", 2: "enough"}, reason="cancelled")
-    collect(pool, lambda seen: Progressed(3, 1.0, "waits") in seen and {1, 2} <= ended(seen).keys())
-    pool.cancel({3: "enough"}, reason="cancelled")
-    outcome_of(pool, 3)
-    assert (pool.room(0), pool.in_flight) == (2, 0)
-
-
-@pytest.mark.tier("ci")
-@pytest.mark.parametrize("isolation", [{"own_process": True}, {"timeout_seconds": 600}])
-def test_runs_that_get_no_process_are_returned(make_pool, isolation):
-    pool = make_pool(processes=1, threads=1)
-    pool.submit(
-        limited_assignment(number, "tests.cooperative", **isolation) for number in (1, 2, 3)
-    )
-    (returned,) = wait_for(
-        lambda: [event for event in pool.poll(1) if isinstance(event, Returned)],
-        timeout=60,
-        what="a run to be returned",
-    )
-    assert [each.run_id for each in returned.assignments] == [2, 3]
-    assert pool.run_ids == [1]
+@pytest.mark.parametrize("reason", ["cancelled", "shutdown"])
+def test_a_run_that_waits_for_its_process_can_be_stopped(make_pool, reason) -> None:
+    pool = make_pool(processes=1, threads=8)
+    # Only four processes start at once.
+    pool.submit(in_own_process(number, "tests.cooperative") for number in range(5))
+    pool.cancel({4: "enough"}, reason=reason)
+    events = collect(pool, lambda _seen: pool.in_flight == 4 and not pool._pending_events)
+    if reason == "shutdown":
+        assert (returned(events), ended(events)) == ([4], {})
+    else:
+        outcome = ended(events)[4].outcome
+        assert (outcome.state, outcome.reason) == ("cancelled", "cancelled")
+        assert has_terms(outcome.error, "RunStopped", "enough", "not started")
 
 
 @pytest.mark.tier("ci")

@@ -17,10 +17,13 @@ def test_options_reach_a_worker_of_the_same_release(name):
     assert WorkerOptions.from_json(json.loads(json.dumps(options.to_json()))) == options
 
 
-def test_options_keep_their_format():
-    assert hashlib.sha256(PROTOCOL.encode()).hexdigest().startswith("3b10e9708b30")
+def test_a_worker_serves_a_node_of_0_9_0():
+    protocol = "2" + PROTOCOL[1:]
+    assert hashlib.sha256(protocol.encode()).hexdigest().startswith("3b10e9708b30")
     named = {"reports_extras": True, "reports_cancelling": True}
-    assert CURRENT.to_json()[1:] == [4, 1000, None, True, False, True, named]
+    assert WorkerOptions.from_json([protocol, 4, 1000, None, True, False, True, named]) == CURRENT
+    # A worker of 0.9.0 must refuse this node, which would repeat the runs that it does not report.
+    assert protocol != PROTOCOL
 
 
 def test_a_worker_refuses_an_unknown_protocol():

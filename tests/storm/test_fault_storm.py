@@ -14,7 +14,6 @@ from datetime import UTC, datetime
 
 import pytest
 
-from distcron_app.scheduler.claiming.slots import REQUEUE_SECONDS
 from tests.replication import PostgresPair
 from tests.services.mysql import MySQLServer
 from tests.storm.effects import read_effects
@@ -158,12 +157,9 @@ def find_lost_before_beginning(fleet, history):
         if run["state"] != "lost" or (*work, run["attempt"]) in begun:
             continue
         member = members.get(run["node_id"]) or fleet.celery
-        # Other nodes start short jobs in advance, which can then get stuck behind long ones.
-        window = START_WINDOW_SECONDS + (
-            0 if member in (fleet.fresh, fleet.sleeping) else REQUEUE_SECONDS
-        )
         at, targets = run["started_at"].timestamp(), (member.name, "database", "replicated")
-        if not any(f.target in targets and f.start - window <= at <= f.end for f in history):
+        faults = [each for each in history if each.target in targets]
+        if not any(each.start - START_WINDOW_SECONDS <= at <= each.end for each in faults):
             found.append((run["id"], member.name))
     return found
 

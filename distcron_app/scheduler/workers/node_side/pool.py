@@ -424,13 +424,13 @@ class ProcessPool:
                 self._pending_events += self._timeouts.apply(worker, min(affected), "kill")
 
     @_synchronized
-    def force_stop(self, run_id: int, cause: str) -> None:
+    def force_stop(self, run_id: int, cause: str, *, reason: str = CANCELLED) -> None:
         """End a cancelled job in a thread. ``cancel`` already does that for the other kinds."""
         worker = self._worker_by_run.get(run_id)
         if worker is not None and worker.kind == "shared" and run_id not in worker.stops:
             if not worker.is_retired:
                 self._recycle(worker, f"to stop run {run_id}")
-            self._timeouts.force(worker, run_id, StopRequest(CANCELLED, cause))
+            self._timeouts.force(worker, run_id, StopRequest(reason, cause))
 
     @_synchronized
     def placement(self, run_id: int) -> Placement | None:

@@ -32,6 +32,11 @@ def echo(*args, **kwargs):
 
 
 @task
+def repeat(text, count):
+    return text * count
+
+
+@task
 def identity(value):
     return value
 

@@ -46,6 +46,16 @@ def unpack(stored: Any) -> Any:
     return stored
 
 
+def json_size(value: Any) -> int:
+    """Return the bytes of a value as compact JSON in UTF-8, by which size limits are stated.
+
+    >>> json_size(["ж", 1])
+    8
+    """
+    text = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
+    return len(text.encode(errors="surrogatepass"))
+
+
 def same_value(one: Any, other: Any) -> bool:
     """Return whether two values of a field are equal.
 

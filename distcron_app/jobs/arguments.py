@@ -11,7 +11,7 @@ from typing import Any
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.database.exact_json import UNSTORABLE
+from distcron_app.database.exact_json import UNSTORABLE, json_size
 from distcron_app.jobs.conversion import short_repr
 from distcron_app.jobs.secrets.masking import masked_data
 
@@ -126,11 +126,10 @@ def _scalar_problem(value: object) -> str:
 
 def _json_size(arguments: object) -> float:
     try:
-        text = json.dumps(arguments, ensure_ascii=False, separators=(",", ":"))
+        return json_size(arguments)
     # json.dumps() refuses an integer of more than 4,300 digits. Treat it as too large.
     except ValueError:
         return math.inf
-    return len(text.encode())
 
 
 def too_large_message() -> str:

@@ -22,6 +22,7 @@ from asgiref.sync import sync_to_async
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
+from distcron_app.database.exact_json import json_size
 from distcron_app.errors import LeaseLost, RunStopped, RunTimedOut
 from distcron_app.jobs.execution.inheritance import AttemptVar
 
@@ -284,7 +285,7 @@ class JobContext:
         bytes.
         """
         text = self._as_json(data)
-        size = len(text.encode())
+        size = json_size(data)
         if size > CHECKPOINT_LIMIT_BYTES:
             message = _(
                 "Checkpoint of run %(run)d: %(size)d bytes of JSON exceeds the limit of "
@@ -314,16 +315,10 @@ class JobContext:
 
     def _as_json(self, data: Any) -> str:
         try:
-            # Do not escape non-ASCII text, so that the size is measured as PostgreSQL and MariaDB
-            # store it.
-            text = json.dumps(data, allow_nan=False, ensure_ascii=False, separators=(",", ":"))
-            text.encode()
-        except UnicodeEncodeError:
             return json.dumps(data, allow_nan=False)
         except (TypeError, ValueError, RecursionError) as error:
             message = _("Checkpoint of run %(run)d: %(problem)s. Use a JSON-serializable value.")
             raise TypeError(message % {"run": self.run_id, "problem": error}) from error
-        return text
 
     def in_job(self) -> contextlib.AbstractContextManager[None]:
         """Mark the block as job code, which ``terminate`` may interrupt. Used by the runner."""

@@ -9,6 +9,7 @@ from typing import Any
 
 from django.utils.translation import gettext as _
 
+from distcron_app.database.exact_json import json_size
 from distcron_app.jobs.output.capture import clean_text
 
 # The maximum size of a stored result. A larger or non-JSON result is stored as its truncated repr.
@@ -27,15 +28,15 @@ def storable_result(
     if result is None:
         return None
     try:
-        text = json.dumps(result, allow_nan=False)
-        if len(text) <= RESULT_LIMIT_BYTES:
-            return cleaned(json.loads(text), mask)
+        size = json_size(result)
+        if size <= RESULT_LIMIT_BYTES:
+            return cleaned(json.loads(json.dumps(result, allow_nan=False)), mask)
     except (TypeError, ValueError, RecursionError, MemoryError):
-        text = ""
+        size = 0
     short = _short_repr(result)
-    if text:
+    if size:
         note = _("The result was cut: it has %(size)d bytes of JSON, and the limit is %(limit)d.")
-        on_cut(note % {"size": len(text), "limit": RESULT_LIMIT_BYTES})
+        on_cut(note % {"size": size, "limit": RESULT_LIMIT_BYTES})
     elif "\uffff" in short or len(short) == RESULT_REPR_LENGTH:
         on_cut(_("The result was cut, because it is not JSON serializable."))
     return {"repr": cleaned(short.replace("\uffff", "."), mask)}

@@ -19,6 +19,7 @@ from distcron_app import JobContext, ParentRun, current_context, job
 from distcron_app.errors import LeaseLost
 from distcron_app.jobs.commands.command_line import load_command
 from distcron_app.jobs.execution.error_text import fingerprint
+from distcron_app.jobs.execution.results import storable_result
 from distcron_app.jobs.execution.runner import Outcome, execute
 from distcron_app.jobs.output import capture
 from distcron_app.jobs.output.capture import write
@@ -622,3 +623,9 @@ def test_failure_outside_the_job_is_fingerprinted_by_its_reason():
     given = assignment(job="test.unknown")
     outcome = execute(given, context=given.context(), output_limit_bytes=100)
     assert (outcome.reason, outcome.fingerprint) == ("job_not_found", "")
+
+
+@pytest.mark.parametrize(("count", "is_kept"), [(32_767, True), (32_768, False)])
+def test_the_size_of_a_result_is_measured_in_utf8(count, is_kept):
+    text = "ж" * count
+    assert (storable_result(text, str, on_cut=lambda _note: None) == text) is is_kept

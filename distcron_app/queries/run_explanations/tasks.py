@@ -9,6 +9,7 @@ from datetime import datetime
 from django.utils.translation import gettext as _
 
 from distcron_app.jobs import registry
+from distcron_app.jobs.output.capture import clean_text
 from distcron_app.jobs.tasks.django_tasks import CALL
 from distcron_app.models import Run, Schedule
 from distcron_app.queries.cluster.nodes import Membership
@@ -38,7 +39,7 @@ def task_call(run: Run) -> TaskCall | None:
         return None
     # Take only the order from the exact call, because its values have no masks.
     masked, arguments = registry.masked_arguments(run.arguments, run.job), []
-    for position, name in enumerate(json.loads(call["names"])):
+    for position, name in enumerate(map(clean_text, json.loads(call["names"]))):
         value = repr(masked[name]) if name in masked else "…"
         text = value if position < call["positional"] else f"{name}={value}"
         arguments.append(text[:_MAX_ARGUMENT_LENGTH] + "…" * (len(text) > _MAX_ARGUMENT_LENGTH))

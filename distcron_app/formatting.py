@@ -15,6 +15,11 @@ from distcron_app.language import in_own_language
 
 _MINUTE, _HOUR, _DAY, _WEEK = 60, 3_600, 86_400, 604_800
 _MONTH, _YEAR = 30.44 * _DAY, 365.25 * _DAY
+# What can forge a line, move the cursor or reorder the text in a terminal, and lone surrogates.
+# JSON escapes the first 32 control characters by itself.
+_RAW_IN_JSON = "\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff"
+_CONTROLS = re.compile(f"[\x00-\x1f{_RAW_IN_JSON}]")
+_JSON_CONTROLS = re.compile(f"[{_RAW_IN_JSON}]")
 _COMMAND = re.compile(r"(?<=: )(?:python manage\.py|celery) .+$")
 
 
@@ -203,3 +208,17 @@ def format_attempt(run: Any) -> str:
 def format_logged_errors(count: int | None) -> str:
     """Return "logged 2 errors", or "" if there are none."""
     return ngettext("logged %d error", "logged %d errors", count) % count if count else ""
+
+
+def escape_controls(text: str) -> str:
+    r"""Return text on one line, with control and bidirectional characters escaped.
+
+    >>> print(escape_controls("a\x1b[31m\u202e\n"))
+    a\x1b[31m\u202e\n
+    """
+    return _CONTROLS.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
+
+
+def escape_json_controls(text: str) -> str:
+    """Return JSON text with the same value, and without raw control or bidirectional characters."""
+    return _JSON_CONTROLS.sub(lambda match: f"\\u{ord(match[0]):04x}", text)

@@ -15,8 +15,9 @@ from typing import Any, Protocol, TypeVar
 from django.utils.translation import ngettext
 
 from distcron_app.clock import Clock
+from distcron_app.formatting import escape_controls, escape_json_controls
 from distcron_app.scheduler.logging.event_text import EventFormatter, Fields
-from distcron_app.scheduler.logging.log_records import are_failures_unhandled
+from distcron_app.scheduler.logging.log_records import are_failures_unhandled, shortened
 from distcron_app.timetable.zones import zone
 
 T = TypeVar("T")
@@ -32,7 +33,7 @@ _INFO, _SUCCESS = ("info", "·"), ("info", "✔")
 _WARNING, _ERROR = ("warning", "⚠"), ("error", "✖")
 _STYLES = {
     "stood_back": ("debug", "·"),
-    "retired": _INFO,
+    **dict.fromkeys(("retired", "still_draining", "handing_over"), _INFO),
     "restart_failed": _ERROR,
     "run_started": ("info", "▶"),
     "skipped": ("info", "⤼"),
@@ -47,10 +48,6 @@ _STYLES = {
 # Matches the line that Django prints for an error that ends a command.
 _ERROR_MESSAGE = re.compile(r"\w+Error: ")
 _COLOURS = {"✔": "32", "✖": "31", "⚠": "33"}
-# Escape the characters that could forge a second line or move the cursor.
-_ESCAPES = str.maketrans(
-    {"\n": "\\n", "\r": "\\r", "\x1b": "\\e", "\u2028": "\\u2028", "\u2029": "\\u2029"}
-)
 
 
 class Stream(Protocol):
@@ -117,16 +114,17 @@ class JsonConsole:
 
     def _line(self, at: str, event: str, fields: Fields) -> str:
         level, _symbol = _style(event, fields)
-        entry = {
+        entry: dict[str, Any] = {
             "at": at,
             "event": event,
             "level": level,
             "severity": level,
             "node": self._node_id,
             "node_name": self.node_name,
-            **fields,
         }
-        return self._encoder.encode(entry) + "\n"
+        for name, value in fields.items():
+            entry[name] = shortened(value) if isinstance(value, str) else value
+        return escape_json_controls(self._encoder.encode(entry)) + "\n"
 
 
 class TextConsole:
@@ -190,8 +188,8 @@ class TextConsole:
             return f"{self._transliterate(fields['message'])}\n"
         text = self._line(_style(event, fields), self._formatter.format(event, fields))
         if fields.get("traceback") and (event == "log" or are_failures_unhandled()):
-            lines = fields["traceback"].rstrip().split("\n")
-            text += "".join(f"    {line.translate(_ESCAPES)}\n" for line in lines)
+            lines = shortened(fields["traceback"].rstrip()).split("\n")
+            text += "".join(f"    {escape_controls(line)}\n" for line in lines)
         return self._transliterate(text)
 
     def _rate_limit(self, count: int) -> int:
@@ -214,7 +212,7 @@ class TextConsole:
             symbol = f"\x1b[{_COLOURS[symbol]}m{symbol}\x1b[0m"
         now = self._clock.now().astimezone(self._zone).replace(tzinfo=None)
         at = now.isoformat(" ", "milliseconds")
-        return f"{at} {level.upper():<7} {symbol} {message.translate(_ESCAPES)}\n"
+        return f"{at} {level.upper():<7} {symbol} {escape_controls(shortened(message))}\n"
 
     def _write(self, lines: str) -> None:
         if not lines:

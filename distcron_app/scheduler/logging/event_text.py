@@ -240,7 +240,12 @@ class EventFormatter:
             "draining: waiting up to %(seconds)g s for %(running)d runs; signal again to stop now",
             fields["running"],
         )
-        return text % fields
+        return text % fields + _named_runs(fields)
+
+    _on_still_draining = _on_draining
+
+    def _on_handing_over(self, fields: Fields) -> str:
+        return _("stopping the runs that another node may repeat") + _named_runs(fields)
 
     def _on_cut(self, fields: Fields) -> str:
         return _("killed while running: %s") % _run_list(fields["runs"])
@@ -323,6 +328,12 @@ def _about_run(fields: Fields, message: str) -> str:
 
 def _short_node_id(fields: Fields) -> dict[str, str]:
     return {"node": str(fields["node"])[:8]}
+
+
+def _named_runs(fields: Fields) -> str:
+    names = fields.get("names", ())
+    more = ", …" if fields["running"] > len(names) else ""
+    return f" ({', '.join(names)}{more})" if names else ""
 
 
 def _run_list(run_ids: Sequence[int]) -> str:

@@ -19,6 +19,9 @@ from django.utils.log import DEFAULT_LOGGING
 MARK = "\x1e"
 _FAILURE_LOGGER = "distcron.jobs"
 _FIELDS = {"severity", "logger", "message", "traceback"}
+# The most characters of a message or traceback in the log. Even with every character escaped, a
+# marked line then stays below the size at which ``log_relay`` splits it.
+TEXT_LENGTH = 32_000
 
 
 class RecordHandler(logging.Handler):
@@ -38,6 +41,14 @@ class RecordHandler(logging.Handler):
                 stream.flush()
         except Exception:  # noqa: BLE001 - a malformed record, as in any handler
             self.handleError(record)
+
+
+def shortened(text: str) -> str:
+    """Return the start and the end of a text that is too long for the log."""
+    if len(text) <= TEXT_LENGTH:
+        return text
+    half = (TEXT_LENGTH - len(" … ")) // 2
+    return f"{text[:half]} … {text[-half:]}"
 
 
 def decode(line: bytes) -> dict[str, Any] | None:
@@ -83,6 +94,6 @@ def _fields(record: logging.LogRecord) -> dict[str, str]:
     return {
         "severity": "error" if record.levelno >= logging.ERROR else "warning",
         "logger": record.name,
-        "message": record.getMessage(),
-        "traceback": "\n".join(filter(None, [trace, record.stack_info])),
+        "message": shortened(record.getMessage()),
+        "traceback": shortened("\n".join(filter(None, [trace, record.stack_info]))),
     }

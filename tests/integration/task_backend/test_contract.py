@@ -24,6 +24,7 @@ from distcron_app.task_backend.framework import InvalidTask, update
 from distcron_app.testing import frozen_clock, run_due, run_until
 from tests import sample_tasks as tasks
 from tests.integration.manual_retries import queue_retry
+from tests.integration.schedulerctl import ctl
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("use_tasks")]
 RETRIES = {
@@ -79,7 +80,10 @@ def test_enqueue_is_one_statement(settings):
 
 
 def nested(depth):
-    return [nested(depth - 1)] if depth else 1
+    value = 1
+    for level in range(depth):
+        value = {"a": value} if level % 2 else [value]
+    return value
 
 
 @pytest.mark.every_database
@@ -90,7 +94,7 @@ def nested(depth):
         ["nul \x00", "lone \ud800", "é 🎉", "%s {due_at}"],
         [1.0, -0.0, 0.1 + 0.2, 1e300, math.inf, 10**30, True],
         {"distcron:json": "1", "distcron:call": {}},
-        nested(120),
+        nested(98),
         "x" * 100_000,
     ],
     ids=["order", "text", "numbers", "own keys", "deep", "long"],
@@ -132,8 +136,45 @@ def test_positional_secret_is_masked_beside_a_keyword_of_its_name():
 
 def circular():
     value = []
-    value.append(value)
+    value += [value, value]
     return value
+
+
+@pytest.mark.parametrize("character", ["x", "ж", "日", "🎉", "\ud83d"])
+def test_sizes_are_measured_in_utf8(character):
+    width = len(character.encode(errors="surrogatepass"))
+    text = character * ((1_000_000 - len('[""]')) // width)
+    assert finished(tasks.identity.enqueue(text)).return_value == text
+    with pytest.raises(ValueError, match="exceed the limit of 1000000"):
+        tasks.identity.enqueue(text + character)
+
+
+@pytest.mark.parametrize(("count", "status"), [(1_999_999, "SUCCESSFUL"), (2_000_000, "FAILED")])
+def test_a_return_value_is_measured_in_utf8(count, status):
+    result = finished(tasks.repeat.enqueue("ж", count))
+    assert result.status == status
+    assert status == "FAILED" or result.return_value == "ж" * count
+
+
+def test_the_deepest_value_runs_and_a_deeper_return_value_fails():
+    assert finished(tasks.identity.enqueue(nested(100))).return_value == nested(100)
+    (error,) = finished(tasks.echo.enqueue(nested(100))).errors
+    assert "'return' contains itself, or is nested more than 100 levels deep" in error.traceback
+
+
+@pytest.mark.parametrize(
+    ("kwargs", "shown"),
+    [({"\ud83d\x00": 7}, "\ufffd\ufffd=7"), ({"deep": nested(98)}, "deep=")],
+    ids=["surrogate", "deep"],
+)
+def test_the_page_of_an_unusual_call_opens(admin_client, kwargs, shown):
+    assert finished(tasks.echo.enqueue(**kwargs)).return_value == [[], kwargs]
+    assert shown in admin_client.get(Run.objects.get().get_absolute_url()).text
+
+
+def test_json_output_escapes_control_characters():
+    finished(tasks.fail.enqueue("\x9b2J\x7f\u202e"))
+    assert "\\u009b2J\\u007f\\u202e" in ctl("show", str(Run.objects.get().pk), "--json").out
 
 
 @pytest.mark.parametrize(
@@ -142,9 +183,11 @@ def circular():
         (datetime(2030, 1, 1, tzinfo=UTC), TypeError, "'a' must be JSON"),
         (b"\xff", ValueError, "'a' must be JSON"),
         (circular(), ValueError, "'a' contains itself"),
+        (nested(101), ValueError, "more than 100 levels"),
+        (nested(5000), ValueError, "more than 100 levels"),
         ("x" * calls.ARGUMENTS_LIMIT_BYTES, ValueError, "exceed the limit"),
     ],
-    ids=["datetime", "bytes", "circular", "large"],
+    ids=["datetime", "bytes", "circular", "deep", "deeper", "large"],
 )
 def test_input_that_cannot_be_stored_raises_with_the_cause(value, error, cause):
     with pytest.raises(error, match=cause):

@@ -13,9 +13,11 @@ from zoneinfo import ZoneInfo
 import pytest
 from django.core.management.base import OutputWrapper
 
+from distcron_app.clock import Clock
 from distcron_app.lifecycle import SkippedRun
 from distcron_app.management.node.assembly import create_console
 from distcron_app.management.node.node_options import NodeOptions
+from distcron_app.scheduler.logging.console import JsonConsole, TextConsole
 from distcron_app.scheduler.logging.event_fields import skip_fields
 from distcron_app.scheduler.logging.event_text import EventFormatter
 from tests.messages import assert_mentions
@@ -133,3 +135,24 @@ def test_a_stopping_node_summarises_its_runs(monkeypatch: pytest.MonkeyPatch) ->
 
     (line,) = lines_of(("left", {"node": "5c1d6d04", "ended": Counter(succeeded=50, failed=1)}))
     assert_mentions(line, "✔", "5c1d6d04", "stopped", "50 succeeded", "1 failed")
+
+
+@pytest.mark.parametrize("as_json", [False, True])
+def test_a_logged_error_is_cut_and_escaped(as_json: bool) -> None:
+    controls = "\x00\x07\b\x7f\x85\x9b\u061c\u200f\u2028\u202e\u2066\ud83d"
+    text, stream = f"first{controls}{'x' * 10**7}{controls}last", io.StringIO()
+    console = JsonConsole(stream) if as_json else TextConsole(stream, time_zone="UTC", colour=False)
+
+    console("log", severity="error", logger="shop", message=text, traceback=text)
+
+    log = stream.getvalue()
+    assert len(log) < 65_000
+    assert log.count("first") == log.count("last") == 2
+    assert set(controls).isdisjoint(log)
+    assert not as_json or json.loads(log)["message"].startswith(f"first{controls}")
+
+
+def test_a_drain_names_the_runs_that_it_waits_for() -> None:
+    fields = {"running": 3, "seconds": 3510, "names": ["export #7", "backup #9"]}
+    line = EventFormatter(Clock()).format("still_draining", fields)
+    assert "3510 s for 3 runs" in line and line.endswith("(export #7, backup #9, …)")

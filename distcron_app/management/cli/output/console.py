@@ -14,6 +14,7 @@ from typing import Any
 from django.core.management.base import OutputWrapper
 from django.utils.translation import gettext as _
 
+from distcron_app.formatting import escape_json_controls
 from distcron_app.management.cli.exits import REFUSED, Exit
 from distcron_app.management.cli.output.width import (
     display_width,
@@ -202,7 +203,8 @@ class Console:
 
     def _write_json(self, document: dict[str, Any], *, indent: int | None = None) -> None:
         escapes = not self.out.is_utf8
-        self.out.write(json.dumps(document, indent=indent, ensure_ascii=escapes, default=str))
+        text = json.dumps(document, indent=indent, ensure_ascii=escapes, default=str)
+        self.out.write(escape_json_controls(text))
 
     def _cell(self, value: Cell | str) -> Cell:
         cell = value if isinstance(value, Cell) else Cell(value)

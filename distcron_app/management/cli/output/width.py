@@ -6,10 +6,9 @@ not misalign columns.
 
 from __future__ import annotations
 
-import unicodedata
 from typing import TYPE_CHECKING
 
-from distcron_app.formatting import split_command
+from distcron_app.formatting import escape_controls, split_command
 from distcron_app.lazy import deferred
 
 if TYPE_CHECKING:
@@ -18,6 +17,7 @@ else:
     wcwidth = deferred("wcwidth")
 
 # Fallbacks for streams that cannot encode the symbols used in messages.
+_SPACES = str.maketrans("\t\n\r", "   ")
 _ASCII = str.maketrans(
     {
         "…": "...",
@@ -106,7 +106,7 @@ def printable(text: str) -> str:
     >>> printable("a\\x1b[31mb")
     'a\\\\x1b[31mb'
     """
-    return "".join(_escape(character) for character in text)
+    return escape_controls(text.translate(_SPACES))
 
 
 def encodable(text: str, encoding: str) -> str:
@@ -121,15 +121,3 @@ def encodable(text: str, encoding: str) -> str:
         plain = text.translate(_ASCII)
         return plain.encode(encoding, "backslashreplace").decode(encoding)
     return text
-
-
-def _escape(character: str) -> str:
-    if character in "\t\n\r":
-        return " "
-    category = unicodedata.category(character)
-    is_unsafe = category in ("Cc", "Cs") or unicodedata.bidirectional(character) in _BIDI_CONTROLS
-    return character.encode("unicode_escape").decode() if is_unsafe else character
-
-
-# Bidirectional controls, which can reorder the displayed text.
-_BIDI_CONTROLS = frozenset({"LRE", "RLE", "LRO", "RLO", "PDF", "LRI", "RLI", "FSI", "PDI"})

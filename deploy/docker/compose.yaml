@@ -48,8 +48,9 @@ services:
     environment:
       <<: *environment
       DISTCRON_ALIVE_FILE: /tmp/alive
-    # Must exceed DISTCRON["DRAIN_SECONDS"] (25) plus 15 s to stop the remaining jobs.
-    stop_grace_period: 45s
+    # A stop waits up to 59 minutes for running jobs, or for DISTCRON["DRAIN_SECONDS"].
+    # Allow at least 15 s more.
+    stop_grace_period: 3600s
     healthcheck:
       # The node's main loop touches this file every second. Podman 4.3 would split the
       # arguments of CMD at their spaces.

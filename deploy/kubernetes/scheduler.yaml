@@ -14,8 +14,9 @@ spec:
       labels: {app.kubernetes.io/name: distcron, app.kubernetes.io/component: scheduler}
     spec:
       # After SIGTERM, a pod finishes its jobs beside its successor, and exits as soon as it is idle.
-      # Must exceed --drain-seconds plus 15 s for interrupted jobs to exit.
-      terminationGracePeriodSeconds: 3630
+      # A stop waits up to 59 minutes for running jobs, or for DISTCRON["DRAIN_SECONDS"].
+      # Allow at least 15 s more.
+      terminationGracePeriodSeconds: 3600
       automountServiceAccountToken: false
       # Spread the nodes across machines, so that a machine failure takes down only one.
       affinity:
@@ -35,7 +36,7 @@ spec:
       containers:
         - name: scheduler
           image: distcron
-          args: [python, manage.py, runscheduler, --log, json, --drain-seconds, "3600"]
+          args: [python, manage.py, runscheduler, --log, json]
           envFrom:
             - configMapRef: {name: distcron}
             - secretRef: {name: distcron}

@@ -10,6 +10,7 @@ import tempfile
 from django.conf import settings
 
 from distcron_app.conf.channels import Channel
+from distcron_app.conf.constants import LONG_DRAIN_SECONDS, SHORT_DRAIN_SECONDS
 from distcron_app.conf.validators import (
     STANDARD,
     STRICT_PARTS,
@@ -85,8 +86,8 @@ class Config:
     # "auto" forks the workers if that is safe, and otherwise spawns a new interpreter for each.
     # "fresh" starts a new interpreter for each attempt, and keeps no idle workers.
     worker_start_method: str = "auto"
-    # How long SIGTERM waits for running jobs.
-    drain_seconds: float = 25.0
+    # How long a stop waits for running jobs. If None, that depends on whether they may be repeated.
+    drain_seconds: float | None = None
     # Maximum number of occurrences claimed in one transaction.
     batch_size: int = 1000
     # Polling interval: the longest time to notice an edit without a wake-up message.
@@ -206,6 +207,16 @@ class Config:
     def slots(self) -> int:
         """Return how many runs this node executes at once."""
         return self.processes * self.threads
+
+    @property
+    def long_drain_seconds(self) -> float:
+        """Return the drain period: how long a stop waits for a run that cannot be repeated."""
+        return LONG_DRAIN_SECONDS if self.drain_seconds is None else self.drain_seconds
+
+    @property
+    def short_drain_seconds(self) -> float:
+        """Return how long a stop waits for anything else."""
+        return SHORT_DRAIN_SECONDS if self.drain_seconds is None else self.drain_seconds
 
     @property
     def channels(self) -> dict[str, Channel]:

@@ -121,7 +121,10 @@ def _clean(key: str, value: Any) -> Any:
 
 def _clean_scalar(key: str, value: Any) -> Any:
     default = _FIELDS[key].default
-    accepted: tuple[type, ...] = (int, float) if isinstance(default, float) else (type(default),)
+    if value is None and default is None:
+        return None
+    is_real = isinstance(default, float | None)
+    accepted: tuple[type, ...] = (int, float) if is_real else (type(default),)
     # bool is a subclass of int, but True is not a valid number here.
     if not isinstance(value, accepted) or isinstance(value, bool) != isinstance(default, bool):
         raise ConfigurationError(

@@ -209,7 +209,7 @@ def _this_process(
         heartbeat_at=DatabaseNow(),
         expires_at=DatabaseNow(_lease(config)),
         slots=config.slots,
-        drain_seconds=config.drain_seconds,
+        drain_seconds=config.long_drain_seconds,
         queues=list(config.queues),
         jobs=registry.names(),
         is_celery=is_celery,

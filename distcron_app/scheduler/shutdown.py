@@ -1,11 +1,16 @@
-"""Stop a node: drain or retire it, or kill its workers and record the interrupted runs."""
+"""Stop a node: drain or retire it, or kill its workers and record the interrupted runs.
+
+A stop waits for running jobs until the end of the drain period. Unless DRAIN_SECONDS is set, that
+period is long, so the runs that another node may repeat are handed over earlier.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import math
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from django.db import DatabaseError, InterfaceError
 
@@ -14,7 +19,8 @@ from distcron_app.conf.constants import CANCEL_GRACE_SECONDS
 from distcron_app.database.error_kinds import is_outage
 from distcron_app.jobs.execution.error_text import with_statement_hint
 from distcron_app.lifecycle import ClaimedRun, nodes
-from distcron_app.models import Run
+from distcron_app.lifecycle.repairs.recovery import can_recover
+from distcron_app.models import Run, Schedule
 from distcron_app.scheduler.liveness.health import NodeHealth
 from distcron_app.scheduler.runs.assignments import killed_after_timeout, log_failure
 from distcron_app.scheduler.runs.outcome_writer import FLUSH_SECONDS
@@ -23,9 +29,12 @@ from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.workers.node_side.pool import ProcessPool
 from distcron_app.stop_signals import EXIT_DRAIN_TIMEOUT, EXIT_INTERRUPTED
 
-# After the drain period, a node has this long to stop its jobs and to record that. With the default
-# drain period, it is gone 5 s before the stop timeout in the deployment files.
+# After the drain period, a node has this long to stop its jobs and to record that.
 _EXIT_SECONDS = 15.0
+# How often a stopping node logs the runs that it waits for, and how many of them it names.
+_REPORT_SECONDS = 30.0
+_MAX_NAMED = 10
+_CAUSE = "the node is stopping"
 
 
 class Shutdown:
@@ -46,14 +55,18 @@ class Shutdown:
         self._supervisor = supervisor
         self._health = health
         self._on_drain = on_drain
-        self._deadline = math.inf
-        self.is_stopping = self.is_retired = False
+        self._deadline = self._hand_over_at = self._report_at = math.inf
+        # When to give up on outcomes that cannot be written, or on workers that are still loading.
+        self._settle_by = math.inf
+        # The runs that were asked to stop, so that another node can repeat them.
+        self._leaving: set[int] = set()
+        self.is_stopping = self.is_retired = self._is_recorded = False
         self._signalled_at: float | None = None
 
     @property
     def longest_seconds(self) -> float:
         """Return how long after a stop signal the process must have exited."""
-        return self._session.config.drain_seconds + _EXIT_SECONDS
+        return self._session.config.long_drain_seconds + _EXIT_SECONDS
 
     @property
     def is_draining(self) -> bool:
@@ -71,8 +84,8 @@ class Shutdown:
         """
         self._signalled_at = self._clock.monotonic()
         self._pool.announce_stop_signal()
-        self._clock.wait(threading.Event(), self._session.config.drain_seconds)
-        self._cancel_jobs()
+        self._clock.wait(threading.Event(), self._session.config.long_drain_seconds)
+        self._cancel_jobs(self._pool.run_ids)
 
     def handle_signals(self, count: int) -> int | None:
         """Drain after one stop signal. After two, stop immediately and return the exit code."""
@@ -90,15 +103,20 @@ class Shutdown:
 
         With ``keeps_loading``, a run whose worker is loading may start during the drain period.
         """
-        session, seconds = self._session, self._session.config.drain_seconds
-        now = self._clock.monotonic()
+        session, config, now = self._session, self._session.config, self._clock.monotonic()
+        # A stalled node may be unable to record its runs, and only its restart resumes scheduling.
+        seconds = (
+            config.short_drain_seconds if self._health.is_stalled else config.long_drain_seconds
+        )
+        began_at = self._signalled_at or now
         self.is_stopping = True
-        self._deadline = min(self._deadline, (self._signalled_at or now) + seconds)
+        self._deadline = min(self._deadline, began_at + seconds)
+        self._hand_over_at = self._settle_by = began_at + config.short_drain_seconds
         loading = self._supervisor.loading
-        session.log("draining", running=self._pool.in_flight - len(loading), seconds=seconds)
+        self._report("draining", seconds)
         self._on_drain()
         try:
-            nodes.drain(session.node_id, within_seconds=max(0.0, self._deadline - now))
+            self._record_drain(now)
             kept = {run.run_id for run in loading if keeps_loading}
             self._supervisor.requeue(
                 [run for run in self._supervisor.waiting if run.run_id not in kept]
@@ -132,7 +150,10 @@ class Shutdown:
             self._pool.kill(flush=True)
             self._deregister()
             return 0
-        return None if self._clock.monotonic() < self._deadline else self._interrupt_jobs()
+        now = self._clock.monotonic()
+        if now >= self._deadline or (self.is_stopping and not self._keep_waiting(now)):
+            return self._interrupt_jobs()
+        return None
 
     def abort(self, reason: str, final_state: str, detail: str) -> bool:
         """Kill the workers, then recover their runs, which only then are known to have stopped.
@@ -156,6 +177,10 @@ class Shutdown:
         self._deregister()
         return is_written
 
+    def _record_drain(self, now: float) -> None:
+        nodes.drain(self._session.node_id, within_seconds=max(0.0, self._deadline - now))
+        self._is_recorded = True
+
     def _requeue(self, runs: Sequence[ClaimedRun]) -> None:
         try:
             self._supervisor.requeue(runs)
@@ -171,9 +196,72 @@ class Shutdown:
             or any(run.is_starting for run in self._session.runs)
         )
 
+    def _keep_waiting(self, now: float) -> bool:
+        """Take the steps of a stop that are due; return whether anything is worth waiting for."""
+        if not (self._is_recorded or self._health.database_error):
+            # The database was away at the signal, so the node still looks active.
+            with contextlib.suppress(DatabaseError, InterfaceError):
+                self._record_drain(now)
+        if now >= self._hand_over_at:
+            self._hand_over_at = now + CANCEL_GRACE_SECONDS
+            self._hand_over()
+        if now >= self._report_at:
+            self._report("still_draining", round(self._deadline - now))
+        running = set(self._pool.run_ids)
+        if running - self._leaving:
+            self._settle_by = now + self._session.config.short_drain_seconds
+        elif running and not self._session.outcomes.pending_count:
+            return False
+        return now < self._settle_by
+
+    def _hand_over(self) -> None:
+        """Ask the runs that may be repeated to stop, and force those that were asked last time.
+
+        Each run stays this node's until its job has ended, and its outcome then requeues it.
+        """
+        running = set(self._pool.run_ids)
+        self._force(running & self._leaving, spared=running - self._leaving)
+        # Without the database, a run could not be requeued, so its job continues.
+        with contextlib.suppress(DatabaseError, InterfaceError):
+            if new := self._repeatable(running - self._leaving):
+                self._leaving |= new
+                self._session.log("handing_over", running=len(new), names=self._names(new))
+                self._cancel_jobs(new)
+
+    def _force(self, run_ids: set[int], *, spared: set[int]) -> None:
+        """Kill the workers of these runs, unless they also have one of the ``spared`` runs."""
+        pool = self._pool
+        busy = {each.pid for each in map(pool.placement, spared) if each}
+        for run_id in run_ids:
+            if not (placement := pool.placement(run_id)) or placement.pid in busy:
+                continue
+            if placement.kind == "thread":
+                # Unlike the other kinds, a thread has had no signal that cancels its SQL.
+                pool.force_stop(run_id, _CAUSE, reason=Run.Reason.SHUTDOWN)
+            else:
+                pool.kill_runs({run_id: _CAUSE}, reason=Run.Reason.SHUTDOWN)
+
+    def _repeatable(self, run_ids: set[int]) -> set[int]:
+        deliveries = {run.schedule.delivery for run in self._session.runs.claims(run_ids)}
+        if deliveries.isdisjoint(Schedule.REPEATING_DELIVERIES):
+            return set()
+        rows = Run.objects.filter(node=self._session.node_id, state=Run.State.RUNNING)
+        rows = rows.filter(delivery__in=Schedule.REPEATING_DELIVERIES).defer("arguments")
+        limits = dict(rows.values_list("pk", "schedule__max_recoveries"))
+        return run_ids & {run.pk for run in rows if can_recover(run, limits.get(run.pk) or 0)}
+
+    def _report(self, event: str, seconds: float) -> None:
+        self._report_at = self._clock.monotonic() + _REPORT_SECONDS
+        running = self._pool.run_ids
+        self._session.log(event, running=len(running), seconds=seconds, names=self._names(running))
+
+    def _names(self, run_ids: Iterable[int]) -> list[str]:
+        runs = self._session.runs.claims(sorted(run_ids)[:_MAX_NAMED])
+        return [f"{run.schedule.schedule_key} #{run.run_id}" for run in runs]
+
     def _interrupt_jobs(self) -> int:
         """Cancel the jobs, wait for a grace period and kill the rest; return the exit code."""
-        self._cancel_jobs()
+        self._cancel_jobs(self._pool.run_ids)
         self._requeue(self._supervisor.loading)
         deadline = self._clock.monotonic() + CANCEL_GRACE_SECONDS
         while self._pool.in_flight and self._clock.monotonic() < deadline:
@@ -184,8 +272,8 @@ class Shutdown:
         )
         return 0 if all_stopped and is_written else EXIT_DRAIN_TIMEOUT
 
-    def _cancel_jobs(self) -> None:
-        causes = dict.fromkeys(self._pool.run_ids, "the node is stopping")
+    def _cancel_jobs(self, run_ids: Iterable[int]) -> None:
+        causes = dict.fromkeys(run_ids, _CAUSE)
         self._pool.cancel(causes, reason=Run.Reason.SHUTDOWN, within=CANCEL_GRACE_SECONDS)
 
     def _recover_all(self, reason: str, final_state: str, detail: str) -> bool:

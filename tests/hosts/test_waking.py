@@ -41,7 +41,7 @@ def test_only_the_start_checks_and_warns_and_a_wake_knows_every_job(make_host):
     parent = host.spawn(*SLEEP, "--with=sleep 600")
     host.wait_for(lambda: parent.events("sleeping"), "the sleep")
     assert [event["names"] for event in parent.events("variables_reverted")] == ["PAY_MODE"]
-    assert parent.events("ready")[0]["stop_seconds"] == 55
+    assert parent.events("ready")[0]["stop_seconds"] == 3570
     # Without site-packages, the parent cannot have imported Django.
     assert "-S" in Path(f"/proc/{parent.pid}/cmdline").read_text().split("\0")
 

@@ -186,6 +186,19 @@ def test_the_exit_code_says_if_the_drain_killed_a_job(host, port):
     assert parent.stop() == 3
 
 
+def test_a_server_that_dies_is_started_again_while_the_node_waits_for_a_job(host, port):
+    script = f"echo $$ > server.pid; exec gunicorn mysite.wsgi --bind {HOST}:{port}"
+    command = [host.python, "manage.py", "runscheduler", "--log=json", f"--with=sh -c '{script}'"]
+    parent = start(host, port, *command)
+    start_job(host)
+
+    os.killpg(int((host.path / "server.pid").read_text()), signal.SIGKILL)
+    host.wait_for(lambda: parent.events("server_covering") and is_listening(port), "the site")
+    finish_job(host)
+
+    assert_exits(host, parent.popen, 137)
+
+
 def test_options_that_conflict_with_the_settings_start_nothing(make_site):
     host = make_site(migrate=False)
     host.add_settings('DISTCRON["RESERVED_SLOTS"] = 2')

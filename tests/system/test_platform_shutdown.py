@@ -13,8 +13,8 @@ from tests.system.cluster import PATIENCE_SECONDS, next_second
 from tests.system.network import start_proxied_node
 
 HOURLY = {"every": 3600}
-# The stop timeout in the deployment files, less the default drain period.
-SECONDS_AFTER_DRAIN = 45 - 25
+# The 15 s that a stop timeout must allow after the drain period, and a margin.
+SECONDS_AFTER_DRAIN = 20
 
 
 def add_builtin(cluster, key, job, arguments):

@@ -15,6 +15,7 @@ import pytest
 from tests.messages import assert_mentions
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS, Cluster, Node, manage, next_second
+from tests.system.conftest import MakeCluster
 
 
 def busy_node(cluster: Cluster, *options: str, delivery: str = "at_most_once") -> Node:
@@ -230,3 +231,51 @@ def test_a_node_that_a_user_drains_finishes_its_job_and_ends(cluster: Cluster) -
     assert held_run(cluster)["state"] == "succeeded"
     assert node.events("drain_asked")
     assert cluster.node_row(successor.ids()[0])["state"] == "active"
+
+
+@pytest.mark.parametrize("has_neighbours", [True, False])
+def test_by_default_a_stop_hands_over_only_the_runs_that_may_be_repeated(
+    make_cluster: MakeCluster, has_neighbours: bool
+) -> None:
+    cluster = make_cluster(config={"PROCESSES": 1, "THREADS": 8})
+    gate = {"arguments": {"gate": str(cluster.gate())}}
+    again = {"delivery": "at_least_once"}
+    stoppable = {
+        "again-cooperative": ("cooperative", gate | again),
+        "again-loop": ("loop_hold", gate | again),
+        "again-process": ("hold", gate | again | {"isolation": "own"}),
+        "again-deaf": ("ignore_sigterm", again | {"isolation": "own"}),
+    }
+    awaited = {
+        "once-cooperative": ("cooperative", gate),
+        "once-loop": ("loop_hold", gate),
+        "no-recoveries": ("cooperative", gate | again | {"max_recoveries": 0}),
+    }
+    # Without a neighbour in its worker, this thread is killed while a separate process goes on.
+    thread = {"again-thread": ("hold", gate | again)}
+    if has_neighbours:
+        awaited |= thread
+    else:
+        stoppable |= thread | {"again-blocking": ("loop_block", gate | again)}
+        awaited = {"once-process": ("hold", gate | {"isolation": "own"})}
+    for key, (job, values) in (stoppable | awaited).items():
+        cluster.add(key, job, every=3600, first=next_second(), **values)
+    node = cluster.start_node(LOOP_JOBS="1")
+    count = len(stoppable | awaited)
+    cluster.wait_for_run(count=count, state="running")
+    traced = sum(not job.startswith("loop_") for job, _ in (stoppable | awaited).values())
+    wait_for(lambda: len(cluster.marks()) == traced, PATIENCE_SECONDS, "the jobs to begin")
+
+    node.send(signal.SIGTERM)
+    for key in stoppable:
+        cluster.wait_for_run(key, state="queued", reason="recovery")
+    node.wait_for_event("still_draining")
+    named = node.events("still_draining")[0]["names"]
+    assert {name.split()[0] for name in named} >= set(awaited)
+    assert [cluster.runs(key)[0]["state"] for key in awaited] == ["running"] * len(awaited)
+
+    cluster.gate().touch()
+    node.wait()
+    for key in awaited.keys() - thread.keys():
+        assert [(run["state"], run["attempt"]) for run in cluster.runs(key)] == [("succeeded", 1)]
+    assert cluster.runs("again-thread")[0]["state"] in ("succeeded", "queued")

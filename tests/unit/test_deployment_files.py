@@ -28,7 +28,7 @@ DEPLOY = ROOT / "deploy"
 KUBERNETES = DEPLOY / "kubernetes"
 DEFAULTS = Config()
 # With the default settings a node has ended by then, whatever its jobs do.
-NODE_SECONDS = DEFAULTS.drain_seconds + CANCEL_GRACE_SECONDS
+NODE_SECONDS = DEFAULTS.long_drain_seconds + CANCEL_GRACE_SECONDS
 GUNICORN: dict[str, Any] = runpy.run_path(str(ROOT / "project" / "gunicorn.conf.py"))
 COMPOSE: dict[str, Any] = yaml.safe_load((DEPLOY / "docker" / "compose.yaml").read_text())
 IS_ALIVE = "find /tmp/alive -mmin -1 | grep -q ."
@@ -83,9 +83,7 @@ def test_compose_waits_for_the_drain() -> None:
 def test_kubernetes_waits_for_the_drain() -> None:
     scheduler = pod("distcron-scheduler")
     (container,) = scheduler["containers"]
-    flag, seconds = container["args"][-2:]
-    assert flag == "--drain-seconds"
-    assert scheduler["terminationGracePeriodSeconds"] > int(seconds) + 15
+    assert scheduler["terminationGracePeriodSeconds"] > DEFAULTS.long_drain_seconds + 15
     assert container["livenessProbe"]["terminationGracePeriodSeconds"] < 60
 
 

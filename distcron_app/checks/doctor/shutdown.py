@@ -91,9 +91,11 @@ def check_shutdown(config: Config, supervisor_conf: str = "") -> list[Finding]:
     return findings
 
 
-def evaluate_service(service: Service, drain_seconds: float) -> Finding:
-    """Evaluate whether the stop timeout exceeds the drain period."""
-    drain = drain_seconds if service.drain_seconds is None else service.drain_seconds
+def evaluate_service(service: Service, drain_seconds: float | None) -> Finding:
+    """Evaluate whether the stop timeout exceeds the drain period, given DRAIN_SECONDS if set."""
+    flag = service.drain_seconds
+    config = Config(drain_seconds=drain_seconds if flag is None else flag)
+    drain = config.long_drain_seconds
     needed = drain + CANCEL_GRACE_SECONDS
     advised = max(needed, drain + service.server_seconds)
     if service.stop_signal not in _DRAINING_SIGNALS:
@@ -126,15 +128,18 @@ def evaluate_service(service: Service, drain_seconds: float) -> Finding:
         )
     if service.stop_seconds > needed:
         return Finding(code="stopping.wait", level=OK, subject=service.name, text=text)
+    # With the default drain period, only the jobs that outlast the stop timeout are at risk.
+    is_enough_for_most = service.stop_seconds > config.short_drain_seconds + CANCEL_GRACE_SECONDS
     return Finding(
         code="stopping.wait",
-        level=PROBLEM,
+        level=WARNING if is_enough_for_most else PROBLEM,
         subject=service.name,
         text=text,
         consequence=_(
             "Running jobs can be killed and marked as lost on every shutdown or deployment."
         ),
         fix=fix,
+        is_advice=is_enough_for_most,
     )
 
 

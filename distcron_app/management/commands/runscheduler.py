@@ -119,7 +119,10 @@ class Command(BaseCommand):
         parser.add_argument(
             "--drain-seconds",
             type=arguments.duration,
-            help=_("how long to wait for running jobs at shutdown"),
+            help=_(
+                "how long to wait for running jobs at shutdown "
+                "(default: 59 minutes, or 25 s for runs that may be repeated)"
+            ),
         )
         parser.add_argument(
             "--log",

@@ -66,7 +66,7 @@ def print_banner(
     findings = check_celery(config)
     celery = " · ".join(finding.text for finding in findings if finding.level == OK)
     warnings = [finding for finding in findings if finding.level != OK]
-    stop_seconds = config.drain_seconds + server_stop_seconds(server)
+    stop_seconds = config.long_drain_seconds + server_stop_seconds(server)
     if isinstance(console, JsonConsole):
         console(
             "ready",
@@ -121,7 +121,7 @@ def print_banner(
     console.write_line(
         "  "
         + _("Press Ctrl-C to drain (up to %g s), or twice to stop immediately.")
-        % config.drain_seconds
+        % config.long_drain_seconds
     )
 
 

@@ -100,7 +100,8 @@ def run_site(
     plan = Plan(
         node=node,
         server=Invocation(server, _server_environment()) if server else None,
-        drain_seconds=config.drain_seconds,
+        drain_seconds=config.long_drain_seconds,
+        short_drain_seconds=config.short_drain_seconds,
         log=log,
         alarm=plan_alarm(config, node, log, parent_id=parent_id) if is_slim else None,
         sleeps=sleeps,
@@ -192,6 +193,10 @@ def _messages() -> dict[str, str]:
         ),
         "retired_node_exited": _("a retired node exited with code %(code)d"),
         "server_exited": _("the server exited with code %(code)d; draining the node"),
+        "server_covering": _("starting the server again for the rest of the node's drain"),
+        "server_down": _(
+            "the server does not stay up; stopping the node's jobs to end the command"
+        ),
         "server_not_started": _("cannot start the server: %(cause)s; check the program's #! line"),
         "server_not_stopping": _(
             "the server is still running %(seconds)d s after SIGTERM; "

@@ -112,6 +112,7 @@ class Parent:
         is_running = nodes.poll()
         if nodes.is_stopping:
             server.poll_stop(has_node=nodes.has_node)
+            self._limit_outage()
         else:
             self._poll_alarms()
         self._service.poll(
@@ -132,6 +133,13 @@ class Parent:
         # means that a node that was still starting died of the signal, or that a node failed with
         # no job running.
         return self._nodes.code if self._nodes.code in DRAINED_CODES else 0
+
+    def _limit_outage(self) -> None:
+        """Keep a server that has exited from staying down for the long default drain period."""
+        seconds = self._plan.short_drain_seconds
+        is_long = seconds < self._plan.drain_seconds and self._stops.count < 2
+        if is_long and self._nodes.has_node and not self._server.cover_drain(seconds):
+            self._nodes.interrupt(signal.SIGTERM)
 
     def _poll_alarms(self) -> None:
         nodes = self._nodes

@@ -237,7 +237,7 @@ class NodeSupervisor:
         self._plan.log("info", "sleep_ended")
         if not self._is_interrupted:
             variables = {lifeline.STOP_VARIABLE: sleeper.node_id}
-            seconds = max(_MIN_STOP_SECONDS, self._plan.drain_seconds)
+            seconds = max(_MIN_STOP_SECONDS, self._plan.short_drain_seconds)
             with contextlib.suppress(OSError):
                 process, now = self._spawn(self._command(variables)), self._clock.monotonic()
                 record = ChildRecord(process, "recording", now=now, limit_seconds=seconds)

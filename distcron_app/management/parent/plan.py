@@ -30,6 +30,8 @@ class Plan(NamedTuple):
     log: ParentLog
     server: Invocation | None = None
     drain_seconds: float = 0.0
+    # Less than ``drain_seconds`` unless DRAIN_SECONDS is set.
+    short_drain_seconds: float = 0.0
     alarm: AlarmPlan | None = None
     sleeps: bool = False
     hot_restart: HotRestartPlan | None = None

@@ -16,6 +16,8 @@ _EXIT_USAGE = 2
 # A server that takes this long to stop is reported. It is longer than the 30 s that gunicorn gives
 # its workers by default.
 _SLOW_STOP_SECONDS = 35
+# A node without long jobs exits within this time, and the process manager then restarts everything.
+_COVER_AFTER_SECONDS = 5
 
 
 class ServerSupervisor:
@@ -38,12 +40,15 @@ class ServerSupervisor:
         self._spawn = spawn
         self._log = log
         self._deadline: float | None = None
+        self._is_wanted = command is not None
+        self._is_covering = False
+        self._down_at: float | None = None
         self.state: Literal["serving", "stopping", "ended"] = "serving"
         self.process: system.Server | None = None
         self.code = 0
 
     def poll(self, *, is_stopping: bool) -> None:
-        """Start the server, and restart it if SIGHUP has killed it. Any other exit is final."""
+        """Start the server, and restart it if SIGHUP has killed it. Other exits end the command."""
         if self.process and self.process.code is not None:
             self._on_exit(self.process, self.process.code, is_stopping=is_stopping)
         if self._command and self.state == "serving" and not (self.process or is_stopping):
@@ -58,16 +63,36 @@ class ServerSupervisor:
             return
         is_late = self._deadline is not None and self._clock.monotonic() >= self._deadline
         if self.state == "serving" and (is_late or not has_node):
-            self.state = "stopping"
+            self.state, self._is_wanted = "stopping", False
             self.stop_within(_SLOW_STOP_SECONDS)
             self.process.stop()
         elif self.state == "stopping" and is_late and self.process.code is None:
             self._deadline = None
             self._log("warning", "server_not_stopping", seconds=_SLOW_STOP_SECONDS)
 
+    def cover_drain(self, patience_seconds: float) -> bool:
+        """Start the server one more time if it is down during a drain.
+
+        Return False, once, if it has exited again and has been down for ``patience_seconds``.
+        """
+        if self.process or not (self._command and self._is_wanted):
+            return True
+        now = self._clock.monotonic()
+        if self._down_at is None:
+            self._down_at = now
+        if not self._is_covering and now >= self._down_at + _COVER_AFTER_SECONDS:
+            self._log("warning", "server_covering")
+            self.state, self._is_covering, self._down_at = "serving", True, None
+            self._start(self._command)
+        elif now >= self._down_at + patience_seconds:
+            self._log("error", "server_down")
+            self._is_wanted = False
+        return self._is_wanted
+
     def _on_exit(self, process: system.Server, code: int, *, is_stopping: bool) -> None:
         if not process.has_died_of_hangup:
-            self.state, self.code = "ended", code
+            # Keep the first exit code, by which a process manager decides whether to restart.
+            self.state, self.code = "ended", self.code if self._is_covering else code
             if not is_stopping:
                 self._log("error" if code else "warning", "server_exited", code=code)
         if process.clean_up():

@@ -5,7 +5,11 @@ from __future__ import annotations
 from django.utils.translation import gettext as _
 
 from distcron_app.conf import get_config
-from distcron_app.conf.constants import CANCEL_GRACE_SECONDS
+from distcron_app.conf.constants import (
+    CANCEL_GRACE_SECONDS,
+    LONG_DRAIN_SECONDS,
+    SHORT_DRAIN_SECONDS,
+)
 from distcron_app.models import Node, Run
 
 _MAX_NAMED = 10
@@ -16,7 +20,12 @@ def describe_drain_limit(node: Node) -> str:
 
     A stored row from before 0.7.0 has no drain period, so this process's setting is used instead.
     """
-    seconds = get_config().drain_seconds if node.drain_seconds is None else node.drain_seconds
+    seconds = get_config().long_drain_seconds if node.drain_seconds is None else node.drain_seconds
+    if seconds == LONG_DRAIN_SECONDS:
+        return _(
+            "The node waits up to %(minutes)g minutes for its jobs, and then stops them. Runs that "
+            "may be repeated are stopped after %(seconds)g s, and queued again."
+        ) % {"minutes": seconds / 60, "seconds": SHORT_DRAIN_SECONDS}
     return _(
         "Jobs that are still running after %(seconds)g s are asked to stop, and are killed "
         "%(grace)g s later."

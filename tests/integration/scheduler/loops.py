@@ -40,6 +40,10 @@ class Pool:
         return len(self.runs)
 
     @property
+    def run_ids(self) -> list[int]:
+        return list(self.runs)
+
+    @property
     def taken_slots(self) -> int:
         return len(self.runs)
 

@@ -136,7 +136,7 @@ def test_a_retired_node_still_cancels_its_jobs():
 
 
 def test_a_limit_or_a_stop_can_only_shorten_the_retirement():
-    loop = HotLoop()
+    loop = HotLoop(drain_seconds=25)
     loop.accept(0)
     for seconds in (None, 600, 6000, None):
         loop.step(retire=seconds)

@@ -680,6 +680,15 @@ def test_supervisor_must_wait_for_the_drain(changes: dict[str, str], code: str, 
     assert (finding.code, finding.level) == (code, level)
 
 
+@pytest.mark.parametrize(("seconds", "level"), [("10", PROBLEM), ("45", WARNING), ("3600", OK)])
+def test_by_default_a_stop_timeout_below_an_hour_is_advice(seconds: str, level: str) -> None:
+    (service,) = supervisor_services(supervisor(stopwaitsecs=seconds))
+
+    finding = evaluate_service(service, None)
+
+    assert (finding.level, finding.is_advice) == (level, level == WARNING)
+
+
 @pytest.mark.parametrize("drain", ["60", "1m"])
 def test_drain_option_of_the_command_is_used(drain) -> None:
     text = f"[program:s]\ncommand=manage.py runscheduler --drain-seconds {drain}\nstopwaitsecs=45\n"

@@ -4,6 +4,7 @@ import os
 import signal
 from types import SimpleNamespace
 
+from distcron_app.conf import Config
 from distcron_app.management.parent.loop import Parent
 from distcron_app.management.parent.plan import Plan
 from distcron_app.management.parent.sleeper import describe_sleep
@@ -78,7 +79,7 @@ class FakeLog(list):
 class Family:
     """``nodes`` and ``servers`` have every child that the parent has started, oldest first."""
 
-    def __init__(self, *, server=True, reloads=False, drain_seconds=25, **plan):
+    def __init__(self, *, server=True, reloads=False, drain_seconds=None, **plan):
         self.clock, self.sources = ManualClock(), FakeSources() if reloads else None
         self.nodes, self.servers, self.events = [], [], FakeLog()
         self.has_terminal, self.spawn_error = False, None
@@ -89,11 +90,13 @@ class Family:
             is_under_nohup=lambda: False,
             has_terminal=lambda: self.has_terminal,
         )
+        config = Config(drain_seconds=drain_seconds)
         plan = Plan(
             node=plan.pop("node", Invocation(["node"], {})),
             server=Invocation(["server"], {}) if server else None,
             log=self.events,
-            drain_seconds=drain_seconds,
+            drain_seconds=config.long_drain_seconds,
+            short_drain_seconds=config.short_drain_seconds,
             **plan,
         )
         self.parent = Parent(plan, self.sources, system=system, clock=self.clock)

@@ -40,7 +40,8 @@ def test_the_site_stays_up_until_the_node_has_drained(site, name, code):
     assert site.exit(site.server, 143) == code
 
 
-def test_the_server_is_stopped_after_the_drain_period_and_reported_once_if_slow(site):
+def test_the_server_is_stopped_after_the_drain_period_and_reported_once_if_slow():
+    site = Family(drain_seconds=25)
     site.send("SIGTERM")
     site.after(25)
     site.after(34)
@@ -65,6 +66,49 @@ def test_the_exit_of_the_server_drains_the_node_and_gives_the_exit_code(site):
     site.send("SIGTERM")
     assert site.node.signals == ["SIGTERM"]
     assert site.exit(site.node, 0) == 7
+
+
+def test_by_default_the_site_stays_up_for_a_long_drain_and_stops_within_an_hour(site):
+    site.send("SIGTERM")
+    site.after(3539)
+    assert site.server.signals == []
+    site.after(1)
+    assert site.server.signals == ["SIGTERM"]
+    site.exit(site.server, 0)
+    site.after(10)
+    assert (len(site.servers), site.exit(site.node, 3)) == (1, 3)
+
+
+@pytest.mark.parametrize(("is_stopped", "code"), [(False, 7), (True, 0)])
+def test_a_server_that_exits_is_started_again_for_the_rest_of_a_long_drain(site, is_stopped, code):
+    if is_stopped:
+        site.send("SIGTERM")
+    site.exit(site.server, code)
+    site.after(5)
+    site.after(3000)
+    assert [child.signals for child in (*site.servers, site.node)] == [[], [], ["SIGTERM"]]
+    site.exit(site.node, 0)
+    assert site.server.signals == ["SIGTERM"]
+    assert site.exit(site.server, 143) == code
+
+
+def test_a_server_that_does_not_stay_up_ends_a_long_drain(site):
+    site.exit(site.server, 7)
+    site.after(5)
+    site.exit(site.server, 1)
+    site.after(24)
+    assert site.node.signals == ["SIGTERM"]
+    site.after(1)
+    site.after(1)
+    assert (site.node.signals, len(site.logged("server_down"))) == (["SIGTERM"] * 2, 1)
+    assert site.exit(site.node, 130) == 7
+
+
+def test_an_explicit_drain_period_is_kept_after_the_server_has_exited():
+    site = Family(drain_seconds=600)
+    site.exit(site.server, 7)
+    site.after(599)
+    assert (len(site.servers), site.node.signals) == (1, ["SIGTERM"])
 
 
 def test_sighup_reaches_only_the_server_which_is_restarted_if_it_dies(site):
@@ -217,7 +261,7 @@ def test_a_hung_load_cannot_block_a_stop_for_ever():
     assert site.after(120) == 0
 
 
-@pytest.mark.parametrize(("drain_seconds", "limit"), [(0, 15), (40, 40)])
+@pytest.mark.parametrize(("drain_seconds", "limit"), [(0, 15), (40, 40), (None, 25)])
 def test_recording_a_stop_has_the_drain_period_and_leaves_the_pipe_if_it_fails(
     pipe, drain_seconds, limit
 ):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from distcron_app.conf.constants import SHORT_DRAIN_SECONDS
 from distcron_app.locks.base import schedule_lock_name, scope_lock_name
 from distcron_app.models import Node, Run
 
@@ -29,13 +30,15 @@ def finishing_runs(node: Node) -> list[FinishingRun]:
 
 
 def finishing_locks() -> set[str]:
-    """Return the names of the exclusive locks that retired and paused nodes may hold.
+    """Return the names of the exclusive locks that retired, paused and draining nodes may hold.
 
-    Nodes in an ordinary drain are left out, because a due run waits for the drain to end instead of
-    being skipped.
+    A drain counts only once it has lasted for ``SHORT_DRAIN_SECONDS``. Until then, a due run waits
+    for it to end instead of being skipped.
     """
     live = Node.objects.leased().scheduling()
-    nodes = live.exclude(retired_at=None) | live.paused()
+    draining = live.exclude(drain_until=None).defer("jobs")
+    slow = [node.pk for node in draining if _has_drained_for_long(node)]
+    nodes = live.exclude(retired_at=None) | live.paused() | live.filter(pk__in=slow)
     active = Run.objects.filter(state__in=Run.ACTIVE_STATES, node__in=nodes).order_by()
     rows = active.values_list("schedule_id", "concurrency_key")
     return {scope_lock_name(key) if key else schedule_lock_name(pk or 0) for pk, key in rows}
@@ -46,3 +49,8 @@ def name_runs(runs: Sequence[FinishingRun]) -> str:
     if len(runs) > SHOWN_RUNS:
         names.append(f"+{len(runs) - SHOWN_RUNS}")
     return ", ".join(names)
+
+
+def _has_drained_for_long(node: Node) -> bool:
+    seconds_left: float = (node.drain_until - node.heartbeat_at).total_seconds()
+    return (node.drain_seconds or 0) - seconds_left > SHORT_DRAIN_SECONDS

@@ -32,7 +32,10 @@ def shutdown_advice(run: Run) -> str:
     if run.node is not None and run.node.is_celery:
         return ""
     if was_killed(run) and run.error != _AFTER_DRAIN:
-        return _("To prevent this, send only one stop signal, and wait for the node to exit.")
+        return _(
+            "To prevent this, send only one stop signal, and wait for the node to exit. If the "
+            "service's stop timeout has killed the node's parent process, increase that timeout."
+        )
     return _(
         "To prevent this, deploy with runscheduler --hot-restart and schedulerctl restart, "
         "without a time limit for old jobs. Before you stop a node, pause it and let its jobs "

@@ -65,7 +65,7 @@ class RefusedLocks:
         return refusal is not None and refusal.is_foreign
 
     def is_finishing(self, request: Grant) -> bool:
-        """Return whether the lock is held by a run on a retired or paused node.
+        """Return whether the lock is held by a run on a retired, paused or long-draining node.
 
         That node no longer polls, so other nodes must apply the overlap policy for it.
         """

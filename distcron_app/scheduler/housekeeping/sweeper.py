@@ -223,12 +223,12 @@ class Sweeper:
         )
         is_settled = database_up_seconds >= self._config.node_lease_seconds
         # Ping the monitor only after one full lease of uptime, so that a node that keeps restarting
-        # does not look healthy.
+        # does not look healthy. Nor does one that takes no runs during a long drain.
         self._has_settled |= is_settled
         if database_up_seconds:
             # Check for stalls only after a full lease without an outage. Before that, schedules may
             # be overdue merely because the nodes have not caught up yet.
-            self.notifier.poll(check_stalls=is_settled, ping=self._has_settled)
+            self.notifier.poll(check_stalls=is_settled, ping=self._has_settled and not is_draining)
         return result
 
     def recover_strays(self, node_id: UUID, known_runs: Collection[int]) -> Recovered:

@@ -1,6 +1,9 @@
 """The overlap policy and the run limit, with and without start jitter, through the dispatcher."""
 
+from datetime import timedelta
+
 import pytest
+from django.db.models import F
 
 from distcron_app import lifecycle, schedules
 from distcron_app.lifecycle import node_pauses
@@ -74,10 +77,11 @@ def test_the_policy_applies_and_skipped_runs_do_not_count(minute, overlap, expec
     ("overlap", "expected"),
     [("skip", ["claimed", "skipped"]), ("replace", ["stopping", "queued"])],
 )
-@pytest.mark.parametrize("is_paused", [False, True])
-def test_another_node_decides_the_overlaps_of_a_retired_or_paused_one(
-    member, minute, frozen_clock, monkeypatch, overlap, expected, options, is_paused
+@pytest.mark.parametrize("cause", ["retired", "paused", "long drain"])
+def test_another_node_decides_the_overlaps_of_one_that_takes_no_runs(
+    member, minute, frozen_clock, monkeypatch, overlap, expected, options, cause
 ):
+    is_paused = cause == "paused"
     monkeypatch.setattr(Level, "is_strict", True)
     due_schedule(ago=0, overlap=overlap, **options)
     (run,) = minute()
@@ -100,10 +104,15 @@ def test_another_node_decides_the_overlaps_of_a_retired_or_paused_one(
     if is_paused:
         node_pauses.begin(holder.get(), until=None, reason="disk", by="operator")
     else:
-        # In an ordinary drain, the run waits for the lock.
+        # At the start of a drain, the run waits for the lock.
+        deadline = F("heartbeat_at") + timedelta(seconds=3540)
+        holder.update(drain_seconds=3540, drain_until=deadline)
         poll()
         assert states() == ["claimed"]
-        holder.update(retired_at="2020-01-01T00:00Z")
+        if cause == "retired":
+            holder.update(retired_at="2020-01-01T00:00Z")
+        else:
+            holder.update(drain_until=deadline - timedelta(seconds=26))
     poll()
     frozen_clock.advance(21)
     poll()

@@ -29,7 +29,7 @@ from distcron_app.checks.doctor.shutdown import (
 from distcron_app.conf import Config
 from distcron_app.queries.findings import OK
 from project.demo.site import make_certificate
-from tests.docs import DEPLOYMENT_PAGES, ROOT, deployment_recipes, example
+from tests.docs import DEPLOYMENT_PAGES, ROOT, code_blocks, deployment_recipes, example
 from tests.hosts.environments import Environment
 from tests.hosts.project import TIMEOUT
 from tests.hosts.web import PASSWORD, Browser, Document, create_admin, is_listening, serve
@@ -39,7 +39,7 @@ GUIDE = "docs/how-to/deployment.md"
 CLOUD = "docs/how-to/cloud.md"
 ACCESS = "docs/how-to/access.md"
 QUICKSTART = "docs/quickstart.md"
-WHEEL_AND_GUNICORN = Environment("wheel-and-gunicorn", ("gunicorn",))
+WHEEL_AND_GUNICORN = Environment("wheel-and-gunicorn", ("gunicorn", "django-tasks"))
 OPEN_FILES = min(65535, resource.getrlimit(resource.RLIMIT_NOFILE)[1])
 USUAL_LIMIT = ("sh", "-c", 'ulimit -Sn 1024; exec "$@"', "sh")
 HONCHO = Path(sys.executable).with_name("honcho")
@@ -77,6 +77,50 @@ SEND_STATEMENT = """
             print(number, file=file)
         if not pathlib.Path("finish").exists():
             time.sleep(0.3)
+"""
+LONG_WORK = """
+    import asyncio, time
+
+    from django_tasks import task
+    from distcron_app import JobContext, job
+
+    def record(kind, name):
+        with open(kind, "a") as file:
+            print(name, file=file)
+
+    def work(name, wait=time.sleep):
+        record("begun", name)
+        wait(40)
+        record("done", name)
+
+    async def await_work(name):
+        record("begun", name)
+        await asyncio.sleep(40)
+        record("done", name)
+
+    @task
+    def export(name):
+        work(name)
+
+    @task
+    async def fetch(name):
+        await await_work(name)
+
+    @job(name="billing.report")
+    def report(ctx: JobContext):
+        work(ctx.schedule_key, ctx.wait)
+
+    @job(name="billing.poll", shared_loop=True)
+    async def poll(ctx: JobContext):
+        await await_work(ctx.schedule_key)
+"""
+SUPERVISORCTL_CONF = """
+    [inet_http_server]
+    port={host}:{port}
+    [rpcinterface:supervisor]
+    supervisor.rpcinterface_factory=supervisor.rpcinterface:make_main_rpcinterface
+    [supervisorctl]
+    serverurl=http://{host}:{port}
 """
 # The parts of Debian's main files that the snippets rely on.
 SUPERVISORD_CONF = """
@@ -264,6 +308,43 @@ def test_supervisor_runs_two_nodes_with_django_redis_locks(host, redis):
     assert_drains(host, supervisor.popen.terminate)
 
 
+def test_a_restart_under_the_supervisor_file_of_the_readme_loses_no_long_task_or_job(host):
+    host.add_settings('TASKS = {"default": {"BACKEND": "distcron_app.task_backend.Backend"}}')
+    host.write("billing/tasks.py", LONG_WORK)
+    host.append("billing/jobs.py", "import billing.tasks")
+    host.manage("migrate")
+    (program,) = code_blocks("README.md", "ini", "; /etc/supervisor/")
+    host.write("etc/supervisor/conf.d/mysite-scheduler.conf", localize(host, program))
+    control = SUPERVISORCTL_CONF.format(host=HOST, port=free_port())
+    host.write("supervisord.conf", SUPERVISORD_CONF + control)
+    host.spawn("supervisord", "--nodaemon", "-c", "supervisord.conf")
+    node_pid(host)
+
+    def recorded(kind):
+        file = host.path / kind
+        return sorted(file.read_text().split()) if file.exists() else []
+
+    host.create_schedules(
+        thread="billing.report",
+        process={"job": "billing.report", "isolation": "own"},
+        loop="billing.poll",
+    )
+    host.shell("""
+        from billing.tasks import export, fetch
+        for number in range(2):
+            export.enqueue(f"export-{number}")
+            fetch.enqueue(f"fetch-{number}")
+    """)
+    names = ["export-0", "export-1", "fetch-0", "fetch-1", "loop", "process", "thread"]
+    host.wait_for(lambda: recorded("begun") == names, "all runs to begin")
+
+    host.run("supervisorctl", "-c", "supervisord.conf", "restart", "mysite-scheduler:*")
+
+    assert recorded("begun") == recorded("done") == names
+    assert [run["state"] for run in host.runs()] == ["succeeded"] * len(names)
+    node_pid(host)
+
+
 def test_procfile_migrates_serves_and_drains_under_honcho(host):
     host.write("Procfile", localize(host, snippet("procfile")))
     host.run(HONCHO, "start", "release")
@@ -317,7 +398,6 @@ def start_pod(host, name):
 
 
 def test_an_old_pod_stays_alive_and_finishes_its_job_beside_the_new_one(host):
-    host.add_settings('DISTCRON = {"DRAIN_SECONDS": 1}')  # The recipe's flag must override it.
     host.manage("migrate")
     old = start_pod(host, "old-alive")
     assert open_file_limit(node_pid(host)) == OPEN_FILES
@@ -408,7 +488,7 @@ def test_stop_timeouts_leave_time_for_the_drain():
     for manifest in deployment_recipes("yaml"):
         period = re.search(r"(?:stop_grace_period|GracePeriodSeconds): (\d+)", manifest)[1]
         flag = re.search(r"--drain-seconds (\d+)", manifest)
-        assert int(period) > (int(flag[1]) if flag else drain_seconds) + 15
+        assert int(period) > (int(flag[1]) if flag else Config().long_drain_seconds) + 15
 
 
 def test_every_container_recipe_has_an_init_process():

@@ -160,6 +160,7 @@ def _register(task: Any) -> None:
         name=django_tasks.JOB_PREFIX + label,
         function=_job_function(task),
         after_attempt=deferred("distcron_app.task_backend.execution:end_attempt"),
+        after_interruption=deferred("distcron_app.task_backend.interruptions:send_finished"),
         summary=(inspect.getdoc(task.func) or "").partition("\n")[0].strip(),
         signature=_signature(parameters),
         is_async=inspect.iscoroutinefunction(task.func),

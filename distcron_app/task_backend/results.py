@@ -8,7 +8,7 @@ from typing import Any
 from distcron_app.errors import JobError, RunStopped, RunTimedOut, UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.lifecycle.task_runs import with_result_id
-from distcron_app.models import Attempt, Run, RunOutput, ended_attempt
+from distcron_app.models import Attempt, Run, RunOutput, RunQuerySet, ended_attempt
 from distcron_app.task_backend import calls
 from distcron_app.task_backend.framework import base, update
 from distcron_app.task_backend.registration import TaskJob
@@ -26,9 +26,17 @@ _STAND_INS: dict[str, type[Exception]] = {
 
 def read(result_id: object) -> Any:
     """Return the result, or None if there is no such run or its task has left the code."""
-    runs = with_result_id(result_id).select_related("text", "node").defer("text__output")
-    run = next(iter(runs), None)
-    if run is None or not isinstance(job := _job_of(run), TaskJob):
+    run = next(iter(with_details(with_result_id(result_id))), None)
+    return None if run is None else of_run(run)
+
+
+def with_details(runs: RunQuerySet) -> RunQuerySet:
+    return runs.select_related("text", "node").defer("text__output")
+
+
+def of_run(run: Run) -> Any:
+    """Return the result of a run from ``with_details()``, or None if its task has left the code."""
+    if not isinstance(job := _job_of(run), TaskJob):
         return None
     status = base.TaskResultStatus(_STATUSES.get(run.state, "FAILED"))
     text = getattr(run, "text", None) or RunOutput()

@@ -29,7 +29,7 @@ TASKS = {
 DISTCRON |= {"PROCESSES": 1, "THREADS": 2}
 """
 TASKS = """
-import pathlib, time
+import os, pathlib, time
 import django
 
 if django.VERSION >= (6, 0):
@@ -63,6 +63,10 @@ def flaky(context):
 @task
 def hang():
     time.sleep(600)
+
+@task
+def crash():
+    os.abort()
 
 @task
 def hold(number):
@@ -192,6 +196,23 @@ def test_tasks_of_a_celery_queue_run_on_its_workers(make_shop, redis):
     ]
     expected = ["add SUCCESSFUL", "echo SUCCESSFUL", "flaky SUCCESSFUL"]
     host.wait_for(lambda: recorded(host, "finished") == expected, "the signals")
+
+
+@pytest.mark.parametrize("flags", [pytest.param([], marks=pytest.mark.tier("ci")), ["--fresh"]])
+def test_task_finished_is_sent_once_for_a_killed_task(make_shop, flags):
+    settings = """
+POLICIES["shop.tasks.hold_apart"]["kill_grace_seconds"] = 1
+DISTCRON["DRAIN_SECONDS"] = 0
+"""
+    host = make_shop(DJANGO_61, settings, database="postgresql")
+    enqueue(host, "crash.enqueue()")
+    node = host.start_node(*flags)
+    host.wait_for(lambda: recorded(host, "finished"), "the signal of the crash")
+    enqueue(host, "hold_apart.enqueue(1)")
+    host.wait_for(lambda: recorded(host, "started"), "the task to start")
+    node.stop()
+
+    assert recorded(host, "finished") == ["crash FAILED", "hold_apart FAILED"]
 
 
 def test_task_wakes_a_sleeping_node(make_shop):

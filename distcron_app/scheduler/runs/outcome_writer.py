@@ -18,6 +18,7 @@ from distcron_app.jobs.execution.runner import Outcome
 from distcron_app.jobs.tasks.django_tasks import is_task_job
 from distcron_app.lifecycle import ClaimedRun, Failure, Finished, FinishResult, Recovered
 from distcron_app.lifecycle.history.totals import NodeTotals
+from distcron_app.lifecycle.repairs.interruptions import report_ended_tasks
 from distcron_app.lifecycle.repairs.recovery import requeue_disconnected
 from distcron_app.lifecycle.repairs.rejected import fail_owned, store_reduced
 from distcron_app.lifecycle.sent_tasks import detach_sent
@@ -253,6 +254,11 @@ class OutcomeWriter:
         )
         self._log.each("run_finished", final, lambda report: self._fields(report, result))
         self._count(final)
+        report_ended_tasks(
+            (self._runs[each.run_id].claim.schedule.job, each.run_id)
+            for each in final
+            if not (each.state == "succeeded" or each.committed or each.run_id in result.late)
+        )
         if self._config.ping_schedules:
             for report in final:
                 schedule = self._runs[report.run_id].claim.schedule

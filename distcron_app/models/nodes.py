@@ -128,6 +128,8 @@ class Node(PrimaryModel):
     # The log event of a node that cannot reach a lock backend. The node's ``alert`` text contains
     # this name during the outage, so ``has_lock_outage`` can search for it.
     LOCKS_FAILED = "locks_away"
+    # The node's ``alert`` text contains this name while a fault of one of its workers lasts.
+    WORKER_FAILED = "worker_failed"
 
     id = models.UUIDField(primary_key=True, default=uuid.uuid4, editable=False)
     name = models.CharField(_("name"), max_length=100)
@@ -253,6 +255,16 @@ class Node(PrimaryModel):
         Return False for a node of another environment, or one that a hot restart has replaced.
         """
         return self.LOCKS_FAILED in self.alert and self.is_here and not self.retired_at
+
+    @property
+    def has_worker_fault(self) -> bool:
+        """Return whether a node of this environment reports a lasting fault of a worker."""
+        return self.WORKER_FAILED in self.alert and self.is_here
+
+    @property
+    def is_unhealthy(self) -> bool:
+        """Return whether the node's ``alert`` fails a health check, and is not just a warning."""
+        return self.cannot_alert or self.has_lock_outage or self.has_worker_fault
 
     def serves(self, queue: str) -> bool:
         """Return whether the node takes runs from ``queue``."""

@@ -2,7 +2,7 @@
 
 A failed run opens an alert, which stays open until a run succeeds. Further failures send a reminder
 at most every NOTIFY_REMIND_HOURS. Reminders are decided for each recipient, from the notifications
-that the recipient has already had.
+that the recipient has already had. The calls of tasks are all counted; see ``failed_calls``.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from distcron_app.models import DeletedSchedule, Notification, Run, RunQuerySet,
 from distcron_app.models.environments import is_own_run
 from distcron_app.models.failing import latest_outcome
 from distcron_app.models.runs import IS_AWAITED_TASK, unindexed
+from distcron_app.notifications import failed_calls
 from distcron_app.notifications.dropped_times import among_catch_ups, span_of
 from distcron_app.notifications.streaks import reportable_failures
 from distcron_app.queries.chains.dropped_children import IS_OVERLAPPED_CHILD, WANTS_EVERY_CHILD
@@ -69,6 +70,8 @@ class DetectedEvent:
     cause: str = ""
     # The scheduled times that need a backfill.
     dropped: Span | None = None
+    # The calls that the event counts, if it is the failure of a task.
+    calls: failed_calls.Calls | None = None
 
 
 class _PastNotification(NamedTuple):
@@ -219,6 +222,7 @@ class _Search:
         self._subscribed = self._schedules.exclude(notify__in=silent)
         self._config = config
         self._since = since
+        self._now = now
         self._remind_after = now - timedelta(hours=config.notify_remind_hours)
 
     def run_events(self) -> list[DetectedEvent]:
@@ -312,9 +316,16 @@ class _Search:
         """
         audience = self._audience({run.schedule_id for run in failures})
         newest: dict[tuple[int, str], tuple[datetime, int]] = {}
+        tasks = set()
         for run in _reportable(failures, audience):
-            event = run.state if run.state in Run.BROKEN_STATES else Event.FAILED.value
-            newest[run.schedule_id, event] = run.finished_at, run.pk
+            if run.trigger == Run.Trigger.TASK:
+                tasks.add(run.schedule_id)
+            else:
+                event = run.state if run.state in Run.BROKEN_STATES else Event.FAILED.value
+                newest[run.schedule_id, event] = run.finished_at, run.pk
+        for pk in tasks:
+            calls = [run for run in failures if run.schedule_id == pk]
+            yield from self._failed_calls(pk, calls, audience[pk], recovered_at.get(pk))
         history = self._history({pk for pk, _event in newest})
         for (pk, event), (at, run_id) in newest.items():
             alerts = [
@@ -344,6 +355,36 @@ class _Search:
                     recipients=recipients,
                     ended_at=ended_at,
                     run_id=run_id,
+                )
+
+    def _failed_calls(
+        self, pk: int, calls: Sequence[_Failure], audience: _Audience, recovered_at: datetime | None
+    ) -> Iterator[DetectedEvent]:
+        """Yield an event for each recipient and cause that has uncounted calls of a task."""
+        is_recent = Q(ended_at=None) | Q(ended_at__gte=self._since)
+        rows = list(Notification.objects.own().filter(is_recent, schedule=pk))
+        for event, name in ((e, n) for e in Notification.FAILURE_EVENTS for n in audience.of(e)):
+            own = [each for each in rows if each.recipient == name]
+            alerts = [each for each in own if each.event == event]
+            latest = [each for each in alerts if each.at >= self._since]
+            by_cause = defaultdict[str, list[_Failure]](list)
+            for run in calls:
+                if run.state == event and not failed_calls.is_counted(
+                    run.pk, run.finished_at, latest
+                ):
+                    by_cause[run.fingerprint or run.state].append(run)
+            taken = {each.at for each in alerts}
+            for cause, runs in by_cause.items():
+                ids, at = [run.pk for run in runs], runs[-1].finished_at
+                yield DetectedEvent(
+                    schedule_id=pk,
+                    event=event,
+                    at=failed_calls.unique_time(at, taken),
+                    recipients={name: _opened_at(own, name)},
+                    ended_at=_ended_at(at, recovered_at),
+                    run_id=ids[-1],
+                    cause=cause,
+                    calls=failed_calls.plan(ids, cause, alerts, self._config, self._now),
                 )
 
     def _failed_run_ids(self) -> list[int]:
@@ -623,6 +664,8 @@ def _ended_at(at: datetime, recovered_at: datetime | None) -> datetime | None:
     return recovered_at if recovered_at is not None and at <= recovered_at else None
 
 
-def _opened_at(alerts: Iterable[_PastNotification], recipient: str) -> datetime | None:
+def _opened_at(
+    alerts: Iterable[_PastNotification | Notification], recipient: str
+) -> datetime | None:
     times = (each.at for each in alerts if each.recipient == recipient and each.ended_at is None)
     return min(times, default=None)

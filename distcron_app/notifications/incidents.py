@@ -245,7 +245,9 @@ def _raise(
         "problem": stall.problem.value,
         "reason": stall.cause.name.lower(),
     }
-    details = {"error": stall.describe(schedule), "run": stall.run_id}
+    details: dict[str, Any] = {"error": stall.describe(schedule), "run": stall.run_id}
+    if stall.full_slots:
+        details["slots_taken_by"] = ", ".join(stall.full_slots.names)
     return _notifications(incident, schedule, Event.LATE, names, details, now)
 
 

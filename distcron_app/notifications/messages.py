@@ -8,6 +8,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from typing import Any
+from urllib.parse import urlencode
 
 from django.conf import settings
 from django.urls import NoReverseMatch
@@ -48,6 +49,14 @@ _HEADLINES: dict[str, Any] = {
     Event.RECOVERED: gettext_lazy("%(name)s recovered"),
 }
 _STILL_FAILING = gettext_lazy("%(name)s is still failing")
+_NO_SLOT = gettext_lazy("Runs of %(name)s take every slot")
+# The headline of a task's alert, by its event and by whether an earlier alert is still open.
+_CALLS: dict[tuple[str, bool], Any] = {
+    (Event.FAILED, False): ngettext_lazy("%d call failed", "%d calls failed"),
+    (Event.FAILED, True): ngettext_lazy("%d more call failed", "%d more calls failed"),
+    (Event.LOST, False): ngettext_lazy("%d call was lost", "%d calls were lost"),
+    (Event.LOST, True): ngettext_lazy("%d more call was lost", "%d more calls were lost"),
+}
 # The headline for a resolved incident. The key is the schedule's state if a pause or deletion ended
 # the incident, and otherwise the incident's problem.
 _RESOLUTIONS: dict[str, Any] = {
@@ -69,7 +78,8 @@ _COUNTS: dict[str, Any] = {
     Event.RECOVERED: ngettext_lazy("%d recovered", "%d recovered"),
 }
 _TASK_COUNTS: dict[str, Any] = {
-    Event.FAILED: ngettext_lazy("%d task failed", "%d tasks failed"),
+    Event.FAILED: _CALLS[Event.FAILED, False],
+    Event.LOST: _CALLS[Event.LOST, False],
     Problem.INVALID: ngettext_lazy("%d task is invalid", "%d tasks are invalid"),
     Problem.BLOCKED: ngettext_lazy("%d task is blocked", "%d tasks are blocked"),
 }
@@ -168,6 +178,9 @@ def compose_node_message(message_id: str, event: dict[str, Any], config: Config)
             if event["event"] == "restart_failed":
                 template = _("Node %(name)s was not restarted")
                 advice = _("The old node keeps running. Fix the cause, and restart it again.")
+            if event["event"] == "worker_failed":
+                template = _("A worker of node %(name)s does not work")
+                advice = _("If it hangs, cancel its runs, and then force them to stop.")
             details = [error, advice, _reminder_text(config)]
             if event["event"] == "worker_growing":
                 template = _("A worker of node %(name)s keeps growing")
@@ -198,10 +211,19 @@ class _EventFormatter:
         # An unsynced schedule has a negative id and no page, so link to the overview.
         has_page = self._run or (row.schedule_id or 0) >= 0
         self._url = _link(config, *page) if has_page else _link(config, "overview")
+        # The number of a task's calls that the event counts, or 0 for any other event.
+        self.call_count: int = row.facts["count"] if "runs" in row.facts else 0
+        if self.call_count > 1 and self._url:
+            query = {"schedule_id": row.schedule_id, "state": row.event, "failure": row.cause}
+            self._url = f"{_link(config, 'runs')}?{urlencode(query)}"
 
     @property
     def headline(self) -> str:
-        return self._template % {"name": self.name}
+        return self._template % {"name": self._subject}
+
+    @property
+    def _subject(self) -> str:
+        return _one_line(self._data.get("slots_taken_by", ""))[:_MAX_NAME_LENGTH] or self.name
 
     @property
     def name(self) -> str:
@@ -223,6 +245,10 @@ class _EventFormatter:
         if self.row.problem and self.event == Event.RECOVERED:
             by_problem = _RESOLUTIONS[self.row.problem]
             return str(_RESOLUTIONS.get(self._data["schedule_state"], by_problem))
+        if "slots_taken_by" in self._data:
+            return str(_NO_SLOT)
+        if self.call_count:
+            return f"%(name)s: {_CALLS[self.event, bool(self._data['since'])] % self.call_count}"
         return str(_STILL_FAILING if self.topic == "reminder" else _HEADLINES[self.event])
 
     @property
@@ -240,7 +266,7 @@ class _EventFormatter:
 
     def line(self) -> ChatLine:
         cause = " ".join(filter(None, (self.cause, _one_line(self._data.get("command", "")))))
-        return ChatLine(template=self._template, name=self.name, cause=cause, url=self._url)
+        return ChatLine(template=self._template, name=self._subject, cause=cause, url=self._url)
 
     def as_json(self) -> dict[str, Any]:
         return {
@@ -252,6 +278,8 @@ class _EventFormatter:
 
     def _details(self) -> Iterator[tuple[str, str]]:
         data = self._data
+        if "slots_taken_by" in data:
+            yield _("Waiting"), self.name
         label = _("Enqueued") if self.is_task else _("Scheduled time")
         yield label, self._local_time(data.get("scheduled_at"))
         # Say "First alert" and not "First failure". With ``alert_after``, several runs fail before
@@ -378,8 +406,10 @@ def _subject(entries: Sequence[_Entry], events: Sequence[_EventFormatter], confi
         len(entries) <= _MAX_SUBJECT_EVENTS and len(headlines) <= _MAX_NAME_LENGTH
     ):
         return _with_prefix(headlines, config)
-    tasks = Counter(each.event for each in events if each.is_task and each.event in _TASK_COUNTS)
-    counts = Counter(each.event for each in events) - tasks
+    tasks, counts = Counter[str](), Counter[str]()
+    for each in events:
+        is_task = each.is_task and each.event in _TASK_COUNTS
+        (tasks if is_task else counts)[each.event] += each.call_count or 1
     parts = [str(_COUNTS[event] % counts[event]) for event in _COUNTS if counts[event]]
     parts += [str(_TASK_COUNTS[event] % tasks[event]) for event in _TASK_COUNTS if tasks[event]]
     return _with_prefix(", ".join(parts), config)
@@ -395,8 +425,11 @@ def _source(config: Config) -> str:
 
 def _reminder_note(events: Sequence[_EventFormatter], config: Config) -> Iterator[str]:
     """Yield a note about reminders if any event opens an alert."""
-    if any(each.event in (*Notification.FAILURE_EVENTS, *Problem) for each in events):
+    opening = (*Notification.FAILURE_EVENTS, *Problem)
+    if any(each.event in opening and not each.call_count for each in events):
         yield _reminder_text(config)
+    if any(each.call_count for each in events):
+        yield _("If more calls fail, later messages count them, at growing intervals.")
 
 
 def _reminder_text(config: Config) -> str:

@@ -1,4 +1,4 @@
-"""Alerts about a node that cannot start, or whose worker keeps growing.
+"""Alerts about a node that cannot start, or whose worker is faulty or keeps growing.
 
 These alerts use no table, because the database may be the cause. Instead, the caller stores
 ``notified``, which has the time of the last message to each recipient whose alert is open.
@@ -98,8 +98,8 @@ class NodeAlert:
     node: str
     config: Config
     audiences: Sequence[Audience] = ()
-    # The prefix of the event names: "node", or "restart" if only the new node of a hot restart has
-    # failed. No run is missed in that case, so the schedules' recipients are not alerted.
+    # The prefix of the event names: "node", "worker", or "restart" if only the new node of a hot
+    # restart has failed. Only "node" alerts the schedules' recipients, since their runs are missed.
     topic: str = "node"
 
     def report_failure(self, notified: dict[str, str], *, cause: str, since: str) -> Results:

@@ -8,7 +8,7 @@ import logging
 import threading
 import uuid
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import timedelta
 
 from django.db import Error, connections
@@ -16,7 +16,7 @@ from django.db.models import QuerySet
 from django.urls import get_script_prefix, set_script_prefix
 from django.utils.translation import gettext as _
 
-from distcron_app.clock import Clock
+from distcron_app.clock import Clock, utc_now
 from distcron_app.conf import Config, Environment, current_environment
 from distcron_app.database.compiled import compiled
 from distcron_app.database.deadline import response_deadline
@@ -24,9 +24,9 @@ from distcron_app.database.persistent_connection import KeptConnection
 from distcron_app.database.rejections import cause_of
 from distcron_app.db import connection
 from distcron_app.models import Node, Notification
-from distcron_app.notifications.events import has_recipients
+from distcron_app.notifications.events import STABLE_AFTER, has_recipients
 from distcron_app.notifications.incidents import check_incidents, is_check_due
-from distcron_app.notifications.node_alerts import NodeAlert
+from distcron_app.notifications.node_alerts import NodeAlert, Results
 from distcron_app.notifications.outbox import deliver
 from distcron_app.notifications.pings import ping_fleet
 from distcron_app.notifications.scanner import open_cursor, recent_scan, scan, scan_until_now
@@ -47,6 +47,8 @@ _ERROR_SECONDS = 3.0
 _HANG_SECONDS = 120.0
 # How often to try again if the warning about a growing worker could not be sent.
 _WARNING_RETRY_SECONDS = 600.0
+# How often to check whether an alert about a worker's fault must be retried, repeated or resolved.
+_FAULT_CHECK_SECONDS = 30.0
 
 
 @compiled
@@ -87,9 +89,13 @@ class Notifier:
         self._growth = _GrowthWarning()
         self._warning = _BackgroundTask("growth", self._growth)
         self._warn_at = 0.0
+        self._fault = _FaultAlert(clock)
+        self._alerting = _BackgroundTask("fault", self._fault)
+        self._fault_since: float | None = None
+        self._alert_at = 0.0
         self._work = (
             *(self._scanning, self._checking, self._sending),
-            *(self._pinging, self._flushing, self._warning),
+            *(self._pinging, self._flushing, self._warning, self._alerting),
         )
         self._poll_error = ""
         self._working_at = clock.monotonic()
@@ -146,6 +152,22 @@ class Notifier:
         if now >= self._warn_at:
             self._warn_at, self._growth.cause = now + _WARNING_RETRY_SECONDS, cause
             self._warning.start(self._config)
+
+    def report_faults(self, faults: Sequence[str]) -> str:
+        """Alert about the workers' current faults, and return them as the node's alert text.
+
+        Call it regularly. Faults alert, and fail the health check, once they have lasted for the
+        misfire grace period.
+        """
+        now, text = self._clock.monotonic(), "; ".join(dict.fromkeys(faults))
+        since = now if self._fault_since is None else self._fault_since
+        self._fault_since = since if text else None
+        is_lasting = bool(text) and now - since >= self._config.misfire_grace_seconds
+        self._fault.update(text if is_lasting else "")
+        if (is_lasting or self._fault.notified) and now >= self._alert_at:
+            self._alert_at = now + _FAULT_CHECK_SECONDS
+            self._alerting.start(self._config)
+        return f"[{Node.WORKER_FAILED}] {text}" if is_lasting else text
 
     def invalidate(self) -> None:
         """Check for recipients again on the next poll, because a schedule was edited."""
@@ -245,9 +267,40 @@ class _GrowthWarning:
 
     def __call__(self, config: Config) -> None:
         alert = NodeAlert(key=self._key, node=config.label, config=config)
-        for recipient, error in alert.report_growth(self._notified, cause=self.cause):
-            if error:
-                logger.warning("notification_put_off recipient=%s error=%s", recipient, error)
+        _log_errors(alert.report_growth(self._notified, cause=self.cause))
+
+
+class _FaultAlert:
+    """Sends the alert about a faulty worker, its reminders and its recovery."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._key = f"worker-{uuid.uuid4().hex}"
+        self._cause = self._since = ""
+        self._recovers_at = 0.0
+        # Only the first recovery is reported at once, so that a flapping worker floods nobody.
+        self._stable_seconds = 0.0
+        self.notified: dict[str, str] = {}
+
+    def update(self, cause: str) -> None:
+        self._cause = cause
+        if cause:
+            self._since = self._since or utc_now().isoformat()
+            self._recovers_at = self._clock.monotonic() + self._stable_seconds
+
+    def __call__(self, config: Config) -> None:
+        alert = NodeAlert(key=self._key, node=config.label, config=config, topic="worker")
+        if cause := self._cause:
+            _log_errors(alert.report_failure(self.notified, cause=cause, since=self._since))
+        elif self._clock.monotonic() >= self._recovers_at:
+            self._since, self._stable_seconds = "", STABLE_AFTER.total_seconds()
+            _log_errors(alert.report_recovery(self.notified))
+
+
+def _log_errors(results: Results) -> None:
+    for recipient, error in results:
+        if error:
+            logger.warning("notification_put_off recipient=%s error=%s", recipient, error)
 
 
 class _ConnectionProbe:

@@ -14,7 +14,8 @@ from datetime import datetime, timedelta
 from django.db.models import Q
 
 from distcron_app.conf import Config
-from distcron_app.models import Notification
+from distcron_app.models import Notification, Run
+from distcron_app.notifications.failed_calls import interruption_delay
 
 Event = Notification.Event
 
@@ -59,6 +60,7 @@ class _History:
         now: datetime,
     ) -> None:
         gather = timedelta(seconds=config.notify_gather_seconds)
+        reminder = timedelta(hours=config.notify_remind_hours)
         self._now = now
         self._first_delay = min(_FIRST_DELAY * gather, _MAX_DELAY)
         self._later_delay = min(_LATER_DELAY * gather, _MAX_DELAY)
@@ -66,7 +68,8 @@ class _History:
         self._reported = defaultdict[_Outage, set[int]](set)
         self._messages = defaultdict[_Outage, dict[str, datetime]](dict)
         for row in _unresolved(sent):
-            if row.sent_at > now - 2 * self._later_delay:
+            period = reminder if row.cause in Run.INTERRUPTION_REASONS else 2 * self._later_delay
+            if row.sent_at > now - period:
                 self._reported[_outage(row)].add(row.schedule_id)
                 self._messages[_outage(row)][row.token] = row.sent_at
         rows = [*sent, *pending]
@@ -90,6 +93,9 @@ class _History:
     def _next_message(self, row: Notification) -> datetime:
         times = self._messages[_outage(row)].values()
         delay = self._first_delay if len(times) == 1 else self._later_delay
+        if row.cause in Run.INTERRUPTION_REASONS and not _is_recovery(row):
+            # Each interruption is a new incident, and no later run makes up for a one-off.
+            delay = min(delay, interruption_delay(len(times)))
         return max(times) + delay if times else self._now
 
 

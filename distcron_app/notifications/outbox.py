@@ -103,7 +103,9 @@ def _hold(recipient: str, pending: QuerySet[Notification], config: Config) -> bo
 
     Return whether they were postponed.
     """
-    rows = list(pending.only(*outages.COLUMNS))
+    # A task's further calls wait for a time of their own, and are no reason to send the others.
+    others = pending.exclude(facts__has_key="runs", due_at__gt=DatabaseNow())
+    rows = list(others.only(*outages.COLUMNS))
     until = outages.hold_until(recipient, rows, config, database_now())
     if until is not None:
         # Postpone only due_at. planned_at must keep the original time, because nodes plan the

@@ -15,14 +15,14 @@ from typing import Any
 
 from django.conf import settings
 from django.db import Error
-from django.db.models import Exists, Max, OuterRef, Q, QuerySet
+from django.db.models import Exists, F, Max, OuterRef, Q, QuerySet
 from django.utils.translation import gettext as _
 
 from distcron_app.conf import Config, Environment, current_environment
 from distcron_app.database.bulk import inline_ids, update_rows
 from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow, database_now
-from distcron_app.db import atomic, db_alias
+from distcron_app.db import atomic, connection, db_alias
 from distcron_app.language import in_own_language
 from distcron_app.models import (
     DeletedSchedule,
@@ -102,13 +102,26 @@ def scan(config: Config, *, interval: timedelta = _SCAN_INTERVAL) -> None:
     if not events:
         _advance(cursor, now)
         return
-    rows = _build_notifications(events, config, now)
+    new = [each for each in events if not (each.calls and each.calls.unsent)]
+    rows = _build_notifications(new, config, now)
     with atomic():
-        if _advance(cursor, now):
+        if _advance(cursor, now) and all(map(_add_to_unsent, events)):
             _close_alerts(
                 {each.schedule_id: each.at for each in events if each.event == Event.RECOVERED}
             )
             storing.insert(rows)
+        else:
+            connection.set_rollback(True)  # The next scan finds the same events.
+
+
+def _add_to_unsent(detected: DetectedEvent) -> bool:
+    """Add an event's calls to their unsent notification. Return False if it is being sent."""
+    if detected.calls is None or (row := detected.calls.unsent) is None:
+        return True
+    unsent = Notification.objects.filter(pk=row.pk, tries=0)
+    return bool(
+        unsent.update(at=max(row.at, detected.at), facts=row.facts | detected.calls.facts())
+    )
 
 
 def _advance(cursor: NotificationLook, now: datetime) -> bool:
@@ -221,6 +234,8 @@ def _close_alerts(ended: Mapping[int, datetime]) -> None:
         return
     rows = Notification.objects.own().filter(schedule__in=inline_ids(ended), ended_at=None)
     times = {pk: [ended[schedule_id]] for pk, schedule_id in rows.values_list("pk", "schedule")}
+    # An alert that was held back must not arrive after its recovery.
+    rows.waiting().filter(tries=0).update(due_at=F("planned_at"))
     update_rows(Notification, ["ended_at"], times)
 
 
@@ -245,6 +260,7 @@ def _build_notifications(
             job_label=label_of(run or schedule),
             cause=detected.cause or _cause_of(run),
             ended_at=detected.ended_at,
+            due_at=detected.calls.held_until if detected.calls and not detected.ended_at else None,
         )
         for detected in events
         if (schedule := schedules.get(detected.schedule_id)) is not None
@@ -285,13 +301,14 @@ def label_of(row: Any) -> str:
 
 
 def plan_delivery(rows: Sequence[Notification], config: Config, now: datetime) -> None:
-    """Set each unsaved notification's due time, and assign it to this environment."""
+    """Set each unsaved notification's due time, unless it is later, and its environment."""
     if not rows:
         return
     environment = current_environment().stamp
     send_times = _next_send_times({row.recipient for row in rows}, config, now)
     for row in rows:
-        row.planned_at = row.due_at = send_times[row.recipient]
+        row.planned_at = send_times[row.recipient]
+        row.due_at = max(row.planned_at, row.due_at or now)
         row.environment = environment
 
 
@@ -346,6 +363,8 @@ def _event_details(
             "node": node.name if node else "",
             "node_id": str(node.pk) if node else "",
         }
+    if detected.calls is not None:
+        details |= detected.calls.facts()
     if detected.dropped is not None:
         with in_own_language(settings.LANGUAGE_CODE):
             details |= describe_dropped(schedule, detected.dropped)

@@ -13,10 +13,12 @@ from django.utils import timezone
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import utc_now
+from distcron_app.conf import current_environment
 from distcron_app.db import db_alias, is_separate, on_commit
 from distcron_app.jobs import registry
 from distcron_app.jobs.concurrency_keys import render_key
 from distcron_app.jobs.context import current_context
+from distcron_app.jobs.tasks.django_tasks import CALL, NOT_DEFAULT
 from distcron_app.lazy import deferred
 from distcron_app.lifecycle import task_runs
 from distcron_app.models import Schedule
@@ -52,6 +54,8 @@ def enqueue(backend: Any, task: Any, args: Sequence[Any], kwargs: Mapping[str, A
     now = utc_now()
     run_after = _run_after(task, now)
     arguments = calls.dump(task, task_runs.new_result_id(now), job.positional, args, kwargs)
+    if not current_environment().runs(""):
+        arguments[CALL][NOT_DEFAULT] = True
     template, sender = job.options.get("concurrency_key", ""), _awaiting_schedule(task)
     priority = int(task.priority) + task_runs.PRIORITY_OFFSET
     new = task_runs.NewTask(

@@ -177,7 +177,7 @@ def _late_heartbeat(name: str) -> Finding:
 def _alert(node: Node) -> Finding:
     return Finding(
         code="nodes.alert",
-        level=PROBLEM if node.cannot_alert or node.has_lock_outage else WARNING,
+        level=PROBLEM if node.is_unhealthy else WARNING,
         subject=node.name,
         text=node.alert,
         consequence=_("Failures may go unnoticed.")

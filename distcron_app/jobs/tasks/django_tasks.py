@@ -28,6 +28,8 @@ JOB_PREFIX = "task:"
 # The key in the arguments of a task's run that holds the exact call. The other keys are a copy of
 # the task's arguments by name, for display, masking and concurrency keys.
 CALL = "distcron:call"
+# The key in a call that is set if its environment was not among DEFAULT_ENVIRONMENTS.
+NOT_DEFAULT = "not_default"
 _FRAMEWORKS = ("django.tasks.base", "django_tasks.base")
 
 

@@ -9,6 +9,8 @@ from datetime import datetime, timedelta
 from operator import attrgetter
 from typing import Any
 
+from django.utils.translation import gettext as _
+
 from distcron_app.jobs import registry
 from distcron_app.lifecycle.history import totals
 from distcron_app.lifecycle.repairs.clock_steps import last_occurrence
@@ -319,7 +321,12 @@ def _blocked(health: Health, tasks: Collection[int]) -> list[tuple[Schedule, str
     task_ids = [pk for pk in blocked if pk in tasks]
     schedules = health.verdicts.schedules([*ids[:_MAX_ROWS], *task_ids[:_MAX_TASK_ROWS]])
     schedules.sort(key=lambda schedule: schedule.pk in tasks)
-    return [(schedule, stalls[schedule.pk].describe(schedule)) for schedule in schedules]
+    # The runs that take every slot have a row of their own.
+    waits = _("It waits for a free slot.")
+    return [
+        (each, waits if stalls[each.pk].full_slots else stalls[each.pk].describe(each))
+        for each in schedules
+    ]
 
 
 def _dropped() -> list[Run]:

@@ -6,6 +6,7 @@ Every page, command, metric and alert takes its verdict from ``classify_schedule
 from __future__ import annotations
 
 import enum
+import functools
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 from datetime import datetime, timedelta
@@ -44,10 +45,12 @@ from distcron_app.models.runs import unindexed
 from distcron_app.models.schedule_queryset import IS_OF_TASK
 from distcron_app.queries.chains.lost_parents import LostParent, lost_parents, without_parent
 from distcron_app.queries.cluster.nodes import Membership
+from distcron_app.queries.monitoring.full_slots import FullSlots, SlotUsage
 from distcron_app.queries.monitoring.held_up_tasks import blocking_calls
 from distcron_app.queries.monitoring.moving_queues import awaiting_turn
 from distcron_app.queries.monitoring.moving_tasks import have_different_queues, moving_calls
 from distcron_app.queries.monitoring.queue_lines import leading_run_ids
+from distcron_app.queries.monitoring.stranded_tasks import Stranded, find_stranded
 from distcron_app.queries.monitoring.unsynced import unsynced_schedules
 from distcron_app.queries.scheduling.reasons import translate_reason
 
@@ -83,6 +86,7 @@ class Cause(enum.IntEnum):
     CLOCK_STEP = enum.auto()
     SKIPPED = enum.auto()
     HELD_UP = enum.auto()
+    STRANDED = enum.auto()
 
 
 class Lateness(enum.Enum):
@@ -162,6 +166,9 @@ class Stall(NamedTuple):
     # The schedule, if it is not synced. This is an unsaved instance if the database does not have
     # it.
     unsynced: Schedule | None = None
+    stranded: Stranded | None = None
+    # The runs that leave no slot for this schedule. ``run_id`` is then one of them.
+    full_slots: FullSlots | None = None
 
     @property
     def problem(self) -> Incident.Problem:
@@ -172,12 +179,12 @@ class Stall(NamedTuple):
         """Return the cause as a sentence in the active language."""
         if self.cause == Cause.INVALID:
             return translate_reason(schedule.state_reason) or _("invalid")
-        if self.cause == Cause.LOST_PARENT:
-            return str(self.lost_parent)
+        if self.cause in (Cause.LOST_PARENT, Cause.STRANDED):
+            return str(self.lost_parent or self.stranded)
         queue = self.queue if self.queue and schedule.is_task else schedule.queue
         values = {"queue": queue, "job": self.job or schedule.job, "run": self.run_id}
         description = _UNKNOWN_TASK if self.is_unknown_task else _DESCRIPTIONS[self.cause]
-        text = str(description) % (values | {"key": schedule.key})
+        text = str(self.full_slots or str(description) % (values | {"key": schedule.key}))
         paused = {node.name for node in self.paused_nodes if node.serves(queue)}
         for name in sorted(paused):
             text += " " + _("Node %(name)s is paused.") % {"name": name}
@@ -227,6 +234,12 @@ class Verdicts(NamedTuple):
     @property
     def unsynced_keys(self) -> list[str]:
         return sorted(stall.unsynced.key for stall in self.stalls.values() if stall.unsynced)
+
+    @property
+    def full_slots(self) -> list[FullSlots]:
+        """Return each set of runs that leaves no slot for stalled work."""
+        found = filter(None, (stall.full_slots for stall in self.stalls.values()))
+        return list({each.first_run_id: each for each in found}.values())
 
     def late_ids(self, lateness: Lateness) -> list[int]:
         return [pk for pk, each in self.late.items() if each is lateness]
@@ -339,14 +352,20 @@ def _confirm(
     )
     lost = lost_parents(suspects[Cause.LOST_PARENT])
     suspects[Cause.LOST_PARENT] = dict.fromkeys(lost, 0)
+    suspects[Cause.STRANDED] = {}
     stalls: dict[int, Stall] = {}
     for cause in Cause:
         for pk, run_id in suspects[cause].items():
             stalls.setdefault(pk, Stall(pk, cause, run_id or None, lost_parent=lost.get(pk)))
+    stranded = find_stranded([run_id for _pk, run_id in candidates[Cause.STRANDED]], members)
+    for pk, calls in stranded.items():
+        if pk not in stalls or stalls[pk].run_id == calls.run_id:
+            stalls[pk] = Stall(pk, Cause.STRANDED, calls.run_id, stranded=calls)
     _add_node_alerts(stalls, members)
     _add_running_runs(stalls)
     _add_unstarted_runs(stalls, members)
     _add_paused_nodes(stalls, members)
+    _add_full_slots(stalls, members, config)
     return stalls
 
 
@@ -403,6 +422,18 @@ def _add_paused_nodes(stalls: dict[int, Stall], members: Membership) -> None:
                 stalls[pk] = stall._replace(paused_nodes=paused)
 
 
+def _add_full_slots(stalls: dict[int, Stall], members: Membership, config: Config) -> None:
+    waiting = [pk for pk, stall in stalls.items() if stall.cause in _WAITING]
+    if not (waiting and members.claiming):
+        return
+    blocking = functools.cache(SlotUsage(members.claiming, config).blocking)
+    schedules = Schedule.objects.filter(pk_in(waiting)).order_by()
+    for pk, job, queue in schedules.values_list("pk", "job", "queue"):
+        stall = stalls[pk]
+        if full := blocking(stall.job or job, stall.queue or queue):
+            stalls[pk] = stall._replace(full_slots=full, run_id=full.first_run_id)
+
+
 def _add_unstarted_runs(stalls: dict[int, Stall], members: Membership) -> None:
     causes = (Cause.UNSERVED_QUEUE, Cause.NOT_STARTED, Cause.SKIPPED)
     if held := {pk for pk, stall in stalls.items() if stall.cause in causes and stall.run_id}:
@@ -424,11 +455,13 @@ class _Serving(NamedTuple):
     """The queues that have a node (None is all), and whether nodes for tasks differ in them."""
 
     queues: frozenset[str] | None
+    has_tasks: bool
     has_split_tasks: bool
 
     @classmethod
     def of(cls, queues: frozenset[str] | None, by_node: Collection[list[str]]) -> _Serving:
-        return cls(queues, registry.has_tasks() and have_different_queues(by_node))
+        has_tasks = registry.has_tasks()
+        return cls(queues, has_tasks, has_tasks and have_different_queues(by_node))
 
 
 def _limits(now: datetime, config: Config) -> dict[str, Any]:
@@ -547,6 +580,10 @@ def _candidates(
         _rows(Cause.SKIPPED, _last_held_up(busy)),
         _rows(Cause.SKIPPED, _last_held_up(constrained)),
     ]
+    if serving.has_tasks:
+        is_tied = Q(state=Run.State.QUEUED, due_at__lt=late, requested_in__isnull=False)
+        tied = leading.tasks().filter(where(is_tied), schedule__state__in=_WATCHED_STATES)
+        parts.append(_rows(Cause.STRANDED, tied.exclude(requested_in=environment.name), run="pk"))
     if serving.has_split_tasks:
         calls = overdue.tasks().exclude(schedule__state_at__gt=late).startable(begun)
         parts.append(_rows(_ANY_OVERDUE_TASK, calls, run="pk"))

@@ -316,7 +316,8 @@ class Scheduler:
         if self._heartbeat.has_failed or self._shutdown.is_retired:
             self._sweeper.notifier.forget_errors()
         # Put a problem with sending alerts first, because the stored text may be truncated.
-        problems = [self._sweeper.notifier.problem(), *faults, alert]
+        notifier = self._sweeper.notifier
+        problems = [notifier.problem(), notifier.report_faults(faults), alert]
         if self._restarts:
             problems.append(self._restarts.problem)
         # Put the warning about a worker's growing memory last, because the doctor command splits

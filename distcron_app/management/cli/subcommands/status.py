@@ -243,7 +243,7 @@ def _rows(status: _Status) -> list[list[Cell | str]]:
 
 def _alert_rows(members: Membership) -> Iterator[list[Cell | str]]:
     for node in dict.fromkeys([*members.alive, *members.unable_to_alert]):
-        if node.cannot_alert or node.has_lock_outage:
+        if node.is_unhealthy:
             yield _row(False, node.name, node.alert)
         elif node.alert:
             yield [states.cell("warn", _("warning")), node.name, node.alert]
@@ -253,6 +253,11 @@ def _schedule_rows(health: Health) -> Iterator[list[Cell | str]]:
     for problem in Incident.Problem:
         ids = health.verdicts.ids(problem)
         yield _row(not ids, str(problem.label), _count_and_keys(ids, health))
+    for full in health.verdicts.full_slots:
+        yield _row(False, _("slots"), str(full))
+    for stall in health.verdicts.stalls.values():
+        if stall.stranded:
+            yield _row(False, _("environment"), str(stall.stranded))
     for text in _unsynced_lines(health):
         yield _row(False, _("not synced"), text)
     for lateness in (Lateness.IN_TURN, Lateness.IN_MAINTENANCE):
@@ -343,6 +348,7 @@ def _serialize(status: _Status) -> dict[str, Any]:
         "warnings": [
             *status.zone_data,
             *status.unserved,
+            *map(str, status.health.verdicts.full_slots),
             *(f"{_('not synced')}: {text}" for text in _unsynced_lines(status.health)),
         ],
         "database": {"name": status.database, "ping_ms": status.database_ms},

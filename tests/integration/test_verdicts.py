@@ -137,6 +137,11 @@ TROUBLES = {
     "staging takes over": ([staging, paused, edit(environments="")], "", set()),
     "undelivered": ([undelivered], "undelivered", OF_SCHEDULES),
     "cannot alert": ([nodes(alert=Node.ALERTS_FAILED)], "cannot_alert", OF_NODES),
+    "faulty worker": (
+        [nodes(alert=f"[{Node.WORKER_FAILED}] a shared event loop is blocked")],
+        "worker_faults",
+        {"overview", "status", "doctor"},
+    ),
     "node without locks": (
         [nodes(alert=f"[locks_away] {LOCK_ERROR}")],
         "locks_unavailable",

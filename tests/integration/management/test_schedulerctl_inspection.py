@@ -506,6 +506,7 @@ class TestStatus:
                 "undelivered": 0,
                 "all_paused": 0,
                 "cannot_alert": 0,
+                "worker_faults": 0,
             },
             "warnings": [],
             "locks": {"backend": "memory", "answers": True, "problem": ""},

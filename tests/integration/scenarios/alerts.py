@@ -186,7 +186,9 @@ class Alerts:
         for each in self._outcomes:
             each.noticed_at = each.noticed_at or now
         for message in messages:
-            if not message.is_stall:
+            if message.call_count > 1:
+                self._receive_calls(message, now)
+            elif not message.is_stall:
                 self._receive(message, now)
         for each in self._outcomes:
             for recipient in sorted(each.owed):
@@ -264,9 +266,23 @@ class Alerts:
             expect('overlap="queue_all"' in message.text, f"No advice in: {message.text}")
         if outcome.needs_backfill and not (schedule.is_one_off or schedule.is_deleted):
             expect("schedulerctl backfill" in message.text, f"No backfill in: {message.text}")
-        elif outcome.event not in ("recovered", "paused"):
+        elif outcome.event not in ("recovered", "paused") and not outcome.run.is_task:
             self._check_frequency(recipient, outcome, now)
         outcome.heard_at[recipient] = now
+
+    def _receive_calls(self, message: Message, now: datetime) -> None:
+        """A task's alert counts calls with one error that the recipient has not heard of."""
+        unheard = [
+            each
+            for each in self._outcomes
+            if (each.run.schedule.key, each.event) == (message.key, message.event)
+            and not each.is_silenced
+            and message.recipient not in each.heard_at
+        ]
+        expect(len(unheard) >= message.call_count, f"Too many calls in: {message.text}")
+        unheard.sort(key=lambda each: (each.error not in message.text, each.is_early))
+        for each in unheard[: message.call_count]:
+            each.heard_at[message.recipient] = now
 
     def _most_likely(self, candidates: list[Outcome], recipient: str) -> Outcome:
         """Choose among the failures of one run, or among runs that no job has seen."""

@@ -410,14 +410,18 @@ def _read_emails() -> Iterator[Message]:
     for email in mail.outbox:
         (recipient,) = email.to
         for text in email.body.split("\n\n"):
-            if text.startswith("If the problem continues"):
+            if text.startswith(("If the problem continues", "If more calls fail")):
                 continue
             name, headline = re.match(r"([\w.]*)(.*)", text).groups()
             key = f"task-{name.replace('.', '-')}" if name.startswith(TASK_MODULE) else name
             run_id = re.search(r"/runs/(\d+)/", text)
             event = (_HEADLINES | _STALL_HEADLINES).get(headline, headline)
-            is_stall = headline in _STALL_HEADLINES
-            yield Message(recipient, event, key, run_id and int(run_id[1]), text, None, is_stall)
+            is_stall, count = headline in _STALL_HEADLINES, 0
+            if calls := re.fullmatch(r": (\d+) (?:more )?calls? .*(failed|lost)", headline):
+                count, event = int(calls[1]), calls[2]
+            yield Message(
+                recipient, event, key, run_id and int(run_id[1]), text, None, is_stall, count
+            )
 
 
 def _read_posts(webhook: WebhookServer) -> Iterator[Message]:
@@ -426,4 +430,5 @@ def _read_posts(webhook: WebhookServer) -> Iterator[Message]:
             at = facts.get("scheduled_at") and datetime.fromisoformat(facts["scheduled_at"])
             text = " ".join(f"{name}={value}" for name, value in facts.items() if value)
             event, is_stall = facts["event"], "problem" in facts
-            yield Message("hook", event, facts["key"], facts.get("run"), text, at, is_stall)
+            count = facts["count"] if "runs" in facts else 0
+            yield Message("hook", event, facts["key"], facts.get("run"), text, at, is_stall, count)

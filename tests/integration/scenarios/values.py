@@ -313,6 +313,8 @@ class Message:
     scheduled_at: datetime | None = None
     # It raises or resolves the alert of a stalled schedule.
     is_stall: bool = False
+    # The number of calls in a task's alert.
+    call_count: int = 0
 
     def is_about(self, run: Run) -> bool:
         return self.run_id == run.id and self.scheduled_at in (None, run.scheduled_at)

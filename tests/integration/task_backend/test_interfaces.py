@@ -356,7 +356,7 @@ def test_alerts_count_tasks_as_tasks(site):
     scan_now()
     failure = Notification.objects.get()
     message = compose([failure] * 4, get_config())
-    assert message.subject.endswith("4 tasks failed")
+    assert message.subject.endswith("4 calls failed")
     assert "schedule " not in message.text.lower()
     assert "Scheduled" not in message.text
 

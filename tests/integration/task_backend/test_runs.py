@@ -178,6 +178,7 @@ def test_interrupted_task_fails_unless_it_may_repeat(use_tasks, scan, delivery, 
 
 
 def test_failures_among_successes_are_one_alert(scan, frozen_clock):
+    """Nothing is delivered here, so every failure is added to the first notification."""
     key = "task-tests-sample_tasks-maybe_fail"
     for fails in (True, False) * 3:
         tasks.maybe_fail.enqueue(fails)

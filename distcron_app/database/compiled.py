@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from datetime import datetime
 from typing import Any, Generic, ParamSpec, TypeVar, cast
@@ -77,15 +77,8 @@ class Compiled(Generic[Q]):
             sql = f"{sql} {connection.ops.limit_offset_sql(0, limit)}"
         if unlocked:
             sql = f"{sql} {skip_locked_sql(*unlocked)}"
-        if values:
-            params = tuple(
-                value.output_field.get_db_prep_value(values[value.name], connection)
-                if isinstance(value, Placeholder)
-                else value
-                for value in params
-            )
         with connection.cursor() as cursor:
-            cursor.execute(sql, params)
+            cursor.execute(sql, _fill(params, values, connection) if values else params)
             return self.convert(cursor.fetchall())
 
     def convert(self, rows: list[tuple[Any, ...]]) -> list[tuple[Any, ...]]:
@@ -201,22 +194,34 @@ def have_rows(*queries: Compiled[Any]) -> list[bool]:
     return [bool(answers[query] if query in answers else query.rows(1)) for query in queries]
 
 
-def first_rows(slices: Sequence[tuple[Compiled[Any], int]], index: str) -> list[tuple[Any, ...]]:
+def first_rows(
+    slices: Sequence[tuple[Compiled[Any], int]], index: str, **values: Any
+) -> list[tuple[Any, ...]]:
     """Return the first rows of several queries in one round trip, as the driver reads them.
 
     ``slices`` pairs each query with its limit. The queries must have the same columns, and MySQL is
-    forced to read them by ``index``.
+    forced to read them by ``index``. ``values`` fill the placeholders by name.
     """
     parts: list[str] = []
     params: list[Any] = []
+    connection = connections[db_alias()]
     for query, limit in slices:
         if query._statement is not None:
-            _compiler, sql, values = query._statement
+            _compiler, sql, own = query._statement
             parts.append(f"SELECT * FROM ({force_index(sql, index)} LIMIT {limit:d}) slice")  # noqa: S608
-            params += values
-    with connections[db_alias()].cursor() as cursor:
+            params += _fill(own, values, connection)
+    with connection.cursor() as cursor:
         cursor.execute(" UNION ALL ".join(parts), params)
         return list(cursor.fetchall())
+
+
+def _fill(params: Sequence[Any], values: Mapping[str, Any], connection: Any) -> tuple[Any, ...]:
+    return tuple(
+        each.output_field.get_db_prep_value(values[each.name], connection)
+        if isinstance(each, Placeholder)
+        else each
+        for each in params
+    )
 
 
 def _select(columns: list[_Column]) -> tuple[Any, ...]:

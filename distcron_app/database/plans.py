@@ -115,12 +115,33 @@ class OnlyValue(IndexCondition):
         return f"{column}::text LIKE '{self.rhs[0]}%%'", params
 
 
+class NarrowValue(IndexCondition):
+    """Like ``OnlyValue``, for a ``NarrowValueIndex``."""
+
+    def as_postgresql(self, compiler: Any, connection: Any) -> tuple[str, Any]:
+        column, params = self.process_lhs(compiler, connection)
+        return f"{column}::text LIKE '%%{self.rhs[0]}'", params
+
+
 class IndexPrefix(StartsWith):
     """A ``startswith`` lookup that matches a partial index, for which SQLite needs the literal."""
 
     def as_sqlite(self, compiler: Any, connection: Any) -> tuple[str, Any]:
         column, params = self.process_lhs(compiler, connection)
         return f"{column} LIKE '{self.rhs}%%' ESCAPE '\\'", params
+
+
+class Opaque(Func):
+    """A value that PostgreSQL's planner cannot see, so that it assumes an average one.
+
+    If a value is newer than the statistics, the planner expects it in a single row, and may read
+    and sort all of its rows by any index on that column.
+    """
+
+    template = "%(expressions)s"
+
+    def as_postgresql(self, compiler: Any, connection: Any, **options: Any) -> tuple[str, Any]:
+        return self.as_sql(compiler, connection, template="(SELECT %(expressions)s)", **options)
 
 
 class Unindexed(Func):

@@ -28,10 +28,22 @@ class OneValueIndex(models.Index):
     implies, and without a comparison on the first column it could not search by the others.
     """
 
+    postgresql_lookup = "startswith"
+
     def create_sql(self, model: Any, schema_editor: Any, *args: Any, **options: Any) -> Any:
         fields, condition = self.fields, self.condition
         if schema_editor.connection.vendor == "postgresql":
-            _lookup, (value,) = cast(Any, condition).children[0]
-            fields, condition = fields[1:], models.Q((f"{fields[0]}__startswith", value))
+            (_lookup, (value,)), *others = cast(Any, condition).children
+            has_value = (f"{fields[0]}__{self.postgresql_lookup}", value)
+            fields, condition = fields[1:], models.Q(has_value, *others)
         index = models.Index(fields=fields, name=self.name, condition=condition)
         return index.create_sql(model, schema_editor, *args, **options)
+
+
+class NarrowValueIndex(OneValueIndex):
+    """A second index for the same value, with further conditions. Query it with ``NarrowValue``.
+
+    On PostgreSQL its condition has another pattern, so that a query matches only one of the two.
+    """
+
+    postgresql_lookup = "endswith"

@@ -18,7 +18,7 @@ from distcron_app.database.exact_text import ExactText
 from distcron_app.database.plans import Unindexed
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.models import Run, RunQuerySet, Schedule
-from distcron_app.models.runs import HOLDS_PLACE, IS_TASK, unindexed
+from distcron_app.models.runs import IS_TASK, unindexed
 
 # A key in the details of a skipped chained run, with the overlap policy that caused the skip. The
 # policy is stored because the schedule's may change later.
@@ -228,14 +228,16 @@ def _counts(
 def _runs_of(group: _Group, column: str, values: frozenset[Any]) -> RunQuerySet:
     runs = Run.objects.annotate(owner=Unindexed("schedule_id", output_field=models.IntegerField()))
     if column == "schedule_id":
-        runs = runs.filter(owner__in=inline_ids(values))
+        is_own = models.Q(owner__in=inline_ids(values))
+        # PostgreSQL might look for retries among all of a schedule's runs.
+        runs = runs.filter(unindexed(is_own) if group == "retrying" else is_own)
     elif group == "waiting":
         return runs.filter(_IN_QUEUE, concurrency_key__in=values).not_held()
     else:
         # Avoid the index of concurrency keys, which contains a key's whole backlog.
         runs = runs.filter(unindexed(models.Q(concurrency_key__in=values)))
     if group == "retrying":
-        return runs.in_lines().filter(HOLDS_PLACE)
+        return runs.holding_place()
     if group == "waiting":
         automatic = runs.in_lines().filter(attempt=0, trigger__in=_QUEUED_BY_POLICY)
         return automatic.filter(unindexed(_IN_QUEUE)).not_held()

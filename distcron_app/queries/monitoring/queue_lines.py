@@ -13,11 +13,11 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
-from django.db.models import Max, Min, OuterRef, Q, QuerySet
+from django.db.models import Case, Max, Min, OuterRef, Q, QuerySet, Value
 
 from distcron_app.database.compiled import compiled, first_rows
 from distcron_app.database.instants import DatabaseNow
-from distcron_app.database.plans import ByIndex
+from distcron_app.database.plans import ByIndex, Opaque
 from distcron_app.db import connection
 from distcron_app.jobs import registry
 from distcron_app.models import Run, Schedule
@@ -29,7 +29,8 @@ LONG_LINE = 16
 # Each long line adds ranges to the query, so their number is limited. Any further lines are read
 # with the rest of the queue.
 MAX_LONG_LINES = 16
-# All tasks have a backlog after an outage, so up to this many more lines are allowed for them.
+# After an outage, every task and each of its attempts has a backlog, so a project with tasks may
+# have this many more lines.
 _MAX_TASK_LINES = 100
 # The most runs that are read from each range between the long lines.
 SAMPLE_SIZE = 256
@@ -49,7 +50,7 @@ class Line(NamedTuple):
 
     @property
     def condition(self) -> Q:
-        return Q(**self._asdict())
+        return Q(attempt=self.attempt, trigger=self.trigger, schedule_id=Opaque(self.schedule_id))
 
 
 class Entry(NamedTuple):
@@ -64,27 +65,29 @@ class Entry(NamedTuple):
 class Sample(NamedTuple):
     """A bounded sample of the queued runs.
 
-    ``heads`` has the first runs of each long line. ``others`` has up to ``SAMPLE_SIZE`` runs from
-    each range of the index between those lines.
+    ``heads`` has the first runs of each long line. ``others`` has the first runs of each
+    range of the index between those lines.
     """
 
     heads: dict[Line, list[Entry]]
     others: list[Entry]
 
 
-def read_sample(head_sizes: Mapping[Line, int], within_seconds: float) -> Sample:
+def read_sample(
+    head_sizes: Mapping[Line, int], within_seconds: float, size: int = SAMPLE_SIZE
+) -> Sample:
     """Read a bounded sample of the queued runs, in one query.
 
-    ``head_sizes`` says how many runs to read from each long line. Runs that are due within
-    ``within_seconds`` are marked ``is_near``.
+    ``head_sizes`` says how many runs to read from each long line, and ``size`` from each range
+    between them. Runs that are due within ``within_seconds`` are marked ``is_near``.
     """
     slices = [(_entries(line.condition, within_seconds), n) for line, n in head_sizes.items()]
     for gap in _gaps(Line._fields, list(head_sizes)):
-        slices.append((_entries(gap, within_seconds), SAMPLE_SIZE))
+        slices.append((_entries(gap, within_seconds), size))
     sample = Sample({line: [] for line in head_sizes}, [])
-    for pk, attempt, trigger, schedule_id, is_near, priority in first_rows(slices, QUEUE_INDEX):
+    for pk, attempt, trigger, schedule_id, near, priority in first_rows(slices, QUEUE_INDEX):
         line = Line(attempt, trigger, schedule_id)
-        sample.heads.get(line, sample.others).append(Entry(pk, line, bool(is_near), priority))
+        sample.heads.get(line, sample.others).append(Entry(pk, line, bool(near), priority))
     return sample
 
 
@@ -94,7 +97,7 @@ def long_lines(lines: Iterable[Line], *, known_count: int) -> list[Line]:
     ``lines`` has one item for each sampled run outside the long lines that are already known. Their
     number, ``known_count``, counts towards ``MAX_LONG_LINES``.
     """
-    most = MAX_LONG_LINES + min(len(registry.task_jobs()), _MAX_TASK_LINES)
+    most = MAX_LONG_LINES + (_MAX_TASK_LINES if registry.has_tasks() else 0)
     counts = Counter(lines).most_common(most - known_count)
     return [line for line, count in counts if count >= LONG_LINE]
 
@@ -149,24 +152,30 @@ def _beside_tasks(late: datetime) -> list[int]:
     return ids
 
 
+def is_near(within_seconds: float) -> Case:
+    """Return whether a run is due within that time, as a column.
+
+    With a filter instead, the database might have to scan any number of runs to find a match.
+    """
+    return unindexed(Q(due_at__lte=DatabaseNow(timedelta(seconds=within_seconds))))
+
+
 @compiled
 def _entries(part: Q, within_seconds: float) -> QuerySet[Any, Any]:
-    # Select this as a column instead of filtering on it. With a filter, the database might have to
-    # scan any number of runs to find a match.
-    is_near = unindexed(Q(due_at__lte=DatabaseNow(timedelta(seconds=within_seconds))))
     runs = Run.objects.in_lines().filter(part, schedule__isnull=False)
-    return runs.values_list("pk", *Line._fields, is_near, "priority")
+    return runs.values_list("pk", *Line._fields, is_near(within_seconds), "priority")
 
 
 def _gaps(fields: Sequence[str], lines: Collection[tuple[Any, ...]]) -> Iterator[Q]:
     """Yield conditions for the index ranges that cover all queued runs outside ``lines``."""
     name = fields[0]
+    bound: Any = Opaque if name == "schedule_id" else Value
     values = sorted({line[0] for line in lines})
     for low, high in itertools.pairwise([None, *values, None]):
         if isinstance(low, int) and high == low + 1:
             continue
-        above = Q() if low is None else Q((f"{name}__gt", low))
-        below = Q() if high is None else Q((f"{name}__lt", high))
+        above = Q() if low is None else Q((f"{name}__gt", bound(low)))
+        below = Q() if high is None else Q((f"{name}__lt", bound(high)))
         yield above & below
     if len(fields) == 1:
         return

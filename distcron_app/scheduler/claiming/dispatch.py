@@ -201,9 +201,10 @@ class Dispatcher:
         if rows:
             self._database_time = rows[0].now
         waits = [(row.due_at - row.now).total_seconds() for row in rows if row.due_at > row.now]
-        self.queued_wait_seconds = min(
-            self._config.poll_seconds, self._locked_runs.wait_seconds, *waits
-        )
+        waits.append(self._locked_runs.wait_seconds)
+        if capacity > 0:
+            waits.append(self._reader.queue.wait_seconds)
+        self.queued_wait_seconds = min(self._config.poll_seconds, *waits)
         due = [row for row in rows if row.due_at <= row.now and row.pk not in active_here]
         if refused := new_code.refused_runs(due, node_id, self._config):
             self.defer_runs(refused, new_code.RECHECK_SECONDS)

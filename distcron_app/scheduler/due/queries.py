@@ -260,7 +260,7 @@ def _candidates_among(wanted: RunFilter, ids: list[int] | Placeholder) -> QueryS
 
 @compiled
 def behind_head(wanted: RunFilter, line: Line, keys: tuple[str, ...]) -> QuerySet[Any, Any]:
-    """Select the runs of ``line`` that could start although its first runs are blocked.
+    """Select the scheduled runs of ``line`` that could start although its first runs are blocked.
 
     A line is the queued runs of one schedule with the same trigger and attempt. ``keys`` are the
     concurrency keys of the first runs. Runs with one of them are left out, unless they are delayed
@@ -278,16 +278,9 @@ def behind_head(wanted: RunFilter, line: Line, keys: tuple[str, ...]) -> QuerySe
 def despite_pause(wanted: RunFilter, line: Line) -> QuerySet[Any, Any]:
     """Select the runs of a paused task's ``line`` that a user has retried, which are not held."""
     # SQLite uses the partial index of reasons only if the query repeats its condition.
-    retried = Run.objects.filter(line.condition, reason=Run.Reason.AGAIN).exclude(reason="")
-    return wanted.runs(retried.queued_due(wanted.within_seconds))
-
-
-@compiled
-def below_priority(line: Line, priority: int, within_seconds: float) -> QuerySet[Any, Any]:
-    """Select the ids of the runs of ``line`` below a priority that are due soon, in index order."""
-    horizon = DatabaseNow(timedelta(seconds=within_seconds))
-    runs = Run.objects.in_lines().filter(line.condition, priority__lt=priority)
-    return runs.filter(unindexed(Q(due_at__lte=horizon))).values_list("pk")
+    retried = Run.objects.filter(reason=Run.Reason.AGAIN).exclude(reason="")
+    retried = retried.filter(unindexed(line.condition & Q(state=Run.State.QUEUED)))
+    return wanted.columns(retried.due_in_order(wanted.within_seconds))
 
 
 def read_registered(

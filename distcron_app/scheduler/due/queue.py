@@ -15,6 +15,7 @@ from typing import Any
 
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
+from distcron_app.database.compiled import Compiled
 from distcron_app.jobs import registry
 from distcron_app.lifecycle.policies.overlap import Scope, active_runs
 from distcron_app.models import Run, Schedule
@@ -29,11 +30,11 @@ from distcron_app.queries.monitoring.queue_lines import (
     read_sample,
 )
 from distcron_app.scheduler.due.lanes import TASKS, Lane
+from distcron_app.scheduler.due.line_search import SEARCH_SHARE, KeySearch, Walk, near_below
 from distcron_app.scheduler.due.locked import LockedWork
 from distcron_app.scheduler.due.queries import (
     RunFilter,
     behind_head,
-    below_priority,
     candidates_among,
     despite_pause,
     head_of_queue,
@@ -42,8 +43,6 @@ from distcron_app.scheduler.due.queries import (
 )
 from distcron_app.scheduler.due.types import QueuedRun
 
-# The share of its time that a node may spend on fruitless searches of a long line.
-_SEARCH_SHARE = 0.05
 # The first runs of a long line (its head) are all that a poll normally reads. The head has this
 # many runs for each one that could start at the last poll, and at least LONG_LINE.
 _HEAD_GROWTH = 4
@@ -54,8 +53,10 @@ _RESAMPLE_SECONDS = 30.0
 @dataclasses.dataclass(slots=True)
 class _LongLine:
     head_size: int
+    keys: KeySearch
+    walks: dict[RunFilter, Walk] = dataclasses.field(default_factory=dict)
     # By poll filter, the monotonic time from which the runs behind this line's head may be searched
-    # again. That search is rate-limited.
+    # again by one query. That search is rate-limited.
     search_at: dict[RunFilter, float] = dataclasses.field(default_factory=dict)
 
 
@@ -73,6 +74,8 @@ class QueueReader:
         self.has_backlog = False
         # Whether some runs of such a line wait for active runs to end.
         self.is_at_limit = False
+        # The time after which the last poll's unfinished search of a long line should continue.
+        self.wait_seconds = math.inf
         # The monotonic time until which no long line of tasks is assumed to have a due run.
         self._no_task_backlog_until = 0.0
 
@@ -83,14 +86,17 @@ class QueueReader:
 
     def read(self, wanted: RunFilter, limit: int) -> list[QueuedRun]:
         """Return up to ``limit`` runs of each long line, and of the rest, in queue order."""
-        sample = self._sample(wanted, limit)
+        # Leave room for a short line of each task.
+        size = SAMPLE_SIZE + LONG_LINE * len(registry.task_jobs())
+        sample = self._sample(wanted, limit, size)
         wanted_others = wanted._replace(without_lines=tuple(sorted(sample.heads)))
         self.has_backlog = self.is_at_limit = False
+        self.wait_seconds = math.inf
         tasks = _in_lane(sample, TASKS).heads.values()
         is_due = any(entry.is_near for head in tasks for entry in head)
         self._no_task_backlog_until = 0.0 if is_due else self._clock.monotonic() + _RESAMPLE_SECONDS
         own = _in_lane(sample, wanted.lane)
-        if len(sample.others) >= SAMPLE_SIZE:
+        if len(sample.others) >= size:
             others = self._read_others(wanted_others, limit)
             # The sample was full, so it may have missed some long lines. Check whether these runs
             # belong to one.
@@ -99,7 +105,7 @@ class QueueReader:
         elif sample.heads:
             rows = self._read_heads(wanted, own, limit)
         elif any(entry.is_near for entry in own.others):
-            rows = self.fetch(queued_runs(wanted).rows, SAMPLE_SIZE)
+            rows = self.fetch(queued_runs(wanted).rows, size)
         else:
             rows = []
         for line, head in sample.heads.items():
@@ -118,17 +124,17 @@ class QueueReader:
 
         return self._locked.read(fetch, limit, operator.attrgetter("pk", "concurrency_key"))
 
-    def _sample(self, wanted: RunFilter, limit: int) -> Sample:
+    def _sample(self, wanted: RunFilter, limit: int, size: int) -> Sample:
         while True:
             sizes = {line: min(each.head_size, limit) for line, each in self._lines.items()}
-            sample = read_sample(sizes, wanted.within_seconds)
+            sample = read_sample(sizes, wanted.within_seconds, size)
             if not self._add_long_lines((entry.line for entry in sample.others), limit):
                 return sample
 
     def _add_long_lines(self, lines: Iterable[Line], head_size: int) -> bool:
         found = long_lines(lines, known_count=len(self._lines))
         for line in found:
-            self._lines[line] = _LongLine(head_size)
+            self._lines[line] = _LongLine(head_size, KeySearch(line, self._clock))
         return bool(found)
 
     def _read_others(self, wanted: RunFilter, limit: int) -> list[QueuedRun]:
@@ -158,23 +164,30 @@ class QueueReader:
         ids = [entry.pk for entry in sample.others if entry.is_near]
         for line_ids in near.values():
             ids += line_ids
-        candidates = self.fetch(candidates_among(wanted, ids), len(ids)) if ids else []
+        candidates = self._candidates(wanted, ids)
         rows = _within_limits(candidates)
         leading = Counter(row.line for row in sorted(rows, key=_place_in_queue)[:limit])
+        hidden: list[QueuedRun] = []
         for line, head in near.items():
             known = self._lines[line]
             own = [row for row in candidates if row.line == line]
             count = sum(row.line == line for row in rows)
             self.has_backlog |= bool(own)
             self.is_at_limit |= count < len(own)
-            if len(head) >= min(known.head_size, limit) and _may_hide_runs(
-                line, len(head), own, count
-            ):
-                rows += self._search(wanted, line, own, limit)
+            if count < len(head) and len(head) >= min(known.head_size, limit):
+                hidden += self._search(wanted, line, own, limit, has_others=len(own) < len(head))
+            else:
+                known.walks.pop(wanted, None)
             # Many tasks may share a batch, so read only about as much of each as gets its turn.
             used = leading[line] if line.trigger == Run.Trigger.TASK else count
             known.head_size = max(LONG_LINE, _HEAD_GROWTH * used)
-        return list({row.pk: row for row in rows}.values())
+        if not hidden:
+            return rows
+        distinct = {row.pk: row for row in candidates + hidden}
+        return _within_limits(sorted(distinct.values(), key=_place_in_queue))
+
+    def _candidates(self, wanted: RunFilter, ids: list[int]) -> list[QueuedRun]:
+        return self.fetch(candidates_among(wanted, ids), len(ids)) if ids else []
 
     def _near_ids(
         self, line: Line, head: Sequence[Entry], wanted: RunFilter, limit: int
@@ -187,25 +200,64 @@ class QueueReader:
         ids = [entry.pk for entry in head if entry.is_near]
         size = min(self._lines[line].head_size, limit)
         if len(head) >= size and not head[-1].is_near:
-            lower = below_priority(line, head[-1].priority, wanted.within_seconds)
-            ids += [pk for (pk,) in lower.rows(size)]
+            ids += near_below(line, wanted.within_seconds, size, priority=head[-1].priority)
         return ids
 
     def _search(
-        self, wanted: RunFilter, line: Line, head: Sequence[QueuedRun], limit: int
+        self, wanted: RunFilter, line: Line, head: list[QueuedRun], limit: int, *, has_others: bool
+    ) -> list[QueuedRun]:
+        """Return runs from behind a line's head, in which some runs cannot start.
+
+        ``head`` has the runs that this node could take, if no limit applied. ``has_others`` means
+        that the rest are of no use to it, for example because of their queue.
+        """
+        known = self._lines[line]
+        if self._clock.monotonic() < known.search_at.get(wanted, 0.0):
+            return []
+        if line.trigger == Run.Trigger.TIMETABLE:
+            # Scheduled runs have to keep their order, and may await an overlap decision.
+            keys = tuple(sorted({row.concurrency_key for row in head}))
+            return self._query(wanted, line, behind_head(wanted, line, keys), limit)
+        if not head and line.trigger == Run.Trigger.TASK and _is_paused(line.schedule_id):
+            return self._query(wanted, line, despite_pause(wanted, line), limit)
+        rows: list[QueuedRun] = []
+        if per_key := next((row.active_limit for row in head if row.concurrency_key), None):
+            ids = known.keys.next_ids(wanted.within_seconds, per_key, limit)
+            self.wait_seconds = min(self.wait_seconds, known.keys.wait_seconds)
+            rows = self._candidates(wanted, ids)
+            has_others |= len(rows) < len(ids)
+        if has_others:
+            return rows + self._walk(wanted, line, limit)
+        known.walks.pop(wanted, None)
+        return rows
+
+    def _query(
+        self, wanted: RunFilter, line: Line, query: Compiled[Any], limit: int
     ) -> list[QueuedRun]:
         """Search a whole line. After a search without a result, wait at least one poll interval."""
-        known, now = self._lines[line], self._clock.monotonic()
-        if now < known.search_at.get(wanted, 0.0):
-            return []
-        keys = tuple(sorted({row.concurrency_key for row in head}))
-        is_paused = not head and line.trigger == Run.Trigger.TASK and _is_paused(line.schedule_id)
-        query = despite_pause(wanted, line) if is_paused else behind_head(wanted, line, keys)
+        now = self._clock.monotonic()
         rows = self.fetch(query.rows, limit)
         if not rows:
-            pause = (self._clock.monotonic() - now) / _SEARCH_SHARE
-            known.search_at[wanted] = now + max(pause, self._config.poll_seconds)
+            pause = (self._clock.monotonic() - now) / SEARCH_SHARE
+            self._lines[line].search_at[wanted] = now + max(pause, self._config.poll_seconds)
         return rows
+
+    def _walk(self, wanted: RunFilter, line: Line, limit: int) -> list[QueuedRun]:
+        useful: list[QueuedRun] = []
+
+        def examine(ids: list[int]) -> set[int]:
+            rows = self._candidates(wanted, ids)
+            # A run without a key is kept even if it is blocked, because so are all behind it.
+            useful.extend(row for row in rows if not row.concurrency_key)
+            useful.extend(_within_limits([row for row in rows if row.concurrency_key]))
+            return {row.pk for row in useful}
+
+        new = Walk(line, self._clock, self._config.poll_seconds)
+        walk = self._lines[line].walks.setdefault(wanted, new)
+        walk.step(wanted.within_seconds, limit, examine)
+        if walk.is_under_way:
+            self.wait_seconds = 0.0
+        return useful[:limit]
 
 
 def _is_paused(schedule_id: int) -> bool:
@@ -217,19 +269,6 @@ def _in_lane(sample: Sample, lane: Lane) -> Sample:
         return sample
     heads = {line: head for line, head in sample.heads.items() if lane.includes(line.trigger)}
     return Sample(heads, [entry for entry in sample.others if lane.includes(entry.line.trigger)])
-
-
-def _may_hide_runs(line: Line, size: int, candidates: Sequence[QueuedRun], startable: int) -> bool:
-    """Return whether runs behind a line's head could start, although some in the head cannot.
-
-    The head has ``size`` due runs. The later ones may have another queue, job, priority or
-    concurrency key, or await an overlap decision.
-    """
-    if startable == size:
-        return False
-    if len(candidates) < size or line.trigger == Run.Trigger.TIMETABLE:
-        return True
-    return any(row.concurrency_key for row in candidates)
 
 
 def _within_limits(rows: Sequence[QueuedRun]) -> list[QueuedRun]:

@@ -86,7 +86,7 @@ def rewind_open_runs() -> None:
     )
     with atomic():
         queued.filter(due_at_once).update(due_at=now)
-        Run.objects.filter(state__in=Run.ACTIVE_STATES, claimed_at__gt=limit).update(claimed_at=now)
+        Run.objects.executing().filter(claimed_at__gt=limit).update(claimed_at=now)
         failed_ahead = Attempt.objects.filter(
             run__in=queued.filter(reason=Run.Reason.RETRY),
             number=F("run__attempt"),

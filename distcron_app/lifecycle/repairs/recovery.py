@@ -342,9 +342,7 @@ def recover_untracked(node_id: UUID, known: Collection[int], older_than: timedel
 
 @compiled
 def _owned(node_id: UUID, older_than: timedelta) -> RunQuerySet:
-    return Run.objects.filter(
-        node=node_id, state__in=Run.ACTIVE_STATES, claimed_at__lt=DatabaseNow(-older_than)
-    )
+    return Run.objects.executing().filter(node=node_id, claimed_at__lt=DatabaseNow(-older_than))
 
 
 def _recover_abandoned(runs: QuerySet[Run], ids: Sequence[int]) -> Recovered:

@@ -31,6 +31,7 @@ from distcron_app.platforms import signals_named
 from distcron_app.scheduler.celery.publisher import CeleryPublisher
 from distcron_app.scheduler.claiming.claimer import Claimer
 from distcron_app.scheduler.claiming.dispatch import Dispatcher, Tick
+from distcron_app.scheduler.claiming.lane_failures import affects_every_lane
 from distcron_app.scheduler.claiming.lock_gate import LockGate
 from distcron_app.scheduler.contention import BlockedRows
 from distcron_app.scheduler.due.lanes import TASKS, Lane, loop_job_names
@@ -318,6 +319,7 @@ class Scheduler:
         # Put a problem with sending alerts first, because the stored text may be truncated.
         notifier = self._sweeper.notifier
         problems = [notifier.problem(), notifier.report_faults(faults), alert]
+        problems += (claimer.failures.cause for claimer in self._claimers)
         if self._restarts:
             problems.append(self._restarts.problem)
         # Put the warning about a worker's growing memory last, because the doctor command splits
@@ -455,18 +457,37 @@ class Scheduler:
             self._record_tick(Claimed(), Tick())
             timeout = self._session.config.poll_seconds
         else:
-            timeout = min([self._claim_lane(claimer) for claimer in self._claimers])
+            timeout = min([self._claim_lane_alone(claimer) for claimer in self._claimers])
         return min(timeout, FLUSH_SECONDS) if self._session.outcomes.pending_count else timeout
 
     def _is_still_idle(self) -> bool:
         """Return True if the last polls found nothing, and one cheap query still finds no work."""
         dispatchers = [claimer.dispatcher for claimer in self._claimers]
+        if any(claimer.failures.cause for claimer in self._claimers):
+            return False
         return all(each.is_idle for each in dispatchers) and not dispatchers[0].may_have_work()
+
+    def _claim_lane_alone(self, claimer: Claimer) -> float:
+        """Claim in one lane. An error that may concern only this lane pauses only this lane."""
+        if (pause := claimer.failures.pause_seconds) > 0:
+            return pause
+        others = [each for each in self._claimers if each is not claimer]
+        started_at = self._session.clock.monotonic()
+        try:
+            return self._claim_lane(claimer)
+        except DatabaseError as error:
+            if affects_every_lane(error) or all(each.failures.cause for each in others):
+                for each in others:
+                    each.failures.end_pause()
+                raise
+            claimer.failures.record(error, started_at)
+            return claimer.failures.pause_seconds
 
     def _claim_lane(self, claimer: Claimer) -> float:
         if (delay := claimer.begin_poll(self._seconds_until_due)) is not None:
             return delay
         queued, tick = claimer.claim()
+        claimer.failures.clear()
         self._record_tick(queued, tick)
         self._supervisor.start_ready()
         timeout = claimer.wait_seconds(tick)

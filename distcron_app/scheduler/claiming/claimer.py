@@ -12,6 +12,7 @@ from collections.abc import Callable
 from distcron_app.clock import Clock
 from distcron_app.lifecycle import Claimed
 from distcron_app.scheduler.claiming.dispatch import Dispatcher, Tick
+from distcron_app.scheduler.claiming.lane_failures import LaneFailures
 from distcron_app.scheduler.claiming.overflow import select_overflow
 from distcron_app.scheduler.claiming.slots import Slots
 from distcron_app.scheduler.due.types import DueSchedule
@@ -38,6 +39,7 @@ class Claimer:
         dispatcher: Dispatcher,
     ) -> None:
         self.dispatcher = dispatcher
+        self.failures = LaneFailures(session.clock)
         self.lag_seconds = 0.0
         self._session = session
         self._clock = session.clock

@@ -94,11 +94,11 @@ def read_signature(
     )
 
 
-def call_signature(function: Callable[..., object]) -> inspect.Signature:
+def call_signature(function: Callable[..., object], **options: Any) -> inspect.Signature:
     """Return the signature, even if an annotation has a name imported under TYPE_CHECKING."""
     if sys.version_info >= (3, 14):
-        return inspect.signature(function, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function)
+        return inspect.signature(function, annotation_format=Format.FORWARDREF, **options)
+    return inspect.signature(function, **options)
 
 
 def _annotations(owner: object) -> dict[str, Any]:

@@ -44,6 +44,16 @@ def refuses_arguments(job: str, arguments: Any) -> bool:
     return False
 
 
+def awaits_other_code(job: str, arguments: Any, late_seconds: float, config: Config) -> bool:
+    """Return whether a task's call does not fit this process's code, and may wait for other code.
+
+    The web servers may be restarted before or after the nodes, so the call waits for the deploy
+    allowance from its due time. After that it is started, and fails with Python's TypeError.
+    """
+    is_refused = registry.get(job).refuses_call(arguments)
+    return is_refused and late_seconds < config.deploy_allowance_seconds
+
+
 def awaits_new_code(schedule: Schedule, now: datetime, config: Config) -> bool:
     """Return whether a recent sync set a job or arguments that this process cannot run."""
     if not (schedule.defined_in and is_newly_synced(schedule.updated_at, now, config)):

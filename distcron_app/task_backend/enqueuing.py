@@ -56,6 +56,7 @@ def enqueue(backend: Any, task: Any, args: Sequence[Any], kwargs: Mapping[str, A
     arguments = calls.dump(task, task_runs.new_result_id(now), job.positional, args, kwargs)
     if not current_environment().runs(""):
         arguments[CALL][NOT_DEFAULT] = True
+    job.mark_call(arguments[CALL])
     template, sender = job.options.get("concurrency_key", ""), _awaiting_schedule(task)
     priority = int(task.priority) + task_runs.PRIORITY_OFFSET
     new = task_runs.NewTask(

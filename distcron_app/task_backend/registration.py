@@ -8,6 +8,7 @@ from __future__ import annotations
 import dataclasses
 import hashlib
 import inspect
+import json
 import pkgutil
 import re
 from collections.abc import Callable, Mapping
@@ -43,6 +44,9 @@ _CONTEXT = "distcron:context"
 # A path that can stand in a job's name and a key as it is, even if the database ignores case.
 _PLAIN_PATH = re.compile(r"[a-z0-9_.]{1,95}")
 _NOT_FOR_IMPORT = re.compile(r"__main__|conftest|tests?|test_.*")
+# A key in a stored call; see ``TaskJob.mark_call()``.
+_FITS_INNER = "fits_inner"
+_MAX_VERDICTS = 1000
 
 # The tasks that start-up has defined, and their jobs once ``load()`` has run, by dotted path.
 _tasks: dict[str, Any] = {}
@@ -59,6 +63,13 @@ class TaskJob(registry.Job):
 
     task: Any = dataclasses.field(hash=False)
     positional: tuple[str, ...]
+    # The signature of the function that is called, and of the one that its decorators wrap.
+    outer: inspect.Signature = dataclasses.field(hash=False)
+    inner: inspect.Signature = dataclasses.field(hash=False)
+    # Binding is slow, and most calls of a task have the same argument names.
+    _verdicts: dict[tuple[bool, int, str], bool] = dataclasses.field(
+        default_factory=dict, compare=False
+    )
 
     @property
     def options(self) -> Mapping[str, Any]:
@@ -68,6 +79,37 @@ class TaskJob(registry.Job):
     def check(self, arguments: object) -> dict[str, Any]:
         """Return the arguments as they are. Django's tasks ignore annotations."""
         return dict(arguments) if isinstance(arguments, Mapping) else {}
+
+    def mark_call(self, call: dict[str, Any]) -> None:
+        """Record in a new call of a decorated task whether it fits the wrapped function.
+
+        A decorator may add or take arguments. Only if the call fits here does a node that it does
+        not fit have other code.
+        """
+        if self.inner is not self.outer and self._fits(self.inner, call):
+            call[_FITS_INNER] = True
+
+    def refuses_call(self, arguments: Mapping[str, Any]) -> bool:
+        try:
+            call = arguments[django_tasks.CALL]
+            if _FITS_INNER in call and not self._fits(self.inner, call):
+                return True
+            return not self._fits(self.outer, call)
+        except (LookupError, TypeError, ValueError):
+            return False  # The worker reports a call that is missing or damaged.
+
+    def _fits(self, signature: inspect.Signature, call: Mapping[str, Any]) -> bool:
+        key = (signature is self.outer, call["positional"], call["names"])
+        if (fits := self._verdicts.get(key)) is None:
+            count = call["positional"]
+            keywords = dict.fromkeys(json.loads(call["names"])[count:])
+            try:
+                fits = bool(signature.bind(*range(count + self.task.takes_context), **keywords))
+            except TypeError:
+                fits = False
+            if len(self._verdicts) < _MAX_VERDICTS:
+                self._verdicts[key] = fits
+        return fits
 
 
 def note(task: Any) -> None:
@@ -150,7 +192,10 @@ def _import_submodules(package: ModuleType | None) -> None:
 def _register(task: Any) -> None:
     path, label = task.module_path, _label(task.module_path)
     code = getattr(inspect.unwrap(task.func), "__code__", task.func.__code__)
-    parameters = list(call_signature(task.func).parameters.values())[task.takes_context :]
+    inner = outer = call_signature(task.func)
+    if hasattr(task.func, "__wrapped__"):
+        outer = call_signature(task.func, follow_wrapped=False)
+    parameters = list(inner.parameters.values())[task.takes_context :]
     # A job that enqueues this task may need a permission and declare secrets. Both apply here too.
     senders = [job for job in registry.all_jobs() if _sends(job, task)]
     secrets = {
@@ -169,6 +214,8 @@ def _register(task: Any) -> None:
         declared_secrets=secrets | {django_tasks.CALL: False},
         schedules=(Definition(columns=_columns(task, label)),),
         task=task,
+        outer=outer,
+        inner=inner,
         positional=tuple(each.name for each in parameters if each.kind < each.VAR_POSITIONAL),
     )
     registry.add_task_job(job)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from uuid import UUID
 
 from distcron_app import lifecycle
@@ -9,9 +10,10 @@ from distcron_app.clock import utc_now
 from distcron_app.conf import Config
 from distcron_app.errors import ConfigurationError, LockUnavailable
 from distcron_app.jobs import registry
+from distcron_app.jobs.tasks.django_tasks import is_task_job
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.lifecycle.celery_dispatch import read_started, require_primary, start_if_ready
-from distcron_app.lifecycle.new_code import awaits_new_code
+from distcron_app.lifecycle.new_code import awaits_new_code, awaits_other_code
 from distcron_app.locks.base import new_owner_token, run_lock_name
 from distcron_app.locks.levels import get_level, level_names
 from distcron_app.models import Run, Schedule, is_exclusive
@@ -51,7 +53,9 @@ class Delivery:
             return None
         is_repeat, self._was_tried = self._was_tried, True
         message = self.run_id, self._message_token
-        found = start_if_ready(*message, node_id, self._token, registry.names(), lenient)
+        # A task's call has to be checked before it starts.
+        jobs = itertools.filterfalse(is_task_job, registry.names())
+        found = start_if_ready(*message, node_id, self._token, jobs, lenient)
         found = found or self._check_and_start(node_id)
         if found is None and is_repeat:
             # An earlier call may have committed the start and lost the response. Check this last:
@@ -97,6 +101,9 @@ class Delivery:
         is_new = awaits_new_code(run.schedule, utc_now(), self._config)
         if is_new and run.job == run.schedule.job and run.arguments == run.schedule.arguments:
             return f"job {run.job!r} refuses the arguments that a deploy has just synced"
+        late_seconds = (utc_now() - run.due_at).total_seconds()
+        if awaits_other_code(run.job, run.arguments, late_seconds, self._config):
+            return f"the call does not fit the signature of {run.job!r} in this worker"
         try:
             request = self._lock_request(run)
         except ConfigurationError as error:

@@ -90,6 +90,7 @@ class Dispatcher:
         self.gate = gate or LockGate(config, clock, find_level)
         self._reader = (TaskReader if lane.tasks else DueReader)(config, clock, lane=lane)
         self._planner = Planner(config, self.gate.level)
+        self._refused_calls = new_code.RefusedCalls(config, clock)
         self.turns = Turns()
         self._locked_schedules = self._reader.locked_schedules
         self._locked_runs = self._reader.locked_runs
@@ -187,6 +188,7 @@ class Dispatcher:
         """
         blocked_levels = self.gate.blocked_levels()
         self._locked_runs.refresh()
+        self._reader.refused_calls = self._refused_calls.shapes(node_id)
         batches = min(shard.nodes, MAX_QUEUED_BATCHES)
         wanted = capacity * batches
         rows = self._reader.queued(wanted, reserved, without=blocked_levels)
@@ -242,7 +244,7 @@ class Dispatcher:
         if not self._unconfirmed:
             return []
         runs = lifecycle.committed_claims(list(self._unconfirmed), node_id)
-        return list(self._confirm([Claimed(runs=tuple(runs))], active_here).runs)
+        return list(self._confirm([Claimed(runs=tuple(runs))], node_id, active_here).runs)
 
     @property
     def _holds_scopes(self) -> bool:
@@ -475,7 +477,7 @@ class Dispatcher:
         met_locks = self._locked_schedules.examine(_unclaimed(admitted, rows, parts))
         if met_locks:
             self._reader.keep_preloaded([])
-        claimed = self._confirm(parts, active_here)
+        claimed = self._confirm(parts, node_id, active_here)
         return claimed, tuple(lost_races), invalid, met_locks
 
     def _claim_runs(self, rows: Sequence[QueuedRun], node_id: UUID) -> Claimed:
@@ -521,7 +523,7 @@ class Dispatcher:
             {row.pk: row.concurrency_key for row in tokens if row.pk not in claimed}
         ):
             self.queued_wait_seconds = min(self.queued_wait_seconds, BACKLOG_BACKOFF_SECONDS)
-        return self._confirm(parts)
+        return self._confirm(parts, node_id)
 
     def _acquire(self, wanted: Sequence[tuple[Grant, datetime]]) -> dict[str, Grant]:
         """Acquire locks, each given with its run's due time; return them by owner token."""
@@ -534,15 +536,21 @@ class Dispatcher:
             )
         return acquired
 
-    def _confirm(self, parts: Sequence[Claimed], active_here: Collection[int] = ()) -> Claimed:
+    def _confirm(
+        self, parts: Sequence[Claimed], node_id: UUID, active_here: Collection[int] = ()
+    ) -> Claimed:
         """Register the locks of the committed claims and release all others; return the claims."""
         claimed = _merge(parts)
-        runs = tuple(run for run in claimed.runs if run.run_id not in active_here)
-        if len(runs) < len(claimed.runs):
-            # After ``manage.py flush`` or a database restore, a new run can get the id of one that
-            # is still executing here. Requeue the new run, or the old job's outcome would be stored
-            # as its own.
-            lifecycle.requeue_unstarted([run for run in claimed.runs if run.run_id in active_here])
+        unwanted = self._refused_calls.among(claimed.runs, node_id, self._database_time)
+        # After ``manage.py flush`` or a database restore, a new run can get the id of one that is
+        # still executing here. Requeue the new run, or the old job's outcome would be stored as its
+        # own.
+        reused = {run.run_id for run in claimed.runs if run.run_id in active_here}
+        if unwanted:
+            self.queued_wait_seconds = 0.0
+        if unwanted := unwanted | reused:
+            lifecycle.requeue_unstarted([run for run in claimed.runs if run.run_id in unwanted])
+        runs = tuple(run for run in claimed.runs if run.run_id not in unwanted)
         grants, self._unconfirmed = self._unconfirmed, {}
         self._leases.hold(
             [(run.run_id, run.schedule.schedule_id, grants.pop(run.owner_token)) for run in runs],

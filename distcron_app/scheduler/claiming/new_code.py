@@ -2,22 +2,74 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from uuid import UUID
 
+from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.exact_json import same_value
 from distcron_app.errors import TimetableError
-from distcron_app.lifecycle import pk_in
-from distcron_app.lifecycle.new_code import is_newly_synced, refuses_arguments
+from distcron_app.jobs.tasks.django_tasks import CALL, is_task_job
+from distcron_app.lifecycle import ClaimedRun, pk_in
+from distcron_app.lifecycle.new_code import awaits_other_code, is_newly_synced, refuses_arguments
 from distcron_app.models import Node, Run, Schedule
+from distcron_app.scheduler.due.queries import CallShape
 from distcron_app.scheduler.due.types import DueSchedule, QueuedRun
 from distcron_app.timetable.rules import first_after
+
+logger = logging.getLogger("distcron.scheduler")
 
 # During a deploy, a node with old code leaves some due work to the new code. It excludes that work
 # from its polls for this long, and then checks again.
 RECHECK_SECONDS = 2.0
+
+
+class RefusedCalls:
+    """Finds the claimed calls of tasks that do not fit this node's code, and can wait.
+
+    Polls then leave out every call with such a shape, so only the first few are claimed in vain.
+    """
+
+    def __init__(self, config: Config, clock: Clock) -> None:
+        self._config = config
+        self._clock = clock
+        # The monotonic time at which each shape is forgotten, in case it no longer occurs.
+        self._expires_at: dict[CallShape, float] = {}
+        self._recheck_at = 0.0
+
+    def shapes(self, node_id: UUID) -> tuple[CallShape, ...]:
+        """Return the shapes of the calls that a poll should leave out."""
+        now = self._clock.monotonic()
+        if self._expires_at and now >= self._recheck_at:
+            self._recheck_at = now + RECHECK_SECONDS
+            known = {} if _has_newer_workers(node_id) else self._expires_at
+            self._expires_at = {shape: at for shape, at in known.items() if at > now}
+        return tuple(self._expires_at)
+
+    def among(self, runs: Sequence[ClaimedRun], node_id: UUID, now: datetime) -> set[int]:
+        """Return the ids of the runs that have to be requeued, and remember their shapes."""
+        refused: dict[int, CallShape] = {}
+        for run in runs:
+            job, arguments = run.schedule.job, run.schedule.arguments
+            if is_task_job(job) and awaits_other_code(
+                job, arguments, (now - run.due_at).total_seconds(), self._config
+            ):
+                call = arguments[CALL]
+                refused[run.run_id] = CallShape(job, call["positional"], call["names"])
+        if not refused or _has_newer_workers(node_id):
+            return set()
+        seconds = self._config.deploy_allowance_seconds
+        for shape in set(refused.values()):
+            self._expires_at[shape] = self._clock.monotonic() + seconds
+            logger.warning(
+                "call_awaits_deploy job=%s arguments=%.200s seconds=%.0f",
+                shape.job,
+                shape.names,
+                seconds,
+            )
+        return set(refused)
 
 
 def may_wait(row: DueSchedule, config: Config) -> bool:

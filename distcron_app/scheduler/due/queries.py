@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from django.db.models import (
     BooleanField,
     Case,
+    IntegerField,
     OuterRef,
     Q,
     QuerySet,
@@ -18,7 +19,8 @@ from django.db.models import (
     Value,
     When,
 )
-from django.db.models.functions import Mod
+from django.db.models.fields.json import KeyTextTransform, KeyTransform
+from django.db.models.functions import Cast, Mod
 from django.db.models.lookups import Exact
 
 from distcron_app.conf import Environment
@@ -28,6 +30,7 @@ from distcron_app.database.exact_text import ExactText
 from distcron_app.database.instants import DatabaseNow, Microseconds
 from distcron_app.db import connection
 from distcron_app.jobs import registry
+from distcron_app.jobs.tasks.django_tasks import CALL
 from distcron_app.lifecycle.arrays import array_literal, pk_in
 from distcron_app.lifecycle.claims.definitions import DEFINITION_DIGEST
 from distcron_app.models import (
@@ -136,6 +139,22 @@ def due_in_shard(served: ScheduleFilter, shard: int, shard_count: int) -> QueryS
     return poll_columns(served.schedules().filter(is_own))
 
 
+class CallShape(NamedTuple):
+    """Identifies the calls of a task that have the same number and names of arguments."""
+
+    job: str
+    positional: int
+    names: str
+
+    @property
+    def condition(self) -> Q:
+        call = KeyTransform(CALL, "arguments")
+        names = ExactText(Cast(KeyTextTransform("names", call), TextField()))
+        positional = Cast(KeyTextTransform("positional", call), IntegerField())
+        has_names = Exact(names, ExactText(Value(self.names)))
+        return Q(job=self.job) & Q(has_names) & Q(Exact(positional, self.positional))
+
+
 class RunFilter(NamedTuple):
     """Selects the queued runs that a node could start."""
 
@@ -148,6 +167,9 @@ class RunFilter(NamedTuple):
     lane: Lane = ALL_WORK
     environment: Environment = Environment()
     without_lines: tuple[Line, ...] = ()
+    # The calls that are left to other nodes, until they have been due for ``deploy_seconds``.
+    without_calls: tuple[CallShape, ...] = ()
+    deploy_seconds: float = 0.0
 
     def runs(self, queued: RunQuerySet) -> QuerySet[Any, Any]:
         return self.columns(queued.startable())
@@ -162,6 +184,9 @@ class RunFilter(NamedTuple):
         queued = self.candidates(queued).filter(schedule__state__isnull=False)
         queued = queued.filter(self.lane.condition("schedule__"))
         queued = queued.exclude(schedule__lock_level__in=self.without)
+        is_recent = Q(due_at__gt=DatabaseNow(timedelta(seconds=-self.deploy_seconds)))
+        for shape in self.without_calls:
+            queued = queued.exclude(unindexed(is_recent & shape.condition))
         annotated = queued.annotate(
             now=DatabaseNow(),
             pending=unindexed(IS_JITTER_PENDING),

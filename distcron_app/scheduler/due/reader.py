@@ -22,6 +22,7 @@ from distcron_app.scheduler.due.lanes import ALL_WORK, Lane
 from distcron_app.scheduler.due.locked import LockedWork, locked_queued_runs, locked_schedules
 from distcron_app.scheduler.due.other_environments import Leftovers, first_elsewhere
 from distcron_app.scheduler.due.queries import (
+    CallShape,
     RunFilter,
     ScheduleFilter,
     active_backfills,
@@ -88,6 +89,7 @@ class DueReader:
         # Whether the last poll found more due schedules than one query returns.
         self.has_backlog = False
         self.queue = QueueReader(config, clock, self.locked_runs)
+        self.refused_calls: tuple[CallShape, ...] = ()
         # The rows of the last poll, if none of them was due yet.
         self._preloaded: list[DueSchedule] = []
         # The database's time at the last query, and the monotonic time of that query.
@@ -291,6 +293,8 @@ class DueReader:
             lowest,
             lane=self._lane,
             environment=current_environment(),
+            without_calls=self.refused_calls,
+            deploy_seconds=config.deploy_allowance_seconds,
         )
 
     def _own_shard(

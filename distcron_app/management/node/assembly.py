@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import functools
 import gc
 import io
@@ -17,7 +18,7 @@ from uuid import UUID
 import django
 from django.conf import settings
 from django.core.management.base import CommandError, OutputWrapper
-from django.db import DatabaseError, InterfaceError, OperationalError
+from django.db import DatabaseError, InterfaceError, OperationalError, connections
 from django.utils.translation import gettext as _
 
 import distcron_app
@@ -85,6 +86,8 @@ def run(
         )
         if settings.SETTINGS_MODULE:
             console.write_line("  " + _("settings: %s") % settings.SETTINGS_MODULE)
+    if config.worker_start_method != "fresh":
+        config = _fit_connection_pools(config)
     pool_class = FreshPool if config.worker_start_method == "fresh" else ProcessPool
     pool = pool_class(
         processes=config.processes,
@@ -297,6 +300,25 @@ def _tune_gc() -> None:
     """
     gc.freeze()
     gc.set_threshold(200_000, 20, 20)
+
+
+def _fit_connection_pools(config: Config) -> Config:
+    """Give a worker no more threads than Django's smallest connection pool has connections.
+
+    A job keeps its connection until it ends, so a further one would fail with ``PoolTimeout``. The
+    pool is not enlarged instead, because the server may allow no more connections.
+    """
+    sizes: dict[int, str] = {}
+    for alias, database in connections.settings.items():
+        pool = database["OPTIONS"].get("pool")
+        if isinstance(pool, dict) and pool.get("max_size"):
+            sizes[pool["max_size"]] = alias
+    threads = min([config.threads, *sizes])
+    if threads == config.threads:
+        return config
+    logger.warning("threads_limited_by_pool alias=%s max_size=%d", sizes[threads], threads)
+    reserved = min(config.reserved_slots, config.processes * threads - 1)
+    return dataclasses.replace(config, threads=threads, reserved_slots=reserved)
 
 
 def _use_persistent_connections() -> None:

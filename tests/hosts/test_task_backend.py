@@ -337,3 +337,42 @@ def test_library_on_the_backport_works_on_django_6(make_shop):
         with contextlib.suppress(django_tasks.exceptions.TaskResultDoesNotExist):
             index.get_result("unknown")
     """)
+
+
+@pytest.mark.parametrize("flags", [[], ["--fresh"], ["--once"]], ids=str)
+def test_a_call_with_a_new_argument_waits_for_the_new_code(make_shop, flags):
+    host = make_shop(database="postgresql")
+    host.append("shop/tasks.py", "@task\ndef notify(order):\n    return order + 1")
+    ids = enqueue(host, "notify.enqueue(7, channel='sms')", "notify.enqueue('7')")
+    node = host.spawn(host.python, "manage.py", "runscheduler", *flags)
+    host.wait_for_runs()
+    if "--once" in flags:
+        host.wait_for(lambda: not node.is_running, "the node to exit")
+    else:
+        node.stop()
+    # The TypeError of the second call is raised inside the task.
+    assert results(host, ids) == [["READY", None, []], ["FAILED", None, ["TypeError"]]]
+
+    host.append("shop/tasks.py", "@task\ndef notify(order, channel):\n    return channel")
+    host.manage("runscheduler", "--once")
+    assert results(host, ids)[0] == ["SUCCESSFUL", "sms", []]
+
+
+def test_a_small_connection_pool_fails_no_task(make_shop):
+    settings = """
+DATABASES["default"]["OPTIONS"] = {"pool": {"min_size": 1, "max_size": 2, "timeout": 1}}
+DISTCRON["THREADS"] = 8
+"""
+    environment = Environment("tasks-pool", ("django-tasks", "psycopg-pool"), EXTRAS, pinned=True)
+    host = make_shop(environment, settings, database="postgresql")
+    code = """
+        @task
+        def report():
+            from django.db import connection
+            connection.cursor().execute("SELECT pg_sleep(1.5)")
+    """
+    host.append("shop/tasks.py", code)
+    enqueue(host, *["report.enqueue()"] * 6)
+    node = host.start_node()
+    assert [run["state"] for run in host.wait_for_runs(count=6)] == ["succeeded"] * 6
+    assert "threads_limited_by_pool alias=default max_size=2" in node.output

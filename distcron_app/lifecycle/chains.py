@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from django.db.models import Count, Exists, Min, OuterRef, Q
 
 from distcron_app.conf import Environment, current_environment, get_config
-from distcron_app.database.bulk import inline_ids, insert_instances
+from distcron_app.database.bulk import id_list, inline_ids, insert_instances
 from distcron_app.database.exact_text import ExactText
 from distcron_app.database.instants import database_now
 from distcron_app.db import connection
@@ -91,9 +91,11 @@ def followed_schedules(schedule_ids: Collection[int], *events: str) -> set[int]:
     """
     if not schedule_ids:
         return set()
-    links = ChainLink.objects.filter(schedule__in=inline_ids(schedule_ids)).order_by()
-    links = links.filter(event__in=events) if events else links
-    return set(links.values_list("schedule_id", flat=True))
+    # Raw SQL, because every batch of outcomes asks, and a queryset takes longer to build.
+    select = "SELECT schedule_id, event FROM distcron_chainlink WHERE schedule_id"
+    with connection.cursor() as cursor:
+        cursor.execute(f"{select} IN ({id_list(schedule_ids)})")
+        return {pk for pk, event in cursor.fetchall() if not events or event in events}
 
 
 def queue_followers(run_ids: Collection[int]) -> int:

@@ -6,11 +6,14 @@ from collections.abc import Sequence
 from typing import Any
 from uuid import UUID
 
+from django.db.models import QuerySet
+
 from distcron_app.database.bulk import (
     inline_ids,
     instant_reader,
     update_rows,
 )
+from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import database_now
 from distcron_app.db import atomic, connection
 from distcron_app.lifecycle.arrays import (
@@ -99,9 +102,14 @@ def start_parameters(
     }
 
 
+@compiled
+def _leased(node_id: UUID) -> QuerySet[Any, Any]:
+    return Node.objects.leased().filter(pk=node_id).order_by().values_list("state")
+
+
 def _start_portable(runs: Sequence[ClaimedRun], node_id: UUID, new_token: str | None) -> set[int]:
     """Mark claimed runs as running in the caller's transaction, and return their ids."""
-    if not Node.objects.leased().filter(pk=node_id).exists():
+    if not _leased(node_id).rows():
         return set()
     tokens = {run.run_id: (run.fencing_token, run.owner_token) for run in runs}
     owned = lock_owned_rows(tokens, ["claimed"], columns=["attempt", "first_started_at"])

@@ -21,7 +21,7 @@ class SpawningSupervisor(RunSupervisor):
     def loading(self) -> list[ClaimedRun]:
         return self._runs.claims(self._pool.reserved_runs)
 
-    def start_ready(self) -> None:
+    def _fill_slots(self) -> None:
         """Reserve workers for the runs that have a slot, and start those whose worker is ready."""
         for slots in self.all_slots:
             if taken := self._take(slots):

@@ -49,7 +49,7 @@ BURST = """
             for n in {schedules}
         )
 """
-OPEN = "SELECT id FROM distcron_run WHERE state IN ('queued', 'claimed', 'running') LIMIT 1"
+OPEN = {"queued", "claimed", "running"}
 
 
 class Site:
@@ -141,7 +141,7 @@ def burst_with_fault(site, fault, first):
 
     def stored():
         runs = [run for run in host.runs() if run["arguments"]["number"] in numbers]
-        is_open = len(runs) < len(numbers) or host.query(OPEN)
+        is_open = len(runs) < len(numbers) or any(run["state"] in OPEN for run in runs)
         # A frozen node reports its runs after they were marked as lost.
         return not is_open and not (fault is freeze and lost(runs)) and runs
 

@@ -48,6 +48,7 @@ _UNWRITABLE = {errno.EACCES, errno.EDQUOT, errno.ENOENT, errno.ENOSPC, errno.ENO
 @dataclasses.dataclass(slots=True, kw_only=True)
 class _LockFile:
     lease: Lease
+    path: str
     fd: int
     since: float
     granted_ms: int
@@ -204,14 +205,16 @@ class FileLockBackend(LockBackend):
                 return False
             self._extend(lease, ttl_ms)
             return True
-        fd = _open_locked(self._path(lease.name), group)
+        path = self._path(lease.name)
+        fd = _open_locked(path, group)
         if fd is None:
             return False
         if _is_reserved(fd, self._clock):
             os.close(fd)
             return False
-        since = self._clock.monotonic()
-        self._held[lease.name] = _LockFile(lease=lease, fd=fd, since=since, granted_ms=ttl_ms)
+        self._held[lease.name] = _LockFile(
+            lease=lease, path=path, fd=fd, since=self._clock.monotonic(), granted_ms=ttl_ms
+        )
         try:
             self._held[lease.name].write_record(self._note)
         except OSError:
@@ -237,7 +240,7 @@ class FileLockBackend(LockBackend):
         held = self._held.get(lease.name)
         if held is None or held.lease.owner_token != lease.owner_token:
             return False
-        if _is_in_place(held.fd, self._path(lease.name)):
+        if _is_in_place(held.fd, held.path):
             return True
         # The file was deleted by a forced release. Another holder may already have a new file under
         # this name.
@@ -256,8 +259,8 @@ class FileLockBackend(LockBackend):
             if _is_future(held.reserved_until, self._clock):
                 return
             # Delete the file before unlocking it. Afterwards it may belong to another holder.
-            if _is_in_place(held.fd, self._path(name)):
-                files.remove(self._path(name))
+            if _is_in_place(held.fd, held.path):
+                files.remove(held.path)
         finally:
             os.close(held.fd)
 

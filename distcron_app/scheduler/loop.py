@@ -476,7 +476,9 @@ class Scheduler:
         try:
             return self._claim_lane(claimer)
         except DatabaseError as error:
-            if affects_every_lane(error) or all(each.failures.cause for each in others):
+            # After a failed start, no lane may start a run until that start is reconciled.
+            is_shared = affects_every_lane(error) or any(r.is_starting for r in self._session.runs)
+            if is_shared or all(each.failures.cause for each in others):
                 for each in others:
                     each.failures.end_pause()
                 raise

@@ -2,6 +2,7 @@
 
 from datetime import timedelta
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from django.db import OperationalError, ProgrammingError
@@ -69,6 +70,24 @@ def test_a_schedule_starts_while_the_lane_for_tasks_fails(monkeypatch, caplog, e
     loop.scheduler._claim()
     assert Run.objects.tasks().get().node_id == loop.node_id
     assert str(error) not in alert(loop, monkeypatch)
+
+
+def test_a_failed_start_reaches_the_loop_and_its_run_keeps_its_lane(monkeypatch):
+    loop = Loop(4, PoolWithTasks(4))
+    sample_tasks.add.enqueue(1)
+    with monkeypatch.context() as patch:
+        patch.setattr("distcron_app.lifecycle.finish_and_start", Mock(side_effect=timeout()))
+        patch.setattr("distcron_app.scheduler.contention.BlockedRows.write", write_at_once)
+        with pytest.raises(OperationalError):
+            loop.scheduler._claim()
+    supervisor = loop.scheduler._supervisor
+    supervisor.reconcile_starts()
+    assert [run.run_id for run in supervisor.task_slots.waiting] == [Run.objects.get().pk]
+
+
+def write_at_once(_blocked, items, write, **_options):
+    write(items)
+    return []
 
 
 def test_an_outage_reaches_the_loop(monkeypatch):

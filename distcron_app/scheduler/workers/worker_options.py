@@ -11,7 +11,7 @@ from distcron_app.scheduler.workers.wire import COMMON_FIELDS
 # A spawned worker loads the code on disk, which may be of another release than its node's. It
 # serves the node only if it knows the node's protocol.
 _PROTOCOL = " ".join(("3", *COMMON_FIELDS))
-# A node of 0.9.0 differs only in that it sends no "take_by" command.
+# A node of 0.9.0 sends no "take_by" command, and recalls the runs that it sent ahead with "return".
 _SERVED_PROTOCOLS = (_PROTOCOL, " ".join(("2", *COMMON_FIELDS)))
 UPGRADED = "distcron was upgraded while this node was running. Restart the node."
 

@@ -62,8 +62,10 @@ class Worker(abc.ABC):
         self._events = EventSender(link)
         self._contexts: dict[int, JobContext] = {}
         self._assignments = AssignmentReader()
-        # The time after which the node may give the runs that no thread has taken to others.
+        # The time after which the node may give the next runs to others, unless a thread has taken
+        # them. Each run keeps its deadline, because it may be elsewhere when a later one arrives.
         self._take_by = math.inf
+        self._deadlines: dict[int, float] = {}
         self._reporter = ProgressReporter(self._events.put)
         self._children = ChildTracker(self._contexts)
         self._leaks = LeakDetector(link, self._clock)
@@ -128,6 +130,8 @@ class Worker(abc.ABC):
             self._take_by = payload[0]
         elif command == "probe":
             self._events.put(["turning"])
+        elif command == "return":
+            self._events.put(["returned", [each.run_id for each in self._take_unstarted()]])
         elif command == "cancel":
             for run_id, cause, reason in payload:
                 context = self._contexts.get(run_id)
@@ -233,6 +237,11 @@ class SharedWorker(Worker):
             threading.Thread(target=self._run_jobs, name=f"job-{number}").start()
         self._read_commands()
 
+    def _accept(self, assignments: list[Assignment]) -> None:
+        for assignment in assignments:
+            self._deadlines[assignment.run_id] = self._take_by
+        super()._accept(assignments)
+
     def _run_jobs(self) -> None:
         try:
             while (assignment := self._work.get()) is not None:
@@ -246,7 +255,8 @@ class SharedWorker(Worker):
     def _run_one(self, assignment: Assignment) -> None:
         # Report first, so that a node that has had no report by the deadline knows the result.
         self._report_taken(assignment.run_id)
-        if self._leaking or self._clock.monotonic() > self._take_by:
+        deadline = self._deadlines.pop(assignment.run_id)
+        if self._leaking or self._clock.monotonic() > deadline:
             del self._contexts[assignment.run_id]
             self._events.put(["returned", [assignment.run_id]])
             return

@@ -88,6 +88,32 @@ def test_a_worker_declines_a_run_after_its_deadline_and_then_gets_more_time(make
     assert worker.take_seconds > -clock.ahead
 
 
+def test_a_later_run_does_not_renew_the_deadline_of_an_earlier_one(make_pool, tmp_path):
+    clock, gate = OffsetClock(), tmp_path / "gate"
+    pool = make_pool(processes=1, threads=1, clock=clock)
+    (worker,) = pool._workers
+    # The only thread is busy, so the next two runs wait in the worker together.
+    pool.submit([assignment(1, "tests.stubborn", gate=str(gate))])
+    collect(pool, lambda seen: seen and pool.placement(1).pid)
+    clock.ahead = -worker.take_seconds - 1
+    pool.submit([assignment(2, text="late")])
+    clock.ahead, worker.take_seconds = 0, 600
+    pool.submit([assignment(3, text="in time")])
+    gate.touch()
+    events = collect(pool, lambda _seen: not pool.in_flight)
+    assert (sorted(ended(events)), returned(events)) == ([1, 3], [2])
+
+
+def test_a_shared_worker_returns_the_runs_that_a_node_of_0_9_0_has_sent_ahead(make_pool, tmp_path):
+    pool = make_pool(processes=1, threads=1)
+    (worker,) = pool._workers
+    pool.submit([assignment(1, "tests.stubborn", gate=str(tmp_path / "gate"))])
+    collect(pool, lambda seen: seen and pool.placement(1).pid)
+    pool.submit([assignment(2, text="two")])
+    worker.connection.send("return")
+    assert returned(collect(pool, returned)) == [2]
+
+
 @pytest.mark.tier("ci")
 def test_a_worker_that_holds_the_gil_gets_no_runs_and_is_reported(make_pool, tmp_path, monkeypatch):
     monkeypatch.setattr(shared_handle, "BLOCKED_SECONDS", 0.5)

@@ -202,7 +202,7 @@ def _messages() -> dict[str, str]:
             "the server is still running %(seconds)d s after SIGTERM; "
             "send a second stop signal to kill it"
         ),
-        "server_restarting": _("the server exited on SIGHUP; restarting it"),
+        "server_restarting": _("the server exited with code %(code)d; restarting it"),
         "signal_unhandled": _("ignored %(signal)s, because the server has no handler for it"),
         "sleep_ended": _("stopping the sleeping node"),
         "upgrade_refused": _(

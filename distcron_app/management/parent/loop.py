@@ -17,18 +17,15 @@ from distcron_app.management.parent.alarm import NodeAlarm
 from distcron_app.management.parent.nodes import NodeSupervisor
 from distcron_app.management.parent.plan import Plan
 from distcron_app.management.parent.restarts import DRAINED_CODES
-from distcron_app.management.parent.server import ServerSupervisor
+from distcron_app.management.parent.server import STOPPED_CODES, ServerSupervisor
 from distcron_app.management.parent.service import ServiceRelay
 from distcron_app.scheduler.workers.processes import adopt_orphans
-from distcron_app.stop_signals import EXIT_INTERRUPTED, STOP_SIGNALS, StopCounter
+from distcron_app.stop_signals import EXIT_INTERRUPTED, StopCounter
 
 if TYPE_CHECKING:
     from distcron_app.management.parent.sources import SourceWatcher
 
 _POLL_SECONDS = 0.5
-# The server's exit codes that mean a clean stop. uvicorn raises the stop signal again after its
-# graceful shutdown, and uWSGI without a master process exits with 30.
-_STOPPED_CODES = (0, 30, *(128 + signum for signum in STOP_SIGNALS))
 # A SIGHUP this close to the terminal's disappearance means that the terminal has closed. The signal
 # can come a little before or after.
 _HANGUP_SECONDS = 3
@@ -127,7 +124,7 @@ class Parent:
             return EXIT_INTERRUPTED
         if not (self._stops.count or self._plan.server):
             return self._nodes.code
-        if not self._stops.count or self._server.code not in _STOPPED_CODES:
+        if not self._stops.count or self._server.code not in STOPPED_CODES:
             return self._server.code
         # A stop was requested, so a node's exit code outside DRAINED_CODES counts as success. It
         # means that a node that was still starting died of the signal, or that a node failed with

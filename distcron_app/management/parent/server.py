@@ -2,17 +2,25 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Literal
 
 from distcron_app.clock import Clock
 from distcron_app.management.parent.log import ParentLog
 from distcron_app.platforms.origin import Invocation
+from distcron_app.stop_signals import STOP_SIGNALS
 
 if TYPE_CHECKING:
     from distcron_app.management.parent import system
 
+# The server's exit codes that mean a clean stop. uvicorn raises the stop signal again after its
+# graceful shutdown, and uWSGI without a master process exits with 30.
+STOPPED_CODES = (0, 30, *(128 + signum for signum in STOP_SIGNALS))
 _EXIT_USAGE = 2
+# A server that crashes after running for this long is restarted beside the node. Ending the command
+# instead would stop all scheduling until the node's longest job had finished.
+_STABLE_SECONDS = 60
 # A server that takes this long to stop is reported. It is longer than the 30 s that gunicorn gives
 # its workers by default.
 _SLOW_STOP_SECONDS = 35
@@ -43,12 +51,13 @@ class ServerSupervisor:
         self._is_wanted = command is not None
         self._is_covering = False
         self._down_at: float | None = None
+        self._stable_at = math.inf
         self.state: Literal["serving", "stopping", "ended"] = "serving"
         self.process: system.Server | None = None
         self.code = 0
 
     def poll(self, *, is_stopping: bool) -> None:
-        """Start the server, and restart it if SIGHUP has killed it. Other exits end the command."""
+        """Start the server, and restart it after SIGHUP or a crash. Other exits end the command."""
         if self.process and self.process.code is not None:
             self._on_exit(self.process, self.process.code, is_stopping=is_stopping)
         if self._command and self.state == "serving" and not (self.process or is_stopping):
@@ -90,7 +99,8 @@ class ServerSupervisor:
         return self._is_wanted
 
     def _on_exit(self, process: system.Server, code: int, *, is_stopping: bool) -> None:
-        if not process.has_died_of_hangup:
+        has_crashed = code not in STOPPED_CODES and self._clock.monotonic() >= self._stable_at
+        if not (process.has_died_of_hangup or (has_crashed and not is_stopping)):
             # Keep the first exit code, by which a process manager decides whether to restart.
             self.state, self.code = "ended", self.code if self._is_covering else code
             if not is_stopping:
@@ -98,11 +108,12 @@ class ServerSupervisor:
         if process.clean_up():
             self.process = None
             if self.state == "serving" and not is_stopping:
-                self._log("warning", "server_restarting")
+                self._log("warning", "server_restarting", code=code)
 
     def _start(self, command: Invocation) -> None:
         try:
             self.process = self._spawn(command)
+            self._stable_at = self._clock.monotonic() + _STABLE_SECONDS
         except OSError as error:
             self._log("error", "server_not_started", cause=str(error))
             self.state, self.code = "ended", _EXIT_USAGE

@@ -68,6 +68,24 @@ def test_the_exit_of_the_server_drains_the_node_and_gives_the_exit_code(site):
     assert site.exit(site.node, 0) == 7
 
 
+def test_a_crash_of_a_stable_server_leaves_the_node_running_but_a_second_one_does_not(site):
+    site.after(60)
+    site.exit(site.server, 137)
+    site.after(59)
+    assert (len(site.servers), site.node.signals) == (2, [])
+    assert len(site.logged("server_restarting")) == 1
+    site.exit(site.server, 3)
+    site.after(60)
+    assert site.node.signals == ["SIGTERM"]
+
+
+@pytest.mark.parametrize("code", [0, 143])
+def test_a_clean_stop_of_a_stable_server_ends_the_command(site, code):
+    site.after(60)
+    site.exit(site.server, code)
+    assert (len(site.servers), site.exit(site.node, 0)) == (1, code)
+
+
 def test_by_default_the_site_stays_up_for_a_long_drain_and_stops_within_an_hour(site):
     site.send("SIGTERM")
     site.after(3539)

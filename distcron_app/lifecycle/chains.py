@@ -111,6 +111,18 @@ def queue_followers(run_ids: Collection[int]) -> int:
     return skipped_count
 
 
+def settled_losses(runs: Iterable[Run]) -> set[int]:
+    """Return the ids of the lost runs whose loss has queued a follower.
+
+    Such a run must not start again by itself, because the follower may have undone its work.
+    """
+    lost = {(run.pk, run.attempt) for run in runs if run.state == Run.State.LOST}
+    if not lost:
+        return set()
+    starts = ChainStart.objects.filter(parent__in=inline_ids([pk for pk, _attempt in lost]))
+    return {pk for pk, _attempt in lost.intersection(starts.values_list("parent_id", "attempt"))}
+
+
 def parent_runs(runs: Collection[Run]) -> dict[int, ParentRun]:
     """Return the parent of each chained run by run id, using at most one query."""
     run_ids = [run.pk for run in runs if run.has_parent]

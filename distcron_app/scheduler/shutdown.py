@@ -248,7 +248,11 @@ class Shutdown:
         rows = Run.objects.filter(node=self._session.node_id, state=Run.State.RUNNING)
         rows = rows.filter(delivery__in=Schedule.REPEATING_DELIVERIES).defer("arguments")
         limits = dict(rows.values_list("pk", "schedule__max_recoveries"))
-        return run_ids & {run.pk for run in rows if can_recover(run, limits.get(run.pk) or 0)}
+        return run_ids & {
+            run.pk
+            for run in rows
+            if can_recover(run, limits.get(run.pk) or 0, reason=Run.Reason.SHUTDOWN)
+        }
 
     def _report(self, event: str, seconds: float) -> None:
         self._report_at = self._clock.monotonic() + _REPORT_SECONDS

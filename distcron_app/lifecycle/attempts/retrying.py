@@ -16,6 +16,7 @@ from distcron_app.lifecycle.arrays import (
 )
 from distcron_app.lifecycle.attempts.output import store_attempts
 from distcron_app.lifecycle.attempts.ownership import lock_owned, tokens_of
+from distcron_app.lifecycle.chains import settled_losses
 from distcron_app.lifecycle.policies.retries import RETRY_POLICY_FIELDS, decide_retry, retry_policy
 from distcron_app.lifecycle.types import Failure, Finished
 from distcron_app.models import Attempt, Run, Schedule, ended_attempt
@@ -24,7 +25,8 @@ from distcron_app.models import Attempt, Run, Schedule, ended_attempt
 def queue_retries(reports: Sequence[Finished]) -> dict[int, datetime]:
     """Requeue the runs that have retries left, and return their due times.
 
-    That includes a run that was marked as lost before its node could report the failure.
+    That includes a run that was marked as lost before its node could report the failure, unless the
+    loss has queued a follower.
     """
     if not reports:
         return {}
@@ -36,7 +38,7 @@ def queue_retries(reports: Sequence[Finished]) -> dict[int, datetime]:
     attempts: list[Attempt] = []
     runs = Run.objects.filter(pk_in(owned)).select_related("schedule").only(*_RETRY_INPUTS)
     runs = runs.order_by("pk")
-    superseded = _superseded(runs)
+    superseded = _superseded(runs) | settled_losses(runs)
     for run in runs:
         due_at = _next_attempt_at(run, by_id[run.pk].failure, now)
         if due_at is None or run.pk in superseded:
@@ -115,7 +117,7 @@ def _retry_deadline(run: Run, schedule: Schedule) -> datetime | None:
 _RETRY_INPUTS = (
     *Run.SCHEDULED_TIME_FIELDS,
     *("attempt", "recoveries", "node", "fencing_token", "progress_percent", "progress_message"),
-    *("started_at", "first_started_at", "cancel_requested_at", "details"),
+    *("state", "started_at", "first_started_at", "cancel_requested_at", "details"),
     *(f"schedule__{name}" for name in RETRY_POLICY_FIELDS),
     *("schedule__next_run_at", "schedule__environments", "schedule__total_timeout_seconds"),
 )

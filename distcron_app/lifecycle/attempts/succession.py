@@ -22,11 +22,17 @@ from distcron_app.lifecycle.types import ClaimedRun, Finished
 
 # The most rows for the prepared statement, whose plan suits short lists.
 _MAX_ROWS = 128
-# A late outcome, or one whose schedule has followers, is left out. Nothing starts in that case.
+# Nothing is written if an outcome is late, or if its schedule has followers. If a run changes
+# during the statement, only the other outcomes are written.
 _SQL = f"""
-WITH ended AS (
-  {FINISH_UPDATE} AND CASE WHEN r.state = 'running' THEN true END
+WITH plain AS (
+  SELECT count(*) FROM distcron_run r
+  WHERE r.id = ANY (%(ids)s::bigint[]) AND CASE WHEN r.state = 'running' THEN true END
+    AND r.owner_token = ANY (%(tokens)s::text[])
     AND (SELECT 1 FROM distcron_chainlink l WHERE l.schedule_id = r.schedule_id LIMIT 1) IS NULL
+), ended AS (
+  {FINISH_UPDATE} AND CASE WHEN r.state = 'running' THEN true END
+    AND (SELECT count FROM plain) = %(count)s
   RETURNING r.id
 ), started AS (
   {START_UPDATE} AND (SELECT count(*) FROM ended) = %(count)s

@@ -20,7 +20,7 @@ from distcron_app.errors import TimetableError
 from distcron_app.jobs import registry
 from distcron_app.lifecycle.attempts.output import store_attempts
 from distcron_app.lifecycle.attempts.ownership import lock_owned
-from distcron_app.lifecycle.chains import queue_followers
+from distcron_app.lifecycle.chains import queue_followers, settled_losses
 from distcron_app.lifecycle.policies.admission import uncount
 from distcron_app.lifecycle.repairs.interruptions import report_interrupted
 from distcron_app.lifecycle.repairs.rejected import change_each
@@ -77,7 +77,8 @@ def requeue_unstarted(runs: Sequence[ClaimedRun]) -> int:
     """Requeue runs that no worker has begun, and return how many this node still owned.
 
     A run is ignored if its state changed after the claim, because its job may have begun. A
-    reverted start does not count as an attempt, even if the run has been marked as lost.
+    reverted start does not count as an attempt, even if the run has been marked as lost. A lost run
+    whose followers were queued stays lost.
     """
     claimed = {run.run_id: run for run in runs}
     with atomic():
@@ -88,6 +89,8 @@ def requeue_unstarted(runs: Sequence[ClaimedRun]) -> int:
             .order_by("pk")
             if _matches_claim(run, claimed[run.pk])
         ]
+        settled = settled_losses(rows)
+        rows = [run for run in rows if run.pk not in settled]
         for run in rows:
             if run.state == Run.State.LOST:
                 run.reason, run.error, run.fingerprint, run.finished_at = "", "", None, None
@@ -219,24 +222,22 @@ def _release(schedule: Schedule, runs: QuerySet[Run]) -> Released:
     return Released(fencing_token=schedule.fencing_token, runs=recovered)
 
 
-def can_recover(run: Run, max_recoveries: int) -> bool:
-    """Return whether an interrupted run may be requeued.
+def can_recover(run: Run, max_recoveries: int, *, reason: str = "") -> bool:
+    """Return whether an interrupted run may be requeued. ``reason`` is that of the interruption.
 
     ``max_recoveries`` is the schedule's current limit, or 0 if it was deleted. The limit exists to
     stop a job that kills its nodes, so graceful shutdowns do not count.
     """
     if run.state == Run.State.CLAIMED:
         return True
-    if not _may_repeat(run):
+    if run.delivery not in Schedule.REPEATING_DELIVERIES or run.cancel_requested_at:
         return False
+    if reason == Run.Reason.SHUTDOWN:
+        return max_recoveries > 0
     crashes = run.recoveries
     if crashes >= max_recoveries > 0:
         crashes -= run.attempts.filter(reason=Run.Reason.SHUTDOWN).count()
     return crashes < max_recoveries
-
-
-def _may_repeat(run: Run) -> bool:
-    return run.delivery in Schedule.REPEATING_DELIVERIES and not run.cancel_requested_at
 
 
 def cancel_orphans() -> list[Run]:
@@ -389,10 +390,7 @@ def _recover_runs(
             _requeue(run)
             requeued.append(run.pk)
             continue
-        is_drained = reason == Run.Reason.SHUTDOWN and limits.get(run.schedule_id or 0)
-        if (is_drained and _may_repeat(run)) or can_recover(
-            run, limits.get(run.schedule_id or 0, 0)
-        ):
+        if can_recover(run, limits.get(run.schedule_id or 0, 0), reason=reason):
             error = detail if reason == Run.Reason.NODE_DIED else ""
             attempts.append(ended_attempt(run, reason, now, error))
             run.recoveries += 1

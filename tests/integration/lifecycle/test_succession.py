@@ -68,9 +68,9 @@ def test_followers_are_queued_before_the_next_start(monkeypatch):
         patch.setattr("distcron_app.lifecycle.attempts.succession.finish", None)
         with pytest.raises(TypeError):
             lifecycle.finish_and_start(reports, [following], node.pk)
-    assert states(parent, following) == ["running", "claimed"]
-    result, begun = lifecycle.finish_and_start(reports[:1], [following], node.pk)
-    assert (result.accepted, begun) == ({parent.run_id}, {following.run_id})
+    assert states(parent, other, following) == ["running", "running", "claimed"]
+    result, begun = lifecycle.finish_and_start(reports, [following], node.pk)
+    assert (result.accepted, begun) == ({parent.run_id, other.run_id}, {following.run_id})
     assert Run.objects.get(schedule=follower).state == "queued"
 
 
@@ -97,6 +97,22 @@ def test_a_late_failure_gets_its_retry():
     )
     assert [each.error for each in row.attempts.all()] == ["OSError: no route"]
     assert start_next_attempt(make_node(), run.run_id).attempt_number == 2
+
+
+@pytest.mark.parametrize("has_begun", [True, False])
+def test_a_lost_run_does_not_start_again_after_its_follower_was_queued(has_begun):
+    node, follower = make_node(), make_schedule(kind="manual", cron="")
+    run = started(node)
+    ChainLink.objects.create(
+        schedule_id=run.schedule.schedule_id, follower=follower, event="failed"
+    )
+    lose(node)
+    if has_begun:
+        assert lifecycle.finish([failed(run)]).late == {run.run_id}
+    else:
+        assert lifecycle.requeue_unstarted([run._replace(state="running")]) == 0
+    assert states(run) == ["failed" if has_begun else "lost"]
+    assert Run.objects.filter(schedule=follower).count() == 1
 
 
 def test_a_lost_run_is_requeued_if_its_node_knows_that_it_never_began():

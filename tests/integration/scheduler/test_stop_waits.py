@@ -80,6 +80,14 @@ def test_the_wait_ends_if_only_repeatable_runs_are_left(max_recoveries, is_cut_o
     assert node.is_cut_off_after(25) is is_cut_off
 
 
+def test_a_run_is_handed_over_after_it_has_used_its_recoveries():
+    node = Stopping("at_least_once")
+    Schedule.objects.update(max_recoveries=1)
+    Run.objects.update(recoveries=1)
+    node.shutdown.begin_drain()
+    assert node.is_cut_off_after(25)
+
+
 @pytest.mark.parametrize("delivery", ["at_most_once", "at_least_once"])
 def test_an_explicit_drain_period_applies_to_every_run(delivery):
     node = Stopping(delivery, drain_seconds=600)

@@ -257,8 +257,11 @@ class PrefetchEstimator:
         return self._polled_at - self._ended_at
 
     def runs_within(self, seconds: float) -> int:
-        """Return how many runs the workers can execute in ``seconds``, at most one batch."""
-        if not self._count:
+        """Return how many runs the workers can execute in ``seconds``, at most one batch.
+
+        The recent rate says nothing once jobs have stopped ending.
+        """
+        if not self._count or self.quiet_seconds > REQUEUE_SECONDS:
             return 0
         average = max(self._average_seconds, 1e-6)
         return min(self._batch_size, int(self._slots * seconds / average))

@@ -8,7 +8,8 @@ import pytest
 from django.db import OperationalError, ProgrammingError
 
 from distcron_app.database.instants import database_now
-from distcron_app.models import Run, Schedule
+from distcron_app.models import Node, Run, Schedule
+from distcron_app.scheduler.workers.events import Broken
 from tests import sample_tasks
 from tests.factories import make_schedule
 from tests.integration.scheduler.loops import Loop, Pool
@@ -104,3 +105,14 @@ def test_a_failure_of_every_lane_reaches_the_loop_and_pauses_none(monkeypatch):
     with pytest.raises(OperationalError):
         loop.scheduler._claim()
     assert [each.failures.pause_seconds for each in loop.scheduler._claimers] == [0, 0]
+
+
+def test_a_lasting_fault_of_a_worker_reaches_the_notifier(monkeypatch):
+    loop = Loop(4, PoolWithTasks(4))
+    loop.pool.faults = [Broken(7, "worker_blocked", ("parse",))]
+    alerting = Mock()
+    monkeypatch.setattr(loop.scheduler._sweeper.notifier, "_alerting", alerting)
+    assert Node.WORKER_FAILED not in alert(loop, monkeypatch)
+    loop.clock.ahead += 60
+    assert Node.WORKER_FAILED in alert(loop, monkeypatch)
+    alerting.start.assert_called_once()

@@ -7,6 +7,7 @@ import pytest
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.scheduler.claiming.slots import PrefetchEstimator, Slots
+from tests.clock import OffsetClock
 
 CONFIG = Config(processes=2, threads=5)
 
@@ -27,3 +28,13 @@ def test_only_runs_with_a_free_slot_are_started(job_seconds, taken, waiting, sta
     schedule = SimpleNamespace(priority=0)
     slots.add([SimpleNamespace(run_id=number, schedule=schedule) for number in range(waiting)])
     assert len(slots.take()) == started
+
+
+def test_a_node_whose_slots_hang_after_short_jobs_claims_nothing():
+    clock = OffsetClock()
+    slots = Slots(CONFIG, Pool(CONFIG.slots), PrefetchEstimator(clock, CONFIG))
+    slots.record_run(0.001)
+    assert slots.capacity()[0] > 0
+    clock.ahead += 3
+    slots.prefetch.record_poll(is_busy=True)
+    assert slots.capacity() == (0, 0)

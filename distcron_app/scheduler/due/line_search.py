@@ -135,6 +135,8 @@ class Walk:
         self._seconds = 0.0
         self._restart_at = math.inf
         self.is_under_way = False
+        # The concurrency keys whose runs it has passed. Their later runs must not overtake those.
+        self.passed_keys: set[str] = set()
 
     def step(
         self, within_seconds: float, limit: int, examine: Callable[[list[int]], Collection[int]]

@@ -16,6 +16,7 @@ from typing import Any
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.compiled import Compiled
+from distcron_app.db import connection
 from distcron_app.jobs import registry
 from distcron_app.lifecycle.policies.overlap import Scope, active_runs
 from distcron_app.models import Run, Schedule
@@ -216,7 +217,7 @@ class QueueReader:
             return []
         if line.trigger == Run.Trigger.TIMETABLE:
             # Scheduled runs have to keep their order, and may await an overlap decision.
-            keys = tuple(sorted({row.concurrency_key for row in head}))
+            keys = tuple(sorted(_keys(head)))
             return self._query(wanted, line, behind_head(wanted, line, keys), limit)
         if not head and line.trigger == Run.Trigger.TASK and _is_paused(line.schedule_id):
             return self._query(wanted, line, despite_pause(wanted, line), limit)
@@ -225,7 +226,8 @@ class QueueReader:
             ids = known.keys.next_ids(wanted.within_seconds, per_key, limit)
             self.wait_seconds = min(self.wait_seconds, known.keys.wait_seconds)
             rows = self._candidates(wanted, ids)
-            has_others |= len(rows) < len(ids)
+            # On MySQL, the search skips keys that differ only in case, accents or final spaces.
+            has_others |= len(rows) < len(ids) or connection.vendor == "mysql"
         if has_others:
             return rows + self._walk(wanted, line, limit)
         known.walks.pop(wanted, None)
@@ -244,20 +246,27 @@ class QueueReader:
 
     def _walk(self, wanted: RunFilter, line: Line, limit: int) -> list[QueuedRun]:
         useful: list[QueuedRun] = []
+        new = Walk(line, self._clock, self._config.poll_seconds)
+        walk = self._lines[line].walks.setdefault(wanted, new)
 
         def examine(ids: list[int]) -> set[int]:
             rows = self._candidates(wanted, ids)
             # A run without a key is kept even if it is blocked, because so are all behind it.
             useful.extend(row for row in rows if not row.concurrency_key)
-            useful.extend(_within_limits([row for row in rows if row.concurrency_key]))
+            keyed = [row for row in rows if row.concurrency_key]
+            free = [row for row in keyed if row.concurrency_key not in walk.passed_keys]
+            useful.extend(_within_limits(free))
+            walk.passed_keys |= _keys(keyed) - _keys(useful)
             return {row.pk for row in useful}
 
-        new = Walk(line, self._clock, self._config.poll_seconds)
-        walk = self._lines[line].walks.setdefault(wanted, new)
         walk.step(wanted.within_seconds, limit, examine)
         if walk.is_under_way:
             self.wait_seconds = 0.0
         return useful[:limit]
+
+
+def _keys(rows: Iterable[QueuedRun]) -> set[str]:
+    return {row.concurrency_key for row in rows}
 
 
 def _is_paused(schedule_id: int) -> bool:

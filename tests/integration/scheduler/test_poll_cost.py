@@ -1,5 +1,6 @@
 """A poll reads as many rows beside a long backlog of tasks as beside a short one."""
 
+from collections import Counter
 from dataclasses import replace
 from datetime import timedelta
 
@@ -9,9 +10,12 @@ from django.utils import timezone
 
 from benchmarks.rows import analyze, copy_rows, earlier
 from distcron_app import lifecycle, schedules
+from distcron_app.clock import Clock
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Run, Schedule
+from distcron_app.queries.monitoring.queue_lines import LONG_LINE, Line
 from distcron_app.scheduler.due.lanes import TASKS
+from distcron_app.scheduler.due.line_search import KeySearch
 from distcron_app.scheduler.due.pending import pending_work
 from tests import sample_tasks as tasks
 from tests.integration.queries.sample_history import counting_reads
@@ -185,3 +189,29 @@ def test_the_sweep_for_runs_of_dead_nodes_does_not_read_the_backlog(use_tasks):
     analyze()
     backlog(use_tasks, {}, LONG, {})
     assert rows_read(lifecycle.recover) < SHORT
+
+
+def test_keys_that_differ_only_in_case_or_accents_each_run_in_order(use_tasks):
+    use_tasks({"tests.sample_tasks.add": BY_KEY})
+    keys = ["a", "A", "a ", "é", "e", "z"]
+    for name in keys:
+        for _ in range(60):
+            tasks.add.enqueue(name)
+    ids = list(Run.objects.order_by("pk").values_list("pk", flat=True))
+    member = node()
+    for place in range(2):
+        member.clock.ahead += 60
+        runs = [run for _ in range(8) for run in poll(member)]
+        assert sorted(run.run_id for run in runs) == ids[place::60]
+        for run in runs:
+            member.finish(run)
+
+
+def test_a_key_that_a_page_cuts_off_fills_its_limit(use_tasks):
+    use_tasks({"tests.sample_tasks.add": BY_KEY | {"max_active": 3}})
+    for name, count in [("z", 200), ("a", LONG_LINE - 1), ("b", 3)]:
+        for _ in range(count):
+            tasks.add.enqueue(name)
+    search = KeySearch(Line(0, Run.Trigger.TASK, Run.objects.latest("pk").schedule_id), Clock())
+    found = Run.objects.filter(pk__in=search.next_ids(1, 3, SLOTS))
+    assert Counter(run.concurrency_key for run in found) == {"c-a": 3, "c-b": 3, "c-z": 3}

@@ -51,9 +51,12 @@ def json_size(value: Any) -> int:
 
     >>> json_size(["ж", 1])
     8
+    >>> json_size("\\x7f") == json_size("\\x01")
+    True
     """
     text = json.dumps(value, ensure_ascii=False, separators=(",", ":"))
-    return len(text.encode(errors="surrogatepass"))
+    # DEL counts as its escape, like the control characters that dumps() has escaped.
+    return 5 * text.count("\x7f") + len(text.encode(errors="surrogatepass"))
 
 
 def same_value(one: Any, other: Any) -> bool:

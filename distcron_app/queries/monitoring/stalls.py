@@ -366,7 +366,27 @@ def _confirm(
     _add_unstarted_runs(stalls, members)
     _add_paused_nodes(stalls, members)
     _add_full_slots(stalls, members, config)
+    _excuse_refused_calls(stalls, members, config)
     return stalls
+
+
+def _excuse_refused_calls(stalls: dict[int, Stall], members: Membership, config: Config) -> None:
+    """Remove the tasks whose call waits for a deploy, because it does not fit the nodes' code.
+
+    This process may have other code. It knows such a call by its having been claimed and returned
+    although a slot is free.
+    """
+    ids = [
+        stall.run_id or 0
+        for stall in stalls.values()
+        if stall.cause == Cause.NOT_STARTED and is_task_job(stall.job) and not stall.full_slots
+    ]
+    if ids and members.claiming:
+        since = members.now - timedelta(seconds=config.deploy_allowance_seconds)
+        is_returned = Q(state=Run.State.QUEUED, attempt=0, fencing_token__gt=0, due_at__gt=since)
+        calls = Run.objects.filter(pk_in(ids), unindexed(is_returned)).order_by()
+        for pk in calls.values_list("schedule", flat=True):
+            del stalls[pk]
 
 
 def may_have_stalls(now: datetime, config: Config) -> bool:

@@ -10,8 +10,10 @@ from distcron_app.database.instants import database_now
 from distcron_app.jobs.tasks.django_tasks import CALL
 from distcron_app.locks.base import new_owner_token
 from distcron_app.locks.memory import MemoryLockBackend
-from distcron_app.models import Node, Run
+from distcron_app.models import Node, Run, Schedule
+from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring.queue_lines import LONG_LINE
+from distcron_app.queries.monitoring.stalls import classify_schedules
 from distcron_app.scheduler.celery.delivery import Delivery
 from distcron_app.scheduler.due.lanes import TASKS
 from distcron_app.task_backend import registration
@@ -152,3 +154,17 @@ def test_a_celery_worker_leaves_the_call_to_another(use_tasks, kwargs, late_seco
     delivery = Delivery(replace(CONFIG, celery_queues=("default",)), newest(), token, None)
     run = delivery.start(make_node().pk, ["standard"])
     assert (run is not None, "does not fit" in delivery.obstacle) == (starts, not starts)
+
+
+def test_a_waiting_call_is_no_stall_during_the_deploy_allowance(use_tasks):
+    def stalled_after(seconds):
+        Run.objects.update(due_at=database_now() - timedelta(seconds=seconds))
+        return bool(classify_schedules(read_membership()).stalls)
+
+    sample_tasks.add.enqueue(1, colour="red")
+    member = node()
+    Schedule.objects.update(updated_at=database_now() - timedelta(days=1))
+    assert stalled_after(100)
+    assert claimed(member) == []
+    assert not stalled_after(100)
+    assert stalled_after(CONFIG.deploy_allowance_seconds + 1)

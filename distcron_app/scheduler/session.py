@@ -15,7 +15,6 @@ from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.db import atomic
 from distcron_app.jobs.execution.placement import Placement
-from distcron_app.jobs.execution.runner import TRANSACTIONAL
 from distcron_app.jobs.tasks.django_tasks import is_task_job
 from distcron_app.lifecycle import ClaimedRun, nodes
 from distcron_app.lifecycle.attempts.execution import Limits, describe_execution, record_executions
@@ -259,9 +258,11 @@ class NodeSession:
 
 
 def _committed_by_worker(runs: Iterable[ClaimedRun]) -> set[int]:
-    """Return the transactional runs that have succeeded, with the worker's report on its way."""
-    tokens = {run.run_id: run.owner_token for run in runs if run.schedule.delivery == TRANSACTIONAL}
+    """Return the runs whose worker has stored their outcome, with its report on the way."""
+    tokens = {run.run_id: run.owner_token for run in runs}
     if not tokens:
         return set()
-    succeeded = Run.objects.filter(pk__in=tokens, state=Run.State.SUCCEEDED).order_by()
-    return {pk for pk, token in succeeded.values_list("pk", "owner_token") if token == tokens[pk]}
+    ended = Run.objects.filter(pk__in=tokens, state__in=[Run.State.SUCCEEDED, Run.State.FAILED])
+    return {
+        pk for pk, token in ended.order_by().values_list("pk", "owner_token") if token == tokens[pk]
+    }

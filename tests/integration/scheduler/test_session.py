@@ -55,10 +55,13 @@ def test_a_job_that_stops_at_shutdown_is_not_logged_as_rejected(
 @pytest.mark.parametrize(
     ("changes", "expected"), [({}, []), ({"owner_token": "other"}, ["lease_lost"])]
 )
+@pytest.mark.parametrize(
+    ("delivery", "state"), [("transactional", "succeeded"), ("at_most_once", "failed")]
+)
 def test_a_committed_run_loses_its_lease_only_to_another_owner(
-    changes: dict[str, str], expected: list[str]
+    changes: dict[str, str], expected: list[str], delivery: str, state: str
 ) -> None:
-    job = RunningJob("transactional")
-    Run.objects.update(state="succeeded", finished_at=Clock().now(), **changes)
+    job = RunningJob(delivery)
+    Run.objects.update(state=state, finished_at=Clock().now(), **changes)
     job.session.apply_cancellations()
     assert list(job.events) == job.stop_reasons == expected

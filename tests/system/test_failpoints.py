@@ -11,8 +11,7 @@ from tests.system.cluster import LEASE_SECONDS, PATIENCE_SECONDS, Cluster
 SCHEDULES = 12
 PLACES = {
     "at_most_once": failpoints.NAMES,
-    # Claim and start are one commit there, so there is no separate point after the start.
-    "at_least_once": tuple(name for name in failpoints.NAMES if name != "after_start"),
+    "at_least_once": failpoints.NAMES,
     # Its outcome is written by the worker.
     "transactional": (
         *(name for name in failpoints.NAMES if name != "in_finish"),

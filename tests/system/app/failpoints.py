@@ -44,7 +44,7 @@ def install() -> None:
     _wrap(RedisLockBackend, "acquire", before="before_lock", after="after_lock")
     _wrap(claim, "_write", after="in_claim_transaction")
     _wrap(lifecycle, "claim", after="after_claim_commit")
-    _wrap(lifecycle, "start", after="after_start")
+    _wrap(lifecycle, "finish_and_start", after="after_start")
     _wrap(outcome, "_finish_postgres", after="in_finish")
     chains = importlib.import_module("distcron_app.lifecycle.chains")
     _wrap(chains, "_insert", before=IN_CHAIN)

@@ -229,7 +229,7 @@ class QueueReader:
             # On MySQL, the search skips keys that differ only in case, accents or final spaces.
             has_others |= len(rows) < len(ids) or connection.vendor == "mysql"
         if has_others:
-            return rows + self._walk(wanted, line, limit)
+            return rows + self._walk(wanted, line, limit, served=_keys([*head, *rows]))
         known.walks.pop(wanted, None)
         return rows
 
@@ -244,7 +244,8 @@ class QueueReader:
             self._lines[line].search_at[wanted] = now + max(pause, self._config.poll_seconds)
         return rows
 
-    def _walk(self, wanted: RunFilter, line: Line, limit: int) -> list[QueuedRun]:
+    def _walk(self, wanted: RunFilter, line: Line, limit: int, served: set[str]) -> list[QueuedRun]:
+        """Walk on along a line. The first runs of the ``served`` keys are known already."""
         useful: list[QueuedRun] = []
         new = Walk(line, self._clock, self._config.poll_seconds)
         walk = self._lines[line].walks.setdefault(wanted, new)
@@ -254,7 +255,8 @@ class QueueReader:
             # A run without a key is kept even if it is blocked, because so are all behind it.
             useful.extend(row for row in rows if not row.concurrency_key)
             keyed = [row for row in rows if row.concurrency_key]
-            free = [row for row in keyed if row.concurrency_key not in walk.passed_keys]
+            passed = walk.passed_keys | served
+            free = [row for row in keyed if row.concurrency_key not in passed]
             useful.extend(_within_limits(free))
             walk.passed_keys |= _keys(keyed) - _keys(useful)
             return {row.pk for row in useful}

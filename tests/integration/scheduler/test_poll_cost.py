@@ -215,3 +215,13 @@ def test_a_key_that_a_page_cuts_off_fills_its_limit(use_tasks):
     search = KeySearch(Line(0, Run.Trigger.TASK, Run.objects.latest("pk").schedule_id), Clock())
     found = Run.objects.filter(pk__in=search.next_ids(1, 3, SLOTS))
     assert Counter(run.concurrency_key for run in found) == {"c-a": 3, "c-b": 3, "c-z": 3}
+
+
+def test_a_similar_key_is_reached_behind_a_backlog_of_short_calls(use_tasks):
+    backlog(use_tasks, BY_KEY, 2_500, {"concurrency_key": "'c-a'"})
+    tasks.add.enqueue("A")
+    member = node()
+    for _ in range(6):
+        for run in poll(member):
+            member.finish(run)
+    assert Run.objects.latest("pk").state == "succeeded"

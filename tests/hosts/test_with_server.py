@@ -237,7 +237,7 @@ def test_sighup_reloads_the_server_and_costs_no_run(host, port, server, target, 
     wait_for_new_worker(host, port, worker)
     finish_job(host)
     assert nodes(host) == node
-    assert ("exited on SIGHUP" in parent.output) == is_restarted
+    assert ("exited with code 129; restarting it" in parent.output) == is_restarted
     assert parent.stop() == 0
 
 

@@ -73,12 +73,13 @@ class Released:
     runs: Recovered
 
 
-def requeue_unstarted(runs: Sequence[ClaimedRun]) -> int:
+def requeue_unstarted(runs: Sequence[ClaimedRun], *, cause: str = "") -> int:
     """Requeue runs that no worker has begun, and return how many this node still owned.
 
     A run is ignored if its state changed after the claim, because its job may have begun. A
     reverted start does not count as an attempt, even if the run has been marked as lost. A lost run
-    whose followers were queued stays lost.
+    whose followers were queued stays lost. ``cause`` is shown as the error of a run that has had no
+    attempt.
     """
     claimed = {run.run_id: run for run in runs}
     with atomic():
@@ -98,6 +99,7 @@ def requeue_unstarted(runs: Sequence[ClaimedRun]) -> int:
                 run.attempt -= 1
                 run.started_at = None
                 run.first_started_at = run.first_started_at if run.attempt else None
+            run.error = run.error if run.attempt else cause
             _requeue(run)
         _write(rows, "attempt", "started_at", "first_started_at")
     return len(rows)

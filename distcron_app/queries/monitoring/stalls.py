@@ -272,6 +272,7 @@ def classify_schedules(members: Membership, config: Config | None = None) -> Ver
         candidates[cause].append((pk, run_id))
     _excuse_moving_tasks(candidates, nodes, _limits(members.now, config)["late"])
     _excuse_deploys(candidates, members, config)
+    _excuse_refused_calls(candidates, members, config)
     stalls = unsynced | _confirm(candidates, members, config)
     excuse = Lateness.IN_MAINTENANCE if members.maintenance else Lateness.IN_TURN
     unclaimed = (pk for pk, _run in candidates[Cause.UNCLAIMED])
@@ -286,6 +287,22 @@ def _excuse_moving_tasks(
     if rows and registry.has_tasks():
         moving = moving_calls([run_id for _pk, run_id in rows], nodes, late)
         candidates[Cause.NOT_STARTED] = [row for row in rows if row[1] not in moving]
+
+
+def _excuse_refused_calls(
+    candidates: dict[int, list[tuple[int, int]]], members: Membership, config: Config
+) -> None:
+    """Remove the tasks with a call that a node has left to the code of a deploy.
+
+    Only such a call has an error before its first attempt.
+    """
+    rows = candidates[Cause.NOT_STARTED]
+    if rows and members.claiming and registry.has_tasks():
+        since = members.now - timedelta(seconds=config.deploy_allowance_seconds)
+        is_refused = Q(trigger=Run.Trigger.TASK, attempt=0, due_at__gt=since) & ~Q(error="")
+        calls = Run.objects.filter(pk_in([run_id for _pk, run_id in rows]), unindexed(is_refused))
+        excused = set(calls.order_by().values_list("schedule", flat=True))
+        candidates[Cause.NOT_STARTED] = [row for row in rows if row[0] not in excused]
 
 
 def _excuse_deploys(
@@ -366,27 +383,7 @@ def _confirm(
     _add_unstarted_runs(stalls, members)
     _add_paused_nodes(stalls, members)
     _add_full_slots(stalls, members, config)
-    _excuse_refused_calls(stalls, members, config)
     return stalls
-
-
-def _excuse_refused_calls(stalls: dict[int, Stall], members: Membership, config: Config) -> None:
-    """Remove the tasks whose call waits for a deploy, because it does not fit the nodes' code.
-
-    This process may have other code. It knows such a call by its having been claimed and returned
-    although a slot is free.
-    """
-    ids = [
-        stall.run_id or 0
-        for stall in stalls.values()
-        if stall.cause == Cause.NOT_STARTED and is_task_job(stall.job) and not stall.full_slots
-    ]
-    if ids and members.claiming:
-        since = members.now - timedelta(seconds=config.deploy_allowance_seconds)
-        is_returned = Q(state=Run.State.QUEUED, attempt=0, fencing_token__gt=0, due_at__gt=since)
-        calls = Run.objects.filter(pk_in(ids), unindexed(is_returned)).order_by()
-        for pk in calls.values_list("schedule", flat=True):
-            del stalls[pk]
 
 
 def may_have_stalls(now: datetime, config: Config) -> bool:

@@ -541,16 +541,18 @@ class Dispatcher:
     ) -> Claimed:
         """Register the locks of the committed claims and release all others; return the claims."""
         claimed = _merge(parts)
-        unwanted = self._refused_calls.among(claimed.runs, node_id, self._database_time)
+        refused = self._refused_calls.among(claimed.runs, node_id, self._database_time)
         # After ``manage.py flush`` or a database restore, a new run can get the id of one that is
         # still executing here. Requeue the new run, or the old job's outcome would be stored as its
         # own.
         reused = {run.run_id for run in claimed.runs if run.run_id in active_here}
-        if unwanted:
+        if refused:
             self.queued_wait_seconds = 0.0
-        if unwanted := unwanted | reused:
-            lifecycle.requeue_unstarted([run for run in claimed.runs if run.run_id in unwanted])
-        runs = tuple(run for run in claimed.runs if run.run_id not in unwanted)
+        for run_ids, cause in ((refused, new_code.REFUSED), (reused, "")):
+            if unwanted := [run for run in claimed.runs if run.run_id in run_ids]:
+                lifecycle.requeue_unstarted(unwanted, cause=str(cause))
+        returned = refused | reused
+        runs = tuple(run for run in claimed.runs if run.run_id not in returned)
         grants, self._unconfirmed = self._unconfirmed, {}
         self._leases.hold(
             [(run.run_id, run.schedule.schedule_id, grants.pop(run.owner_token)) for run in runs],

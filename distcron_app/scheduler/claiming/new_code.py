@@ -7,6 +7,8 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from uuid import UUID
 
+from django.utils.translation import gettext_lazy
+
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.exact_json import same_value
@@ -24,6 +26,7 @@ logger = logging.getLogger("distcron.scheduler")
 # During a deploy, a node with old code leaves some due work to the new code. It excludes that work
 # from its polls for this long, and then checks again.
 RECHECK_SECONDS = 2.0
+REFUSED = gettext_lazy("The arguments do not fit the task on a node. Waiting for a deploy.")
 
 
 class RefusedCalls:

@@ -6,6 +6,7 @@ from datetime import timedelta
 
 import pytest
 
+from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.jobs.tasks.django_tasks import CALL
 from distcron_app.locks.base import new_owner_token
@@ -168,3 +169,20 @@ def test_a_waiting_call_is_no_stall_during_the_deploy_allowance(use_tasks):
     assert claimed(member) == []
     assert not stalled_after(100)
     assert stalled_after(CONFIG.deploy_allowance_seconds + 1)
+
+
+def test_a_call_that_was_returned_for_another_reason_is_a_stall(use_tasks):
+    sample_tasks.add.enqueue(1)
+    member = node()
+    lifecycle.requeue_unstarted(member.dispatcher.claim_queued(member.row.pk, 8).runs)
+    Schedule.objects.update(updated_at=database_now() - timedelta(days=1))
+    Run.objects.update(due_at=database_now() - timedelta(seconds=100))
+    assert classify_schedules(read_membership()).stalls
+
+
+def test_a_waiting_call_says_why_but_its_result_has_no_error(use_tasks, admin_client):
+    result = sample_tasks.add.enqueue(1, colour="red")
+    assert claimed(node()) == []
+    assert "Waiting for a deploy." in admin_client.get(Run.objects.get().get_absolute_url()).text
+    result.refresh()
+    assert (result.status, result.errors) == ("READY", [])

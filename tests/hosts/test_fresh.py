@@ -20,7 +20,7 @@ ALERTS = """
     DISTCRON.update(NOTIFY=["ops@example.com"], NOTIFY_GATHER_SECONDS=1)
 """
 OTHER_VERSION = (
-    "from distcron_app.scheduler.workers import worker_options as o; o._PROTOCOL = 'next'"
+    "from distcron_app.scheduler.workers import worker_options as o; o._SERVED_PROTOCOLS = ()"
 )
 
 

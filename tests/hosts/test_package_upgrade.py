@@ -192,10 +192,10 @@ def test_the_upgrade_from_the_last_release_loses_and_doubles_no_run(
         wait_for_runs_on(releases, key, CURRENT)
     assert version_findings(host) == []
 
+    broken = {run["key"]: run["error"] for run in host.runs() if run["state"] in ("failed", "lost")}
+    assert broken.keys() == {"strict", "slow"}, broken
     for key in COUNTED_QUEUES:
         times = sorted(each["at"] for each in releases.effects("count", key))
         assert times == list(range(times[0], times[-1] + 1, INTERVAL_SECONDS)), key
-    broken = {run["key"] for run in host.runs() if run["state"] in ("failed", "lost")}
-    assert broken == {"strict", "slow"}
     assert parent.stop() == 0
     assert "No module named" not in parent.output

@@ -221,9 +221,9 @@ def test_recovered_run_is_valid() -> None:
             *marks(3, SECOND, 15.0),
         ),
         transitions=(
-            *changes(1, "running", "queued"),
+            *changes(1, "claimed", "running", "queued"),
             *changes(1, "queued", "claimed", "running", "succeeded", token=2)[1:],
-            *changes(2, "running", "succeeded", token=3),
+            *changes(2, *RAN, token=3),
         ),
     )
     assert broken_rules(evidence) == set()

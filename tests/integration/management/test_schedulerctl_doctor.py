@@ -862,7 +862,8 @@ def test_a_lock_directory_that_cannot_be_used(tmp_path: Path) -> None:
 
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize(
-    ("seconds", "code", "expected"), [("45", 0, "ok"), ("20", 1, "problem"), (None, 1, "problem")]
+    ("seconds", "code", "expected"),
+    [("3600", 0, "ok"), ("45", 0, "warning"), ("20", 1, "problem"), (None, 1, "problem")],
 )
 def test_supervisor(
     healthy: None, tmp_path: Path, seconds: str | None, code: int, expected: str

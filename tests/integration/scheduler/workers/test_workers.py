@@ -827,7 +827,7 @@ def test_a_run_that_waits_for_its_process_can_be_stopped(make_pool, reason) -> N
     else:
         outcome = ended(events)[4].outcome
         assert (outcome.state, outcome.reason) == ("cancelled", "cancelled")
-        assert all(term in outcome.error for term in ("RunStopped", "enough", "not started"))
+        assert has_terms(outcome.error, ("RunStopped", "enough", "not started"))
 
 
 @pytest.mark.tier("ci")

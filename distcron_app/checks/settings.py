@@ -20,6 +20,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app import conf
 from distcron_app.checks.middleware import check_middleware
+from distcron_app.conf.email_backend import sender
 from distcron_app.database.atomicity import setting_problem
 from distcron_app.database.sqlite import RECOMMENDED_OPTIONS, missing_options
 from distcron_app.db import db_alias, is_separate, other_alias
@@ -234,7 +235,9 @@ def check_notifications(
         return []  # Invalid settings are reported as E001.
     config = conf.get_config()
     messages: list[CheckMessage] = []
-    if (config.notify or config.notify_channels) and not config.site_url:
+    # Installing distcron must not add a warning, so ignore the default recipients from ADMINS.
+    recipients = config.notify if conf.is_set("NOTIFY") else ()
+    if (recipients or config.notify_channels) and not config.site_url:
         messages.append(
             Warning(
                 _("Notifications will not include a link to the run."),
@@ -245,12 +248,12 @@ def check_notifications(
             )
         )
     channels = config.notify_channels
-    uses_email = any(channel.addresses for channel in channels) or "@" in "".join(config.notify)
-    if uses_email and settings.DEFAULT_FROM_EMAIL.endswith("@localhost"):
+    uses_email = any(channel.addresses for channel in channels) or "@" in "".join(recipients)
+    if uses_email and sender().endswith("@localhost"):
         messages.append(
             Warning(
                 _("Notification emails are sent from %s, which many mail servers reject.")
-                % settings.DEFAULT_FROM_EMAIL,
+                % sender(),
                 hint=_("Set DEFAULT_FROM_EMAIL to an address in your domain."),
                 id=W008,
             )

@@ -1,7 +1,7 @@
 """The ``DISTCRON`` setting: defaults, validation and typed access."""
 
 from distcron_app.conf.channels import EVENTS, NOBODY, Channel, is_email_address
-from distcron_app.conf.config import current_environment, get_config, setting_errors
+from distcron_app.conf.config import current_environment, get_config, is_set, setting_errors
 from distcron_app.conf.defaults import Config
 from distcron_app.conf.environments import Environment
 from distcron_app.conf.parser import consistency_errors
@@ -19,5 +19,6 @@ __all__ = [
     "current_environment",
     "get_config",
     "is_email_address",
+    "is_set",
     "setting_errors",
 ]

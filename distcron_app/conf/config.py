@@ -10,9 +10,11 @@ from django.conf import settings
 from django.core.signals import setting_changed
 
 from distcron_app.conf.defaults import Config
-from distcron_app.conf.environments import Environment
+from distcron_app.conf.environments import CopiedWork, Environment
 from distcron_app.conf.parser import parse_settings
 from distcron_app.errors import ConfigurationError
+
+_copied: CopiedWork | None = None
 
 
 def get_config() -> Config:
@@ -34,7 +36,14 @@ def get_valid_config() -> Config:
 def current_environment() -> Environment:
     """Return this process's environment, which decides the schedules that it runs."""
     config = get_valid_config()
-    return Environment.labelled(config.environment, config.default_environments)
+    environment = Environment.labelled(config.environment, config.default_environments)
+    return environment._replace(copied=_copied) if _copied else environment
+
+
+def hold_copied_work(copied: CopiedWork | None) -> None:
+    """Leave this work out of the process's environment from now on."""
+    global _copied
+    _copied = copied
 
 
 def get_setting(key: str) -> Any:
@@ -45,6 +54,12 @@ def get_setting(key: str) -> Any:
     given = _raw_settings()
     only = {key: given[key]} if isinstance(given, Mapping) and key in given else {}
     return getattr(parse_settings(only)[0], key.lower())
+
+
+def is_set(key: str) -> bool:
+    """Return whether the project has chosen a setting's value, even if that is the default."""
+    given = _raw_settings()
+    return isinstance(given, Mapping) and key in given
 
 
 def setting_errors(given: Mapping[str, Any] | None = None) -> list[ConfigurationError]:
@@ -70,7 +85,7 @@ def _raw_settings() -> Mapping[str, Any]:
 
 
 def _on_setting_changed(*, setting: str, **_kwargs: object) -> None:
-    if setting in ("DISTCRON", "CACHES", "DATABASE_ROUTERS"):
+    if setting in ("DISTCRON", "CACHES", "DATABASE_ROUTERS", "ADMINS", "DEBUG"):
         forget_config()
 
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 import django
-from django.conf import settings
+from django.conf import global_settings, settings
 from django.core import mail
 from django.utils.module_loading import import_string
 from django.utils.translation import gettext as _
@@ -75,3 +75,10 @@ def _may_deliver(path: str) -> bool:
     except Exception:  # noqa: BLE001 - sending would fail on the same import
         return False
     return SMTP_BACKEND in lineage or lineage.isdisjoint(_DEVELOPMENT_BACKENDS)
+
+
+def sender() -> str:
+    """Return the From address of alerts. A project may have set only that of Django's errors."""
+    is_unset = settings.DEFAULT_FROM_EMAIL == global_settings.DEFAULT_FROM_EMAIL
+    has_other = settings.SERVER_EMAIL != global_settings.SERVER_EMAIL
+    return str(settings.SERVER_EMAIL if is_unset and has_other else settings.DEFAULT_FROM_EMAIL)

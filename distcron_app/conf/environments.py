@@ -17,11 +17,23 @@ STAMP_LENGTH = 100
 _NAME = re.compile(r"[a-z0-9][a-z0-9_.-]*")
 
 
+class CopiedWork(NamedTuple):
+    """The highest id of each model when the database was found to be a copy."""
+
+    schedule: int
+    run: int
+    backfill: int
+
+
 class Environment(NamedTuple):
-    """A process's environment. ``name`` is "" if ENVIRONMENT is unset or is not a valid name."""
+    """A process's environment. ``name`` is "" if ENVIRONMENT is unset or is not a valid name.
+
+    A node that holds ``copied`` work treats it as another environment's.
+    """
 
     name: str = ""
     defaults: tuple[str, ...] = ()
+    copied: CopiedWork | None = None
 
     @classmethod
     def labelled(cls, label: str, defaults: tuple[str, ...]) -> Environment:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Mapping
+from email.utils import parseaddr
 from typing import Any
 
+from django.conf import settings
 from django.utils.translation import gettext as _
 
 from distcron_app.conf.channels import clean_channels, clean_events, is_email_address
@@ -95,7 +97,7 @@ def parse_settings(given: object) -> tuple[Config, list[ConfigurationError]]:
     # Imported here because declaring a job must not load the database layer.
     from distcron_app.db import db_alias
 
-    values: dict[str, Any] = {"lock_database": db_alias()}
+    values: dict[str, Any] = {"lock_database": db_alias(), "notify": _default_recipients()}
     errors: list[ConfigurationError] = []
     for key, value in given.items():
         try:
@@ -105,6 +107,16 @@ def parse_settings(given: object) -> tuple[Config, list[ConfigurationError]]:
     config = Config(**values) if not errors else Config()
     errors.extend(consistency_errors(config))
     return config, errors
+
+
+def _default_recipients() -> tuple[str, ...]:
+    """Return the addresses in ADMINS, or none with DEBUG, like Django's own error emails."""
+    if settings.DEBUG:
+        return ()
+    # An entry is an address from Django 6.0 on, and a (name, address) pair before.
+    entries = (each[-1] if isinstance(each, tuple | list) else each for each in settings.ADMINS)
+    addresses = (parseaddr(str(each))[1] for each in entries)
+    return tuple(dict.fromkeys(filter(is_email_address, addresses)))
 
 
 def _clean(key: str, value: Any) -> Any:

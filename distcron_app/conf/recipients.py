@@ -12,13 +12,15 @@ from distcron_app.conf import EVENTS, NOBODY, Config, is_email_address
 def resolve_recipients(text: str, config: Config) -> tuple[str, ...]:
     """Return the channels and email addresses in ``text``, or the default recipients.
 
-    Addresses already covered by one of the channels are omitted to avoid duplicates, and so are
-    channels that are no longer configured.
+    Addresses already covered by one of the channels are omitted to avoid duplicates. The default
+    recipients take the place of a channel that is no longer configured.
 
     >>> resolve_recipients("siti@example.com, budi@example.com", Config())
     ('siti@example.com', 'budi@example.com')
     """
-    names = tuple(dict.fromkeys(_split(text))) or config.notify
+    given = _split(text)
+    is_gone = any(not (name == NOBODY or "@" in name or name in config.channels) for name in given)
+    names = dict.fromkeys([*given, *config.notify] if is_gone or not given else given)
     channels = [config.channels[name] for name in names if name in config.channels]
     covered = {address.lower() for channel in channels for address in channel.addresses}
     return tuple(

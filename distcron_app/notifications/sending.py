@@ -19,7 +19,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.clock import utc_now
 from distcron_app.conf import Channel, Config
-from distcron_app.conf.email_backend import class_paths, create_mailer
+from distcron_app.conf.email_backend import class_paths, create_mailer, sender
 from distcron_app.database.persistent_connection import connection_released
 from distcron_app.notifications import http
 from distcron_app.notifications.messages import Message
@@ -103,12 +103,12 @@ def _mail_one(address: str, message: Message) -> None:
     body = "\n\n".join([message.text, *tracebacks_for(address, message.events)])
     body = _UNICODE_LINE_BREAK.sub("\n", body)
     try:
-        _submit(mail.EmailMessage(message.subject, body, to=[address], headers=headers))
+        _submit(mail.EmailMessage(message.subject, body, sender(), [address], headers=headers))
     except Exception as error:
         if not _is_refusal(error):
             raise
         # Some providers, such as Mailjet, refuse these headers, and each words that differently.
-        _submit(mail.EmailMessage(message.subject, body, to=[address]))
+        _submit(mail.EmailMessage(message.subject, body, sender(), [address]))
 
 
 def _submit(email: mail.EmailMessage) -> None:

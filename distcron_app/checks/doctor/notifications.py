@@ -133,7 +133,7 @@ def evaluate_recipients(invalid: Sequence[tuple[str, str]]) -> list[Finding]:
             level=WARNING,
             subject=_list_keys([key for key, _problem in invalid]),
             text=invalid[0][1],
-            consequence=_("These recipients will not receive failure alerts."),
+            consequence=_("The default recipients receive these alerts instead."),
             fix=_("Fix NOTIFY_CHANNELS or the schedules' recipients."),
         )
     ]

@@ -12,6 +12,7 @@ from distcron_app import conf
 from distcron_app.checks import settings as checks
 from distcron_app.conf import Channel, Config
 from distcron_app.conf.channels import is_email_address
+from distcron_app.conf.email_backend import sender
 from distcron_app.conf.recipients import events_problem, recipients_problem, resolve_recipients
 from distcron_app.jobs.definitions import cron
 from distcron_app.models import Notification, Schedule
@@ -143,3 +144,40 @@ def test_an_address_is_valid_exactly_if_django_accepts_it():
             except ValidationError:
                 is_valid = False
             assert is_email_address(address) == is_valid, address
+
+
+@pytest.mark.parametrize(
+    ("debug", "given", "expected"),
+    [
+        (False, {}, ("a@example.com", "b@example.com", "c@example.com")),
+        (True, {}, ()),
+        (False, {"NOTIFY": []}, ()),
+        (False, {"NOTIFY": ["ops@example.com"]}, ("ops@example.com",)),
+    ],
+)
+def test_alerts_go_to_the_admins_by_default(settings, debug, given, expected):
+    settings.ADMINS = [("A", "a@example.com"), "b@example.com", '"C, D" <c@example.com>', "", "x"]
+    settings.DEBUG, settings.DISTCRON = debug, given
+    assert resolve_recipients("", conf.get_config()) == expected
+
+
+def test_admins_alone_add_no_warning(settings):
+    settings.ADMINS, settings.DISTCRON = ["a@example.com"], {}
+    assert checks.check_notifications(None) == []
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [("renamed", ("ops",)), ("a@example.com renamed", ("a@example.com", "ops"))],
+)
+def test_the_defaults_replace_a_channel_that_is_gone(text, expected):
+    assert resolve_recipients(text, Config(notify_channels=(OPS,), notify=("ops",))) == expected
+
+
+@pytest.mark.parametrize(
+    ("default", "expected"),
+    [("webmaster@localhost", "server@example.com"), ("shop@example.com", "shop@example.com")],
+)
+def test_server_email_is_the_sender_if_the_project_has_no_other(settings, default, expected):
+    settings.DEFAULT_FROM_EMAIL, settings.SERVER_EMAIL = default, "server@example.com"
+    assert sender() == expected

@@ -24,8 +24,8 @@ SHORT_HELP = {
 # The help texts of individual choices, by field name and value.
 CHOICE_HELP: dict[str, dict[str, str | Promise]] = {
     "overlap": {
-        "": _("The new run is skipped, but a one-off waits."),
-        Schedule.Overlap.SKIP: _("The new run is recorded as skipped."),
+        "": _("The new run is skipped behind the previous scheduled run, and otherwise waits."),
+        Schedule.Overlap.SKIP: _("Like the default, but a one-off is skipped instead of waiting."),
         Schedule.Overlap.QUEUE_ONE: _(
             "One run waits for the active run to end. Further runs are skipped."
         ),

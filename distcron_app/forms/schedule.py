@@ -306,7 +306,7 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         if field := cast("forms.ChoiceField | None", self.fields.get("overlap")):
             field.choices = [("", _("default")), *Schedule.Overlap.choices]
             row = self.instance
-            is_default = row.pk is None or row.effective_overlap != row.overlap
+            is_default = row.pk is None or row.effective_overlap() != row.overlap
             if is_default and self.initial.get("overlap", row.overlap) == Schedule.Overlap.SKIP:
                 self.initial["overlap"] = ""
 

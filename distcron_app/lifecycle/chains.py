@@ -14,14 +14,13 @@ from typing import Any, NamedTuple
 
 from django.db.models import Count, Exists, Min, OuterRef, Q
 
-from distcron_app.conf import Environment, current_environment, get_config
+from distcron_app.conf import Environment, current_environment
 from distcron_app.database.bulk import id_list, inline_ids, insert_instances
 from distcron_app.database.exact_text import ExactText
 from distcron_app.database.instants import database_now
 from distcron_app.db import connection
 from distcron_app.jobs.context import ParentRun
 from distcron_app.lifecycle.arrays import pk_in
-from distcron_app.lifecycle.new_code import SYNC_FIELDS, awaits_new_code
 from distcron_app.lifecycle.policies import catching_up
 from distcron_app.lifecycle.policies.admission import admit, uncount
 from distcron_app.lifecycle.policies.overlap import (
@@ -32,6 +31,7 @@ from distcron_app.lifecycle.policies.overlap import (
     OverlapAction,
     Scope,
     ScopeIndex,
+    absorbs_bursts,
     replace_runs,
 )
 from distcron_app.models import ChainLink, ChainStart, Run, Schedule
@@ -51,7 +51,7 @@ _PARENT_FIELDS = (
 )
 _FOLLOWER_FIELDS = (
     *("name", "job", "arguments", "delivery", "queue", "priority", "concurrency_key"),
-    *("environments", *PAUSE_FIELDS, *OVERLAP_FIELDS, *SYNC_FIELDS),
+    *("environments", *PAUSE_FIELDS, *OVERLAP_FIELDS),
 )
 
 _EVENTS = {
@@ -191,7 +191,7 @@ def _queue_next_level(run_ids: Collection[int]) -> list[int]:
     followers = Schedule.objects.filter(pk_in(follower_ids)).only(*_FOLLOWER_FIELDS).in_bulk()
     limited = [each for each in followers.values() if each.active_limit is not None]
     now = database_now()
-    batch = _FollowerBatch(followers, _follower_runs(limited), now)
+    batch = _FollowerBatch(followers, _follower_runs(limited), run_ids, now)
     for trigger in triggers:
         batch.add(trigger)
     replaced = replace_runs(batch.replaced, now)
@@ -262,9 +262,10 @@ class _FollowerBatch:
         self,
         followers: Mapping[int, Schedule],
         follower_runs: Sequence[_FollowerRuns],
+        parent_ids: Collection[int],
         now: datetime,
     ) -> None:
-        self._followers = followers
+        self._followers, self._parent_ids = followers, parent_ids
         self._open_runs = {each.schedule_id: each.runs for each in follower_runs}
         self._active = {each.schedule_id: each.active_id for each in follower_runs}
         self._now = now
@@ -313,29 +314,17 @@ class _FollowerBatch:
             if (run.state, run.reason) == (Run.State.SKIPPED, Run.Reason.OVERLAP)
         }
 
-    def _waits_for_deploy(self, schedule: Schedule, existing: OpenRuns) -> bool:
-        """Return whether a new run should be queued instead of skipped during a deployment.
-
-        That is so if the schedule's earlier run is not executing, but waits for a node with the new
-        code, and the queue has room.
-        """
-        has_room = (
-            schedule.overlap == Schedule.Overlap.SKIP and existing.waiting < schedule.max_queued
-        )
-        if existing.executing or not has_room:
-            return False
-        return awaits_new_code(schedule, self._now, get_config())
-
     def _queue(self, run: Run, schedule: Schedule) -> None:
         existing = self._open_runs.get(schedule.pk, OpenRuns())
         action, reason, details, replaces = admit(
-            schedule, existing, due_at=run.due_at, now=self._now
+            schedule, existing, due_at=run.due_at, now=self._now, is_chained=True
         )
-        if action == "skip" and self._waits_for_deploy(schedule, existing):
-            action = "queue"
+        if action == "skip" and absorbs_bursts(schedule) and self._is_burst(run, existing):
+            action, details = "queue", {"blocked_by": existing.blocked_by}
         if action == "skip":
-            if schedule.overlap == Schedule.Overlap.QUEUE_ONE:
-                details = (details or {}) | {BY_POLICY: schedule.overlap}
+            policy = schedule.effective_overlap(is_chained=True)
+            if policy != Schedule.Overlap.QUEUE_ALL:
+                details = (details or {}) | {BY_POLICY: policy}
             _skip(run, reason, details)
             return
         run.reason, run.details = reason, details
@@ -345,7 +334,22 @@ class _FollowerBatch:
             existing,
             active=existing.active + (action == "start"),
             waiting=existing.waiting + (action == "queue"),
+            own_waiting=existing.own_waiting + (action == "queue"),
         )
+
+    def _is_burst(self, run: Run, existing: OpenRuns) -> bool:
+        """Return whether a full queue is due to a backlog that will end, such as a backfill.
+
+        The queue limit is only for a follower that is slower than its parent's schedule.
+        """
+        if existing.blocked_by is None:  # This batch alone has filled the queue.
+            return True
+        return self._lineage.is_burst(run.parent_id or 0, existing.blocked_by)
+
+    @functools.cached_property
+    def _lineage(self) -> catching_up.Lineage:
+        blockers = {each.blocked_by for each in self._open_runs.values() if each.blocked_by}
+        return catching_up.Lineage({*self._parent_ids, *blockers})
 
     def _replace(self, scope: Scope, existing: OpenRuns) -> None:
         active = self._active.get(scope.schedule_id)
@@ -393,7 +397,6 @@ def _follower_runs(followers: Iterable[Schedule]) -> list[_FollowerRuns]:
     aggregates = {
         "ahead": Count("id", filter=~is_waiting & ~is_held_back),
         "first": Min("id", filter=~is_waiting & ~is_held_back),
-        "backfilling": Count("id", filter=is_active & Q(backfill__isnull=False)),
         "active": Min("id", filter=is_active),
         "waiting": Count("id", filter=in_queue),
     }
@@ -421,9 +424,9 @@ def _sum_follower_runs(schedule_id: int, rows: Sequence[Mapping[str, Any]]) -> _
     )
     runs = OpenRuns(
         active=sum(row["ahead"] for row in rows),
-        backfilling=sum(row["backfilling"] for row in rows),
         blocked_by=active_id or first_id,
         waiting=sum(row["waiting"] for row in rows),
+        own_waiting=sum(row["waiting"] for row in rows if row["schedule_id"] == schedule_id),
     )
     return _FollowerRuns(schedule_id, runs, active_id)
 

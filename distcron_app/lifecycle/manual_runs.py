@@ -130,7 +130,7 @@ def _busy_error(schedule: Schedule, blocking: Run | None) -> ScheduleBusy:
 
 
 def queue_retries(
-    run_ids: Sequence[int], *, behind: bool, ended_by: datetime | None
+    run_ids: Sequence[int], *, by: str, behind: bool, ended_by: datetime | None
 ) -> dict[int, Run | ScheduleBusy]:
     """Queue one more attempt of each of these distinct runs, at a user's request.
 
@@ -168,6 +168,8 @@ def queue_retries(
                 due_at -= timedelta(microseconds=1)
             binding = environment.binding(runs[run].environments, is_restricted=is_restricted)
             _reset(run, binding, due_at)
+            if run.trigger == Run.Trigger.TIMETABLE:
+                run.triggered_by = by
             following = run
         fields = frozenset(_RETRY_FIELDS)
         instances.update([instances.Update(run, stored[run.pk], fields) for run in queued])
@@ -234,4 +236,5 @@ _RETRY_FIELDS = (
     "progress_message",
     "details",
     "requested_in",
+    "triggered_by",
 )

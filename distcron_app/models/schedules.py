@@ -498,15 +498,16 @@ class Schedule(Policies):
         here = _("This environment is “%s”.") % name if name else unnamed_problem()
         return f"{limit % ', '.join(self.effective_environments)} {here}"
 
-    @property
-    def effective_overlap(self) -> str:
-        """Return the overlap policy that applies to the schedule's runs.
+    def effective_overlap(self, *, is_chained: bool = False) -> str:
+        """Return the overlap policy that applies to one of the schedule's runs.
 
-        A one-off has no later run to take the place of a skipped one, so under the default policy
-        it waits. With ``max_queued=0`` it is skipped.
+        No other run does the work of a one-off or a chained run, so these wait under the policies
+        that have no queue. With ``max_queued=0`` they are skipped.
         """
-        waits = self.kind == self.Kind.ONCE and self.overlap == self.Overlap.SKIP
-        return self.Overlap.QUEUE_ALL if waits and self.max_queued else self.overlap
+        is_unique = is_chained or self.kind == self.Kind.ONCE
+        has_no_queue = self.overlap in (self.Overlap.SKIP, self.Overlap.ALLOW)
+        waits = is_unique and has_no_queue and self.max_queued
+        return self.Overlap.QUEUE_ALL if waits else self.overlap
 
     @property
     def is_task(self) -> bool:

@@ -209,7 +209,7 @@ def _retry(
                 ids.append(run.pk)
             else:
                 results[run.pk] = error
-        results.update(queue_retries(ids, behind=behind, ended_by=ended_by))
+        results.update(queue_retries(ids, by=author.name, behind=behind, ended_by=ended_by))
         drafts = [
             author.draft(
                 "run_again",

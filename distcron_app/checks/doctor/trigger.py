@@ -39,24 +39,18 @@ def check_trigger(config: Config) -> list[Finding]:
     if not seconds:
         return []
     active = Schedule.objects.here().filter(state=Schedule.State.ACTIVE).order_by("key")
-    frequent = list(more_frequent_than_trigger(active, config).values())
+    frequent = _more_frequent(active, seconds)
     expiring = active.filter(start_deadline_seconds__lt=seconds).values_list("key", flat=True)
     findings = [*_too_frequent(frequent, seconds), *_expiring(list(expiring), seconds)]
     passed = Finding(code="timing.trigger", level=OK, text=_("trigger every %d s") % seconds)
     return findings or [passed]
 
 
-def more_frequent_than_trigger(schedules: ScheduleQuerySet, config: Config) -> dict[int, str]:
-    """Map id to key for the schedules that can be due twice between two starts of a node.
-
-    Nodes start every TRIGGER_INTERVAL_SECONDS. The result is empty if that is 0.
-    """
-    seconds = config.trigger_interval_seconds
-    if not seconds:
-        return {}
+def _more_frequent(schedules: ScheduleQuerySet, seconds: int) -> list[str]:
+    """Return the keys of the schedules that can be due twice between two starts of a node."""
     is_frequent = functools.cache(functools.partial(_is_frequent, seconds, database_now()))
-    rows = schedules.values_list("pk", "key", *TIMETABLE_FIELDS).iterator()
-    return {pk: key for pk, key, *columns in rows if is_frequent(tuple(columns))}
+    rows = schedules.values_list("key", *TIMETABLE_FIELDS).iterator()
+    return [key for key, *columns in rows if is_frequent(tuple(columns))]
 
 
 def _is_frequent(seconds: int, now: datetime, columns: tuple[Any, ...]) -> bool:

@@ -185,19 +185,27 @@ class _Batch:
         elif admission.action == "queue":
             run.reason, run.details = admission.reason, admission.details
             self.decided.append(run)
-            self.counts[scope] = dataclasses.replace(existing, waiting=existing.waiting + 1)
+            self.counts[scope] = dataclasses.replace(
+                existing,
+                waiting=existing.waiting + 1,
+                own_waiting=existing.own_waiting + 1,
+                own_scheduled=existing.own_scheduled + 1,
+            )
 
     def _count_as_active(self, run: Run) -> None:
         """Add a claimed run to the counts that the rest of the batch is checked against."""
         added = 0 if holds_place(run.trigger, run.attempt) else 1
+        # A run that has waited for overlap is already among its schedule's scheduled runs.
+        is_new = added and run.trigger == Run.Trigger.TIMETABLE and run.reason != Run.Reason.OVERLAP
         for scope in self.scopes.affected_by(_scope_of(run)):
-            existing = self.counts[scope]
+            existing, is_own = self.counts[scope], scope.schedule_id == run.schedule_id
             self.counts[scope] = OpenRuns(
                 active=existing.active + added,
                 executing=existing.executing + 1,
-                backfilling=existing.backfilling + (added if run.backfill_id else 0),
                 blocked_by=existing.blocked_by or run.pk,
                 waiting=existing.waiting,
+                own_waiting=existing.own_waiting,
+                own_scheduled=existing.own_scheduled + (is_new and is_own),
             )
 
     def _skip(self, run: Run, reason: str, details: dict[str, Any] | None) -> None:

@@ -41,14 +41,21 @@ class Admission(NamedTuple):
 _DELAYED = Admission("queue")
 
 
-def admit(policy: Schedule, existing: OpenRuns, *, due_at: datetime, now: datetime) -> Admission:
+def admit(
+    policy: Schedule,
+    existing: OpenRuns,
+    *,
+    due_at: datetime,
+    now: datetime,
+    is_chained: bool = False,
+) -> Admission:
     """Decide whether a run starts, waits or is skipped, without a query.
 
     ``due_at`` is the end of the run's start jitter, if it has any.
     """
     if due_at > now:
         return _DELAYED
-    action = overlap_action(policy, existing)
+    action = overlap_action(policy, existing, is_chained=is_chained)
     if action == "skip":
         return Admission(action, Run.Reason.OVERLAP, existing.skip_details)
     replaces = policy.overlap == Schedule.Overlap.REPLACE

@@ -1,8 +1,8 @@
-"""Mark the runs that were skipped as overlapping only because of a catch-up or backfill.
+"""Recognize the runs that overlap only because of a catch-up or backfill.
 
 After an outage, a node makes the runs of an ordinary job wait for each other. It cannot do that for
-chained runs and for Celery or Django tasks, so their overlap policy skips them. The mark makes
-those skips raise an alert.
+Celery or Django tasks, or for a follower whose policy discards runs. Those skips are marked, so
+that they raise an alert.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _FIELDS = (
 )
 
 
-def task_jobs() -> set[str]:
+def _task_jobs() -> set[str]:
     """Return the names of the jobs that send a Celery or Django task."""
     wrapped = (name for name in registry.names() if registry.get(name).django_task is not None)
     return {CELERY_TASK, *wrapped}
@@ -43,8 +43,8 @@ def mark_skips(blockers: Mapping[int, int | None]) -> None:
     pairs = {pk: blocker for pk, blocker in blockers.items() if blocker is not None}
     if not pairs:
         return
-    runs = _with_ancestors({*pairs, *pairs.values()})
-    tasks, celery_queues = task_jobs(), get_config().celery_queues
+    lineage = Lineage({*pairs, *pairs.values()})
+    tasks, celery_queues = _task_jobs(), get_config().celery_queues
 
     def cannot_wait(run: Run) -> bool:
         return run.trigger == Run.Trigger.CHAIN or run.job in tasks or run.queue in celery_queues
@@ -52,29 +52,37 @@ def mark_skips(blockers: Mapping[int, int | None]) -> None:
     marked = [
         run
         for pk, blocker_id in pairs.items()
-        if (run := runs.get(pk)) and (blocker := runs.get(blocker_id))
+        if (run := lineage.runs.get(pk)) and (blocker := lineage.runs.get(blocker_id))
         if cannot_wait(run) or cannot_wait(blocker)
-        if _are_back_to_back(_first_of_chain(run, runs), _first_of_chain(blocker, runs))
+        if _are_back_to_back(lineage.first(run), lineage.first(blocker))
     ]
     for run in marked:
         run.details = (run.details or {}) | {Run.CATCHING_UP: True}
     update_instances(marked, ["details"])
 
 
-def _with_ancestors(run_ids: Collection[int]) -> dict[int, Run]:
-    runs: dict[int, Run] = {}
-    while run_ids:
-        level = list(Run.objects.filter(pk__in=inline_ids(run_ids)).only(*_FIELDS).order_by())
-        runs |= {run.pk: run for run in level}
-        run_ids = {run.parent_id for run in level if run.parent_id} - runs.keys()
-    return runs
+class Lineage:
+    """Some runs and their ancestors, read with one query for each level of their chains."""
 
+    def __init__(self, run_ids: Collection[int]) -> None:
+        self.runs: dict[int, Run] = {}
+        while run_ids:
+            level = list(Run.objects.filter(pk__in=inline_ids(run_ids)).only(*_FIELDS).order_by())
+            self.runs |= {run.pk: run for run in level}
+            run_ids = {run.parent_id for run in level if run.parent_id} - self.runs.keys()
 
-def _first_of_chain(run: Run, runs: Mapping[int, Run]) -> Run:
-    """Return the run itself if it is not chained, or the oldest ancestor that was not pruned."""
-    while (parent := runs.get(run.parent_id or 0)) is not None and parent.pk < run.pk:
-        run = parent
-    return run
+    def first(self, run: Run) -> Run:
+        """Return the run itself if it is not chained, or the oldest ancestor that is stored."""
+        while (parent := self.runs.get(run.parent_id or 0)) is not None and parent.pk < run.pk:
+            run = parent
+        return run
+
+    def is_burst(self, parent_id: int, blocker_id: int) -> bool:
+        """Return whether a user or a catch-up, not the schedule's pace, made two chains overlap."""
+        if blocker_id not in self.runs:
+            return True
+        one, other = (self.first(self.runs[pk]) for pk in (parent_id, blocker_id))
+        return one.trigger == Run.Trigger.MANUAL or _are_back_to_back(one, other)
 
 
 def _are_back_to_back(one: Run, other: Run) -> bool:

@@ -6,7 +6,7 @@ The runs that count are those in its scope: its schedule, or its concurrency key
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Literal, NamedTuple
 
@@ -18,6 +18,7 @@ from distcron_app.database.exact_text import ExactText
 from distcron_app.database.plans import Unindexed
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.models import Run, RunQuerySet, Schedule
+from distcron_app.models.policies import DEFAULT_MAX_QUEUED
 from distcron_app.models.runs import IS_TASK, unindexed
 
 # A key in the details of a skipped chained run, with the overlap policy that caused the skip. The
@@ -37,6 +38,8 @@ _QUEUED_BY_POLICY = (Run.Trigger.TIMETABLE, Run.Trigger.CHAIN)
 _IN_QUEUE = models.Q(
     state=Run.State.QUEUED, attempt=0, reason=Run.Reason.OVERLAP, trigger__in=_QUEUED_BY_POLICY
 )
+# A scheduled run that a user has retried is no substitute for a later one.
+_IS_SCHEDULED = models.Q(trigger=Run.Trigger.TIMETABLE, triggered_by="")
 
 
 class Scope(NamedTuple):
@@ -77,15 +80,17 @@ class OpenRuns:
     """The numbers of unfinished runs of a schedule or concurrency key.
 
     Queued backfill runs, and runs that wait for a paused schedule to resume, are left out.
-    ``executing`` (claimed or running) and ``backfilling`` are subsets of ``active``. ``blocked_by``
-    is the id of the oldest active run, or else of the oldest waiting one.
+    ``executing`` (claimed or running) is a subset of ``active``. ``blocked_by`` is the id of the
+    oldest active run, or else of the oldest waiting one. The ``own_`` counts leave out the other
+    schedules that share the key, and ``own_scheduled`` has both active and waiting runs.
     """
 
     active: int = 0
     executing: int = 0
-    backfilling: int = 0
     blocked_by: int | None = None
     waiting: int = 0
+    own_waiting: int = 0
+    own_scheduled: int = 0
 
     def blocking(self, *, has_begun: bool) -> int:
         """Return how many runs count towards the concurrency limit; see ``overlap_action``."""
@@ -95,37 +100,49 @@ class OpenRuns:
     def skip_details(self) -> dict[str, Any]:
         """Return the ``details`` of a run that is skipped because of these runs."""
         details = {"blocked_by": self.blocked_by}
-        return details | ({"waiting": self.waiting} if self.waiting else {})
+        return details | ({"waiting": self.own_waiting} if self.own_waiting else {})
 
 
 def overlap_action(
-    schedule: Schedule, runs: OpenRuns, *, has_begun: bool = False, was_queued: bool = False
+    schedule: Schedule,
+    runs: OpenRuns,
+    *,
+    is_chained: bool = False,
+    has_begun: bool = False,
+    was_queued: bool = False,
 ) -> OverlapAction:
     """Return whether to start, queue or skip a run. Runs no query.
 
     A run that ``has_begun`` counts as active while it waits for a retry. Only executing runs block
     it, or waiting retries would block each other forever. A new run goes to the back of the queue,
-    unlike one that ``was_queued``. If only backfill runs are blocking, one occurrence may wait
-    under any policy, so that a backfill does not displace scheduled runs.
+    unlike one that ``was_queued``.
     """
-    limit, policy = schedule.active_limit, schedule.effective_overlap
+    limit, policy = schedule.active_limit, schedule.effective_overlap(is_chained=is_chained)
     overtakes = bool(runs.waiting) and policy in _FIFO_POLICIES and not was_queued
-    blocking = runs.blocking(has_begun=has_begun)
-    if limit is None or (blocking < limit and not overtakes):
+    if limit is None or (runs.blocking(has_begun=has_begun) < limit and not overtakes):
         return "start"
-    queue_limits: dict[str, int] = {
-        Schedule.Overlap.QUEUE_ONE: 1,
-        Schedule.Overlap.QUEUE_ALL: schedule.max_queued,
-        # This queue always has room, because the new run replaces the waiting ones.
-        Schedule.Overlap.REPLACE: runs.waiting + 1,
-    }
-    queue_limit = queue_limits.get(policy, 0)
-    if runs.active - runs.backfilling - has_begun < limit:
-        queue_limit = max(queue_limit, 1)
-    return "queue" if runs.waiting < queue_limit else "skip"
+    if policy == Schedule.Overlap.REPLACE:
+        has_room = True  # The new run replaces the waiting ones.
+    elif policy == Schedule.Overlap.QUEUE_ONE:
+        has_room = not runs.own_waiting
+    elif policy == Schedule.Overlap.QUEUE_ALL:
+        has_room = runs.own_waiting < schedule.max_queued
+    else:
+        # Only the schedule's own scheduled runs do the new run's work, so it waits for any other.
+        has_room = runs.own_scheduled < limit and schedule.max_queued > 0
+    return "queue" if has_room else "skip"
 
 
 _FIFO_POLICIES = (Schedule.Overlap.QUEUE_ONE, Schedule.Overlap.QUEUE_ALL)
+
+
+def absorbs_bursts(schedule: Schedule) -> bool:
+    """Return whether a follower's queue may exceed its limit for a backlog that will end.
+
+    A limit below the default is strict, because someone has chosen it.
+    """
+    is_queueing = schedule.effective_overlap(is_chained=True) == Schedule.Overlap.QUEUE_ALL
+    return is_queueing and schedule.max_queued >= DEFAULT_MAX_QUEUED
 
 
 def open_runs(scopes: Collection[Scope]) -> dict[Scope, OpenRuns]:
@@ -156,33 +173,35 @@ def _count_scopes(scopes: Collection[Scope], groups: tuple[_Group, ...]) -> dict
     shared = _count_open_runs("concurrency_key", keys, groups)
     return {
         scope: _sum_counts(
-            each
-            for each in (
+            scope.schedule_id,
+            [
                 *(row for row in own.get(scope.schedule_id, ()) if not (scope.key and row.key)),
                 *(shared.get(scope.key, ()) if scope.key else ()),
-            )
+            ],
         )
         for scope in scopes
     }
 
 
 class _RunCounts(NamedTuple):
+    schedule_id: int
     key: str
     group: _Group
     total: int
     first: int
-    backfilling: int
+    scheduled: int
 
 
-def _sum_counts(counted: Iterable[_RunCounts]) -> OpenRuns:
-    rows = list(counted)
+def _sum_counts(schedule_id: int, rows: Sequence[_RunCounts]) -> OpenRuns:
+    own = [row for row in rows if row.schedule_id == schedule_id]
     active = [row for row in rows if row.group != "waiting"]
     return OpenRuns(
         active=sum(row.total for row in active),
         executing=sum(row.total for row in rows if row.group in Run.ACTIVE_STATES),
-        backfilling=sum(row.backfilling for row in active),
         blocked_by=min((row.first for row in active or rows), default=None),
         waiting=sum(row.total for row in rows if row.group == "waiting"),
+        own_waiting=sum(row.total for row in own if row.group == "waiting"),
+        own_scheduled=sum(row.scheduled for row in own),
     )
 
 
@@ -197,7 +216,7 @@ def _count_open_runs(
     rows = _counts(column, values, groups).rows() if values else []
     for schedule_id, key, _exactly, *counts in rows:
         name = schedule_id if column == "schedule_id" else key
-        grouped.setdefault(name, []).append(_RunCounts(key, *counts))
+        grouped.setdefault(name, []).append(_RunCounts(schedule_id, key, *counts))
     return grouped
 
 
@@ -218,7 +237,7 @@ def _counts(
             kind=models.Value(group),
             total=models.Count("id"),
             first=models.Min("id"),
-            backfilling=models.Count("backfill_id"),
+            scheduled=models.Count("id", filter=_IS_SCHEDULED),
         )
         for group in groups
     ]

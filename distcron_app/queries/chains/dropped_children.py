@@ -31,8 +31,8 @@ IS_OVERLAPPED_CHILD = Q(
     state=Run.State.SKIPPED,
 )
 DROPPED_ADVICE = gettext_lazy(
-    "Chained runs were dropped because the schedule was busy. To run after every parent, set "
-    'overlap="queue_all" and a large enough max_queued.'
+    "Chained runs were dropped because the schedule was busy. To keep up with its parent, raise "
+    "its max_active or max_queued."
 )
 # A dropped run is shown for the same period in which the overview counts failures.
 _SHOWN_FOR = timedelta(hours=24)

@@ -13,7 +13,12 @@ from distcron_app.conf import get_config
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.errors import TimetableError
-from distcron_app.lifecycle.policies.overlap import OVERLAP_FIELDS, OpenRuns, overlap_action
+from distcron_app.lifecycle.policies.overlap import (
+    OVERLAP_FIELDS,
+    OpenRuns,
+    absorbs_bursts,
+    overlap_action,
+)
 from distcron_app.models import ChainLink, Schedule
 from distcron_app.timetable.kinds import Once
 from distcron_app.timetable.planning import POLICY_COLUMNS, SchedulePlanner, SchedulingRules
@@ -67,14 +72,14 @@ def describe_dropped_one_offs(ids: Collection[int], missed: str = "") -> str:
     return message % group_digits(count) if count else ""
 
 
-def may_skip(schedule: Schedule, count: int) -> bool:
+def _may_skip(follower: Schedule, count: int) -> bool:
     """Return whether the overlap policy drops any of ``count`` runs that arrive together."""
-    limit = schedule.active_limit
-    if limit is None or count <= limit:
+    limit = follower.active_limit
+    if limit is None or count <= limit or absorbs_bursts(follower):
         return False
-    ahead = OpenRuns(active=limit, executing=limit, waiting=count - limit - 1)
-    is_replacing = schedule.overlap == Schedule.Overlap.REPLACE
-    return is_replacing or overlap_action(schedule, ahead) == "skip"
+    ahead = OpenRuns(active=limit, own_waiting=count - limit - 1)
+    is_replacing = follower.overlap == Schedule.Overlap.REPLACE
+    return is_replacing or overlap_action(follower, ahead, is_chained=True) == "skip"
 
 
 def followers_that_may_skip(schedule_ids: Collection[int], count: int) -> list[str]:
@@ -91,7 +96,7 @@ def followers_that_may_skip(schedule_ids: Collection[int], count: int) -> list[s
         level = {each.pk: each for each in followers.order_by() if each.pk not in found}
         found |= level
         schedule_ids = level.keys()
-    return sorted(each.key for each in found.values() if may_skip(each, count))
+    return sorted(each.key for each in found.values() if _may_skip(each, count))
 
 
 def describe_skipping_followers(schedule_ids: Collection[int], count: int) -> str:
@@ -99,9 +104,9 @@ def describe_skipping_followers(schedule_ids: Collection[int], count: int) -> st
     keys = followers_that_may_skip(schedule_ids, count)
     message = _(
         "These chained schedules skip a run that arrives while they are busy: %(keys)s. To run "
-        'every one, first give them overlap="queue_all" and a max_queued of at least %(count)d.'
+        "every one, first give them the default overlap policy and queue limit."
     )
-    return message % {"keys": list_keys(keys), "count": count - 1} if keys else ""
+    return message % {"keys": list_keys(keys)} if keys else ""
 
 
 def list_keys(keys: Iterable[str]) -> str:

@@ -405,7 +405,7 @@ class TestOnce:
 
     @pytest.mark.django_db(transaction=True)
     def test_two_parents_that_end_at_once_meet_the_overlap_policy(self) -> None:
-        node, then = make_node(), make_manual_schedule()
+        node, then = make_node(), make_manual_schedule(max_queued=0)
         parents = [due_schedule(), due_schedule()]
         for parent in parents:
             link(parent, "succeeded", then)
@@ -424,8 +424,9 @@ def occupy(schedule: Schedule, kind: str) -> Run:
 # policy, limit, open runs of the follower -> state and reason of the new one.
 CELLS = [
     ("skip", None, [], "queued", ""),
-    ("skip", None, ["running"], "skipped", "overlap"),
-    ("skip", None, ["queued"], "skipped", "overlap"),
+    ("skip", None, ["running"], "queued", "overlap"),
+    ("skip", None, ["queued"], "queued", "overlap"),
+    ("skip", None, ["running", "waiting", "waiting", "waiting"], "skipped", "overlap"),
     ("skip", 2, ["running"], "queued", ""),
     ("queue_one", None, [], "queued", ""),
     ("queue_one", None, ["running"], "queued", "overlap"),
@@ -435,7 +436,7 @@ CELLS = [
     ("replace", None, ["running"], "queued", "overlap"),
     ("replace", None, ["running", "waiting"], "queued", "overlap"),
     ("allow", None, ["running", "queued"], "queued", ""),
-    ("allow", 1, ["running"], "skipped", "overlap"),
+    ("allow", 1, ["running"], "queued", "overlap"),
 ]
 
 
@@ -568,7 +569,7 @@ class TestTheFollower:
         node, parent, busy, last = (
             make_node(),
             due_schedule(),
-            make_manual_schedule(),
+            make_manual_schedule(max_queued=0),
             make_manual_schedule(),
         )
         link(parent, "succeeded", busy)
@@ -673,7 +674,8 @@ class TestCycles:
 
     @pytest.mark.tier("ci")
     def test_a_cycle_of_skips_written_bypassing_the_model_ends_at_once(self, max_depth) -> None:
-        node, first, second = make_node(), due_schedule(), make_manual_schedule()
+        node, first = make_node(), due_schedule(max_queued=0)
+        second = make_manual_schedule(max_queued=0)
         ChainLink.objects.bulk_create(
             ChainLink(schedule=source, event="skipped", follower=target)
             for source, target in ((first, second), (second, first))

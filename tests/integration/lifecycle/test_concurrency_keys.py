@@ -35,13 +35,14 @@ class TestOverlap:
     @pytest.mark.parametrize(
         ("values", "state"),
         [
-            ({"overlap": "skip"}, "skipped"),
+            ({"overlap": "skip"}, "queued"),
+            ({"overlap": "skip", "max_queued": 0}, "skipped"),
             ({"overlap": "skip", "max_active": 2}, "claimed"),
             ({"overlap": "queue_one"}, "queued"),
             ({"overlap": "queue_all"}, "queued"),
             ({"overlap": "replace"}, "queued"),
             ({"overlap": "allow"}, "claimed"),
-            ({"overlap": "allow", "max_active": 1}, "skipped"),
+            ({"overlap": "allow", "max_active": 1}, "queued"),
         ],
     )
     def test_the_active_run_of_another_schedule_counts(
@@ -63,13 +64,13 @@ class TestOverlap:
     @pytest.mark.parametrize(
         ("overlap", "waiting", "state"),
         [
-            ("queue_one", 1, "skipped"),
-            ("queue_all", 2, "queued"),
-            ("queue_all", 3, "skipped"),
+            ("skip", 1, "queued"),
+            ("queue_one", 1, "queued"),
+            ("queue_all", 3, "queued"),
             ("replace", 2, "queued"),
         ],
     )
-    def test_waiting_runs_of_a_scope_share_one_queue(
+    def test_the_waiting_runs_of_another_schedule_fill_no_queue(
         self, overlap: str, waiting: int, state: str
     ) -> None:
         other = make_due_for(ago=-60)
@@ -208,8 +209,13 @@ def _competing_runs(schedule: Schedule, rows: list[Run]) -> OpenRuns:
         == ("queued", 0, "overlap", "timetable")
     ]
     blocking = active or [run.pk for run in waiting]
+    own = [run for run in counted if run.schedule_id == schedule.pk and run.trigger == "timetable"]
     return OpenRuns(
-        active=len(active), blocked_by=min(blocking, default=None), waiting=len(waiting)
+        active=len(active),
+        blocked_by=min(blocking, default=None),
+        waiting=len(waiting),
+        own_waiting=sum(run in waiting for run in own),
+        own_scheduled=sum(run in waiting or run.pk in active for run in own),
     )
 
 
@@ -286,8 +292,9 @@ class TestOneTick:
         later = timedelta(seconds=OVERLAP_GRACE_SECONDS + 1)
         holding = member.leases._entries[run.run_id]
         holding.since = holding.since - later
-        (skipped,) = member.tick(capacity=0).claimed.skipped
-        assert (skipped.schedule_key, skipped.details) == (second.key, {"blocked_by": run.run_id})
+        member.tick(capacity=0)
+        waiting = run_of(second)
+        assert (waiting.state, waiting.details) == ("queued", {"blocked_by": run.run_id})
 
     def test_a_strict_scope_is_decided_beside_its_active_run_only(self) -> None:
         backend = MemoryLockBackend()

@@ -111,9 +111,10 @@ def test_a_run_that_was_claimed_since_the_read_is_not_overlapped() -> None:
     queued = lifecycle.queue_manual(schedule, by="ada")
     assert lifecycle.claim_queued({queued.pk: new_owner_token()}, make_node().pk).runs
 
-    (skipped,) = lifecycle.claim([decision], make_node().pk).skipped
+    assert lifecycle.claim([decision], make_node().pk).runs == ()
 
-    assert (skipped.reason, skipped.details) == ("overlap", {"blocked_by": queued.pk})
+    waiting = schedule.runs.get(state="queued")
+    assert (waiting.reason, waiting.details) == ("overlap", {"blocked_by": queued.pk})
 
 
 @pytest.mark.databases("postgresql")

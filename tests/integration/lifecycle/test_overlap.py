@@ -72,7 +72,9 @@ def test_the_pure_table_says_the_same(
     policy: str, most: int | None, places: int, active: int, waiting: int, state: str
 ) -> None:
     schedule = Schedule(overlap=policy, max_active=most, max_queued=places)
-    runs = OpenRuns(active=active, blocked_by=1 if active else None, waiting=waiting)
+    runs = OpenRuns(
+        active=active, waiting=waiting, own_waiting=waiting, own_scheduled=active + waiting
+    )
     assert {"start": "claimed", "queue": "queued", "skip": "skipped"}[
         overlap_action(schedule, runs)
     ] == state

@@ -25,7 +25,7 @@ def one_off(**values):
 
 def policy():
     row = Schedule.objects.get()
-    return row.effective_overlap, row.max_queued
+    return row.effective_overlap(), row.max_queued
 
 
 @pytest.fixture

@@ -40,7 +40,7 @@ def alerts(settings, clock):
 
 def chain(**options):
     recording("load", None, overlap="allow")
-    seen = recording("report", None, **options)
+    seen = recording("report", None, **(options or {"overlap": "queue_all", "max_queued": 0}))
     link("load", "report")
     return seen
 
@@ -57,9 +57,10 @@ def burst(node, count=3):
 @pytest.mark.parametrize(
     ("options", "is_reported"),
     [
-        ({}, True),
+        ({"max_queued": 1}, True),
+        ({"max_queued": 0}, False),
         ({"overlap": "queue_all", "max_queued": 1}, True),
-        ({"overlap": "allow", "max_active": 2}, True),
+        ({"overlap": "allow", "max_active": 1, "max_queued": 1}, True),
         ({"overlap": "queue_one"}, False),
         ({"overlap": "replace"}, False),
     ],
@@ -71,6 +72,14 @@ def test_a_burst_alerts_once_unless_the_policy_asks_for_it(node, alerts, options
         assert Run.objects.filter(state="skipped").exists()
         assert alerts() == [("report", "late")] * is_reported
     assert bool(find_dropped()) is is_reported
+
+
+@pytest.mark.every_database
+def test_by_default_a_follower_gets_each_result_in_order(node, alerts):
+    seen = chain(overlap="skip")
+    parents = burst(node) + burst(node)
+    run_due()
+    assert ([ctx.parent.run_id for ctx in seen], alerts()) == (parents, [])
 
 
 @pytest.mark.every_database
@@ -116,7 +125,7 @@ def test_a_run_that_the_claim_of_another_schedule_replaces_alerts(node, alerts, 
     lifecycle.claim([decide(schedules.get("other"))], node.pk)
 
     assert alerts() == [("report", "late")]
-    assert 'overlap="queue_all"' in Notification.objects.get().facts["error"]
+    assert "were dropped" in Notification.objects.get().facts["error"]
 
 
 @pytest.mark.tier("ci")

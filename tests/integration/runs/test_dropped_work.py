@@ -5,8 +5,6 @@ from celery import Celery, _state
 from django.urls import reverse
 
 from distcron_app import cron, job, lifecycle, once, schedules
-from distcron_app.checks.doctor.catching_up import check_catching_up
-from distcron_app.conf import get_config
 from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 from distcron_app.models import Run, Schedule
 from distcron_app.queries.run_explanations.states import explain_run
@@ -44,6 +42,10 @@ class TestMarks:
     def node(self):
         return make_node(lease_seconds=10 * DAY.total_seconds())
 
+    @pytest.fixture
+    def short_queue(self, monkeypatch):
+        monkeypatch.setattr("distcron_app.lifecycle.policies.overlap.DEFAULT_MAX_QUEUED", 1)
+
     def start(self, node, key):
         queued = Run.objects.filter(schedule__key=key, state="queued").order_by("pk").first()
         if queued is None:
@@ -58,11 +60,11 @@ class TestMarks:
 
     def chain(self, when=FIVE_MINUTES, **options):
         recording("load", when)
-        recording("report", None, **options)
+        recording("report", None, **(options or {"max_queued": 0}))
         link("load", "report")
 
     @pytest.mark.tier("ci")
-    @pytest.mark.parametrize("overlap", ["skip", "queue_one", "replace"])
+    @pytest.mark.parametrize("overlap", ["queue_one", "replace"])
     def test_children_of_a_backfill(self, clock, node, overlap):
         self.chain(cron("0 9 * * *", timezone="UTC"), overlap=overlap)
         ctl("backfill", "load", *THREE_DAYS, "--yes")
@@ -82,7 +84,7 @@ class TestMarks:
 
     def test_grandchildren_of_parents_that_catch_up(self, clock, node):
         self.chain()
-        recording("mail", None)
+        recording("mail", None, max_queued=0)
         link("report", "mail")
         clock.move_to(NINE + 5 * MINUTE)
         for _ in range(2):
@@ -105,6 +107,30 @@ class TestMarks:
         self.execute(node, "load")
         self.execute(node, "other")
         assert skips() == [False]
+
+    @pytest.mark.usefixtures("short_queue")
+    @pytest.mark.parametrize("overlap", ["skip", "queue_all"])
+    @pytest.mark.parametrize("cause", ["backfill", "manual", "catch-up"])
+    def test_a_burst_of_parents_may_exceed_the_queue_limit(self, clock, node, overlap, cause):
+        self.chain(cron("0 9 * * *", timezone="UTC"), overlap=overlap, max_queued=1)
+        if cause == "backfill":
+            ctl("backfill", "load", *THREE_DAYS, "--yes")
+        elif cause == "manual":
+            for _ in range(3):
+                ctl("run", "load", "--behind")
+        clock.move_to(NINE + 2 * DAY if cause == "catch-up" else SECOND / 2)
+        for _ in range(3):
+            self.execute(node, "load")
+        states = Run.objects.filter(schedule__key="report").values_list("state", flat=True)
+        assert list(states) == ["queued"] * 3
+
+    @pytest.mark.usefixtures("short_queue")
+    def test_a_follower_that_is_always_too_slow_does_not_pile_up(self, clock, node):
+        self.chain(max_queued=2)
+        for index in range(5):
+            clock.move_to(NINE + 5 * index * MINUTE)
+            self.execute(node, "load")
+        assert skips() == [False, False]
 
     def test_not_an_ordinary_job(self, clock, node):
         recording("load", FIVE_MINUTES)
@@ -150,20 +176,17 @@ class TestBeforehand:
     def chain(self):
         recording("load")
         recording("report", None, overlap="queue_all")
-        recording("mail", None)
+        recording("mail", None, overlap="queue_one")
         link("load", "report")
         link("report", "mail")
-
-    def doctor(self):
-        return [(each.level, each.text) for each in check_catching_up(get_config())]
 
     @pytest.mark.parametrize(
         ("options", "most"),
         [
-            ({}, 1),
+            ({"max_queued": 0}, 1),
             ({"overlap": "queue_one"}, 2),
-            ({"overlap": "queue_all", "max_queued": 5}, 6),
-            ({"overlap": "allow", "max_active": 3}, 3),
+            ({"max_queued": 5}, 6),
+            ({"overlap": "allow", "max_active": 3, "max_queued": 0}, 3),
             ({"overlap": "replace"}, 1),
         ],
     )
@@ -179,9 +202,9 @@ class TestBeforehand:
     def test_the_backfill_command_warns(self):
         answer = ctl("backfill", "load", *THREE_DAYS, "--dry-run", "--json")
         assert answer.data["plan"]["may_skip"] == ["mail"]
-        assert QUEUE_ALL in answer.error
-        schedules.update("mail", overlap="queue_all")
-        assert QUEUE_ALL not in ctl("backfill", "load", *THREE_DAYS, "--dry-run").error
+        assert "busy: mail." in answer.error
+        schedules.update("mail", overlap="skip")
+        assert "busy" not in ctl("backfill", "load", *THREE_DAYS, "--dry-run").error
 
     @pytest.mark.usefixtures("chain")
     def test_the_backfill_pages_warn(self, admin_client):
@@ -195,30 +218,6 @@ class TestBeforehand:
         )
         for page in (dashboard, admin):
             assert "busy: mail." in page.text
-
-    @pytest.mark.usefixtures("chain")
-    def test_doctor_notes_a_chain_that_only_a_backfill_affects(self):
-        assert self.doctor() == [
-            ("ok", f"before a backfill, give these chained schedules {QUEUE_ALL}: mail")
-        ]
-        schedules.update("mail", overlap="queue_all")
-        assert self.doctor() == []
-
-    @pytest.mark.usefixtures("chain")
-    @pytest.mark.parametrize("cause", ["misfire", "trigger", "backfill"])
-    def test_doctor_warns_if_parents_run_back_to_back(self, settings, cause):
-        if cause == "misfire":
-            schedules.update("load", misfire="run_all")
-        elif cause == "trigger":
-            configure(settings, TRIGGER_INTERVAL_SECONDS=900)
-            schedules.update("load", FIVE_MINUTES)
-        else:
-            ctl("backfill", "load", *THREE_DAYS, "--yes")
-        assert self.doctor() == [("warning", "runs are skipped in a catch-up or backfill: mail")]
-
-    @pytest.mark.usefixtures("task_schedule")
-    def test_doctor_warns_of_a_task_that_is_more_frequent_than_the_trigger(self):
-        assert self.doctor() == [("warning", "runs are skipped in a catch-up or backfill: total")]
 
 
 class TestResume:

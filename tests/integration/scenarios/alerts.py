@@ -263,7 +263,7 @@ class Alerts:
             is_open = any(not each.is_early for each in problems)
             expect(is_open, f"{recipient} heard {outcome}, but there was no alert.")
         if outcome.event == "late":
-            expect('overlap="queue_all"' in message.text, f"No advice in: {message.text}")
+            expect("max_queued" in message.text, f"No advice in: {message.text}")
         if outcome.needs_backfill and not (schedule.is_one_off or schedule.is_deleted):
             expect("schedulerctl backfill" in message.text, f"No backfill in: {message.text}")
         elif outcome.event not in ("recovered", "paused") and not outcome.run.is_task:

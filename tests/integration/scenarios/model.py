@@ -91,7 +91,7 @@ class Model:
         # A task that was cancelled before its time still waits for that time.
         if not (run.is_task and not run.attempt and run.due_at > self.now):
             run.due_at, run.is_retried_manually = self.now, True
-        run.state, run.first_started_at = "queued", None
+        run.state, run.first_started_at, run.was_retried = "queued", None, True
         run.is_asked_to_stop = run.is_replaced = False
         _bind(run, self.environment)
         for alerts in self.alerts.values():
@@ -614,6 +614,11 @@ class Model:
     def _apply_overlap(self, run: Run, *, may_skip: bool = True) -> bool:
         """Return whether the run may start at once."""
         policy, limit = run.schedule.overlap, run.schedule.max_active
+        # An explicit "skip" keeps a one-off from waiting at all.
+        may_wait = run.schedule["max_queued"] and not (run.schedule.is_one_off and policy == "skip")
+        is_unique = run.origin == "chain" or run.schedule.is_one_off
+        if policy in ("skip", "allow") and is_unique and may_wait:
+            policy = "queue_all"
         others = [each for each in self._blocking(run.scope) if each is not run]
         ahead = [
             each
@@ -625,7 +630,7 @@ class Model:
         is_busy = len(ahead) >= limit
         run.waits_for = ""
         if run.is_scheduled and any(each.state == "running" for each in ahead):
-            self.covered.add((policy, _timing(run)))
+            self.covered.add((run.schedule.overlap, _timing(run)))
         if policy == "replace" and (is_busy or run.is_scheduled):
             self._replace(run, waiting + ahead * is_busy)
             waiting = []
@@ -633,9 +638,12 @@ class Model:
             return True
         self._cover("overlap", [run])
         room = {"queue_one": 1, "replace": 1, "queue_all": run.schedule["max_queued"]}
-        # A backfill does not displace a scheduled run.
-        behind_backfill = sum(each.origin != "backfill" for each in ahead) < limit
-        if len(waiting) < max(room.get(policy, 0), behind_backfill):
+        if policy in room:
+            has_room = sum(each.schedule is run.schedule for each in waiting) < room[policy]
+        else:
+            own = [e for e in ahead + waiting if e.schedule is run.schedule and e.is_scheduled]
+            has_room = may_wait and sum(not e.was_retried for e in own) < limit
+        if has_room:
             run.waits_for = "overlap"
         elif may_skip:
             self.alerts[run.environment].overlapped(run, ahead + waiting, self.now)

@@ -186,6 +186,7 @@ class Run:
     is_replaced: bool = False
     # A user has retried it, and that attempt has not begun.
     is_retried_manually: bool = False
+    was_retried: bool = False
     # Of the latest attempt. It has no end if its node has died.
     started_at: datetime | None = None
     times_out_at: datetime | None = None

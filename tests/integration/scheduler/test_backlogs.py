@@ -94,7 +94,7 @@ class TestBatches:
     def test_a_bulk_retry_starts_in_the_given_order(self, member):
         schedule = make_schedule(max_active=2)
         failed = [make_run(schedule, "failed", attempt=1).pk for _ in range(3)]
-        queue_retries(failed[::-1], behind=True, ended_by=None)
+        queue_retries(failed[::-1], by="ops", behind=True, ended_by=None)
         assert ids(claim(member, 8)) == [failed[2], failed[1]]
 
     @LENGTHS

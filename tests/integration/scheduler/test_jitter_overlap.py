@@ -124,7 +124,7 @@ def test_a_full_node_decides_for_another_schedule_with_its_concurrency_key(
 ):
     due_schedule(ago=0, concurrency_key="books", interval_seconds=3600)
     minute()
-    due_schedule(ago=0, concurrency_key="books", **JITTER)
+    due_schedule(ago=0, concurrency_key="books", max_queued=0, **JITTER)
     minute(capacity=0)
     assert states() == ["claimed", "skipped"]
 

@@ -145,17 +145,15 @@ def test_a_rare_run_fails_instead_of_being_skipped_silently(
     ] * claims
 
 
-@pytest.mark.parametrize(
-    ("change", "second"), [(NEW_ARGUMENT, "queued"), (NEW_JOB, "queued"), ({}, "skipped")]
-)
-def test_a_follower_that_waits_keeps_its_later_runs(member, frozen_clock, change, second):
+@pytest.mark.parametrize("change", [NEW_ARGUMENT, NEW_JOB])
+def test_a_follower_that_waits_keeps_its_later_runs(member, frozen_clock, change):
     follower = synced(frozen_clock, change | {"kind": "manual", "next_run_at": None})
     for _ in range(2):
         parent = due_schedule()
         ChainLink.objects.create(schedule=parent, follower=follower)
         lifecycle.finish([report(start_next(parent, member.row))])
 
-    assert [run.state for run in follower.runs.order_by("pk")] == ["queued", second]
+    assert [run.state for run in follower.runs.order_by("pk")] == ["queued", "queued"]
 
     models.QuerySet(Schedule).filter(pk=follower.pk).update(defined_in="")
     Run.objects.filter(schedule=follower).update(job=parent.job)

@@ -90,7 +90,7 @@ def test_explicit_skip_in_code_applies(monkeypatch):
     Code(monkeypatch).define(once(at, key="skips", overlap="skip"), once(at, key="waits"))
     sync(SyncActor(actor="test"))
 
-    policies = {row.key: row.effective_overlap for row in Schedule.objects.all()}
+    policies = {row.key: row.effective_overlap() for row in Schedule.objects.all()}
     assert policies == {"skips": "skip", "waits": "queue_all"}
 
 

@@ -74,5 +74,5 @@ def test_chosen_skip_of_a_one_off_is_kept_by_repeats_and_exports(write, tmp_path
     write(**steps[-1])
     import_file("import", tmp_path / "export", ctl("export", "--json").out, "--skip-invalid")
 
-    stored = {(row.effective_overlap, bool(row.max_queued)) for row in Schedule.objects.all()}
+    stored = {(row.effective_overlap(), bool(row.max_queued)) for row in Schedule.objects.all()}
     assert (stored, AuditEntry.objects.count()) == ({(expected, expected != "skip")}, audited)

@@ -52,6 +52,7 @@ DISTCRON = {
     **DISTCRON,  # noqa: F405
     # Keep the demo's code-defined schedule out of the test databases.
     "SYNC_ON_MIGRATE": False,
+    "CREATE_DEFAULT_GROUPS": True,
     # Parallel test processes share a Redis, but not their databases.
     "NAMESPACE": f"test-{os.environ.get('PYTEST_XDIST_WORKER', 'alone')}",
 }

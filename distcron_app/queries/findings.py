@@ -23,7 +23,6 @@ AREAS = {
     "calendars": gettext_lazy("calendars"),
     "imports": gettext_lazy("imports"),
     "notifications": gettext_lazy("notifications"),
-    "groups": gettext_lazy("groups"),
     "admin": gettext_lazy("admin"),
     "celery": "Celery",
     "host": gettext_lazy("host"),

@@ -13,7 +13,13 @@ from tests.compatibility import DOCUMENTED_API, RELEASES
 from tests.compatibility.api import describe_api
 
 # The lines of the snapshot that the next release withdraws. The changelog names each of them.
-WITHDRAWN = {"doctor nodes.ignored_pause", "doctor nodes.tasks"}
+WITHDRAWN = {
+    "doctor nodes.ignored_pause",
+    "doctor nodes.tasks",
+    "doctor schedules.catching_up",
+    "doctor groups.permissions",
+    "doctor groups.readable",
+}
 
 
 def test_documented_names_and_signatures_still_exist():

@@ -8,11 +8,9 @@ from django.db import DatabaseError, InterfaceError
 from django.utils.translation import gettext as _
 
 from distcron_app.checks.doctor.admin import check_admin
-from distcron_app.checks.doctor.catching_up import check_catching_up
 from distcron_app.checks.doctor.celery import check_celery
 from distcron_app.checks.doctor.database import check_database
 from distcron_app.checks.doctor.database_rules import DatabaseInfo, evaluate_connections
-from distcron_app.checks.doctor.groups import check_groups
 from distcron_app.checks.doctor.host import check_disk, check_open_files
 from distcron_app.checks.doctor.imports import check_imports
 from distcron_app.checks.doctor.log_emails import check_log_emails
@@ -108,12 +106,11 @@ def _check_tables(config: Config, info: DatabaseInfo, offset: float) -> list[Fin
         *_run_or_warn("nodes", lambda: _check_live_nodes(config, info, round(offset * 1000))),
         *_run_or_warn("schedules", lambda: _check_schedules_and_alerts(config)),
         *_run_or_warn("imports", check_imports),
-        *_run_or_warn("groups", lambda: check_groups(config)),
     ]
 
 
 def _check_schedules_and_alerts(config: Config) -> list[Finding]:
-    checks = (check_schedules, check_catching_up, check_notifications, check_trigger)
+    checks = (check_schedules, check_notifications, check_trigger)
     return [finding for check in checks for finding in check(config)]
 
 

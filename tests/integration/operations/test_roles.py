@@ -13,7 +13,6 @@ from django.test import Client
 from django.urls import reverse
 
 from distcron_app.admin.schedule_actions import ADMIN_ACTIONS
-from distcron_app.checks.doctor.runner import diagnose
 from distcron_app.models import AuditEntry, RunOutput, Schedule
 from distcron_app.operations import roles
 from tests.factories import make_run, make_schedule, make_user
@@ -96,32 +95,20 @@ def test_default_groups_can_be_turned_off(settings, enabled, count):
     assert Group.objects.count() == count
 
 
-def group_findings():
-    return {finding.subject: finding for finding in diagnose() if finding.area == "groups"}
+@pytest.mark.parametrize(("is_testing", "count"), [(True, 0), (False, 2)])
+def test_a_test_database_gets_no_groups_by_default(settings, is_testing, count):
+    settings.DISTCRON = {}
+    if not is_testing:
+        settings.ALLOWED_HOSTS = ["example.com"]
+    Group.objects.all().delete()
+    roles.create_default_groups(apps.get_app_config("distcron"), using="default")
+    assert Group.objects.count() == count
 
 
-@pytest.mark.tier("ci")
-def test_doctor_lists_other_groups_with_default_permissions():
-    for name, codename in (("Support", "view_output"), ("Personnel", "view_user")):
-        Group.objects.create(name=name).permissions.add(Permission.objects.get(codename=codename))
-    (finding,) = group_findings().values()
-    assert (finding.subject, finding.level) == ("Support", "ok")
-    assert finding.text.endswith(": view_output")
-
-
-@pytest.mark.tier("ci")
-@pytest.mark.parametrize("role", list(MAY))
-def test_doctor_warns_when_a_fixture_overwrites_a_default_group(role, tmp_path, settings):
-    pk = Group.objects.get(name=role).pk
+@pytest.mark.parametrize(("name", "keeps"), [("Customers", False), (roles.OPERATOR, True)])
+def test_a_fixture_inherits_no_permissions_of_a_default_group(tmp_path, name, keeps):
+    pk = Group.objects.get(name=roles.OPERATOR).pk
     fixture = tmp_path / "groups.json"
-    fixture.write_text(
-        json.dumps([{"model": "auth.group", "pk": pk, "fields": {"name": "Customers"}}])
-    )
+    fixture.write_text(json.dumps([{"model": "auth.group", "pk": pk, "fields": {"name": name}}]))
     call_command("loaddata", fixture, verbosity=0)
-
-    finding = group_findings()["Customers"]
-    assert finding.level == "warning"
-    assert role in finding.consequence
-
-    settings.DISTCRON = {**settings.DISTCRON, "CREATE_DEFAULT_GROUPS": False}
-    assert group_findings()["Customers"].level == "ok"
+    assert Group.objects.get(name=name).permissions.exists() is keeps

@@ -780,7 +780,7 @@ def test_doctor_documentation_lists_exactly_the_existing_codes() -> None:
     shown = set(re.findall(r"`([a-z]+\.[a-z_]+)`", page))
 
     assert len(_codes()) > 30
-    assert shown == _codes() | {"groups.readable", "nodes.readable", "schedules.readable"}
+    assert shown == _codes() | {"nodes.readable", "schedules.readable"}
 
 
 def test_every_code_belongs_to_a_named_area() -> None:

@@ -17,6 +17,12 @@ SERVER_SQL = {
     "mysql": "CONCAT_WS(' ', @@hostname, @@port, UUID_SHORT() >> 24)",
 }
 _DATABASE_SQL = {"postgresql": "current_database()", "mysql": "DATABASE()"}
+# A value that a table keeps for life, and that its copy from a dump does not share.
+_TABLE_SQL = {
+    "postgresql": "SELECT %s::regclass::oid",
+    "mysql": """SELECT UNIX_TIMESTAMP(create_time) FROM information_schema.tables
+                WHERE table_schema = DATABASE() AND table_name = %s""",
+}
 READ_ONLY_SQL = {
     "postgresql": "current_setting('transaction_read_only')::bool",
     # Compare read_only as text, because a server may report a name instead of a number.
@@ -50,3 +56,18 @@ def database_identity() -> list[str]:
         return [str(os.getpid())]
     file = os.stat(path)
     return [str(file.st_dev), str(file.st_ino)]
+
+
+def database_place(table: str) -> list[str]:
+    """Return values that last through restarts, and change if the database is moved or copied.
+
+    The address alone would miss a copy in another Compose project, which has the same host name.
+    """
+    given = connection.settings_dict
+    address = [given["HOST"], given["PORT"], given["NAME"], given["OPTIONS"].get("service", "")]
+    if connection.vendor not in _TABLE_SQL:
+        # Leave out the device number, which can change at a reboot.
+        return [*map(str, address), database_identity()[-1]]
+    with connection.cursor() as cursor:
+        cursor.execute(_TABLE_SQL[connection.vendor], [table])
+        return [*map(str, address), str(cursor.fetchone()[0])]

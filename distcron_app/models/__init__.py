@@ -26,6 +26,7 @@ from distcron_app.models.maintenance import Maintenance
 from distcron_app.models.node_pauses import NodePause
 from distcron_app.models.nodes import Deployment, Node
 from distcron_app.models.notifications import Notification, NotificationLook
+from distcron_app.models.origins import Origin
 from distcron_app.models.policies import POLICY_FIELDS, is_exclusive
 from distcron_app.models.restarts import NodeRestart
 from distcron_app.models.runs import Attempt, Run, RunDay, RunOutput, RunQuerySet, ended_attempt
@@ -76,6 +77,7 @@ __all__ = [
     "NodeRestart",
     "Notification",
     "NotificationLook",
+    "Origin",
     "ParallelIncident",
     "Run",
     "RunDay",

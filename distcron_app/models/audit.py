@@ -49,6 +49,7 @@ class AuditEntry(PrimaryModel):
         RESUME_NODE = "resume_node", _("resume node")
         MAINTENANCE_ON = "maintenance_on", _("start maintenance")
         MAINTENANCE_OFF = "maintenance_off", _("end maintenance")
+        CONFIRM_DATABASE = "confirm_database", _("confirm database")
         TEST_ALERT = "test_alert", _("send test alert")
 
     at = InstantField(_("at"), default=utc_now)

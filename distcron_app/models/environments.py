@@ -28,6 +28,8 @@ HAS_OWN_ENVIRONMENTS = Q(environments__gt="")
 def runs_here(environment: Environment | None = None) -> Q:
     """Return the condition for the schedules that start automatically in this environment."""
     environment = environment or current_environment()
+    if environment.copied:
+        return Q(pk__gt=environment.copied.schedule) & runs_here(environment._replace(copied=None))
     if environment.runs(""):
         return Q(environments="") | _is_listed(environment)
     return HAS_OWN_ENVIRONMENTS & _is_listed(environment)
@@ -36,7 +38,7 @@ def runs_here(environment: Environment | None = None) -> Q:
 def runs_elsewhere(environment: Environment | None = None) -> Q:
     """Return the opposite of ``runs_here()``, written so that it can use a partial index."""
     environment = environment or current_environment()
-    if environment.runs(""):
+    if environment.runs("") and not environment.copied:
         return HAS_OWN_ENVIRONMENTS & ~_is_listed(environment)
     return ~runs_here(environment)
 
@@ -57,6 +59,12 @@ def schedule_runs_here(model: Any, environment: Environment | None = None) -> Q:
 def starts_here(model: Any, environment: Environment | None = None) -> Q:
     """Return the condition for the runs or backfills that this environment must execute."""
     environment = environment or current_environment()
+    if copied := environment.copied:
+        is_new = Q(pk__gt=getattr(copied, model._meta.model_name))
+        if model._meta.model_name == "run":
+            # Recovering a copied run can trigger its followers.
+            is_new &= Q(parent=None) | Q(parent__gt=copied.run)
+        return is_new & starts_here(model, environment._replace(copied=None))
     follows_schedule = Q(requested_in=None) & schedule_runs_here(model, environment)
     return Q(requested_in=environment.name) | follows_schedule
 

@@ -130,6 +130,8 @@ class Node(PrimaryModel):
     LOCKS_FAILED = "locks_away"
     # The node's ``alert`` text contains this name while a fault of one of its workers lasts.
     WORKER_FAILED = "worker_failed"
+    # The same, while the node holds the work in a copied database.
+    COPIED_WORK = "copied_work"
 
     id = models.UUIDField(primary_key=True, default=uuid.uuid4, editable=False)
     name = models.CharField(_("name"), max_length=100)
@@ -262,9 +264,15 @@ class Node(PrimaryModel):
         return self.WORKER_FAILED in self.alert and self.is_here
 
     @property
+    def holds_copied_work(self) -> bool:
+        """Return whether a node of this environment takes its database for a copy."""
+        return self.COPIED_WORK in self.alert and self.is_here
+
+    @property
     def is_unhealthy(self) -> bool:
         """Return whether the node's ``alert`` fails a health check, and is not just a warning."""
-        return self.cannot_alert or self.has_lock_outage or self.has_worker_fault
+        has_fault = self.cannot_alert or self.has_lock_outage or self.has_worker_fault
+        return has_fault or self.holds_copied_work
 
     def serves(self, queue: str) -> bool:
         """Return whether the node takes runs from ``queue``."""

@@ -181,6 +181,12 @@ def compose_node_message(message_id: str, event: dict[str, Any], config: Config)
             if event["event"] == "worker_failed":
                 template = _("A worker of node %(name)s does not work")
                 advice = _("If it hangs, cancel its runs, and then force them to stop.")
+            if event["event"] == "origin_failed":
+                template = _("Node %(name)s holds the work in a copied database")
+                advice = _(
+                    "If it is a copy, only new work runs. To end this alert, list the original "
+                    "environment in DEFAULT_ENVIRONMENTS."
+                )
             details = [error, advice, _reminder_text(config)]
             if event["event"] == "worker_growing":
                 template = _("A worker of node %(name)s keeps growing")

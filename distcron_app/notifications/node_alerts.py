@@ -98,8 +98,8 @@ class NodeAlert:
     node: str
     config: Config
     audiences: Sequence[Audience] = ()
-    # The prefix of the event names: "node", "worker", or "restart" if only the new node of a hot
-    # restart has failed. Only "node" alerts the schedules' recipients, since their runs are missed.
+    # The prefix of the event names: "node", "worker", "origin" for a copied database, or "restart"
+    # if only a hot restart has failed. Only "node" alerts the schedules' recipients.
     topic: str = "node"
 
     def report_failure(self, notified: dict[str, str], *, cause: str, since: str) -> Results:

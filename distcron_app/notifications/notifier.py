@@ -80,8 +80,6 @@ class Notifier:
         # Send in a separate thread, so that a hung mail server does not block event detection.
         self._sending = _BackgroundTask("messages", kept.borrowed()(deliver))
         self._checking = _BackgroundTask("incidents", kept.borrowed()(check_incidents))
-        # A paused node does not ping PING_URL, so that the external monitor raises an alert if no
-        # working node is left.
         self.is_node_paused = False
         self._pinging = _BackgroundTask("ping", kept.borrowed()(ping_fleet))
         self._ping_at = 0.0
@@ -89,13 +87,16 @@ class Notifier:
         self._growth = _GrowthWarning()
         self._warning = _BackgroundTask("growth", self._growth)
         self._warn_at = 0.0
-        self._fault = _FaultAlert(clock)
+        self._fault = _FaultAlert(clock, "worker")
         self._alerting = _BackgroundTask("fault", self._fault)
         self._fault_since: float | None = None
         self._alert_at = 0.0
+        self._copy = _FaultAlert(clock, "origin")
+        self._alerting_copy = _BackgroundTask("copy", self._copy)
+        self._copy_alert_at = 0.0
         self._work = (
             *(self._scanning, self._checking, self._sending),
-            *(self._pinging, self._flushing, self._warning, self._alerting),
+            *(self._pinging, self._flushing, self._warning, self._alerting, self._alerting_copy),
         )
         self._poll_error = ""
         self._working_at = clock.monotonic()
@@ -169,6 +170,20 @@ class Notifier:
             self._alerting.start(self._config)
         return f"[{Node.WORKER_FAILED}] {text}" if is_lasting else text
 
+    def report_copy(self, cause: str) -> None:
+        """Alert that work is held in a copied database; "" if it is not. Call it regularly."""
+        self._copy.update(cause)
+        now = self._clock.monotonic()
+        if (cause or self._copy.notified) and now >= self._copy_alert_at:
+            self._copy_alert_at = now + _FAULT_CHECK_SECONDS
+            self._alerting_copy.start(self._config)
+
+    @property
+    def _may_ping(self) -> bool:
+        """Return False if the node is paused or holds work, so that the monitor raises an alert."""
+        is_held = self.is_node_paused or current_environment().copied
+        return bool(self._config.ping_url and not is_held)
+
     def invalidate(self) -> None:
         """Check for recipients again on the next poll, because a schedule was edited."""
         self._recheck_at = 0.0
@@ -220,7 +235,7 @@ class Notifier:
     def _start_due(self, *, check_stalls: bool, ping: bool) -> None:
         self._recheck_recipients()
         now = self._clock.monotonic()
-        if ping and self._config.ping_url and now >= self._ping_at and not self.is_node_paused:
+        if ping and now >= self._ping_at and self._may_ping:
             self._ping_at = now + self._config.ping_seconds / _PING_CHECKS
             self._pinging.start(self._config)
         if not self._has_recipients:
@@ -235,7 +250,7 @@ class Notifier:
     def flush(self) -> None:
         """Start all the work that later polls would do, because the node is about to exit."""
         config = self._config
-        if config.ping_url and not self.is_node_paused:
+        if self._may_ping:
             # This node is about to exit, so it cannot wait until the ping is due. Ping if half of
             # the interval has passed, or a node that is started just too early would leave the ping
             # to its next start.
@@ -271,11 +286,11 @@ class _GrowthWarning:
 
 
 class _FaultAlert:
-    """Sends the alert about a faulty worker, its reminders and its recovery."""
+    """Sends the alert about a fault of the node, its reminders and its recovery."""
 
-    def __init__(self, clock: Clock) -> None:
-        self._clock = clock
-        self._key = f"worker-{uuid.uuid4().hex}"
+    def __init__(self, clock: Clock, topic: str) -> None:
+        self._clock, self._topic = clock, topic
+        self._key = f"{topic}-{uuid.uuid4().hex}"
         self._cause = self._since = ""
         self._recovers_at = 0.0
         # Only the first recovery is reported at once, so that a flapping worker floods nobody.
@@ -289,7 +304,7 @@ class _FaultAlert:
             self._recovers_at = self._clock.monotonic() + self._stable_seconds
 
     def __call__(self, config: Config) -> None:
-        alert = NodeAlert(key=self._key, node=config.label, config=config, topic="worker")
+        alert = NodeAlert(key=self._key, node=config.label, config=config, topic=self._topic)
         if cause := self._cause:
             _log_errors(alert.report_failure(self.notified, cause=cause, since=self._since))
         elif self._clock.monotonic() >= self._recovers_at:

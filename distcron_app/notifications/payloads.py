@@ -17,7 +17,13 @@ _TELEGRAM_LIMIT = 4096
 # Keeps a card below Teams' 28 KB even at three bytes per character.
 _TEAMS_LIMIT = 6000
 _PAGERDUTY_SUMMARY_BYTES = 1024
-_RECOVERIES = ("recovered", "node_recovered", "restart_recovered", "worker_recovered")
+_RECOVERIES = (
+    "recovered",
+    "node_recovered",
+    "restart_recovered",
+    "worker_recovered",
+    "origin_recovered",
+)
 _PAGERDUTY_SEVERITIES = {"late": "warning", "test": "info"}
 
 

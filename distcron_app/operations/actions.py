@@ -22,6 +22,7 @@ from distcron_app.models import Backfill, Run, Schedule
 from distcron_app.operations import (
     alerts,
     backfills,
+    copies,
     edits,
     forced_stops,
     jitter,
@@ -460,6 +461,11 @@ BEGIN_MAINTENANCE = Action(
 END_MAINTENANCE = Action(
     label=_("End maintenance"),
     operation=maintenance.end_maintenance,
+    permission=permissions.MANAGE_MAINTENANCE,
+)
+CONFIRM_DATABASE = Action(
+    label=_("Confirm database"),
+    operation=copies.confirm_database,
     permission=permissions.MANAGE_MAINTENANCE,
 )
 RELEASE_LOCK = Action(

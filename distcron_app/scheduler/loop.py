@@ -36,6 +36,7 @@ from distcron_app.scheduler.claiming.lock_gate import LockGate
 from distcron_app.scheduler.contention import BlockedRows
 from distcron_app.scheduler.due.lanes import TASKS, Lane, loop_job_names
 from distcron_app.scheduler.hot_restart import ParentLink, RestartRelay
+from distcron_app.scheduler.housekeeping.copy_watch import CopyWatch
 from distcron_app.scheduler.housekeeping.pruner import Pruner
 from distcron_app.scheduler.housekeeping.sweeper import SWEEP_SECONDS, Sweeper, SweepResult
 from distcron_app.scheduler.housekeeping.time_slice import SLICE_SECONDS
@@ -92,6 +93,7 @@ class Scheduler:
             find_level, log, clock=clock, stall_seconds=config.node_lease_seconds
         )
         self._sweeper = Sweeper(config=config, clock=clock)
+        self._copy = CopyWatch(log, self._sweeper.notifier)
         self._gate = LockGate(config, clock, find_level)
         self._supervisor = (SpawningSupervisor if pool.is_spawning else RunSupervisor)(
             session, pool, health=self._health, on_crash=self._sweeper.request_sweep
@@ -144,6 +146,8 @@ class Scheduler:
         for signum in signals_named("SIGUSR1"):
             signal.signal(signum, self._on_status_signal)
         self._sweeper.notifier.start()
+        self._copy.examine()
+        self._heartbeat.update_stats(alert=self._copy.problem)
         self._register()
         listener = WakeupListener(self._on_wakeup, self._on_new_task)
         listener.start()
@@ -169,6 +173,7 @@ class Scheduler:
             self._pruner.stop()
             self._pruner.join()
             self._session.stop()
+            self._copy.close()
             self._close_pipe()
 
     def _open_pipe(self) -> None:
@@ -318,7 +323,7 @@ class Scheduler:
             self._sweeper.notifier.forget_errors()
         # Put a problem with sending alerts first, because the stored text may be truncated.
         notifier = self._sweeper.notifier
-        problems = [notifier.problem(), notifier.report_faults(faults), alert]
+        problems = [notifier.problem(), self._copy.problem, notifier.report_faults(faults), alert]
         problems += (claimer.failures.cause for claimer in self._claimers)
         if self._restarts:
             problems.append(self._restarts.problem)
@@ -388,6 +393,7 @@ class Scheduler:
         self._supervisor.reconcile_starts()
         if self._heartbeat.fenced:
             dropped = self._supervisor.requeue_waiting()
+            self._copy.examine_again()
             self._session.reregister(
                 dropped=dropped,
                 drain_seconds=self._shutdown.seconds_left,
@@ -422,6 +428,7 @@ class Scheduler:
         heartbeat.update_stats(claimed_last_hour=session.totals.claimed_last_hour(now))
         if self._shutdown.is_retired:
             return False
+        self._copy.sweep()
         self._apply_maintenance_mode(result.maintenance)
         self._apply_pause(node_pauses.is_paused(session.node_id))
         self._publisher.set_paused(self._is_on_hold)

@@ -142,6 +142,11 @@ TROUBLES = {
         "worker_faults",
         {"overview", "status", "doctor"},
     ),
+    "copied database": (
+        [nodes(alert=f"[{Node.COPIED_WORK}] the database looks like a copy")],
+        "copied_work",
+        {"overview", "status", "doctor"},
+    ),
     "node without locks": (
         [nodes(alert=f"[locks_away] {LOCK_ERROR}")],
         "locks_unavailable",

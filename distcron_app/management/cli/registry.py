@@ -45,7 +45,7 @@ GROUPS = (
     ),
     (
         gettext_lazy("Administration"),
-        ("audit", "token", "prune", "partitions", "replan", "bench", "schema"),
+        ("audit", "token", "prune", "partitions", "replan", "confirm-database", "bench", "schema"),
     ),
 )
 NAMES = tuple(name for _title, names in GROUPS for name in names)

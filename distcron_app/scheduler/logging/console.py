@@ -37,13 +37,14 @@ _STYLES = {
     "restart_failed": _ERROR,
     "run_started": ("info", "▶"),
     "skipped": ("info", "⤼"),
-    "node_resumed": _SUCCESS,
+    **dict.fromkeys(("node_resumed", "database_confirmed"), _SUCCESS),
     **dict.fromkeys(("ready", "workers_spawned", "status", "pruned", "handed_over"), _INFO),
     **dict.fromkeys(("stop_asked", "drain_asked", "draining", "time_limit", "sleeping"), _INFO),
     **dict.fromkeys(("started", "left", "reactivated", "resumed", "worker_recycled"), _SUCCESS),
     **dict.fromkeys(("maintenance_off", "database_back", "locks_back", "broker_back"), _SUCCESS),
     **dict.fromkeys(("database_away", "database_error", "broker_away"), _ERROR),
     **dict.fromkeys(("node_hung", "worker_died", "worker_broken", "pool_broken", "cut"), _ERROR),
+    "copied_work": _ERROR,
 }
 # Matches the line that Django prints for an error that ends a command.
 _ERROR_MESSAGE = re.compile(r"\w+Error: ")

@@ -213,6 +213,12 @@ class EventFormatter:
     def _on_worker_growing(self, fields: Fields) -> str:
         return describe_growth(fields["pid"], fields["grown_mb"], fields["jobs"])
 
+    def _on_copied_work(self, fields: Fields) -> str:
+        return str(fields["cause"])
+
+    def _on_database_confirmed(self, fields: Fields) -> str:
+        return _("database confirmed, the held work is released")
+
     def _on_node_paused(self, fields: Fields) -> str:
         return _("node paused, no new runs will start here")
 

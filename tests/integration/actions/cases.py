@@ -51,7 +51,11 @@ _ALLOWED_BY = {
         *(actions.ADD_JITTER, actions.SEND_TEST_ALERT),
     ),
     "delete_schedule": (actions.DELETE,),
-    "change_maintenance": (actions.BEGIN_MAINTENANCE, actions.END_MAINTENANCE),
+    "change_maintenance": (
+        actions.BEGIN_MAINTENANCE,
+        actions.END_MAINTENANCE,
+        actions.CONFIRM_DATABASE,
+    ),
     "force_release_lock": (actions.RELEASE_LOCK,),
     "delete_run": (actions.PRUNE, actions.PRUNE_ONE_OFFS, actions.CHANGE_PARTITIONS),
 }
@@ -67,10 +71,11 @@ WITHOUT_JOB_PERMISSION = {
     *(actions.DRAIN_NODE, actions.BEGIN_MAINTENANCE, actions.END_MAINTENANCE),
     *(actions.PRUNE, actions.PRUNE_ONE_OFFS, actions.CHANGE_PARTITIONS),
     *(actions.SEND_TEST_ALERT, actions.RELEASE_LOCK, actions.RESTART_NODE),
-    *(actions.PAUSE_NODE, actions.RESUME_NODE),
+    *(actions.PAUSE_NODE, actions.RESUME_NODE, actions.CONFIRM_DATABASE),
 }
 # Actions without a case, and the tests that cover them instead.
 EXEMPT = {
+    actions.CONFIRM_DATABASE: "scheduler/test_copies.py",
     actions.RESTART_NODE: "management/test_schedulerctl_restart.py",
     actions.PRUNE: "management/test_schedulerctl_prune.py",
     actions.PRUNE_ONE_OFFS: "management/test_schedulerctl_prune.py",

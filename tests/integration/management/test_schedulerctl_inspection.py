@@ -507,6 +507,7 @@ class TestStatus:
                 "all_paused": 0,
                 "cannot_alert": 0,
                 "worker_faults": 0,
+                "copied_work": 0,
             },
             "warnings": [],
             "locks": {"backend": "memory", "answers": True, "problem": ""},

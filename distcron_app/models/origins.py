@@ -1,0 +1,33 @@
+"""The place and settings with which each environment last used the database."""
+
+from __future__ import annotations
+
+from django.db import models
+
+from distcron_app.language import gettext_lazy as _
+from distcron_app.models.base import PrimaryModel
+
+
+class Origin(PrimaryModel):
+    """Where one environment's nodes last found the database, or a hold on the work in a copy.
+
+    A copy of the database contains these rows, so a node can tell that it is no longer there.
+    """
+
+    # The environment's name, with a suffix for a hold. It is the primary key so that loaddata
+    # replaces the row of the same environment.
+    key = models.CharField(max_length=110, primary_key=True)
+    environment = models.CharField(max_length=100, blank=True)
+    debug = models.BooleanField()
+    # Checksums of ``database_place()`` and ``database_identity()``.
+    place = models.CharField(max_length=64)
+    server = models.CharField(max_length=64)
+    # For a hold, the fields of ``CopiedWork``.
+    held = models.JSONField(null=True)
+
+    class Meta:
+        verbose_name = verbose_name_plural = _("database")
+        default_permissions = ()
+
+    def __str__(self) -> str:
+        return self.key

@@ -24,7 +24,7 @@ from distcron_app.lifecycle import task_runs
 from distcron_app.models import Schedule
 from distcron_app.models.wakeups import announce_task_on_commit
 from distcron_app.task_backend import calls, registration
-from distcron_app.task_backend.framework import InvalidTask, signals_named
+from distcron_app.task_backend.framework import invalid_task, signals_named
 from distcron_app.task_backend.options import queue_problem
 from distcron_app.task_backend.registration import TaskJob
 
@@ -45,9 +45,9 @@ def enqueue(backend: Any, task: Any, args: Sequence[Any], kwargs: Mapping[str, A
     """Queue a validated task, and return its result. Bad input raises before any write."""
     job = registration.jobs.get(task.module_path)
     if job is None or task.func.__name__ == "<lambda>":
-        raise InvalidTask(registration.late_problem(task.module_path))
+        raise invalid_task(registration.late_problem(task.module_path))
     if problem := queue_problem(task.queue_name):
-        raise InvalidTask(problem)
+        raise invalid_task(problem)
     # The run copies these two options, whereas nodes read the others from the validated schedule.
     if "delivery" in job.options or "concurrency_key" in job.options:
         _check_options(job)
@@ -95,7 +95,7 @@ def _run_after(task: Any, now: datetime) -> datetime | None:
     if timezone.is_naive(at):
         at = timezone.make_aware(at, timezone.get_default_timezone())
     if at > _LATEST:
-        raise InvalidTask(_("run_after must be before the year 9999, got %s.") % at)
+        raise invalid_task(_("run_after must be before the year 9999, got %s.") % at)
     return at if at > now else None
 
 

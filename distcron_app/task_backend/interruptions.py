@@ -23,6 +23,7 @@ from distcron_app.jobs.secrets.masking import masker
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.models import Run
 from distcron_app.task_backend import execution, results
+from distcron_app.task_backend.framework import has_receivers
 
 logger = logging.getLogger("distcron.tasks")
 
@@ -36,7 +37,7 @@ _pending = deque[tuple[Run, Any]]()
 
 def send_finished(run_ids: Collection[int]) -> None:
     """Queue the signal for runs that have just failed for good. Never raises."""
-    if not execution.has_receivers():
+    if not has_receivers("task_finished"):
         return
     ended = Run.objects.filter(pk_in(run_ids), state__in=Run.RETRYABLE_STATES).monitored().own()
     try:

@@ -28,6 +28,7 @@ from distcron_app.jobs.signature import Signature, call_signature
 from distcron_app.jobs.tasks import django_tasks
 from distcron_app.jobs.tasks.sent_tasks import is_allowed
 from distcron_app.lazy import deferred
+from distcron_app.task_backend.framework import UnusableBackport
 from distcron_app.task_backend.options import Options, queue_problem, read_options
 
 if TYPE_CHECKING:
@@ -39,6 +40,12 @@ else:
 
 # Count limits would delete the results of a busy task before anyone has read them.
 _DEFAULTS = {"overlap": "allow", "keep_succeeded": 0, "keep_failed": 0}
+# Wagtail enqueues several equal calls of these for one change, and they fail if they overlap.
+_SERIAL_TASKS = (
+    "modelsearch.tasks.insert_or_update_object_task",
+    "wagtail.search.tasks.insert_or_update_object_task",
+    "wagtail.tasks.update_reference_index_task",
+)
 # The parameter of a task's job that receives the JobContext. No task can have one of this name.
 _CONTEXT = "distcron:context"
 # A path that can stand in a job's name and a key as it is, even if the database ignores case.
@@ -172,6 +179,8 @@ def _import_app_tasks() -> None:
             continue
         try:
             _import_submodules(import_module(f"{app.name}.tasks"))
+        except UnusableBackport:
+            raise
         except Exception as error:
             message = _(
                 "distcron imports %(app)s.tasks at startup. If that module has no Django tasks, "
@@ -238,10 +247,15 @@ def _columns(task: Any, label: str) -> dict[str, Any]:
     # Each run has its call's queue. The schedule's is the one that the options must suit.
     if not queue_problem(task.queue_name):
         columns["queue"] = task.queue_name
+    is_serial = path in _SERIAL_TASKS
     for options in backends.values():
         for pattern, policy in options.policies.items():
             if is_allowed(path, [pattern]):
                 columns |= policy
+                # A limit for all tasks is not meant to raise that of a serial one.
+                is_serial &= pattern.startswith("*") or "max_active" not in policy
+    if is_serial:
+        columns["max_active"] = 1
     if columns.get("concurrency_key"):
         columns.setdefault("max_active", 1)
     return columns | {

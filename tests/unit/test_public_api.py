@@ -14,11 +14,8 @@ from tests.compatibility.api import describe_api
 
 # The lines of the snapshot that the next release withdraws. The changelog names each of them.
 WITHDRAWN = {
-    "doctor nodes.ignored_pause",
-    "doctor nodes.tasks",
-    "doctor schedules.catching_up",
-    "doctor groups.permissions",
-    "doctor groups.readable",
+    *("doctor nodes.ignored_pause", "doctor nodes.tasks", "doctor schedules.catching_up"),
+    *("doctor groups.permissions", "doctor groups.readable", "doctor notifications.log_email"),
 }
 
 

@@ -13,7 +13,6 @@ from distcron_app.checks.doctor.database import check_database
 from distcron_app.checks.doctor.database_rules import DatabaseInfo, evaluate_connections
 from distcron_app.checks.doctor.host import check_disk, check_open_files
 from distcron_app.checks.doctor.imports import check_imports
-from distcron_app.checks.doctor.log_emails import check_log_emails
 from distcron_app.checks.doctor.long_jobs import check_killed_drains, check_long_jobs
 from distcron_app.checks.doctor.nodes import check_nodes, evaluate_clocks
 from distcron_app.checks.doctor.notifications import check_alerting, check_notifications
@@ -79,7 +78,6 @@ def diagnose(
             if deploy and tables
             else ()
         ),
-        *check_log_emails(),
         *check_admin(),
         *check_celery(config),
         check_open_files(config),

@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
 
 from distcron_app.jobs.execution.tracebacks import ExceptionInfo
+from distcron_app.jobs.output.log_emails import leave_to_alerts
 
 
 class FailureRecord(NamedTuple):
@@ -105,6 +106,7 @@ def _emit(logger: logging.Logger, record: logging.LogRecord) -> None:
     """
     last_event_id = getattr(sys.modules.get("sentry_sdk"), "last_event_id", None)
     before = last_event_id() if last_event_id else None
+    leave_to_alerts(record)
     logger.handle(record)
     if last_event_id and last_event_id() == before:
         importlib.import_module("sentry_sdk.integrations.logging").EventHandler().handle(record)

@@ -27,7 +27,7 @@ from typing import Any, TextIO
 from distcron_app.database.exact_json import UNSTORABLE
 from distcron_app.errors import RunStopped
 from distcron_app.jobs.execution import inheritance
-from distcron_app.jobs.output import log_streams
+from distcron_app.jobs.output import log_emails, log_streams
 from distcron_app.jobs.output.descriptors import DescriptorCapture, detach_standard_streams
 from distcron_app.private_apis import MethodPatch
 
@@ -487,6 +487,7 @@ def _mask_record(buffer: OutputBuffer, record: logging.LogRecord) -> str:
         # tracebacks differently.
         record.exc_text = exc_text
         return text
+    log_emails.hide_exception(record)
     record.exc_text = record.exc_text and buffer.mask(record.exc_text)
     record.message = buffer.mask(record.message)
     # Leave a dictionary message as it is, because structlog's formatter needs it.

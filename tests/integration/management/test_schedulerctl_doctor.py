@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import math
 import os
 import pty
@@ -18,12 +17,10 @@ from typing import Any
 import pytest
 from django.db import connection
 from django.test import override_settings
-from django.utils.log import AdminEmailHandler
 from django_redis import get_redis_connection
 
 from distcron_app.checks.doctor import database_rules, schedules
 from distcron_app.checks.doctor.nodes import check_nodes
-from distcron_app.checks.doctor.runner import diagnose
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.locks.wakeup_pipes import PipeListener
@@ -135,21 +132,6 @@ def test_warnings_count_with_strict_alone(healthy: None, flags: tuple[str, ...],
 
     assert level(answer, "nodes.versions") == "warning"
     assert (answer.code, answer.data["healthy"]) == (code, code == 0)
-
-
-def test_the_warning_about_log_emails_passes_strict(settings, monkeypatch) -> None:
-    settings.ADMINS = ["ops@example.com"]
-    monkeypatch.setattr(logging.root, "handlers", [AdminEmailHandler()])
-    # Without the other warnings of the test project.
-    findings = [each for each in diagnose() if each.area == "notifications"]
-    monkeypatch.setattr(
-        "distcron_app.management.cli.subcommands.doctor.diagnose", lambda **_options: findings
-    )
-
-    answer = doctor("--strict")
-
-    assert level(answer, "notifications.log_email") == "warning"
-    assert (answer.code, answer.data["healthy"]) == (0, True)
 
 
 def test_passed_checks_of_one_subject_form_one_paragraph(healthy: None) -> None:

@@ -182,9 +182,13 @@ def test_a_generator_that_has_passed_on_an_error_is_not_closed():
     assert isinstance(next(errors), OSError)
 
 
-def test_an_email_to_the_admins_has_the_variables_and_keeps_none(use_handler, settings):
+def test_an_email_to_the_admins_has_the_variables_and_keeps_none(
+    use_handler, settings, monkeypatch
+):
     settings.ADMINS = [("Ops", "ops@example.com")] if django.VERSION < (6,) else ["ops@example.com"]
-    use_handler(AdminEmailHandler(include_html=True))
+    use_handler(logging.NullHandler())
+    handlers = [AdminEmailHandler(include_html=True)]
+    monkeypatch.setattr(logging.getLogger("distcron.jobs"), "handlers", handlers)
     on_celery(limited_assignment(1, PREFIX + "sync", ending="cause"))
     assert "Local object" in mail.outbox[0].alternatives[0].content
     assert survivors() == []

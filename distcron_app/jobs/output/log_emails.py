@@ -1,0 +1,68 @@
+"""Keep Django's ``AdminEmailHandler`` from repeating alerts and from revealing secrets.
+
+The handlers get a filter when a record is on its way to them, because a project can configure
+logging at any time. The filter passes every record that has not been marked here.
+"""
+
+from __future__ import annotations
+
+import copy
+import dataclasses
+import logging
+from collections.abc import Iterator
+
+from django.utils.log import AdminEmailHandler
+
+# The marks on a record. Formatters and Sentry leave out attributes with a leading underscore.
+_HAS_ALERT, _HAS_SECRETS = "_distcron_has_alert", "_distcron_has_secrets"
+
+
+def leave_to_alerts(record: logging.LogRecord) -> None:
+    """Send no email for a run's failure, except through a handler on the record's own logger."""
+    _mark(record, _HAS_ALERT)
+
+
+def hide_exception(record: logging.LogRecord) -> None:
+    """Make emails show the record's masked traceback. They would otherwise read the exception."""
+    if record.exc_info:
+        _mark(record, _HAS_SECRETS)
+
+
+@dataclasses.dataclass(frozen=True)
+class _Filter:
+    handler: AdminEmailHandler
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        if hasattr(record, _HAS_ALERT) and self._repeats_alert(record):
+            return False
+        if not (record.exc_info and hasattr(record, _HAS_SECRETS)):
+            return True
+        # Other handlers share the record, and a filter can return a copy only since Python 3.12.
+        masked = copy.copy(record)
+        masked.exc_info, masked.stack_info = None, record.exc_text
+        self.handler.handle(masked)
+        return False
+
+    def _repeats_alert(self, record: logging.LogRecord) -> bool:
+        kind, base = type(self.handler), AdminEmailHandler
+        # A subclass may send the record elsewhere, such as to a chat.
+        is_djangos = (kind.emit, kind.send_mail) == (base.emit, base.send_mail)
+        return is_djangos and self.handler not in _email_handlers(logging.getLogger(record.name))
+
+
+def _mark(record: logging.LogRecord, mark: str) -> None:
+    setattr(record, mark, True)
+    logger: logging.Logger | None = logging.getLogger(record.name)
+    while logger is not None:
+        for handler in _email_handlers(logger):
+            # Go first, or a filter that limits the rate would count a masked record twice.
+            if _Filter(handler) not in handler.filters:
+                handler.filters = [_Filter(handler), *handler.filters]
+        logger = logger.parent
+
+
+def _email_handlers(logger: logging.Logger) -> Iterator[AdminEmailHandler]:
+    for handler in logger.handlers:
+        # Since Python 3.12, a QueueHandler refers to its listener, which has the actual handlers.
+        listened = getattr(getattr(handler, "listener", None), "handlers", ())
+        yield from (each for each in (handler, *listened) if isinstance(each, AdminEmailHandler))

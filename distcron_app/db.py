@@ -7,6 +7,7 @@ ruff bans Django's names.
 
 from __future__ import annotations
 
+import bisect
 import contextlib
 import contextvars
 import functools
@@ -118,6 +119,26 @@ def on_commit(
 ) -> None:
     """Call ``callback`` after the current transaction commits, or now if there is none."""
     transaction.on_commit(callback, using or db_alias(), robust)
+
+
+class _First(functools.partial[object]):
+    """A callback of ``on_commit_first()``."""
+
+
+def on_commit_first(callback: Callable[[], object], using: str | None = None) -> None:
+    """Like ``on_commit()``, but go before its callbacks, because one that raises drops the rest."""
+    wrapper: Any = connections[using or db_alias()]
+    on_commit(_First(callback), using)
+    # A TestCase finds the callbacks to capture by their position.
+    if wrapper.in_atomic_block and not is_in_test_case(wrapper):
+        entries = wrapper.run_on_commit
+        entry = entries.pop()
+        bisect.insort(entries, entry, key=lambda each: not isinstance(each[1], _First))
+
+
+def is_in_test_case(wrapper: Any) -> bool:
+    """Return whether a connection is in the transaction of a ``TestCase``, which never commits."""
+    return any(getattr(each, "_from_testcase", False) for each in wrapper.atomic_blocks)
 
 
 @functools.cache

@@ -5,7 +5,8 @@ import sys
 from importlib import import_module
 
 import django
-from django.db import IntegrityError
+from asgiref.sync import sync_to_async
+from django.db import IntegrityError, connection
 
 from distcron_app import RetryLater
 
@@ -44,6 +45,11 @@ def identity(value):
 @task
 def fail(message="declined"):
     raise Declined(message)
+
+
+@task
+def refuse(password):
+    raise Declined(password)
 
 
 @task
@@ -94,3 +100,8 @@ def return_object():
 async def add_later(a, b):
     await asyncio.sleep(0)
     return a + b
+
+
+@task
+async def schemas_later():
+    return [connection.schema_name, await sync_to_async(lambda: connection.schema_name)()]

@@ -16,7 +16,7 @@ from django.db import Error, connections
 from django.utils.translation import gettext_lazy
 
 from distcron_app.clock import Clock
-from distcron_app.db import atomic, connection, db_alias, on_commit
+from distcron_app.db import atomic, connection, db_alias, on_commit, on_commit_first
 from distcron_app.lazy import deferred
 from distcron_app.models.nodes import Node
 
@@ -94,7 +94,7 @@ def _after_commit(callback: Callable[[], None], using: str | None) -> None:
     # Autocommit is off, so wait for the commit. Under manual transaction management, Django accepts
     # on_commit() only inside an atomic block.
     with atomic(using=using, savepoint=False, writes=False):
-        on_commit(callback, using)
+        on_commit_first(callback, using)
 
 
 @contextlib.contextmanager

@@ -2,29 +2,30 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 from collections.abc import Callable, Mapping, Sequence
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connections
 from django.utils import timezone
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import utc_now
 from distcron_app.conf import current_environment
-from distcron_app.db import db_alias, is_separate, on_commit
+from distcron_app.database import tenants
+from distcron_app.db import atomic, connection
 from distcron_app.jobs import registry
 from distcron_app.jobs.concurrency_keys import render_key
 from distcron_app.jobs.context import current_context
-from distcron_app.jobs.tasks.django_tasks import CALL, NOT_DEFAULT
+from distcron_app.jobs.tasks.django_tasks import CALL, NOT_DEFAULT, TENANT
 from distcron_app.lazy import deferred
 from distcron_app.lifecycle import task_runs
 from distcron_app.models import Schedule
 from distcron_app.models.wakeups import announce_task_on_commit
-from distcron_app.task_backend import calls, registration
-from distcron_app.task_backend.framework import invalid_task, signals_named
+from distcron_app.task_backend import calls, registration, transactions
+from distcron_app.task_backend.framework import has_receivers, invalid_task, signals_named
 from distcron_app.task_backend.options import queue_problem
 from distcron_app.task_backend.registration import TaskJob
 
@@ -37,6 +38,9 @@ else:
 
 # Later times would overflow when they are shown in another time zone.
 _LATEST = datetime(9999, 1, 1, tzinfo=UTC)
+# How long a committed run waits for its caller's other transactions. The time runs out only if the
+# caller has died, and it is then unknown whether they committed.
+HOLD = timedelta(hours=1)
 # The jobs whose options this process has found valid, by name.
 _checked: dict[str, TaskJob] = {}
 
@@ -56,6 +60,8 @@ def enqueue(backend: Any, task: Any, args: Sequence[Any], kwargs: Mapping[str, A
     arguments = calls.dump(task, task_runs.new_result_id(now), job.positional, args, kwargs)
     if not current_environment().runs(""):
         arguments[CALL][NOT_DEFAULT] = True
+    if tenant := tenants.active():
+        arguments[CALL][TENANT] = tenants.reference(tenant)
     job.mark_call(arguments[CALL])
     template, sender = job.options.get("concurrency_key", ""), _awaiting_schedule(task)
     priority = int(task.priority) + task_runs.PRIORITY_OFFSET
@@ -70,14 +76,48 @@ def enqueue(backend: Any, task: Any, args: Sequence[Any], kwargs: Mapping[str, A
     )
     result = calls.load(task, arguments, enqueued_at=calls.in_project_time(now))
 
-    def insert() -> None:
-        _insert(job, new, run_after)
-        announce_task_on_commit()
-        for signal in signals_named("task_enqueued"):
-            signal.send(type(backend), task_result=result)
+    def insert(at: datetime | None) -> None:
+        with tenants.using(tenant):
+            _publish(functools.partial(_insert, job, new, at), type(backend), result)
 
-    _with_caller(insert)
+    def settle(change: Callable[[str], None]) -> None:
+        if not connection.needs_rollback:  # That rollback removes the run.
+            with tenants.using(tenant):
+                change(result.id)
+
+    def release(result_id: str) -> None:
+        task_runs.release_task(result_id, run_after)
+        announce_task_on_commit()
+
+    aliases, inserts_now = transactions.awaited()
+    if not aliases:
+        insert(run_after)
+    elif inserts_now:
+        transactions.after_commits(
+            aliases, lambda: settle(release), on_rollback=lambda: settle(task_runs.withdraw_task)
+        )
+        insert(max(now + HOLD, run_after or now))
+    else:
+        transactions.after_commits(aliases, lambda: insert(run_after))
     return result
+
+
+def _publish(insert: Callable[[], None], sender: type, result: Any) -> None:
+    """Insert the run, and let the receivers of ``task_enqueued`` finish before a node sees it."""
+    hides = has_receivers("task_enqueued") and connection.get_autocommit()
+    failure = None
+    with atomic() if hides else contextlib.nullcontext():
+        insert()
+        try:
+            with atomic() if hides else contextlib.nullcontext():
+                for signal in signals_named("task_enqueued"):
+                    signal.send(sender, task_result=result)
+        except Exception as error:  # noqa: BLE001 - a receiver's error must not undo the call
+            failure = error
+    if not connection.needs_rollback:
+        announce_task_on_commit()
+    if failure is not None:
+        raise failure
 
 
 def _check_options(job: TaskJob) -> None:
@@ -121,31 +161,3 @@ def _insert(job: TaskJob, new: task_runs.NewTask, run_after: datetime | None) ->
         raise ImproperlyConfigured(
             message % {"task": job.options["name"], "key": job.options["key"]}
         )
-
-
-def _with_caller(insert: Callable[[], None]) -> None:
-    """Call ``insert`` now, unless the caller is in a transaction on another database.
-
-    In that case, call it once all of the caller's transactions have committed. A transaction on
-    ``default`` counts as the caller's only one, if it can include the run.
-    """
-    waiting = {each.alias for each in connections.all(initialized_only=True) if _is_atomic(each)}
-    if waiting <= {db_alias()} or (db_alias() in waiting and not is_separate()):
-        insert()
-        return
-
-    def committed(alias: str) -> None:
-        waiting.discard(alias)
-        if not waiting:
-            insert()
-
-    for alias in list(waiting):
-        on_commit(functools.partial(committed, alias), using=alias)
-
-
-def _is_atomic(connection: Any) -> bool:
-    """Return whether the connection is in an atomic block, apart from those of ``TestCase``."""
-    if not connection.in_atomic_block:
-        return False
-    blocks = getattr(connection, "atomic_blocks", None)
-    return not (blocks and getattr(blocks[-1], "_from_testcase", False))

@@ -16,10 +16,12 @@ from typing import Any
 
 from django.db import connections
 
+from distcron_app.database import tenants
 from distcron_app.errors import JobError
 from distcron_app.jobs import registry
 from distcron_app.jobs.output import capture
 from distcron_app.jobs.secrets.masking import masker
+from distcron_app.jobs.tasks.django_tasks import tenant_of
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.models import Run
 from distcron_app.task_backend import execution, results
@@ -80,8 +82,16 @@ def _send(run: Run, result: Any) -> None:
     mask = masker(run.arguments, registry.declared_secrets(run.job, run.arguments))
     error = JobError(run.error or run.get_reason_display())
     try:
+        tenant = tenants.find(tenant_of(run.arguments))
+    except JobError as gone:
+        # The receivers would act on the public schema instead.
+        logger.warning("task_finished_not_sent runs=%s cause=%s", [run.pk], gone)
+    else:
         # Unlike a worker, this process masks its log records only on request.
-        with contextlib.nullcontext() if mask is str else capture.installed():
+        with (
+            tenants.using(tenant),
+            contextlib.nullcontext() if mask is str else capture.installed(),
+        ):
             execution.send_handling(error, result, mask)
     finally:
         connections.close_all()

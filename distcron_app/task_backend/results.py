@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 from typing import Any
 
+from distcron_app.database import tenants
 from distcron_app.errors import JobError, RunStopped, RunTimedOut, UnknownJob
 from distcron_app.jobs import registry
+from distcron_app.jobs.tasks.django_tasks import tenant_of
 from distcron_app.lifecycle.task_runs import with_result_id
 from distcron_app.models import Attempt, Run, RunOutput, RunQuerySet, ended_attempt
 from distcron_app.task_backend import calls
@@ -25,9 +27,12 @@ _STAND_INS: dict[str, type[Exception]] = {
 
 
 def read(result_id: object) -> Any:
-    """Return the result, or None if there is no such run or its task has left the code."""
+    """Return the result, or None if there is no such run or its task has left the code.
+
+    A tenant cannot read another tenant's results.
+    """
     run = next(iter(with_details(with_result_id(result_id))), None)
-    return None if run is None else of_run(run)
+    return None if run is None or tenants.is_foreign(tenant_of(run.arguments)) else of_run(run)
 
 
 def with_details(runs: RunQuerySet) -> RunQuerySet:

@@ -277,7 +277,7 @@ def test_task_commits_and_rolls_back_with_its_caller(make_shop, separate):
     assert recorded(host, "echo") == ["('committed',)"]
 
 
-def test_task_commits_with_default_although_another_database_rolls_back(make_shop):
+def test_task_is_dropped_if_another_database_rolls_back(make_shop):
     other = 'DATABASES["other"] = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}'
     host = make_shop(settings=other)
     host.shell("""
@@ -287,12 +287,28 @@ def test_task_commits_with_default_although_another_database_rolls_back(make_sho
 
         with suppress(ZeroDivisionError), transaction.atomic("other"):
             with transaction.atomic():
-                echo.enqueue("committed")
+                echo.enqueue("half committed")
             echo.enqueue("rolled back")
             1 / 0
+        with transaction.atomic("other"), transaction.atomic():
+            echo.enqueue("committed")
     """)
     host.manage("runscheduler", "--once")
     assert recorded(host, "echo") == ["('committed',)"]
+    assert len(host.runs()) == 1
+
+
+@pytest.mark.parametrize("version", ["0.7.0", "0.9.0", "0.11.0"])
+@pytest.mark.parametrize("django", ["5.2", "6.1"])
+def test_old_backport_is_refused(make_shop, version, django):
+    requirements = (f"django-tasks=={version}", f"django=={django}.*")
+    environment = Environment(f"tasks-{version}-{django}", requirements, django=django)
+    host = make_shop(environment, migrate=False)
+    host.write("shop/tasks.py", "import django_tasks\ndjango_tasks.task()(print)")
+    for command in ("check", "runscheduler"):
+        error = host.manage(command, check=False).stderr
+        assert f"does not work with django-tasks {version}" in error
+        assert "AUTODISCOVER_EXCLUDE" not in error
 
 
 @pytest.mark.parametrize("database", ["postgresql", "mariadb", "mysql"])

@@ -1,4 +1,4 @@
-"""django-tenants: the users of a tenant cannot reach the scheduler in the public schema."""
+"""django-tenants: tasks run in their tenant, whose users cannot reach the shared scheduler."""
 
 import re
 from textwrap import dedent
@@ -10,7 +10,7 @@ from tests.hosts.databases import create_database
 from tests.hosts.environments import Environment
 from tests.separate_database import GUIDE
 
-TENANTS = Environment("tenants", ("django-tenants",), ("postgres",))
+TENANTS = Environment("tenants", ("django-tenants", "django-tasks", "celery[redis]"), ("postgres",))
 SETTINGS = """
 ALLOWED_HOSTS = ["*"]
 DATABASES["default"]["ENGINE"] = "django_tenants.postgresql_backend"
@@ -333,3 +333,111 @@ def test_imported_tenant_commands_run_in_their_schemas(make_host):
     assert [run["state"] for run in runs] == ["succeeded"] * 5, runs
     found = [sorted(re.findall("<.+>", run["output"])) for run in runs]
     assert sorted(found) == sorted(COMMAND_LINES.values())
+
+
+TASK_SETTINGS = """
+POLICIES = {
+    "shop.tasks.flaky": {"max_attempts": 2, "backoff_delays": [0]},
+    "shop.tasks.committing": {"delivery": "transactional"},
+}
+TASKS = {"default": {"BACKEND": "distcron_app.task_backend.Backend"}}
+TASKS["default"]["OPTIONS"] = {"POLICIES": POLICIES}
+DISTCRON |= {"PROCESSES": 1, "THREADS": 1}
+"""
+TASKS = """
+import os
+from django.contrib.auth.models import User
+from django.db import connection, transaction
+from django_tasks import signals, task
+
+def record(name):
+    with open("seen.txt", "a") as file:
+        file.write(f"{name} {connection.schema_name} {User.objects.get(pk=1)}\\n")
+
+def finished(task_result, **kwargs):
+    task_result.refresh()
+    record(f"{task_result.task.name}-finished")
+
+signals.task_finished.connect(finished)
+
+@task
+def wander():
+    connection.set_schema("acme")
+
+@task
+def plain():
+    record("plain")
+
+@task(takes_context=True)
+def flaky(context):
+    record(f"flaky-{context.attempt}")
+    1 / (context.attempt // 3)
+
+@task
+def committing():
+    transaction.on_commit(lambda: record("committing"))
+
+@task
+async def parent():
+    assert (await User.objects.aget(pk=1)).username == "first"
+    assert connection.tenant.pk
+    await child.aenqueue()
+
+@task
+def child():
+    record("child")
+
+@task
+def crash():
+    os.abort()
+"""
+
+
+@pytest.mark.parametrize(
+    "options", [{}, {"CONNECTION_IDLE_SECONDS": 0}, {"CELERY_QUEUES": ["default"]}], ids=str
+)
+def test_a_task_runs_in_the_tenant_that_enqueued_it(make_host, redis, options):
+    host = tenant_host(make_host, f"{TASK_SETTINGS}DISTCRON |= {options}")
+    host.write("shop/tasks.py", TASKS)
+    if "CELERY_QUEUES" in options:
+        app = f"import celery\napp = celery.Celery(broker={redis.url!r})\napp.autodiscover_tasks()"
+        host.write("mysite/celery.py", app)
+        host.write("mysite/__init__.py", "from .celery import app")
+        flags = ("-Q", "default", "--concurrency=1", "--without-mingle", "--without-gossip")
+        settings = {"DJANGO_SETTINGS_MODULE": "mysite.settings"}
+        host.spawn("celery", "-A", "mysite", "worker", *flags, env=settings)
+    code = """
+        from django_tenants.utils import schema_context
+        from shop.models import Client as Tenant
+        from shop.tasks import *
+
+        with Tenant.objects.create(schema_name="gone") as gone:
+            plain.enqueue()
+        gone.delete(force_drop=True)
+        wander.enqueue()
+        plain.enqueue()
+        with schema_context("acme"):
+            for each in (flaky, committing, parent):
+                each.enqueue()
+    """
+    shell(host, code)
+    host.start_node()
+
+    def ended(count):
+        sql = "SELECT * FROM distcron_run WHERE job LIKE 'task:%%' AND finished_at IS NOT NULL"
+        host.wait_for(lambda: len(host.query(sql)) == count, "the tasks")
+        return {row["job"].rpartition(".")[2] + " " + row["state"]: row for row in host.query(sql)}
+
+    runs = ended(7)
+    assert "'gone' no longer exists" in runs["plain failed"]["error"]
+    host.manage("schedulerctl", "retry", str(runs["flaky failed"]["id"]))
+    assert "flaky succeeded" in ended(7)
+    shell(host, "from shop.tasks import crash\nconnection.set_schema('acme')\ncrash.enqueue()")
+    seen = host.path / "seen.txt"
+    host.wait_for(lambda: "crash-finished" in seen.read_text(), "the signal of the crash")
+
+    public = ["wander-finished", "plain", "plain-finished"]
+    own = ["flaky-1", "flaky-2", "flaky-3", "committing", "child"]
+    own += [f"{name}-finished" for name in ("flaky", "committing", "parent", "child", "crash")]
+    expected = {f"{name} public root" for name in public} | {f"{name} acme first" for name in own}
+    assert set(seen.read_text().splitlines()) == expected

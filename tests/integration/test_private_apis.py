@@ -335,6 +335,7 @@ def blocks_of_test_cases(monkeypatch):
     wrapper = connections["default"]
     with transaction.atomic():
         assert [block._from_testcase for block in wrapper.atomic_blocks] == [True, False]
+        assert (wrapper.commit_on_exit, wrapper.autocommit) == (True, False)
 
 
 @listed(CONTRACTS, "Signal.receivers")

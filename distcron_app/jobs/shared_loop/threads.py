@@ -10,6 +10,7 @@ from collections.abc import Callable
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from typing import Any, TypeVar
 
+from distcron_app.database import tenants
 from distcron_app.jobs.execution.connections import clean_up_connections, prepare_connections
 from distcron_app.jobs.shared_loop.sessions import SessionWatcher
 
@@ -94,7 +95,8 @@ class RunExecutor(Executor):
 def _call_and_clean_up(function: Callable[[], T]) -> T:
     outer_transactions = prepare_connections()
     try:
-        return function()
+        with tenants.using():
+            return function()
     finally:
         clean_up_connections(outer_transactions)
 

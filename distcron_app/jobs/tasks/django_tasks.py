@@ -10,7 +10,7 @@ from __future__ import annotations
 import functools
 import inspect
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from importlib import import_module
 from types import ModuleType
 from typing import Any, NamedTuple
@@ -30,6 +30,8 @@ JOB_PREFIX = "task:"
 CALL = "distcron:call"
 # The key in a call that is set if its environment was not among DEFAULT_ENVIRONMENTS.
 NOT_DEFAULT = "not_default"
+# The key in a call that identifies its caller's tenant, in a project with django-tenants.
+TENANT = "tenant"
 _FRAMEWORKS = ("django.tasks.base", "django_tasks.base")
 
 
@@ -43,6 +45,12 @@ class TaskReturn(NamedTuple):
 def is_task_job(name: str) -> bool:
     """Return whether the job of this name executes a task, so that only enqueue() may start it."""
     return name.startswith(JOB_PREFIX)
+
+
+def tenant_of(arguments: Mapping[str, Any]) -> Mapping[str, str] | None:
+    """Return the reference to the tenant that has enqueued a task's run, if it has one."""
+    call = arguments.get(CALL)
+    return call.get(TENANT) if isinstance(call, Mapping) else None
 
 
 def is_task(value: object) -> bool:

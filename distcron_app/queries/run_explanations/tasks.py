@@ -67,6 +67,8 @@ def explain_waiting_task(run: Run, now: datetime, members: Membership) -> Explan
         )
     if run.due_at > now:
         is_deferred = run.reason == Run.Reason.DEFERRED
+        if is_deferred and not run.arguments.get(CALL, {}).get("run_after", True):
+            return Explanation(why=_("Waiting for its caller to commit on another database."))
         return Explanation(why=_("Deferred by run_after until it is due.") if is_deferred else "")
     if schedule and schedule.active_limit and not Run.objects.filter(pk=run.pk).startable():
         why = _("Waiting: the task is at its limit of concurrent runs (%d).")

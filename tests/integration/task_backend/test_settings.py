@@ -4,6 +4,7 @@ import sys
 from textwrap import dedent
 from types import ModuleType
 
+import django_tasks
 import pytest
 from django.core.exceptions import ImproperlyConfigured, ValidationError
 
@@ -210,3 +211,35 @@ def test_task_has_the_permission_and_secrets_of_its_job(own_registry, use_tasks)
 
     assert registry.get(run.job).permission == "auth.change_user"
     assert registry.masked_arguments(run.arguments, run.job) == {"a": "••••"}
+
+
+@pytest.mark.parametrize(
+    ("policies", "limit"),
+    [({}, 1), ({"*": {"max_active": 4}}, 1), ({"wagtail.*": {"max_active": 4}}, 4)],
+)
+def test_wagtails_index_tasks_run_one_at_a_time(define, use_tasks, policies, limit):
+    module = define("@task\ndef update_reference_index_task(): pass", "wagtail.tasks")
+    use_tasks(policies)
+    module.update_reference_index_task.enqueue()
+    assert Schedule.objects.get().active_limit == limit
+
+
+@pytest.mark.parametrize("version", ["0.9.0", "0.11.0"])
+def test_old_backport_is_refused(monkeypatch, version):
+    monkeypatch.setattr(django_tasks, "__version__", version)
+    with pytest.raises(ImproperlyConfigured, match=r"django-tasks>=0\.12"):
+        Backend("default", {})
+
+
+def test_check_reports_a_mistake_once_with_both_packages(use_tasks):
+    use_tasks({"shop.task.*": {"max_attempts": 2}})
+    backends = {tasks.framework.task_backends["default"], django_tasks.task_backends["default"]}
+    assert [each.id for backend in backends for each in backend.check()] == ["distcron.W054"]
+
+
+@pytest.mark.parametrize("error", [InvalidTask, django_tasks.exceptions.InvalidTaskError])
+def test_either_package_catches_an_invalid_task(define, error):
+    with pytest.raises(error, match="priority"):
+        tasks.add.using(priority=101)
+    with pytest.raises(error, match="nodes do not import"):
+        define("@task\ndef late(): pass").late.enqueue()

@@ -1,0 +1,82 @@
+"""Django's log handler emails no failure that an alert reports, and no secret."""
+
+import logging
+import sys
+
+import django
+import pytest
+from django.utils.log import AdminEmailHandler
+
+from distcron_app.testing import run_due
+from tests import sample_tasks as tasks
+
+pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("use_tasks")]
+FRAMEWORK = tasks.signals.logger.name
+SECRET = "hunter" + "22"
+
+
+class ChatHandler(AdminEmailHandler):
+    def send_mail(self, subject, message, *args, **kwargs):
+        super().send_mail("chat", message)
+
+
+@pytest.fixture
+def handle(settings, monkeypatch):
+    """Return a function that adds a handler to a logger."""
+    settings.ADMINS = ["ops@example.com" if django.VERSION >= (6,) else ("Ops", "ops@example.com")]
+    monkeypatch.setattr(logging.getLogger("distcron"), "propagate", True)
+    if django.VERSION >= (6,):  # The backport would log each signal too.
+        monkeypatch.delitem(sys.modules, "django_tasks.signals", raising=False)
+
+    def handle(name, kind=AdminEmailHandler):
+        logger = logging.getLogger(name)
+        monkeypatch.setattr(logger, "handlers", [*logger.handlers, kind()])
+
+    return handle
+
+
+def test_failed_call_is_logged_but_not_emailed(handle, mailoutbox, caplog):
+    handle("")
+    tasks.refuse.enqueue(SECRET)
+    run_due()
+
+    assert mailoutbox == []
+    errors = {each.name: each.exc_info[0] for each in caplog.records if each.exc_info}
+    assert errors == {FRAMEWORK: tasks.Declined, "distcron.jobs": tasks.Declined}
+    tasks.signals.logger.error("A task of another backend has failed.")
+    assert mailoutbox
+
+
+@pytest.mark.parametrize(
+    ("logger", "kind", "count"),
+    [
+        (FRAMEWORK, AdminEmailHandler, 1),
+        ("distcron.jobs", AdminEmailHandler, 1),
+        ("", ChatHandler, 2),
+    ],
+)
+def test_deliberate_handler_gets_a_masked_traceback(handle, mailoutbox, logger, kind, count):
+    handle(logger, kind)
+    tasks.refuse.enqueue(SECRET)
+    run_due()
+
+    assert len(mailoutbox) == count
+    for each in mailoutbox:
+        assert "Declined: ••••" in each.body
+        assert SECRET not in each.subject + each.body
+
+
+def test_error_of_a_receiver_is_emailed_without_the_secret(handle, mailoutbox):
+    def receive(**_arguments):
+        raise KeyError
+
+    tasks.refuse.enqueue(SECRET)
+    tasks.signals.task_finished.connect(receive)
+    try:
+        run_due()
+    finally:
+        tasks.signals.task_finished.disconnect(receive)
+
+    (email,) = mailoutbox
+    assert "KeyError" in email.body
+    assert SECRET not in email.body

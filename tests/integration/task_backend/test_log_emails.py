@@ -29,8 +29,9 @@ def handle(settings, monkeypatch):
         monkeypatch.delitem(sys.modules, "django_tasks.signals", raising=False)
 
     def handle(name, kind=AdminEmailHandler):
-        logger = logging.getLogger(name)
-        monkeypatch.setattr(logger, "handlers", [*logger.handlers, kind()])
+        logger, handler = logging.getLogger(name), kind()
+        handler.setLevel(logging.ERROR)
+        monkeypatch.setattr(logger, "handlers", [*logger.handlers, handler])
 
     return handle
 

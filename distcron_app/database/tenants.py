@@ -39,7 +39,7 @@ def uses_tenants() -> bool:
 
 def active() -> Any:
     """Return this thread's tenant, or None in a project without tenants."""
-    has_tenants = _has_tenant_model() and hasattr(_tenant_connection(), "set_tenant")
+    has_tenants = _tenant_model() and hasattr(_tenant_connection(), "set_tenant")
     return _tenant_connection().tenant if has_tenants else None
 
 
@@ -60,7 +60,7 @@ def find(stored: Mapping[str, str] | None) -> Any:
         return _PUBLIC
     if active() is not None:
         lookup = {"pk": stored["pk"]} if "pk" in stored else {"schema_name": stored["schema"]}
-        model, database = apps.get_model(settings.TENANT_MODEL), _tenant_connection()
+        model, database = apps.get_model(_tenant_model()), _tenant_connection()
         if tenant := model._base_manager.using(database.alias).filter(**lookup).first():
             # Without the schema, every query would fall back to the public one.
             with database.cursor() as cursor:
@@ -88,7 +88,7 @@ def activate(tenant: Any) -> None:
 
 def using(tenant: Any = None) -> contextlib.AbstractContextManager[None]:
     """Activate a tenant for the block. Afterwards, undo every switch on every database."""
-    return _using(tenant) if _has_tenant_model() else contextlib.nullcontext()
+    return _using(tenant) if _tenant_model() else contextlib.nullcontext()
 
 
 @contextlib.contextmanager
@@ -115,8 +115,8 @@ def _open_connections() -> list[Any]:
     return [each for each in connections.all(initialized_only=True) if hasattr(each, "set_tenant")]
 
 
-def _has_tenant_model() -> bool:
-    return hasattr(settings, "TENANT_MODEL")
+def _tenant_model() -> str:
+    return getattr(settings, "TENANT_MODEL", "")
 
 
 def _tenant_connection() -> Any:

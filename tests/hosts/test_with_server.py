@@ -337,12 +337,17 @@ def test_both_follow_the_configuration_of_django_configurations(host, port):
     assert "exit codes:\n" in host.manage("runscheduler", "--help").stdout
 
 
-def test_debug_is_reported(host, port):
-    host.add_settings("DEBUG = True")
-    parent = start(host, port, *documented_command("gunicorn", port), "--log=json")
-    (ready,) = host.wait_for(lambda: parent.events("ready"), "the banner")
-    (warning,) = parent.events("debug_enabled")
-    assert ready["settings"] == warning["settings"] == "mysite.settings"
+def test_debug_pages_are_served_only_if_their_settings_are_named(host, port):
+    host.write("mysite/dev.py", "from mysite.settings import *\nDEBUG = True")
+    manage = (host.path / "manage.py").read_text()
+    host.write("manage.py", manage.replace("mysite.settings", "mysite.dev"))
+    host.env.pop("DJANGO_SETTINGS_MODULE", None)
+    command = documented_command("gunicorn", port)
+    refused = host.spawn(*command)
+    host.wait_for(lambda: not refused.is_running, "the refusal")
+    assert "--settings=mysite.dev" in refused.output
+    start(host, port, *command, env={"DJANGO_SETTINGS_MODULE": "mysite.dev"})
+    assert get(port, "/settings") == "mysite.dev"
 
 
 def test_a_typo_under_reload_is_reported_once_but_missing_migrations_are_retried(make_site):

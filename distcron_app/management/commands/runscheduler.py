@@ -237,6 +237,8 @@ class Command(BaseCommand):
             raise CommandError(message, returncode=EXIT_USAGE)
         try:
             server = launch.parse_server(options.servers) if options.servers else None
+            if server and not options.reload:
+                launch.refuse_implicit_debug(server)
         except ValueError as error:
             raise CommandError(f"--with: {error}", returncode=EXIT_USAGE) from error
         # Refuse invalid command-line options here, but ignore invalid settings. Those should stop

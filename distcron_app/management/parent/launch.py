@@ -7,6 +7,7 @@ import os
 import pickle
 import re
 import shutil
+import sys
 import sysconfig
 import uuid
 from collections.abc import Sequence
@@ -34,9 +35,13 @@ from distcron_app.scheduler.workers.processes import own_age_seconds
 
 _QUOTED = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\"""", re.DOTALL)
 _SHELL_SYNTAX = re.compile(r"^\w+=|\$[\w{}]*|[|&;<>`]+")
-# The variables that select the settings, which the server must share with the node. The second is
-# from django-configurations.
-_SETTINGS_VARIABLES = ("DJANGO_SETTINGS_MODULE", "DJANGO_CONFIGURATION")
+_DEVELOPMENT_SERVER = re.compile(r"\srunserver|\s--reload(?![\w-])")
+# The variables that select the settings, which the server must share with the node, and the options
+# that set them. The second is from django-configurations.
+_SETTINGS_VARIABLES = {
+    "DJANGO_SETTINGS_MODULE": "--settings",
+    "DJANGO_CONFIGURATION": "--configuration",
+}
 
 
 def parse_server(commands: Sequence[str]) -> list[str]:
@@ -59,6 +64,27 @@ def parse_server(commands: Sequence[str]) -> list[str]:
             message = _('%r is not a program. Use "python manage.py runserver".')
         raise ValueError(message % words[0])
     return words
+
+
+def refuse_implicit_debug(server: Sequence[str]) -> None:
+    """Raise ValueError if a production server would get DEBUG from settings that nobody has named.
+
+    The server gets the node's settings, so the default in ``manage.py`` replaces the one in
+    ``wsgi.py``. Leaving each with its own default would run the jobs on another database.
+    """
+    if not settings.DEBUG or _DEVELOPMENT_SERVER.search(" ".join(server)):
+        return
+    # Other systems do not tell the caller's variables from those that manage.py has set.
+    given = original_environment() if sys.platform in ("linux", "win32") else {}
+    options = {argument.partition("=")[0] for argument in sys.argv}
+    for name, option in _SETTINGS_VARIABLES.items():
+        if name in os.environ and given.get(name) != os.environ[name] and option not in options:
+            message = _(
+                "the site would serve debug pages, because manage.py has chosen %(value)s, which "
+                "turns DEBUG on. Name your production settings in %(name)s or %(option)s. For "
+                "development, pass --reload or %(option)s=%(value)s."
+            )
+            raise ValueError(message % {"name": name, "option": option, "value": os.environ[name]})
 
 
 def run_reloader(sources: SourceWatcher) -> int:
@@ -85,8 +111,6 @@ def run_site(
     # Only Windows needs an explicit zone. Elsewhere, Django puts TIME_ZONE in the environment.
     zone = None if IS_POSIX else timezone.get_default_timezone()
     log = ParentLog(messages=_messages(), as_json=as_json, node_name=config.label, zone=zone)
-    if settings.DEBUG and server and not sources:
-        log("warning", "debug_enabled", settings=settings.SETTINGS_MODULE)
     if server and (names := _reverted_variables()):
         log("warning", "variables_reverted", names=", ".join(names))
     node = original_invocation()
@@ -176,10 +200,6 @@ def _reverted_variables() -> list[str]:
 def _messages() -> dict[str, str]:
     return {
         "alert_not_sent": _("cannot send the node's alert to %(recipient)s: %(cause)s"),
-        "debug_enabled": _(
-            "the site runs with DEBUG on, from %(settings)s; "
-            "in production, set DJANGO_SETTINGS_MODULE or pass --settings"
-        ),
         "node_asleep": _("the node is asleep"),
         "node_not_ready": _("the node was not ready after %(seconds)d s, and was killed"),
         "node_restarting": _("the node exited with code %(code)d; restarting it in %(seconds)d s"),

@@ -12,6 +12,8 @@ import pytest
 from site_driver import IS_WINDOWS, TIMEOUT, Site
 
 README = Path(__file__).parents[3] / "README.md"
+# The site has DEBUG on, with which a server needs its settings named.
+NAMED = "--settings=mysite.settings"
 IDLE_SERVER = f'"{sys.executable}" shop/family.py server'
 
 
@@ -40,7 +42,7 @@ def test_once_runs_what_is_due(site):
 
 
 @pytest.mark.parametrize("key", ["ctrl_c", "ctrl_break"] if IS_WINDOWS else ["ctrl_c"])
-@pytest.mark.parametrize("arguments", [[], ["--with", IDLE_SERVER]], ids=["alone", "with"])
+@pytest.mark.parametrize("arguments", [[], [NAMED, "--with", IDLE_SERVER]], ids=["alone", "with"])
 def test_a_stop_key_drains(site, arguments, key):
     site.queue(cooperative={})
     node = site.start_node(*arguments)
@@ -140,13 +142,13 @@ def test_reload_with_a_server(site, server):
 
 
 def test_the_servers_exit_stops_the_node(site):
-    output = site.manage("runscheduler", "--with", "python -c 'raise SystemExit(5)'", code=5)
+    output = site.manage("runscheduler", NAMED, "--with", "python -c 'raise SystemExit(5)'", code=5)
     assert "the server exited with code 5" in output
 
 
 def test_a_killed_parent_leaves_nothing(site):
     site.queue(cooperative={})
-    parent = site.start_node("--drain-seconds=1", "--with", IDLE_SERVER)
+    parent = site.start_node("--drain-seconds=1", NAMED, "--with", IDLE_SERVER)
     job, server = site.processes_of("cooperative"), site.processes_of("server")
     assert len(job() + server()) == 4
 

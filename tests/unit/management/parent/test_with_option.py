@@ -1,5 +1,6 @@
 """The commands that ``runscheduler --with`` accepts. The host tests run it with real servers."""
 
+import contextlib
 import json
 import re
 import subprocess
@@ -8,6 +9,7 @@ import sys
 import pytest
 from django.core.management import CommandError, call_command
 
+from distcron_app.management.parent import launch
 from distcron_app.management.parent.launch import parse_server
 from tests.docs import ROOT
 
@@ -46,6 +48,33 @@ def test_quoted_text_is_passed_on(command, words):
 def test_the_error_names_the_cause(commands, cause):
     with pytest.raises(ValueError, match=re.escape(cause)):
         parse_server(commands)
+
+
+MODULE, CLASS = "DJANGO_SETTINGS_MODULE", "DJANGO_CONFIGURATION"
+
+
+@pytest.mark.parametrize(
+    ("server", "given", "options", "is_refused"),
+    [
+        ("gunicorn site.wsgi", {}, [], True),
+        ("gunicorn --reload-engine poll site.wsgi", {}, [], True),
+        ("gunicorn site.wsgi", {MODULE: "site.live", CLASS: "Dev"}, [], True),
+        ("gunicorn site.wsgi", {MODULE: "site.dev"}, [], True),
+        ("gunicorn site.wsgi", {MODULE: "site.dev", CLASS: "Dev"}, [], False),
+        ("gunicorn site.wsgi", {}, ["--settings", "site.dev", "--configuration=Dev"], False),
+        ("python manage.py runserver_plus", {}, [], False),
+        ("uvicorn site.asgi:application --reload", {}, [], False),
+    ],
+)
+def test_debug_needs_named_settings(settings, monkeypatch, server, given, options, is_refused):
+    monkeypatch.setenv(MODULE, "site.dev")
+    monkeypatch.setenv(CLASS, "Dev")
+    monkeypatch.setattr(launch, "original_environment", lambda: given)
+    monkeypatch.setattr(sys, "argv", ["manage.py", "runscheduler", *options])
+    launch.refuse_implicit_debug(server.split())
+    settings.DEBUG = True
+    with pytest.raises(ValueError, match="DEBUG") if is_refused else contextlib.nullcontext():
+        launch.refuse_implicit_debug(server.split())
 
 
 @pytest.mark.parametrize(("extra", "cause"), [(["--once"], "--once"), ([], "command line")])

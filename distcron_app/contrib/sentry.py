@@ -86,8 +86,8 @@ def _prepare_scope(scope: sentry_sdk.Scope, attempt: JobAttempt) -> None:
         "distcron", {"scheduled_at": context.scheduled_at.isoformat(), "arguments": arguments}
     )
     secrets = {name: value for name, value in arguments.items() if value != attempt.arguments[name]}
-    # For a task, the variables of distcron's frames hold its exact call.
-    if secrets or is_task_job(context.job):
+    # The variables of distcron's frames hold a task's exact call, and a parent's exact result.
+    if secrets or is_task_job(context.job) or context.parent is not None:
         scope.add_event_processor(lambda event, hint: _mask_event(event, attempt.mask, secrets))
 
 
@@ -146,7 +146,7 @@ def _mask_event(event: Any, mask: Callable[[str], str], secrets: Mapping[str, An
 
 def _masked(value: Any, mask: Callable[[str], str], parents: tuple[int, ...] = ()) -> Any:
     if isinstance(value, str):
-        return mask(value)
+        return mask(value.__sentry_repr__() if hasattr(value, "__sentry_repr__") else value)
     if id(value) in parents or len(parents) > _MAX_DEPTH:
         return MASK
     parents = (*parents, id(value))

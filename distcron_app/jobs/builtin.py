@@ -115,10 +115,9 @@ def management_command(command: str, args: list[str] | None = None) -> None:
         args: Command-line arguments, one per item, such as "--verbosity=2".
     """
     _check_management_command(command)
-    # Secrets are masked in sys.argv, because Sentry and other libraries send it with their events.
     given = {"command": command, "args": [str(arg) for arg in args or ()]}
     masked = masked_arguments(given, declared_secrets(MANAGEMENT_COMMAND, given))
-    with own_argv(command, masked["args"]):
+    with own_argv(command, given["args"], masked["args"]):
         # reads_command_line() imports the command. It must come before watch_new_imports(), which
         # hooks into the logging libraries that the command has imported.
         has_own_parsing = reads_command_line(command)

@@ -1,6 +1,8 @@
 """A scheduled command sees its own ``sys.argv``."""
 
 import asyncio
+import json
+import pickle
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
@@ -9,9 +11,12 @@ import pytest
 import sentry_sdk
 from django.core.management import BaseCommand, CommandError, get_commands
 from sentry_sdk.integrations.argv import ArgvIntegration
+from sentry_sdk.utils import format_attribute
 
 from distcron_app import schedules, testing
+from distcron_app.contrib import sentry
 from distcron_app.jobs.builtin import management_command
+from distcron_app.jobs.commands.command_line import own_argv
 
 NODE = ["/srv/manage.py", "runscheduler", "--hot-restart"]
 
@@ -72,8 +77,16 @@ def test_a_secret_reaches_the_command_but_not_sentry(command, args, shown):
     with sentry_sdk.new_scope() as scope:
         scope.set_client(client)
         management_command("report", args)
-    assert command.token == "hunter22"
+    assert (command.token, command.argv[2:]) == ("hunter22", args)
     assert [event["extra"]["sys.argv"][1:] for event in events] == [["report", *shown]]
+
+
+def test_a_short_secret_reaches_new_processes_but_not_spans_or_the_middleware(monkeypatch):
+    monkeypatch.setattr(sys, "argv", list(NODE))
+    with own_argv("report", ["--token", "zq"], ["--token", "••••"]):
+        sent = pickle.dumps(sys.argv)
+        assert (pickle.loads(sent)[2:], b"distcron" in sent) == (["--token", "zq"], False)
+        assert "zq" not in json.dumps([format_attribute(sys.argv), sentry._masked(sys.argv, str)])
 
 
 @pytest.mark.django_db

@@ -39,14 +39,51 @@ def keeping_argv() -> Iterator[None]:
         _thread.keeps_argv = previous
 
 
+class _SecretArgument(str):
+    """An argument with its real text, for which Sentry's events have the masked one."""
+
+    __slots__ = ("masked",)
+    masked: str
+
+    def __sentry_repr__(self) -> str:
+        return self.masked
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        # multiprocessing sends sys.argv to a new process, which must not need distcron to read it.
+        return str, (str(self),)
+
+
+class _SecretArgv(list[str]):
+    """A ``sys.argv`` that is shown without its secrets. Sentry's spans have it in that form."""
+
+    def __repr__(self) -> str:
+        return repr([getattr(each, "masked", each) for each in self])
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return list, (list(self),)
+
+
+def _argument(text: str, masked: str) -> str:
+    if text == masked:
+        return text
+    secret = _SecretArgument(text)
+    secret.masked = masked
+    return secret
+
+
 @contextlib.contextmanager
-def own_argv(name: str, args: Sequence[str]) -> Iterator[None]:
-    """Put the command in ``sys.argv`` during the block, unless other jobs share the process."""
+def own_argv(name: str, args: Sequence[str], masked: Sequence[str]) -> Iterator[None]:
+    """Put the command in ``sys.argv`` during the block, unless other jobs share the process.
+
+    ``masked`` has the same arguments for error reports, which include ``sys.argv``.
+    """
     if getattr(_thread, "keeps_argv", False) or _shares_process():
         yield
         return
     original = sys.argv
-    sys.argv = [*(original[:1] or ["manage.py"]), name, *_without_ignored(args)]
+    marked = list(map(_argument, args, masked))
+    argv = [*(original[:1] or ["manage.py"]), name, *_without_ignored(marked)]
+    sys.argv = argv if args == masked else _SecretArgv(argv)
     try:
         yield
     finally:

@@ -104,7 +104,7 @@ class ParentRun:
     """A snapshot of the run that triggered this one in a chain.
 
     ``state`` is succeeded, failed, lost or skipped. ``scheduled_at`` is aware UTC. ``result`` is
-    the job's return value, as at most 64 KB of JSON.
+    the job's return value in JSON values. If that could not be kept, reading it raises JobError.
     """
 
     run_id: int
@@ -113,7 +113,8 @@ class ParentRun:
     state: str
     reason: str
     scheduled_at: datetime
-    result: Any = None
+    # Left out of the repr, because it may contain secrets.
+    result: Any = dataclasses.field(default=None, repr=False)
 
     def to_wire(self) -> list[Any]:
         """Serialize to a JSON-compatible list."""

@@ -15,11 +15,11 @@ from typing import Any, NamedTuple
 from django.db.models import Count, Exists, Min, OuterRef, Q
 
 from distcron_app.conf import Environment, current_environment
-from distcron_app.database.bulk import id_list, inline_ids, insert_instances
+from distcron_app.database.bulk import batches, id_list, inline_ids, insert_instances
 from distcron_app.database.exact_text import ExactText
 from distcron_app.database.instants import database_now
 from distcron_app.db import connection
-from distcron_app.jobs.context import ParentRun
+from distcron_app.jobs.execution.results import exact_text
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.policies import catching_up
 from distcron_app.lifecycle.policies.admission import admit, uncount
@@ -34,6 +34,7 @@ from distcron_app.lifecycle.policies.overlap import (
     absorbs_bursts,
     replace_runs,
 )
+from distcron_app.lifecycle.types import Finished
 from distcron_app.models import ChainLink, ChainStart, Run, Schedule
 from distcron_app.models.runs import IS_JITTER_PENDING
 from distcron_app.models.schedule_fields import PAUSE_FIELDS
@@ -98,15 +99,20 @@ def followed_schedules(schedule_ids: Collection[int], *events: str) -> set[int]:
         return {pk for pk, event in cursor.fetchall() if not events or event in events}
 
 
-def queue_followers(run_ids: Collection[int]) -> int:
+def queue_followers(run_ids: Collection[int], reports: Iterable[Finished] = ()) -> int:
     """Queue the followers of these runs, once each, and return how many of them were skipped.
 
     The caller must have ended and locked the runs. Takes one query if there are no links, otherwise
-    a fixed number per level of skipped followers.
+    a fixed number per level of skipped followers. ``reports`` supply the runs' exact results.
     """
     skipped_count = 0
+    results = {
+        each.run_id: exact_text(each.result, each.chained_result)
+        for each in reports
+        if each.state == Run.State.SUCCEEDED and each.result is not None
+    }
     while run_ids:
-        run_ids = _queue_next_level(run_ids)
+        run_ids = _queue_next_level(run_ids, results)
         skipped_count += len(run_ids)
     return skipped_count
 
@@ -123,22 +129,11 @@ def settled_losses(runs: Iterable[Run]) -> set[int]:
     return {pk for pk, _attempt in lost.intersection(starts.values_list("parent_id", "attempt"))}
 
 
-def parent_runs(runs: Collection[Run]) -> dict[int, ParentRun]:
-    """Return the parent of each chained run by run id, using at most one query."""
+def chain_starts(runs: Collection[Run]) -> dict[int, ChainStart]:
+    """Return the ChainStart of each chained run by run id, using at most one query."""
     run_ids = [run.pk for run in runs if run.has_parent]
     starts = ChainStart.objects.filter(pk__in=inline_ids(run_ids)) if run_ids else ()
-    return {
-        start.run_id: ParentRun(
-            run_id=start.parent_id,
-            attempt=start.attempt,
-            schedule_key=start.parent_key,
-            state=start.state,
-            reason=start.reason,
-            scheduled_at=start.scheduled_at,
-            result=start.result,
-        )
-        for start in starts
-    }
+    return {start.run_id: start for start in starts}
 
 
 def inherit_parent(run: Run, earlier: Run) -> None:
@@ -156,7 +151,7 @@ def inherit_parent(run: Run, earlier: Run) -> None:
     run.save(update_fields=["parent"])
 
 
-def _queue_next_level(run_ids: Collection[int]) -> list[int]:
+def _queue_next_level(run_ids: Collection[int], results: Mapping[int, str | None]) -> list[int]:
     """Queue the direct followers of these runs, and return the ids of any skipped runs.
 
     A skipped run may trigger followers of its own.
@@ -198,9 +193,12 @@ def _queue_next_level(run_ids: Collection[int]) -> list[int]:
     uncount(replaced, now)
     skipped = [run.pk for run in replaced]
     _insert(batch.rows)
-    insert_instances(
-        [trigger.start(run) for trigger, run in zip(batch.triggers, batch.rows, strict=True)]
+    starts = (
+        trigger.start(run, results.get(trigger.parent.pk))
+        for trigger, run in zip(batch.triggers, batch.rows, strict=True)
     )
+    for some in batches(starts, lambda start: len(start.exact_result or "")):
+        insert_instances(some)
     catching_up.mark_skips(batch.blockers(skipped))
     return [*skipped, *(run.pk for run in batch.rows if run.state == Run.State.SKIPPED)]
 
@@ -231,7 +229,7 @@ class _Trigger:
         # queued for a node that may run it.
         return current_environment() if self.parent.starts_here else None
 
-    def start(self, run: Run) -> ChainStart:
+    def start(self, run: Run, exact_result: str | None) -> ChainStart:
         parent = self.parent
         return ChainStart(
             run_id=run.pk,
@@ -243,6 +241,7 @@ class _Trigger:
             reason=parent.reason,
             scheduled_at=parent.scheduled_time,
             result=parent.result if parent.state == Run.State.SUCCEEDED else None,
+            exact_result=exact_result,
             depth=self.depth,
         )
 

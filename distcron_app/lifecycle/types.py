@@ -167,6 +167,8 @@ class ClaimedRun(NamedTuple):
     earlier: EndedAttempt | None = None
     # The run that triggered this one.
     parent: ParentRun | None = None
+    # The ``exact_result`` of the run's ChainStart.
+    parent_result: str = ""
     first_started_at: datetime | None = None
     # True if the run waited for other runs (overlap policy or backfill), so that its start delay is
     # not the node's fault.
@@ -262,6 +264,8 @@ class Finished(NamedTuple):
     # The columns of RunOutput with these names, which only a task has.
     exact_result: str = ""
     exception_class: str = ""
+    # The exact form of ``result``, if they differ. It is stored only with the followers' runs.
+    chained_result: str = ""
 
     @property
     def is_plain_success(self) -> bool:

@@ -172,6 +172,9 @@ class ChainStart(PrimaryModel):
     reason = models.CharField(_("reason"), max_length=20, choices=Run.Reason.pairs, blank=True)
     scheduled_at = InstantField(_("scheduled"))
     result = models.JSONField(_("result"), null=True, blank=True)
+    # The parent's return value and its secrets, from ``exact_text()``. It has no masks, so only the
+    # follower reads it. It is NULL if the value could not be kept, or an earlier release stored it.
+    exact_result = models.TextField(null=True, blank=True, editable=False)  # noqa: DJ001
     # The number of links from the start of the chain.
     depth = models.PositiveSmallIntegerField(_("depth"))
 

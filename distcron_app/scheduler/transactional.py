@@ -251,6 +251,7 @@ def _write(assignment: Assignment, context: JobContext, fields: OutcomeFields) -
         finished_at=context.clock.now(),
         result=fields.get("result"),
         exact_result=fields.get("exact_result", ""),
+        chained_result=fields.get("chained_result", ""),
         output=context.output(),
         logged_error_count=fields.get("logged_error_count", 0),
         first_logged_error=fields.get("first_logged_error", ""),

@@ -10,6 +10,7 @@ from typing import Any
 from distcron_app.clock import utc_now
 from distcron_app.jobs.commands.command_names import command_arguments, is_command
 from distcron_app.jobs.context import EarlierAttempt, JobContext, ParentRun
+from distcron_app.jobs.execution.results import with_real_result
 from distcron_app.jobs.execution.runner import Assignment
 from distcron_app.jobs.references import JobReference, find_job
 from distcron_app.testing.execution import commit_callbacks, execute, without_redis
@@ -68,7 +69,7 @@ def make_context(
         fencing_token=fencing_token,
         recovered_from=earlier,
         last_checkpoint=last_checkpoint,
-        parent=parent,
+        parent=parent and with_real_result(parent),
         find_last_success=lambda _context: last_success_at,
     )
 

@@ -1,38 +1,60 @@
-"""Convert a job's return value to masked JSON of a limited size."""
+"""Convert a job's return value to masked JSON for display, and to exact JSON for its followers."""
 
 from __future__ import annotations
 
+import dataclasses
 import json
 import reprlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from django.utils.translation import gettext as _
 
 from distcron_app.database.exact_json import json_size
+from distcron_app.errors import JobError
+from distcron_app.jobs.context import ParentRun
 from distcron_app.jobs.output.capture import clean_text
+from distcron_app.jobs.secrets.masking import MASK, secrets_in_json, secrets_masker
 
 # The maximum size of a stored result. A larger or non-JSON result is stored as its truncated repr.
 RESULT_LIMIT_BYTES = 65_536
 RESULT_REPR_LENGTH = 500
+# The maximum size of a result that followers receive. Nodes hold hundreds of them in memory.
+EXACT_LIMIT_BYTES = 1_000_000
 _SHORT = reprlib.Repr()
 _SHORT.maxstring = _SHORT.maxother = RESULT_REPR_LENGTH
 # A noncharacter marks what is left out, because "..." could be a part of the result.
 _SHORT.fillvalue = "\uffff" * 3
 
 
-def storable_result(
-    result: object, mask: Callable[[str], str], *, on_cut: Callable[[str], None]
-) -> Any:
-    """Return the value to store. ``on_cut`` receives a note if that is not the whole result."""
+def result_fields(
+    result: object, secrets: Sequence[str], *, on_cut: Callable[[str], None]
+) -> dict[str, Any]:
+    """Return an outcome's ``result``, and its ``chained_result`` if followers cannot use that.
+
+    ``on_cut`` receives a note if ``result`` is not the whole value.
+    """
     if result is None:
-        return None
+        return {"result": None}
+    mask, size, value = secrets_masker(secrets), 0, None
     try:
         size = json_size(result)
+        text = json.dumps(result, allow_nan=False) if size <= EXACT_LIMIT_BYTES else ""
         if size <= RESULT_LIMIT_BYTES:
-            return cleaned(json.loads(json.dumps(result, allow_nan=False)), mask)
+            value = json.loads(text)
+            stored = cleaned(value, mask)
     except (TypeError, ValueError, RecursionError, MemoryError):
-        size = 0
+        size, text = 0, ""
+    if not 0 < size <= RESULT_LIMIT_BYTES:
+        stored = _cut(result, size, mask, on_cut)
+    if not text or (stored == value and not _is_stand_in(stored)):
+        return {"result": stored}
+    return {"result": stored, "chained_result": _joined(text, secrets_in_json(text, secrets))}
+
+
+def _cut(
+    result: object, size: int, mask: Callable[[str], str], on_cut: Callable[[str], None]
+) -> dict[str, str]:
     short = _short_repr(result)
     if size:
         note = _("The result was cut: it has %(size)d bytes of JSON, and the limit is %(limit)d.")
@@ -42,8 +64,55 @@ def storable_result(
     return {"repr": cleaned(short.replace("\uffff", "."), mask)}
 
 
+def exact_text(result: Any, chained_result: str) -> str | None:
+    """Return what a follower keeps of an outcome, or None if the outcome lacks the real value."""
+    return chained_result or (None if _is_stand_in(result) else _joined(json.dumps(result), []))
+
+
+def _joined(text: str, secrets: list[str]) -> str:
+    # The secrets have the first line, so that a masker can read them without the whole value.
+    return f"{json.dumps(secrets)}\n{text}"
+
+
+def secrets_of(exact: str) -> list[str]:
+    """Return the secrets in the value of an ``exact_text()``, which its follower must mask."""
+    return json.loads(exact[: exact.index("\n")]) if exact else []
+
+
+def with_real_result(parent: ParentRun, exact: str = "") -> ParentRun:
+    """Return the parent as a job may see it: its result is the real value, or raises when read."""
+    if exact:
+        return dataclasses.replace(parent, result=json.loads(exact.partition("\n")[2]))
+    if isinstance(parent, _ParentWithoutResult) or not _is_stand_in(parent.result):
+        return parent
+    names = [field.name for field in dataclasses.fields(parent)]
+    return _ParentWithoutResult(**{name: getattr(parent, name) for name in names})
+
+
+class _ParentWithoutResult(ParentRun):
+    __slots__ = ()
+
+    @property
+    def result(self) -> Any:
+        message = _(
+            "The result of the parent run %(run)d (%(key)s) was stored only in a cut or masked "
+            "form. Let its job return at most %(limit)d bytes of JSON, and run it again."
+        )
+        values = {"run": self.run_id, "key": self.schedule_key, "limit": EXACT_LIMIT_BYTES}
+        raise JobError(message % values)
+
+    @result.setter
+    def result(self, _stand_in: Any) -> None:
+        """Discard the value that the constructor passes."""
+
+
+def _is_stand_in(stored: Any) -> bool:
+    """Return whether a stored result looks cut or masked."""
+    return (isinstance(stored, dict) and stored.keys() == {"repr"}) or MASK in str(stored)
+
+
 def is_kept_exactly(value: Any, stored: Any) -> bool:
-    """Return whether every database returns ``value`` if its ``storable_result()`` is stored.
+    """Return whether every database returns ``value`` if it is stored as ``stored``.
 
     Databases round numbers, reorder keys and refuse some characters, so only simple values count.
     """

@@ -45,16 +45,30 @@ def masked_arguments(
 
 
 def masker(arguments: Mapping[str, Any], declared: Declared = _UNDECLARED) -> Callable[[str], str]:
-    """Return a function that replaces the secrets of ``arguments`` in a text.
+    """Return a function that replaces the secrets of ``arguments`` in a text."""
+    return secrets_masker(find_secrets(arguments, declared))
+
+
+def secrets_masker(secrets: Iterable[str]) -> Callable[[str], str]:
+    """Return a function that replaces these secrets in a text.
 
     It also finds their repr, JSON and URL forms, but not values shorter than 4 characters
     or values that the job transformed in another way.
     """
-    forms = {form for value in find_secrets(arguments, declared) for form in _written_forms(value)}
+    forms = {form for value in secrets for form in _written_forms(value)}
     if not forms:
         return str
     pattern = re.compile("|".join(map(re.escape, sorted(forms, key=len, reverse=True))))
     return lambda text: _hidden(text, _matches(pattern, text))
+
+
+def secrets_in_json(text: str, secrets: Iterable[str]) -> list[str]:
+    """Return those of the secrets that a masker would find in the value of this ASCII JSON."""
+    return [
+        secret
+        for secret in dict.fromkeys(secrets)
+        if any(json.dumps(form)[1:-1] in text for form in _written_forms(secret))
+    ]
 
 
 def mask(text: str, arguments: Mapping[str, Any], declared: Declared = _UNDECLARED) -> str:
@@ -62,9 +76,15 @@ def mask(text: str, arguments: Mapping[str, Any], declared: Declared = _UNDECLAR
     return masker(arguments, declared)(text) if text and arguments else text
 
 
-def masked_data(data: Any, arguments: Mapping[str, Any], declared: Declared = _UNDECLARED) -> Any:
-    """Mask JSON that a job produced: its own secrets, and those of the job's arguments."""
-    return _replaced(_masked(data, declared), masker(arguments, declared))
+def masked_data(
+    data: Any,
+    arguments: Mapping[str, Any],
+    declared: Declared = _UNDECLARED,
+    others: Iterable[str] = (),
+) -> Any:
+    """Mask JSON that a job produced: its own secrets, those of its arguments, and ``others``."""
+    replace = secrets_masker([*find_secrets(arguments, declared), *others])
+    return _replaced(_masked(data, declared), replace)
 
 
 def masked_problems(

@@ -8,7 +8,7 @@ from uuid import UUID
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.exact_json import unpack
 from distcron_app.jobs.context import ParentRun
-from distcron_app.lifecycle.chains import parent_runs
+from distcron_app.lifecycle.chains import chain_starts
 from distcron_app.lifecycle.types import (
     SNAPSHOT_COLUMNS,
     ClaimedRun,
@@ -17,6 +17,7 @@ from distcron_app.lifecycle.types import (
 )
 from distcron_app.models import (
     Attempt,
+    ChainStart,
     Run,
     RunQuerySet,
     Schedule,
@@ -64,9 +65,9 @@ def to_claimed_runs(runs: Iterable[Run]) -> list[ClaimedRun]:
     The rows' schedules must already be loaded.
     """
     runs = list(runs)
-    parents = parent_runs(runs)
+    starts = chain_starts(runs)
     earlier = _newest_attempts([run.pk for run in runs if _has_ended_attempts(run)])
-    return [_to_claimed_run(run, parents.get(run.pk), earlier.get(run.pk)) for run in runs]
+    return [_to_claimed_run(run, starts.get(run.pk), earlier.get(run.pk)) for run in runs]
 
 
 def _has_ended_attempts(run: Run) -> bool:
@@ -91,7 +92,19 @@ def _newest_attempts(run_ids: Sequence[int]) -> dict[int, EndedAttempt]:
     }
 
 
-def _to_claimed_run(run: Run, parent: ParentRun | None, earlier: EndedAttempt | None) -> ClaimedRun:
+def _parent_run(start: ChainStart) -> ParentRun:
+    return ParentRun(
+        run_id=start.parent_id,
+        attempt=start.attempt,
+        schedule_key=start.parent_key,
+        state=start.state,
+        reason=start.reason,
+        scheduled_at=start.scheduled_at,
+        result=start.result,
+    )
+
+
+def _to_claimed_run(run: Run, start: ChainStart | None, earlier: EndedAttempt | None) -> ClaimedRun:
     schedule = run.schedule or Schedule()
     values = {name: getattr(schedule, column) for name, column in _FROM_SCHEDULE.items()}
     values |= {name: getattr(run, name) for name in _FROM_RUN}
@@ -108,7 +121,8 @@ def _to_claimed_run(run: Run, parent: ParentRun | None, earlier: EndedAttempt | 
         checkpoint=unpack(run.checkpoint),
         earlier=earlier,
         first_started_at=run.first_started_at if run.attempt else None,
-        parent=parent,
+        parent=_parent_run(start) if start else None,
+        parent_result=(start.exact_result or "") if start else "",
         had_to_wait=run.reason == Run.Reason.OVERLAP or run.backfill_id is not None,
         schedule=ScheduleSnapshot(**values),
     )

@@ -9,9 +9,10 @@ from django.utils.translation import gettext as _
 
 from distcron_app.database.exact_json import unpack
 from distcron_app.jobs import registry
+from distcron_app.jobs.execution.results import secrets_of
 from distcron_app.jobs.output.capture import clean_text
 from distcron_app.jobs.secrets import masking
-from distcron_app.models import Run, RunOutput
+from distcron_app.models import ChainStart, Run, RunOutput
 
 
 def attempt_output(run: Run, number: int | None) -> str:
@@ -32,5 +33,10 @@ def attempt_output(run: Run, number: int | None) -> str:
 def masked_checkpoint(run: Run) -> Any:
     """Return the run's checkpoint with its secrets masked and lone surrogates replaced."""
     declared = registry.declared_secrets(run.job, run.arguments)
-    masked = masking.masked_data(unpack(run.checkpoint), run.arguments, declared)
+    inherited = ""
+    if run.has_parent and run.checkpoint is not None:
+        starts = ChainStart.objects.filter(pk=run.pk)
+        inherited = starts.values_list("exact_result", flat=True).first() or ""
+    data = unpack(run.checkpoint)
+    masked = masking.masked_data(data, run.arguments, declared, secrets_of(inherited))
     return json.loads(clean_text(json.dumps(masked, ensure_ascii=False)))

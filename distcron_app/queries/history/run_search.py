@@ -383,7 +383,9 @@ def with_schedule_and_node(runs: RunQuerySet) -> RunQuerySet:
     so the filters in this module compare the column instead.
     """
     joined = runs.select_related("schedule", "node", "chain_start")
-    return joined.defer("checkpoint", "chain_start__result", *_DEFERRED_FIELDS)
+    return joined.defer(
+        "checkpoint", "chain_start__result", "chain_start__exact_result", *_DEFERRED_FIELDS
+    )
 
 
 def _from_cursor(

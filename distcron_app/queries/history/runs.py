@@ -75,7 +75,7 @@ def read_chain_start(run: Run) -> ChainStart | None:
     """Return the chain event that triggered the run, or None."""
     if not run.has_parent:
         return None
-    return ChainStart.objects.filter(pk=run.pk).first()
+    return ChainStart.objects.filter(pk=run.pk).defer("result", "exact_result").first()
 
 
 def triggered_runs(run: Run) -> list[Run]:

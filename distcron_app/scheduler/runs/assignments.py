@@ -52,6 +52,7 @@ def build_assignment(
         memory_limit_mb=schedule.memory_limit_mb,
         recovered_from=None if run.earlier is None else _recovered_from(run, run.earlier),
         parent=run.parent,
+        parent_result=run.parent_result,
         fail_on_logged_error=schedule.fail_on_logged_error,
     )
 

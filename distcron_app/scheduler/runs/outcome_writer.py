@@ -333,6 +333,7 @@ def _build_report(run: ClaimedRun, outcome: Outcome, finished_at: datetime) -> F
         first_logged_error=outcome.first_logged_error,
         caveats=outcome.caveats,
         exact_result=outcome.exact_result,
+        chained_result=outcome.chained_result,
         exception_class=outcome.exceptions[0] if has_task_error else "",
         failure=_retryable_failure(run, outcome) if outcome.state == "failed" else None,
     )

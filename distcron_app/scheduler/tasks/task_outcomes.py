@@ -15,7 +15,7 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.execution import error_text, results
 from distcron_app.jobs.execution.caveats import RESULT_CUT
 from distcron_app.jobs.output.capture import clean_text
-from distcron_app.jobs.secrets.masking import masker
+from distcron_app.jobs.secrets.masking import find_secrets, secrets_masker
 from distcron_app.jobs.tasks import celery_tasks, django_tasks
 from distcron_app.jobs.tasks.celery_app import project_app
 from distcron_app.jobs.tasks.sent_tasks import SentTask, TaskOutcome
@@ -97,7 +97,8 @@ def revoker(run: Run, report: Finished) -> Callable[[], None] | None:
 
 
 def _report(run: Run, outcome: TaskOutcome) -> Finished:
-    mask = masker(run.arguments, registry.declared_secrets(run.job, run.arguments))
+    secrets = list(find_secrets(run.arguments, registry.declared_secrets(run.job, run.arguments)))
+    mask = secrets_masker(secrets)
     classes = outcome.exception_class.__mro__[:-1] if outcome.exception_class else ()
     failure = Failure(
         exceptions=tuple(f"{kind.__module__}.{kind.__qualname__}" for kind in classes),
@@ -106,7 +107,7 @@ def _report(run: Run, outcome: TaskOutcome) -> Finished:
     sent = SentTask.from_result(run.result)
     fingerprint = f"{classes[0].__name__} in {sent.task}" if classes and sent else ""
     cut_notes: list[str] = []
-    result = results.storable_result(outcome.result, mask, on_cut=cut_notes.append)
+    result = results.result_fields(outcome.result, secrets, on_cut=cut_notes.append)
     return Finished(
         run_id=run.pk,
         fencing_token=run.fencing_token,
@@ -114,7 +115,7 @@ def _report(run: Run, outcome: TaskOutcome) -> Finished:
         state=outcome.state,
         finished_at=database_now(),
         reason=outcome.reason,
-        result=result,
+        **result,
         caveats=[RESULT_CUT] if cut_notes else (),
         error=" ".join(clean_text(mask(outcome.error)).split())[: error_text.ERROR_LENGTH],
         fingerprint=fingerprint[: error_text.FINGERPRINT_LENGTH],

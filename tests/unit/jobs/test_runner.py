@@ -19,7 +19,7 @@ from distcron_app import JobContext, ParentRun, current_context, job
 from distcron_app.errors import LeaseLost
 from distcron_app.jobs.commands.command_line import load_command
 from distcron_app.jobs.execution.error_text import fingerprint
-from distcron_app.jobs.execution.results import storable_result
+from distcron_app.jobs.execution.results import result_fields
 from distcron_app.jobs.execution.runner import Outcome, execute
 from distcron_app.jobs.output import capture
 from distcron_app.jobs.output.capture import write
@@ -510,29 +510,6 @@ def test_the_parent_run_reaches_the_job():
     assert given.context().idempotency_key == "3:after:4:2"
 
 
-@pytest.mark.parametrize("not_secret", [(), ("pwd",)])
-def test_follower_says_if_its_parents_result_was_masked(not_secret):
-    job(name="test.parent", not_secret=not_secret)(lambda pwd: {"dirs": [f"{pwd}/in"]})
-    job(name="test.job")(lambda ctx: ctx.parent.result["dirs"][0])
-    first = assignment(job="test.parent", arguments={"pwd": "/srv/data"})
-    parent = ParentRun(
-        run_id=4,
-        attempt=1,
-        schedule_key="load",
-        state="succeeded",
-        reason="",
-        scheduled_at=first.scheduled_at,
-        result=execute(first, context=first.context(), output_limit_bytes=1000).result,
-    )
-    second = assignment(parent=parent)
-    outcome = execute(second, context=second.context(), output_limit_bytes=1000)
-    if not_secret:
-        assert (outcome.result, outcome.output) == ("/srv/data/in", "")
-    else:
-        assert outcome.result == "••••/in"
-        assert "run 4 (load)" in outcome.output and "not_secret" in outcome.output
-
-
 def demo(demo_name: str, *, run_id: int = 1, **arguments) -> Outcome:
     given = assignment(job=f"project.demo.{demo_name}", run_id=run_id, arguments=arguments)
     return execute(given, context=given.context(), output_limit_bytes=10_000)
@@ -628,4 +605,4 @@ def test_failure_outside_the_job_is_fingerprinted_by_its_reason():
 @pytest.mark.parametrize(("count", "is_kept"), [(32_767, True), (32_768, False)])
 def test_the_size_of_a_result_is_measured_in_utf8(count, is_kept):
     text = "ж" * count
-    assert (storable_result(text, str, on_cut=lambda _note: None) == text) is is_kept
+    assert (result_fields(text, [], on_cut=lambda _note: None)["result"] == text) is is_kept

@@ -23,6 +23,7 @@ from django.urls import URLPattern
 
 from distcron_app.admin.lookups import OfferedLookupsMixin
 from distcron_app.admin.tenants import PublicSchemaMixin
+from distcron_app.jobs.tasks.call_privacy import reader, shown_to
 from distcron_app.lazy import deferred
 from distcron_app.views.routing import decorated
 
@@ -83,6 +84,35 @@ class _DatabaseErrorsMixin(_AnyAdmin):
         ]
 
 
+class _CallPrivacyMixin(_AnyAdmin):
+    """Shows the data of tasks' calls only to users who may see it."""
+
+    @property
+    def urls(self) -> list[Any]:
+        return [
+            decorated(each, _with_reader) if isinstance(each, URLPattern) else each
+            for each in super().urls
+        ]
+
+
+def _with_reader(view: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(view)
+    def wrapper(request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
+        with shown_to(request):
+            response = view(request, *args, **kwargs)
+        if isinstance(response, TemplateResponse) and not response.is_rendered:
+            # The admin reads the fields in its templates, which Django renders after the view.
+            reader.set(request)
+            response.add_post_render_callback(_forget_reader)
+        return response
+
+    return wrapper
+
+
+def _forget_reader(_response: HttpResponse) -> None:
+    reader.set(None)
+
+
 def _reporting_errors(view: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(view)
     def wrapper(request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
@@ -99,6 +129,7 @@ ModelAdmin: Any = type(
     "ModelAdmin",
     (
         PublicSchemaMixin,
+        _CallPrivacyMixin,
         _DatabaseErrorsMixin,
         OfferedLookupsMixin,
         _CompleteInputMixin,

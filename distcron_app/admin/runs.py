@@ -99,7 +99,13 @@ class AttemptReasonFilter(ReasonFilter):
     excluded = ("", *Run.UNSTARTED_REASONS)
 
 
-class AttemptInline(ReadOnlyMixin, _AttemptInline):
+class _ErrorShownMixin:
+    @admin.display(description=gettext_lazy("error"))
+    def error_shown(self, row: Run | Attempt) -> str:
+        return row.shown_error or "–"
+
+
+class AttemptInline(_ErrorShownMixin, ReadOnlyMixin, _AttemptInline):
     model = Attempt
     extra = 0
     can_delete = False
@@ -112,15 +118,18 @@ class AttemptInline(ReadOnlyMixin, _AttemptInline):
         "started_at",
         "ended_at",
         "reason",
-        "error",
+        "error_shown",
         "late_state",
     )
+    readonly_fields = ("error_shown",)
 
     def get_queryset(self, request: HttpRequest) -> models.QuerySet[Attempt]:
         return super().get_queryset(request).select_related("node").defer(*_TEXTS)
 
 
-class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmin):
+class RunAdmin(
+    _ErrorShownMixin, DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmin
+):
     """Read-only runs. Viewing their output requires a separate permission."""
 
     warns_of_standstill = True
@@ -310,7 +319,7 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
 
     @admin.display(description=gettext_lazy("result"))
     def result_shown(self, run: Run) -> str:
-        return display.json_block(run.result)
+        return display.json_block(run.shown_result)
 
     @admin.display(description=gettext_lazy("checkpoint"))
     def checkpoint_shown(self, run: Run) -> str:
@@ -319,10 +328,6 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
     @admin.display(description=gettext_lazy("details"))
     def details_shown(self, run: Run) -> str:
         return display.json_block(run.details)
-
-    @admin.display(description=gettext_lazy("error"))
-    def error_shown(self, run: Run) -> str:
-        return run.error or "–"
 
     @admin.display(description=gettext_lazy("advice"))
     def advice_shown(self, run: Run) -> str:
@@ -341,10 +346,10 @@ class RunAdmin(DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmi
         return _output_block(run, "traceback")
 
 
-class AttemptAdmin(LargeTableMixin, _AttemptAdmin):
+class AttemptAdmin(_ErrorShownMixin, LargeTableMixin, _AttemptAdmin):
     """Read-only earlier attempts of retried and recovered runs."""
 
-    list_display = ("run_shown", "number", "node", "reason_shown", "ended_shown", "error")
+    list_display = ("run_shown", "number", "node", "reason_shown", "ended_shown", "error_shown")
     list_display_links = ("number",)
     list_filter = (("reason", AttemptReasonFilter),)
     when_empty = gettext_lazy("No runs have been retried yet.")
@@ -358,7 +363,7 @@ class AttemptAdmin(LargeTableMixin, _AttemptAdmin):
         "node",
         "fencing_token",
         "reason_shown",
-        "error",
+        "error_shown",
         "started_shown",
         "ended_shown",
         "progress_percent_shown",
@@ -404,7 +409,7 @@ class AttemptAdmin(LargeTableMixin, _AttemptAdmin):
     @admin.display(description=gettext_lazy("progress"))
     def progress_percent_shown(self, attempt: Attempt) -> str:
         percent = attempt.progress_percent
-        parts = ["" if percent is None else f"{percent:.0f} %", attempt.progress_message]
+        parts = ["" if percent is None else f"{percent:.0f} %", attempt.shown_progress_message]
         return " · ".join(filter(None, parts)) or "–"
 
 

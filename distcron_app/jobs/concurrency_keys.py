@@ -20,6 +20,8 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.conversion import to_json
 from distcron_app.jobs.secrets.masking import MASK, SHORTEST_MASKED_VALUE
 from distcron_app.jobs.secrets.secret_patterns import has_secret_word
+from distcron_app.jobs.tasks.call_privacy import conceals_calls
+from distcron_app.jobs.tasks.django_tasks import CALL
 
 MAX_KEY_LENGTH = 200
 _HASH_LENGTH = 32
@@ -53,6 +55,8 @@ def masked_key(key: str, job: str, arguments: Any) -> str:
     """
     if not key or not isinstance(arguments, Mapping):
         return key
+    if CALL in arguments and conceals_calls():
+        return MASK
     values = _defaults(job) | dict(arguments)
     shown = registry.masked_arguments(values, job)
     masks = {

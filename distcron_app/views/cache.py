@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
 from distcron_app.clock import Clock
+from distcron_app.jobs.tasks.call_privacy import conceals_calls
 from distcron_app.language import site_language
 
 T = TypeVar("T")
@@ -28,7 +29,7 @@ class CacheEntry(Generic[T]):
 
 
 class QueryCache(Generic[T]):
-    """Cache the result of ``load`` for ``seconds``, per language.
+    """Cache the result of ``load`` for ``seconds``, per language and view of tasks' calls.
 
     One thread reloads at a time, while other threads get the stale entry, however old. A caller may
     also pass the id of the latest audit entry (``Membership.changed``). If that id is higher than
@@ -39,7 +40,7 @@ class QueryCache(Generic[T]):
         self._load = load
         self._seconds = seconds
         self._clock = clock or Clock()
-        self._entries: dict[str, CacheEntry[T]] = {}
+        self._entries: dict[tuple[str, bool], CacheEntry[T]] = {}
         self._lock = threading.Lock()
         _caches.add(self)
 
@@ -49,8 +50,8 @@ class QueryCache(Generic[T]):
         ``args`` are not part of the cache key. ``changed`` is the id of the latest audit entry
         (``Membership.changed``), read before this call. An entry loaded at a lower id is reloaded.
         """
-        language = site_language()
-        entry = self._entries.get(language)
+        key = site_language(), conceals_calls()
+        entry = self._entries.get(key)
         if entry is not None and self._is_fresh(entry, changed):
             return entry
         must_wait = entry is None or entry.changed < changed
@@ -58,10 +59,10 @@ class QueryCache(Generic[T]):
             return entry
         try:
             # Another thread may have reloaded while this one waited.
-            entry = self._entries.get(language)
+            entry = self._entries.get(key)
             if entry is None or not self._is_fresh(entry, changed):
                 entry = CacheEntry(self._load(*args), self._clock.monotonic(), changed)
-                self._entries[language] = entry
+                self._entries[key] = entry
             return entry
         finally:
             self._lock.release()

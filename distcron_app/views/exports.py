@@ -15,6 +15,7 @@ from django.http import HttpRequest, HttpResponseBase, StreamingHttpResponse
 
 from distcron_app.forms.run_list import RunListFilters
 from distcron_app.jobs import registry
+from distcron_app.jobs.tasks.call_privacy import shown_to
 from distcron_app.models import Run
 from distcron_app.queries.history.run_search import PAGE_SIZE, RunSearch
 from distcron_app.queries.run_explanations.states import node_name
@@ -37,7 +38,7 @@ class RunsExport(Page):
         form = RunListFilters(request.GET)
         if not form.is_valid():
             return self.render_page("distcron_app/export_error.html", {"form": form}, status=400)
-        records = map(_serialize, _iter_runs(form.search()))
+        records = _records(request, _iter_runs(form.search()))
         # The first page is read now, while a database error can still become an error page.
         lines = self.lines(chain(list(islice(records, 1)), records))
         return StreamingHttpResponse(
@@ -86,6 +87,16 @@ async def _async_chunks(lines: Iterator[str]) -> AsyncIterator[str]:
         yield chunk
 
 
+def _records(request: HttpRequest, runs: Iterator[Run]) -> Iterator[dict[str, Any]]:
+    # Name the reader for each run, because the file is streamed after the view has returned.
+    while True:
+        with shown_to(request):
+            if (run := next(runs, None)) is None:
+                return
+            record = _serialize(run)
+        yield record
+
+
 def _iter_runs(search: RunSearch) -> Iterator[Run]:
     # Read page by page, so that no cursor stays open during a slow download.
     return islice(chain.from_iterable(search.all_pages()), MAX_EXPORT_ROWS)
@@ -105,6 +116,7 @@ def _serialize(run: Run) -> dict[str, Any]:
     computed = {
         "schedule": run.schedule and run.schedule.key,
         "arguments": registry.masked_arguments(run.arguments, run.job),
+        "error": run.shown_error,
         "node": node_name(run) or None,
         "backfill": run.backfill_id,
         "scheduled_at": run.instant,

@@ -35,6 +35,7 @@ from distcron_app.database.error_kinds import (
     is_outage,
 )
 from distcron_app.errors import ConfigurationError
+from distcron_app.jobs.tasks.call_privacy import shown_to
 from distcron_app.language import in_page_language, in_site_language, page_language
 from distcron_app.models.zones import zone_or_default
 from distcron_app.queries.cluster.nodes import Membership, read_membership
@@ -142,7 +143,8 @@ class Page(View):
     def dispatch(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponseBase:
         """Handle the request, turning outages, contention and pending migrations into 503s."""
         try:
-            response = self._authorize_and_dispatch(request, *args, **kwargs)
+            with shown_to(request):
+                response = self._authorize_and_dispatch(request, *args, **kwargs)
         except (*DATABASE_AWAY, ProgrammingError) as error:
             if is_outage(error):
                 logger.warning("page_without_database path=%s", request.path, exc_info=True)

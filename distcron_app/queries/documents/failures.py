@@ -25,7 +25,7 @@ FAILURE_KEY = Document[FailureKey](
 )
 FAILURE_DETAILS = Document[FailureGroup](
     error_type=(STRING, lambda group: group.error_type),
-    error=(STRING, lambda group: group.newest.error),
+    error=(STRING, lambda group: group.newest.shown_error),
     reason=(STRING, lambda group: group.newest.reason),
     runs=(COUNT, lambda group: group.count),
     first_at=(nullable(DATETIME), lambda group: iso(group.first_at)),

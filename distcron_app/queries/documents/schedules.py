@@ -100,7 +100,7 @@ _OUTCOME = Document[Run](
     state=(STRING, lambda run: run.state),
     reason=(STRING, lambda run: run.reason),
     finished_at=(nullable(DATETIME), lambda run: iso(run.finished_at)),
-    error=(STRING, lambda run: run.error),
+    error=(STRING, lambda run: run.shown_error),
     logged_error_count=(COUNT, lambda run: run.logged_error_count),
 )
 SCHEDULE = Document[ScheduleStatus](

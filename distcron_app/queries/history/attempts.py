@@ -32,6 +32,8 @@ def attempt_output(run: Run, number: int | None) -> str:
 
 def masked_checkpoint(run: Run) -> Any:
     """Return the run's checkpoint with its secrets masked and lone surrogates replaced."""
+    if run.is_concealed:
+        return masking.MASK
     declared = registry.declared_secrets(run.job, run.arguments)
     inherited = ""
     if run.has_parent and run.checkpoint is not None:

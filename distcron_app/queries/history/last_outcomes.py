@@ -38,7 +38,7 @@ def read_last_outcomes(schedule_id: int) -> LastOutcomes:
     latest: Any = [own.filter(state=state).last_finished("pk") for state in _OUTCOME_STATES]
     runs: list[Any] = list(
         Run.objects.filter(pk__in=latest)
-        .only("state", "reason", "error", "started_at", "finished_at")
+        .only("state", "reason", "error", "trigger", "started_at", "finished_at")
         .annotate(is_failing=Exists(Schedule.objects.filter(pk=schedule_id).failing()))
         .order_by("-finished_at", "-pk")
     )

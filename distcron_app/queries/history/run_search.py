@@ -23,6 +23,7 @@ from distcron_app.database.bulk import inline_ids
 from distcron_app.database.plans import Derived, IndexCondition, SortedExact, read_ids
 from distcron_app.database.text_search import contains
 from distcron_app.jobs import registry
+from distcron_app.jobs.tasks.call_privacy import conceals_calls
 from distcron_app.lifecycle.task_runs import with_result_id
 from distcron_app.models import Run, RunQuerySet, Schedule
 from distcron_app.models.job_targets import has_target
@@ -446,8 +447,10 @@ def _text_condition(text: str) -> Q:
     # A run stores the name that its schedule had at the time. Search the schedules too, so that
     # their current names also match.
     schedules = Schedule.objects.filter(contains(text, "name", "key")).order_by().values("pk")
-    condition = contains(text, "error", "schedule_name", "job") | Q(
-        In(F("schedule_id"), Subquery(schedules))
-    )
-    condition |= mentions_command(text)
+    condition = contains(text, "error")
+    if conceals_calls():
+        # A match would reveal a task's error message, so search the exception's type instead.
+        condition = (~IS_TASK & condition) | (IS_TASK & contains(text, "fingerprint"))
+    condition |= contains(text, "schedule_name", "job") | mentions_command(text)
+    condition |= Q(In(F("schedule_id"), Subquery(schedules)))
     return condition | Q(id=int(text)) if _RUN_ID.fullmatch(text) else condition

@@ -57,7 +57,7 @@ def read_run(
     run = runs.annotate(has_notification=Exists(notifications)).first()
     if run is None:
         return None, (), None
-    attempts = Attempt.objects.filter(run=run_id).select_related("node").order_by("fencing_token")
+    attempts = run.attempts.select_related("node").order_by("fencing_token")
     with_tail = attempts.defer("output").annotate(output_end=Right("output", _OUTPUT_END_LENGTH))
     outputs = RunOutput.objects.filter(pk=run_id)
     texts = _with_trace_ids(outputs if has_output else outputs.defer("output"))
@@ -147,7 +147,7 @@ def last_outcome_id(runs: Sequence[BriefRun], dropped_id: int | None = None) -> 
 def runs_by_id(run_ids: Iterable[int]) -> dict[int, Run]:
     """Return these runs by id, with only the columns that a schedule list shows."""
     times = ("due_at", "first_started_at", "started_at", "finished_at")
-    columns = ("schedule_id", "state", *times, "error", "details")
+    columns = ("schedule_id", "state", *times, "trigger", "error", "details")
     return Run.objects.only(*columns).in_bulk(list(run_ids))
 
 

@@ -9,8 +9,10 @@ from typing import Protocol
 
 from django.utils.translation import gettext as _
 
+from distcron_app.jobs import registry
 from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.jobs.secrets.masking import MASK
+from distcron_app.jobs.tasks.call_privacy import conceals_calls
 from distcron_app.lifecycle.nodes import ALIVE
 from distcron_app.locks.base import LockInfo, named_lock_name
 from distcron_app.models import Node, Run, Schedule
@@ -92,9 +94,14 @@ class HeldLock:
         return masked_key(self.concurrency_key, source.job, source.arguments)
 
     @property
+    def is_concealed(self) -> bool:
+        """Return whether a task may have built the name from data that the reader may not see."""
+        return self.name.startswith(NAMED_LOCK_PREFIX) and conceals_calls() and registry.has_tasks()
+
+    @property
     def shown_name(self) -> str:
-        """Return the lock name, masked if it is the hash of a key that contains a secret."""
-        if self.shown_key == self.concurrency_key:
+        """Return the lock name, masked if it is concealed or the hash of a masked key."""
+        if self.shown_key == self.concurrency_key and not self.is_concealed:
             return self.name
         return f"{self.name.partition(':')[0]}:{MASK}"
 
@@ -108,7 +115,7 @@ class HeldLock:
         """Return the schedule name, the concurrency key or the name passed to ``lock()``."""
         if self.schedule is not None:
             return self.schedule.name
-        return self.shown_key or self.name.removeprefix(NAMED_LOCK_PREFIX)
+        return self.shown_key or self.shown_name.removeprefix(NAMED_LOCK_PREFIX)
 
     @property
     def names(self) -> tuple[str, ...]:

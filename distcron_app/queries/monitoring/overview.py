@@ -54,7 +54,7 @@ _STEP_SECONDS = 10
 _COLUMNS = (
     *("schedule_name", "state", "reason", "error", "started_at", "finished_at", "over_limit_at"),
     *("progress_percent", "progress_message", "concurrency_key", "owner_token"),
-    *("cancel_requested_at", "details", "schedule__job"),
+    *("trigger", "cancel_requested_at", "details", "schedule__job"),
     *("schedule__name", "schedule__state", "schedule__timezone", "schedule__lock_level"),
     *("node__name", "node__state", "node__started_at", "node__heartbeat_at", "node__expires_at"),
     *("node__retired_at", "node__drain_until", "node__drain_seconds"),

@@ -105,7 +105,7 @@ def without_repeated_error(run: Run, why: str) -> tuple[str, str]:
     ``why`` is the text of the run's explanation. Either of the two results may be shortened or
     empty.
     """
-    error = escape_control_characters(translate_error(run.error))
+    error = escape_control_characters(translate_error(run.shown_error))
     if not error or run.reason == Run.Reason.CANCELLED:
         return why, ""
     if run.state == Run.State.FAILED and run.reason == Run.Reason.ERROR:
@@ -187,7 +187,7 @@ def _explain_task(run: Run) -> Explanation | None:
         why = _("The task was sent. Waiting for its worker to report the outcome.")
         return Explanation(why=f"{why} {describe_cancellation(run)}".strip())
     return Explanation(
-        why=run.error if run.state == Run.State.LOST else _explain_finished(run).why,
+        why=run.shown_error if run.state == Run.State.LOST else _explain_finished(run).why,
         advice=_("The task may still be queued or running. Check its worker before you retry."),
     )
 
@@ -508,7 +508,7 @@ def _explain_queued(run: Run, now: datetime, attempts: Sequence[Attempt]) -> Exp
     if run.reason == Run.Reason.RETRY:
         return Explanation(
             why=_("Attempt %(number)d failed: %(error)s Waiting to retry.")
-            % {"number": run.attempt, "error": escape_control_characters(run.error)}
+            % {"number": run.attempt, "error": escape_control_characters(run.shown_error)}
         )
     if run.reason == Run.Reason.CATCH_UP:
         return Explanation(why=_("Waiting in line with other missed runs to catch up."))
@@ -579,7 +579,7 @@ def _explain_cancelled(run: Run) -> Explanation:
     if cancellation:
         why = _("Cancelled by %(who)s: “%(why)s”.") % _escaped_groups(cancellation)
     else:
-        cause = _translate_cause(run.cancel_cause or run.error)
+        cause = _translate_cause(run.cancel_cause or run.shown_error)
         why = _("Cancelled: %s.") % (cause or run.get_reason_display())
     started = _("The job had already started.") if run.started_at else _("The job had not started.")
     return Explanation(why=f"{why} {started}")

@@ -5,11 +5,13 @@ from __future__ import annotations
 import dataclasses
 import json
 from datetime import datetime
+from typing import Any
 
 from django.utils.translation import gettext as _
 
 from distcron_app.jobs import registry
 from distcron_app.jobs.output.capture import clean_text
+from distcron_app.jobs.secrets.secret_patterns import MASK
 from distcron_app.jobs.tasks.django_tasks import CALL
 from distcron_app.models import Run, Schedule
 from distcron_app.queries.cluster.nodes import Membership
@@ -37,15 +39,22 @@ def task_call(run: Run) -> TaskCall | None:
     call = run.arguments.get(CALL) if run.is_task else None
     if not call:
         return None
+    return TaskCall(
+        path=run.schedule_name,
+        arguments=[MASK] if run.is_concealed else _arguments(run, call),
+        result_id=call["id"],
+        priority=call["priority"],
+    )
+
+
+def _arguments(run: Run, call: dict[str, Any]) -> list[str]:
     # Take only the order from the exact call, because its values have no masks.
     masked, arguments = registry.masked_arguments(run.arguments, run.job), []
     for position, name in enumerate(map(clean_text, json.loads(call["names"]))):
         value = repr(masked[name]) if name in masked else "…"
         text = value if position < call["positional"] else f"{name}={value}"
         arguments.append(text[:_MAX_ARGUMENT_LENGTH] + "…" * (len(text) > _MAX_ARGUMENT_LENGTH))
-    return TaskCall(
-        path=run.schedule_name, arguments=arguments, result_id=call["id"], priority=call["priority"]
-    )
+    return arguments
 
 
 def explain_waiting_task(run: Run, now: datetime, members: Membership) -> Explanation:

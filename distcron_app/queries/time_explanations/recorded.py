@@ -140,7 +140,7 @@ def explain_recorded_run(inquiry: Inquiry, run: Run) -> TimeExplanation:
         )
     details += [*gap, *maintenance_details(maintenance), *_policy_details(inquiry.schedule, run)]
     details += _message_details(
-        error=escape_control_characters(run.error),
+        error=escape_control_characters(run.shown_error),
         advice=explanation.advice,
         warning=explanation.warning,
     )

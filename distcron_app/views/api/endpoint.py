@@ -16,6 +16,7 @@ from django.views import View
 from django.views.decorators.csrf import csrf_exempt
 
 from distcron_app.forms.actions import ActionForm, action_form, action_form_class
+from distcron_app.jobs.tasks.call_privacy import shown_to
 from distcron_app.models import Schedule
 from distcron_app.models.schedule_batches import in_transaction
 from distcron_app.operations import actions
@@ -53,7 +54,8 @@ class PublicEndpoint(View):
 
     def dispatch(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponseBase:
         try:
-            response = self.handle(request, *args, **kwargs)
+            with shown_to(request):
+                response = self.handle(request, *args, **kwargs)
         except Exception as error:  # noqa: BLE001 - error_response() reports bugs
             response = error_response(request, error)
         response["Cache-Control"] = "no-store"

@@ -95,7 +95,7 @@ def test_a_retry_a_rerun_and_a_worker_get_it_after_the_parent_is_pruned():
         seen += [each.context().parent.result for each in reader.feed(*command)]
     runs.retry_run(failed, actor="test", via="cli")
     run_due(SECOND)
-    runs.run_now(schedules.get("step0"), at=NINE, actor="test", via="cli")
+    runs.run_now(schedules.get("step0"), nominal_at=NINE, actor="test", via="cli")
     run_due(SECOND)
     assert seen == [SECRET] * 4
 

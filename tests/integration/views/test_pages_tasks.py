@@ -387,7 +387,7 @@ class TestRunPage:
 
 @pytest.mark.tier("ci")
 class TestPermissions:
-    def test_arguments_results_and_ids_need_view_run(self, client):
+    def test_result_ids_need_view_run(self, client):
         result = tasks.add.enqueue("quokka", "s")
         (run,) = run_due()
         client.force_login(make_user("view_dashboard", "view_schedule"))
@@ -397,7 +397,8 @@ class TestPermissions:
         for url in (run.get_absolute_url(), f"/cron/runs/?q={result.id}"):
             assert client.get(url).status_code == 403
         client.force_login(make_user("view_run"))
-        assert "quokkas" in client.get(run.get_absolute_url()).text
+        html = client.get(run.get_absolute_url()).text
+        assert result.id in html and "quokka" not in html
         assert client.get("/cron/tasks/").status_code == 403
 
     def test_actions_need_their_permissions(self, client):

@@ -114,8 +114,14 @@ def text_of(response):
     return response.getvalue().decode()
 
 
-@pytest.mark.tier("ci")
-@pytest.mark.parametrize("group", [VIEWER, OPERATOR])
+# An operator can open every page that a viewer can, so CI crawls only as the operator.
+@pytest.mark.parametrize(
+    "group",
+    [
+        pytest.param(VIEWER, marks=pytest.mark.tier("matrix")),
+        pytest.param(OPERATOR, marks=pytest.mark.tier("ci")),
+    ],
+)
 def test_no_route_shows_a_call_without_view_output(calls, group):
     more = ["force_release_lock"] if group == OPERATOR else []
     client = client_of({*PERMISSIONS[group], *more} - {"distcron.view_output"})

@@ -25,7 +25,7 @@ from tests.factories import make_node, make_user
 
 pytestmark = pytest.mark.django_db
 DATA = "sentinel"
-FORM = {"idempotency_key": "0123456789abcdef", "reason": "an incident"}
+REASON = {"reason": "an incident"}
 
 
 @pytest.fixture
@@ -133,7 +133,7 @@ def test_no_route_shows_a_call_without_view_output(calls, group):
     assert [url for url in every_url(calls) if DATA in text_of(client.get(url))] == []
     Run.objects.filter(pk=calls[2].pk).update(state="failed")
     for run, action in ((calls[3], "cancel"), (calls[1], "retry")):
-        response = client.post(f"/cron/api/runs/{run.pk}/{action}", {}, "application/json")
+        response = client.post(f"/cron/api/runs/{run.pk}/{action}", REASON, "application/json")
         assert (response.status_code == 200) is (group == OPERATOR)
         assert DATA not in response.text
     assert not conceals_calls()

@@ -9,7 +9,7 @@ class Migration(YieldingMigration):
     initial = True  # for --fake-initial
 
     dependencies = [
-        ('distcron', '0040_run_key_index'),
+        ('distcron', '0041_origin'),
     ]
 
     operations = [

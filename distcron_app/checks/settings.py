@@ -22,8 +22,7 @@ from distcron_app import conf
 from distcron_app.checks.middleware import check_middleware
 from distcron_app.conf.email_backend import sender
 from distcron_app.database.atomicity import setting_problem
-from distcron_app.database.sqlite import RECOMMENDED_OPTIONS, missing_options
-from distcron_app.db import db_alias, is_separate, other_alias
+from distcron_app.db import is_separate, other_alias
 from distcron_app.errors import TimetableError
 from distcron_app.jobs import registry
 from distcron_app.lazy import deferred
@@ -40,7 +39,6 @@ E002 = "distcron.E002"
 E003 = "distcron.E003"
 W002 = "distcron.W002"
 W003 = "distcron.W003"
-W004 = "distcron.W004"
 W005 = "distcron.W005"
 W006 = "distcron.W006"
 W007 = "distcron.W007"
@@ -132,25 +130,6 @@ def check_time_zone(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> l
             )
         )
     return messages
-
-
-@register("distcron", deploy=True)
-def check_database(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> list[CheckMessage]:
-    """Warn if SQLite could lose claims in a power failure, or block other nodes."""
-    missing = missing_options(settings.DATABASES.get(db_alias(), {}))
-    if not missing:
-        return []
-    return [
-        Warning(
-            _(
-                "SQLite is configured without %s. Nodes may block each other, or lose a claim "
-                "in a power failure."
-            )
-            % ", ".join(missing),
-            hint=f"OPTIONS = {RECOMMENDED_OPTIONS}",
-            id=W004,
-        )
-    ]
 
 
 @register("distcron")

@@ -18,7 +18,6 @@ from django.db.migrations.executor import MigrationExecutor
 from django.db.migrations.recorder import MigrationRecorder
 from django.utils.translation import gettext as _
 
-from distcron_app.database.sqlite import options_advice
 from distcron_app.db import database_option, db_alias
 
 # The SQLSTATE prefixes of an outage: connection, authentication, unknown database, too many
@@ -158,8 +157,7 @@ def describe_failure(error: BaseException) -> str:
     if is_outage(error):
         return _("Database unreachable: %s") % cause
     if is_contention(error):
-        advice = options_advice() if is_sqlite_locked(error) else ""
-        return ". ".join(filter(None, [_("Database busy: %s") % cause, advice]))
+        return _("Database busy: %s") % cause
     if is_missing_migration(error):
         return (
             _("Unapplied migrations: %s. Run: python manage.py migrate") % cause + database_option()
@@ -173,11 +171,6 @@ def is_sqlite_locked(error: BaseException) -> bool:
 
 
 def lock_advice(error: BaseException) -> str:
-    """Return what to do about SQLite's "database is locked", or "" for any other error."""
-    return f"{options_advice()} {hang_advice(error)}".lstrip() if is_sqlite_locked(error) else ""
-
-
-def hang_advice(error: BaseException) -> str:
     """Return what to do if SQLite's write lock is never released, or "" for any other error."""
     if not is_sqlite_locked(error):
         return ""

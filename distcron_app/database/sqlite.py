@@ -1,68 +1,32 @@
-"""Make transactions that distcron does not open itself wait for SQLite's write lock.
+"""Make transactions wait for SQLite's write lock.
 
 Django begins a deferred transaction by default. Once it has read, its first write fails at once
-if another connection is writing, whatever the timeout. ``db.atomic()`` avoids that for distcron's
-own transactions, and this module for those of the admin. ``sqlite_jobs`` builds on it for jobs.
+if another connection is writing, whatever the timeout, and a node writes all the time. So the
+default becomes IMMEDIATE. If a project chooses DEFERRED, distcron's own writes still wait, through
+``db.atomic()`` and ``reserving_writes()``.
 """
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from django.db import DEFAULT_DB_ALIAS, Error, connections  # noqa: TID251
-from django.utils.translation import gettext as _
 
 from distcron_app.db import db_alias, reserve_write
 
-RECOMMENDED_OPTIONS = (
-    '{"transaction_mode": "IMMEDIATE", "timeout": 10, '
-    '"init_command": "PRAGMA journal_mode=WAL; PRAGMA synchronous=FULL;"}'
-)
-_IMMEDIATE = '"transaction_mode": "IMMEDIATE"'
-_WAL = "journal_mode=WAL"
-_FULL = "synchronous=FULL"
-# Long enough for the transactions of parallel tasks to take turns.
-_SHARED_TIMEOUT_SECONDS = 30
+# The timeout lets the transactions of parallel jobs take turns, and ends before a node's watchdog
+# would take the wait for a hang.
+_DEFAULT_OPTIONS = {"transaction_mode": "IMMEDIATE", "timeout": 30}
 
 
-def missing_options(database: Mapping[str, Any]) -> list[str]:
-    """Return the recommended options that an entry of ``DATABASES`` lacks, if it is SQLite."""
-    if not str(database.get("ENGINE", "")).endswith("sqlite3"):
-        return []
-    options = database.get("OPTIONS", {})
-    commands = str(options.get("init_command", "")).lower().replace(" ", "")
-    missing = [pragma for pragma in (_WAL, _FULL) if pragma.lower() not in commands]
-    if str(options.get("transaction_mode")).upper() != "IMMEDIATE":
-        missing.append(_IMMEDIATE)
-    return missing
-
-
-def default_to_immediate() -> None:
-    """Make the project's transactions wait for the write lock, unless it has chosen a mode.
-
-    This is for a project with tasks. A request then makes nodes write at once, which would fail
-    the next request's transaction if that has read before it writes.
-    """
-    for alias in written_aliases():
-        database = connections.settings[alias]
-        options = database["OPTIONS"]
-        if _IMMEDIATE in missing_options(database) and "transaction_mode" not in options:
-            options["transaction_mode"] = "IMMEDIATE"
-            options.setdefault("timeout", _SHARED_TIMEOUT_SECONDS)
-
-
-def options_advice() -> str:
-    """Return advice on the SQLite options that prevent "database is locked", or "" if set."""
-    settings = [
-        f"DATABASES[{alias!r}]['OPTIONS']"
-        for alias, database in connections.settings.items()
-        if {_IMMEDIATE, _WAL}.intersection(missing_options(database))
-    ]
-    advice = _("To avoid lock errors, set %(settings)s to %(options)s.")
-    values = {"settings": ", ".join(settings), "options": RECOMMENDED_OPTIONS}
-    return advice % values if settings else ""
+def set_default_options() -> None:
+    """Fill in the SQLite options that the project has not set."""
+    for connection in written_connections():
+        # Make a new dictionary, because another alias may share the project's.
+        database = connection.settings_dict
+        database["OPTIONS"] = _DEFAULT_OPTIONS | database["OPTIONS"]
 
 
 class WriteReserver:
@@ -85,15 +49,9 @@ class WriteReserver:
         is_first, self._is_begun = self._is_begun, False
         with contextlib.suppress(Error):
             if is_first:
-                self._reserve(context["connection"], sql)
-            self._is_begun = self._begins(sql, context["connection"])
+                reserve_write(context["connection"].alias)
+            self._is_begun = sql.startswith("BEGIN")
         return execute(sql, params, many, context)
-
-    def _reserve(self, connection: Any, sql: str) -> None:
-        reserve_write(connection.alias)
-
-    def _begins(self, sql: str, connection: Any) -> bool:
-        return sql.startswith("BEGIN")
 
 
 @contextlib.contextmanager
@@ -104,22 +62,20 @@ def reserving_writes() -> Iterator[None]:
     has not made a query yet.
     """
     with contextlib.ExitStack() as stack:
-        for alias in written_aliases():
-            connection = connections[alias]
-            if connection.vendor == "sqlite":
-                # Add and remove the wrapper directly. On exit, execute_wrapper() removes whichever
-                # wrapper was added last, which may be a different one.
-                reserver = WriteReserver(is_begun=connection.in_atomic_block)
-                connection.execute_wrappers.insert(0, reserver)
-                stack.callback(connection.execute_wrappers.remove, reserver)
+        for connection in written_connections():
+            # Add and remove the wrapper directly. On exit, execute_wrapper() removes whichever
+            # wrapper was added last, which may be a different one.
+            reserver = WriteReserver(is_begun=connection.in_atomic_block)
+            connection.execute_wrappers.insert(0, reserver)
+            stack.callback(connection.execute_wrappers.remove, reserver)
         yield
 
 
-def written_aliases() -> set[str]:
-    """Return the databases that nodes or views write to.
+def written_connections() -> list[Any]:
+    """Return this thread's connections to the SQLite databases that nodes or views write to.
 
-    Other databases are left alone, because a job might only read from them. Without WAL, a
-    transaction that has the write lock cannot commit while there is a reader, even if it has
-    changed nothing.
+    Other aliases are left alone. One may be read-only, or name the same file as ``default``, in
+    which case a transaction on both would wait for itself.
     """
-    return {db_alias(), DEFAULT_DB_ALIAS}
+    written = (connections[alias] for alias in {db_alias(), DEFAULT_DB_ALIAS})
+    return [connection for connection in written if connection.vendor == "sqlite"]

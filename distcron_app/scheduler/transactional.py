@@ -131,9 +131,8 @@ def run_in_transaction(
         with (
             contextlib.ExitStack() as until_committed,
             _releasing(_transaction_lock(assignment)) as lock,
-            # writes=False delays SQLite's write lock until the job's first query. The transaction
-            # does write the outcome, but the job may compute for a long time before it needs the
-            # database.
+            # If the project has chosen deferred transactions, take SQLite's write lock only at the
+            # job's first query, because the job may compute for a long time before that.
             atomic(durable=True, writes=False),
             reserving_writes(),
             watch.watching(),

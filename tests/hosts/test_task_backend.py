@@ -161,8 +161,8 @@ def test_tasks_run_in_every_mode(make_shop, environment, database, flags, settin
     ("settings", "mode"),
     [
         ("", "IMMEDIATE 30"),
-        ('DATABASES["default"]["OPTIONS"] = {"transaction_mode": "DEFERRED"}', "DEFERRED 5"),
-        pytest.param("del TASKS", "None 5", marks=pytest.mark.tier("ci")),
+        ('DATABASES["default"]["OPTIONS"] = {"transaction_mode": "DEFERRED"}', "DEFERRED 30"),
+        pytest.param("del TASKS", "IMMEDIATE 30", marks=pytest.mark.tier("ci")),
     ],
 )
 def test_transactions_on_sqlite_wait_for_the_nodes(make_shop, settings, mode):

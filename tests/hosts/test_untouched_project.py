@@ -1,6 +1,5 @@
 """The wheel in the output of ``startproject``, with no change but ``INSTALLED_APPS``."""
 
-import re
 import shutil
 from collections import Counter
 
@@ -78,5 +77,4 @@ def test_concurrent_jobs_and_admin_saves_all_succeed(host):
         {"notes": "Save 100"}
     ]
     assert "database is locked" not in node.output
-    assert re.search(r'! SQLite: .*"transaction_mode": "IMMEDIATE"', node.output)
     assert node.output.count("Nobody is alerted") == 1

@@ -14,6 +14,7 @@ from tests.compatibility.api import describe_api
 
 # The lines of the snapshot that the next release withdraws. The changelog names each of them.
 WITHDRAWN = {
+    "check distcron.W004",
     *("doctor nodes.ignored_pause", "doctor nodes.tasks", "doctor schedules.catching_up"),
     *("doctor groups.permissions", "doctor groups.readable", "doctor notifications.log_email"),
 }

@@ -14,7 +14,7 @@ from distcron_app.database.reuse.mysql import MysqlclientSession, PyMySQLSession
 from distcron_app.database.reuse.postgresql import Psycopg2Session, PsycopgSession
 from distcron_app.database.reuse.session import Session
 from distcron_app.database.reuse.sqlite import SQLiteSession
-from distcron_app.database.sqlite import WriteReserver
+from distcron_app.database.sqlite_turns import TurnTaker
 from distcron_app.private_apis import has_private
 
 logger = logging.getLogger("distcron.runner")
@@ -178,7 +178,7 @@ def _is_unexpected(record: logging.LogRecord) -> bool:
 
 
 def _project_wrappers(connection: Any) -> list[Any]:
-    return [each for each in connection.execute_wrappers if not isinstance(each, WriteReserver)]
+    return [each for each in connection.execute_wrappers if not isinstance(each, TurnTaker)]
 
 
 def _session_class(connection: Any) -> type[Session] | None:

@@ -9,8 +9,6 @@ from distcron_app.database.reuse.session import Session
 # Constants from sqlite3.h. They are not imported, because Python can be built without the sqlite3
 # module.
 _OK, _PRAGMA, _ATTACH, _DETACH = 0, 19, 24, 25
-# Without a value, these pragmas change nothing. A job's transaction runs them.
-_QUESTIONS = ("database_list", "journal_mode")
 
 
 class SQLiteSession(Session):
@@ -28,14 +26,12 @@ class SQLiteSession(Session):
         return True
 
     def _observe(
-        self, action: int, name: object, value: object, schema: object, _view: object
+        self, action: int, _name: object, _value: object, schema: object, _view: object
     ) -> int:
         """The authorizer callback, which allows every statement.
 
         It marks the session as changed after PRAGMA, ATTACH, DETACH or a use of temporary objects.
         """
-        if action == _PRAGMA and name in _QUESTIONS and value is None:
-            return _OK
         if action in (_PRAGMA, _ATTACH, _DETACH) or schema == "temp":
             self._is_changed = True
         return _OK

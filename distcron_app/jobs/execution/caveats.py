@@ -36,9 +36,7 @@ class Caveats:
 
     def __exit__(self, *_: object) -> None:
         _by_run.pop(self._run_id, None)
-        write_lock = measured_runs.pop(self._run_id, None)
-        if write_lock is not None and (note := write_lock.note()):
-            write(note)
+        measured_runs.pop(self._run_id, None)
 
     def added_to(self, fields: dict[str, Any]) -> dict[str, Any]:
         """Return the outcome fields of the ended job with its caveats."""

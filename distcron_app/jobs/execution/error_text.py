@@ -11,7 +11,6 @@ from types import TracebackType
 
 from django.utils.translation import gettext as _
 
-from distcron_app.database.sqlite import options_advice
 from distcron_app.jobs.execution.stack_cache import use_cached_frames
 from distcron_app.jobs.output.capture import OutputBuffer, clean_text
 
@@ -48,7 +47,6 @@ _STALE_LOOP = re.compile(
 # The errors of a second start of Twisted's reactor, which Scrapy uses. It can start only once in a
 # process.
 _USED_REACTOR = re.compile(r"^twisted\S*\.Reactor(NotRestartable|Already)", re.MULTILINE)
-_SQLITE_LOCKED = "database is locked"
 
 logger = logging.getLogger("distcron.runner")
 
@@ -119,8 +117,6 @@ def error_line(error: BaseException, mask: Callable[[str], str]) -> str:
     # Truncate roughly before masking, because masking is slow on megabytes of text.
     line = f"{type(error).__name__}: {message[: 20 * ERROR_LENGTH]}".removesuffix(": ")
     line = " ".join(clean_text(mask(line)).split())
-    if _SQLITE_LOCKED in line and (advice := options_advice()):
-        return with_hint(line, advice)
     return line if len(line) <= ERROR_LENGTH else line[: ERROR_LENGTH - 1] + "…"
 
 

@@ -13,10 +13,10 @@ from django.utils.translation import gettext as _
 
 from distcron_app.database.error_kinds import (
     describe_failure,
-    hang_advice,
     is_contention,
     is_missing_migration,
     is_outage,
+    lock_advice,
 )
 from distcron_app.errors import (
     BackfillMovedOn,
@@ -67,7 +67,7 @@ def errors_as_exits() -> Iterator[None]:
         yield
     except (InterfaceError, InternalError, OperationalError, ProgrammingError) as error:
         message = describe_failure(error)
-        if advice := hang_advice(error):
+        if advice := lock_advice(error):
             message = f"{message.removesuffix('.')}. {advice}"
         raise Exit(database_exit_code(error), message) from error
     except tuple(_EXITS) as error:

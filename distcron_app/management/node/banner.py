@@ -19,7 +19,6 @@ from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.error_kinds import describe_failure, unapplied_migrations
 from distcron_app.database.instants import database_now
-from distcron_app.database.sqlite import options_advice
 from distcron_app.db import connection, database_option
 from distcron_app.errors import LockUnavailable
 from distcron_app.formatting import format_relative
@@ -138,8 +137,6 @@ def require_migrations() -> None:
 def _find_advice(config: Config) -> dict[str, str]:
     """Return advice for each default that a production site should change, keyed by a code."""
     advice = {}
-    if text := options_advice():
-        advice["database.options"] = f"SQLite: {text}"
     for finding in check_alerting(config):
         problem = ": ".join(filter(None, [finding.subject, finding.text]))
         advice[finding.code] = f"{problem}. {finding.consequence} {finding.fix}"

@@ -26,7 +26,7 @@ from distcron_app.database.cancellation import (
     forget_left_statements,
     may_have_left_statement,
 )
-from distcron_app.database.sqlite_jobs import reserving_in_job
+from distcron_app.database.sqlite_turns import taking_turns
 from distcron_app.errors import JobError, RunStopped
 from distcron_app.jobs import registry
 from distcron_app.jobs.context import TIMEOUT, JobContext
@@ -104,7 +104,7 @@ class CeleryJobs:
             with (
                 self._hard_deadline(attempt),
                 attempt.job.running(),
-                reserving_in_job(assignment.run_id),
+                taking_turns(assignment.run_id),
             ):
                 outcome = execute(
                     # The process belongs to Celery, so the job's memory limit is not applied to it.

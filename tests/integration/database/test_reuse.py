@@ -359,14 +359,6 @@ def test_changed_sqlite_connection_is_replaced(start):
         worker.query("ATTACH ':memory:' AS extra")
 
 
-@sqlite
-def test_asking_for_the_sqlite_file_keeps_the_connection(start):
-    worker = start()
-    raw = worker.session()
-    worker.query("PRAGMA database_list", "PRAGMA journal_mode")
-    assert worker.session() is raw
-
-
 def test_temporary_table_is_dropped(start):
     worker = start(CONN_MAX_AGE=None)
     worker.query("CREATE TEMPORARY TABLE leftover (n int)")

@@ -1,17 +1,18 @@
-"""A job lets other writers have SQLite's write lock, and says if it has held the lock for long."""
+"""A job lets other writers have SQLite's write lock."""
 
 import contextlib
 import itertools
-import json
 import sqlite3
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from django.contrib.auth.models import Group
 from django.db import OperationalError, connection, transaction
+from django.db.backends.signals import connection_created
 
 from distcron_app import job
 from distcron_app.clock import Clock
-from distcron_app.database import sqlite, sqlite_jobs
+from distcron_app.database import sqlite_turns
 from distcron_app.jobs import registry
 from distcron_app.jobs.execution.runner import execute
 from distcron_app.scheduler.transactional import run_in_transaction
@@ -19,8 +20,8 @@ from tests.unit.jobs.assignments import assignment
 
 pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.databases("sqlite")]
 
-UNTOUCHED = {"init_command": "PRAGMA journal_mode=DELETE"}
-RECOMMENDED = json.loads(sqlite.RECOMMENDED_OPTIONS)
+UNTOUCHED = {"transaction_mode": "IMMEDIATE", "init_command": "PRAGMA journal_mode=DELETE"}
+RECOMMENDED = UNTOUCHED | {"init_command": "PRAGMA journal_mode=WAL"}
 DEFERRED = {"transaction_mode": "DEFERRED"}
 
 
@@ -47,10 +48,9 @@ def run_job(monkeypatch, pauses):
     def run(function, options=UNTOUCHED, **fields):
         connection.close()
         monkeypatch.setitem(connection.settings_dict, "OPTIONS", options)
-        monkeypatch.setattr(sqlite_jobs, "_files", {})
         job(name="test.job")(function)
         given = assignment(**fields)
-        with sqlite_jobs.reserving_in_job(given.run_id):
+        with sqlite_turns.taking_turns(given.run_id):
             return execute(
                 given, context=given.context(), output_limit_bytes=1000, transact=run_in_transaction
             )
@@ -140,64 +140,42 @@ def test_a_job_that_leaves_room_is_not_slowed(
     assert (run_job(loop, options).state, pauses) == ("succeeded", [])
 
 
-@pytest.mark.parametrize(
-    ("options", "times", "has_note"),
-    [(UNTOUCHED, 9, True), (UNTOUCHED, 5, False), (RECOMMENDED, 9, False)],
-)
-def test_a_long_hold_on_untouched_settings_is_noted(
-    run_job, frozen_clock, options, times, has_note
-):
-    loop = looping(frozen_clock, Group.objects.count, inside=0.5, outside=10, times=times)
-    output = run_job(loop, options).output
-    assert bool(output) == has_note
-    assert ("for 4 seconds" in output and sqlite.RECOMMENDED_OPTIONS in output) == has_note
+def test_a_loop_of_transactions_without_statements_pauses_too(run_job, frozen_clock, pauses):
+    run_job(looping(frozen_clock, lambda: None, inside=0.21))
+    assert pauses == [0.12] * 3
 
 
-@pytest.mark.parametrize("delivery", ["", "transactional"])
-def test_the_transaction_in_which_a_job_fails_counts(run_job, frozen_clock, delivery):
-    @transaction.atomic
-    def fail():
-        write()
-        frozen_clock.advance(7.5)
-        raise ValueError
+@pytest.mark.parametrize(("released_at", "state"), [(2, "succeeded"), (3, "failed")])
+def test_a_job_waits_twice_for_the_lock(run_job, released_at, state):
+    tries = itertools.count(1)
 
-    assert "for 7 seconds" in run_job(fail, delivery=delivery).output
-
-
-def test_the_time_before_a_query_and_after_a_rollback_does_not_count(run_job, frozen_clock):
     def work():
-        for _ in range(2):
-            with transaction.atomic():
-                frozen_clock.advance(60)
-                write()
-                transaction.set_rollback(True)
-            frozen_clock.advance(60)
-        raise ValueError
-
-    assert run_job(work).output == ""
-
-
-def test_a_write_that_did_not_get_the_lock_does_not_count(run_job, frozen_clock):
-    @transaction.atomic
-    def work():
+        connection.ensure_connection()
         with contextlib.closing(sqlite3.connect(connection.settings_dict["NAME"])) as other:
+
+            def release(execute, *arguments):
+                if next(tries) == released_at:
+                    other.rollback()
+                return execute(*arguments)
+
             other.execute("BEGIN IMMEDIATE")
-            with pytest.raises(OperationalError, match="locked"):
+            with connection.execute_wrapper(release), transaction.atomic():
                 write()
-        frozen_clock.advance(60)
 
-    outcome = run_job(work, {"timeout": 0, "init_command": "PRAGMA journal_mode=WAL"})
-    assert (outcome.state, outcome.output) == ("succeeded", "")
+    assert run_job(work, UNTOUCHED | {"timeout": 0}).state == state
 
 
-def test_a_transaction_counts_until_its_rollback_also_after_a_savepoints(run_job, frozen_clock):
-    def work():
-        with transaction.atomic():
-            with contextlib.suppress(ValueError), transaction.atomic():
-                write()
-                raise ValueError
-            frozen_clock.advance(7.5)
-            transaction.set_rollback(True)
-        frozen_clock.advance(60)
+def test_a_worker_covers_the_threads_of_its_jobs():
+    def wrappers():
+        for _ in range(2):
+            write()
+            connection.close()
+        return len(connection.execute_wrappers)
 
-    assert "for 7 seconds" in run_job(work).output
+    try:
+        sqlite_turns.take_turns_in_worker(lambda: 1)
+        with ThreadPoolExecutor(1) as thread:
+            assert (thread.submit(wrappers).result(), wrappers()) == (1, 1)
+    finally:
+        connection_created.disconnect(dispatch_uid="distcron_sqlite")
+        connection.execute_wrappers.clear()

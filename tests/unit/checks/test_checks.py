@@ -6,13 +6,10 @@ import re
 from typing import Any
 
 import pytest
-from django.conf import UserSettingsHolder
-from django.core.checks import run_checks
 
 from distcron_app.checks import settings as checks
 from distcron_app.jobs import registry
 from distcron_app.jobs.registry import job
-from tests.docs import example
 
 SELF = "'self'"
 
@@ -55,22 +52,6 @@ def test_a_job_with_an_unknown_permission_is_named(
 
     (found,) = checks.check_job_permissions(None)
     assert "'shop.pay'" in found.msg and "'shop.pay_invoice'" in found.msg
-
-
-def test_sqlite_options_are_a_deployment_check(
-    monkeypatch: pytest.MonkeyPatch, settings: Any
-) -> None:
-    def ids(*, deploy: bool) -> list[str]:
-        return [each.id for each in run_checks(tags=["distcron"], include_deployment_checks=deploy)]
-
-    database = {"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sqlite3"}
-    monkeypatch.setattr(checks, "settings", UserSettingsHolder(settings))
-    checks.settings.DATABASES = {"default": database}
-    assert checks.W004 not in ids(deploy=False)
-    assert checks.W004 in ids(deploy=True)
-
-    exec(example("docs/reference/databases.md", "settings.py, for SQLite"), vars(checks.settings))
-    assert checks.W004 not in ids(deploy=True)
 
 
 def test_a_project_with_naive_times_is_not_told_to_change_them(settings: Any) -> None:

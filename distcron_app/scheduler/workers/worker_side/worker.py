@@ -21,7 +21,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.cancellation import StatementCanceller, StatementEvent
 from distcron_app.database.failover import retire_connections
-from distcron_app.database.sqlite_jobs import reserve_writes_in_worker
+from distcron_app.database.sqlite_turns import take_turns_in_worker
 from distcron_app.jobs.context import JobContext, current_context
 from distcron_app.jobs.execution import stop_signal
 from distcron_app.jobs.execution.connections import reuse_connections
@@ -79,7 +79,7 @@ class Worker(abc.ABC):
         """Serve until the node asks the worker to stop."""
         follow_rotations()
         _size_connection_pools(self._options.threads)
-        reserve_writes_in_worker(_current_run_id)
+        take_turns_in_worker(_current_run_id)
         save_startup_context()
         capture.install()
         if self._options.relays_log:

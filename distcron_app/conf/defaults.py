@@ -159,7 +159,7 @@ class Config:
 
     @property
     def lock_path(self) -> str:
-        """Return the file backend's directory. By default, each system user has their own."""
+        """Return the directory for locks and wake-ups. By default, each system user has one."""
         if self.lock_directory:
             return self.lock_directory
         try:

@@ -19,8 +19,9 @@ import os
 import secrets
 import stat
 import threading
+import time
 import weakref
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 from urllib.parse import quote, unquote
 
@@ -28,7 +29,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
 from distcron_app.errors import LockUnavailable
-from distcron_app.locks.base import Lease, LockBackend, LockInfo, validate_ttl
+from distcron_app.locks.base import Lease, LockBackend, LockInfo, named_lock_name, validate_ttl
 from distcron_app.locks.lock_directory import prepare_directory
 from distcron_app.platforms import after_fork, files
 
@@ -38,6 +39,10 @@ _SUFFIX = ".lock"
 _TEMP_SUFFIX = ".new"
 # Separates a truncated name from its hash. quote() never produces it.
 _HASH_SEPARATOR = "%%"
+# Ends the prefix of a file name. quote() never produces it either.
+_PREFIX_SEPARATOR = "+"
+# How many milliseconds to wait for a process that is deleting a guard.
+_GUARD_ATTEMPTS = 200
 # How often to try opening and locking a file. A retry is needed only if another process releases
 # and deletes the file between those two steps.
 _ATTEMPTS = 5
@@ -55,6 +60,8 @@ class _LockFile:
     renewals: int = 0
     # End of the minimum hold, by the monotonic clock and as a Unix time.
     reserved_until: tuple[float, float] | None = None
+    # The path and the descriptor of the lock's guard.
+    guard: tuple[str, int] | None = None
 
     def write_record(self, note: str) -> None:
         """Write the lock's details to its file, for other processes to inspect."""
@@ -75,12 +82,29 @@ class _LockFile:
 
 
 class FileLockBackend(LockBackend):
-    """Lock files in ``directory``, which is created with mode 700 if it is missing."""
+    """Lock files in ``directory``, which is created with mode 700 if it is missing.
+
+    Backends with different values of ``prefix`` can use one directory without sharing locks.
+
+    The last release locks files without a prefix, in the directory ``guards``. A holder of
+    ``lock()`` takes a shared lock on that file too. This guard excludes the processes of that
+    release, but not those of other projects.
+    """
 
     name = "file"
 
-    def __init__(self, directory: str, *, note: str = "", clock: Clock | None = None) -> None:
+    def __init__(
+        self,
+        directory: str,
+        *,
+        prefix: str = "",
+        guards: str = "",
+        note: str = "",
+        clock: Clock | None = None,
+    ) -> None:
         self._directory = directory
+        self._prefix = prefix and prefix + _PREFIX_SEPARATOR
+        self._guards = guards
         self._note = note
         self._clock = clock or Clock()
         self._held: dict[str, _LockFile] = {}
@@ -91,7 +115,7 @@ class FileLockBackend(LockBackend):
         expires_at = self._clock.monotonic() + validate_ttl(ttl_ms) / 1000
         acquired: dict[str, Lease] = {}
         with self._operation():
-            group = prepare_directory(self._directory)
+            group = self._prepare()
             try:
                 for name, token in wanted.items():
                     lease = Lease(name=name, owner_token=token, expires_at=expires_at)
@@ -141,7 +165,7 @@ class FileLockBackend(LockBackend):
     def held(self) -> list[LockInfo]:
         with self._operation():
             try:
-                listed = os.listdir(self._directory)
+                listed = [f for f in os.listdir(self._directory) if f.startswith(self._prefix)]
             except FileNotFoundError:
                 listed = []
             for file in listed:
@@ -168,7 +192,7 @@ class FileLockBackend(LockBackend):
         """Return the seconds taken to validate the directory."""
         started = self._clock.monotonic()
         with self._operation():
-            prepare_directory(self._directory)
+            self._prepare()
         return self._clock.monotonic() - started
 
     def close(self) -> None:
@@ -182,20 +206,27 @@ class FileLockBackend(LockBackend):
         self._mutex = threading.Lock()
         for held in self._held.values():
             os.close(held.fd)
+            if held.guard:
+                os.close(held.guard[1])
         self._held.clear()
 
+    def _prepare(self) -> int | None:
+        return prepare_directory(self._directory)
+
+    def _open(self, path: str, group: int | None) -> int | None:
+        """Open or create a lock file. Return None after losing a race with another process.
+
+        ``group`` is the group id of a shared directory, or None for a private one.
+        """
+        return _open_private(path) if group is None else _open_shared(path, group)
+
     def _path(self, name: str) -> str:
-        stem = quote(name, safe=":")
-        if len(stem) > files.MAX_STEM_LENGTH:
-            digest = hashlib.sha256(name.encode()).hexdigest()
-            suffix = _HASH_SEPARATOR + digest
-            stem = stem[: max(0, files.MAX_STEM_LENGTH - len(suffix))] + suffix
-        return os.path.join(self._directory, stem + _SUFFIX)
+        return os.path.join(self._directory, _file_name(name, self._prefix))
 
     def _name(self, stem: str) -> str:
         """Return the lock name for a file stem."""
         if _HASH_SEPARATOR not in stem:
-            return unquote(stem)
+            return unquote(stem.removeprefix(self._prefix))
         content = _read_record(os.path.join(self._directory, stem + _SUFFIX)) or {}
         return str(content.get("name", stem))
 
@@ -206,7 +237,7 @@ class FileLockBackend(LockBackend):
             self._extend(lease, ttl_ms)
             return True
         path = self._path(lease.name)
-        fd = _open_locked(path, group)
+        fd = _open_locked(path, lambda: self._open(path, group))
         if fd is None:
             return False
         if _is_reserved(fd, self._clock):
@@ -217,10 +248,33 @@ class FileLockBackend(LockBackend):
         )
         try:
             self._held[lease.name].write_record(self._note)
+            if self._take_guard(self._held[lease.name]):
+                return True
         except OSError:
             self._drop(lease.name)
             raise
-        return True
+        self._drop(lease.name)
+        return False
+
+    def _take_guard(self, held: _LockFile) -> bool:
+        """Return False if a process of the last release has the lock."""
+        if not (self._guards and held.lease.name.startswith(named_lock_name(""))):
+            return True
+        try:
+            prepare_directory(self._guards)
+        except (OSError, LockUnavailable):
+            return True  # That release cannot take a lock there either.
+        path = os.path.join(self._guards, _file_name(held.lease.name))
+        for _attempt in range(_GUARD_ATTEMPTS):
+            fd = _open_locked(path, lambda: _open_private(path), shared=True)
+            if fd is not None:
+                held.guard = (path, fd)
+                return not _is_reserved(fd, self._clock)
+            # A holder writes its details. Without them, another process is only deleting the file.
+            if _read_record(path):
+                break
+            time.sleep(0.001)
+        return False
 
     def _extend(self, lease: Lease, ttl_ms: int) -> None:
         held = self._held[lease.name]
@@ -263,6 +317,10 @@ class FileLockBackend(LockBackend):
                 files.remove(held.path)
         finally:
             os.close(held.fd)
+            if held.guard:
+                os.close(held.guard[1])
+                # Delete the guard's file, unless another process still uses it.
+                _is_locked(held.guard[0], self._clock)
 
     def _inspect_one(self, name: str) -> LockInfo | None:
         path = self._path(name)
@@ -304,17 +362,26 @@ class FileLockBackend(LockBackend):
 _instances: weakref.WeakSet[FileLockBackend] = weakref.WeakSet()
 
 
-def _open_locked(path: str, group: int | None) -> int | None:
-    """Open and lock a file. Return its descriptor, or None if another process holds the lock.
+def _file_name(name: str, prefix: str = "") -> str:
+    # A file with a prefix may lie on a volume that does not allow colons.
+    stem = quote(name, safe="" if prefix else ":")
+    limit = files.MAX_STEM_LENGTH - len(os.fsencode(prefix))
+    if len(stem) > limit:
+        suffix = _HASH_SEPARATOR + hashlib.sha256(name.encode()).hexdigest()
+        stem = stem[: max(0, limit - len(suffix))] + suffix
+    return prefix + stem + _SUFFIX
 
-    ``group`` is the group id of a shared directory, or None for a private one.
-    """
+
+def _open_locked(
+    path: str, open_file: Callable[[], int | None], *, shared: bool = False
+) -> int | None:
+    """Open and lock a file. Return its descriptor, or None if another process holds the lock."""
     for _attempt in range(_ATTEMPTS):
-        fd = _open_private(path) if group is None else _open_shared(path, group)
+        fd = open_file()
         if fd is None:
             continue
         try:
-            files.lock(fd)
+            files.lock(fd, shared=shared)
             # The previous holder may have deleted the file between opening and locking. In that
             # case, try again with a new file.
             if _is_in_place(fd, path):

@@ -8,6 +8,7 @@ nothing starts without the lock.
 from __future__ import annotations
 
 import dataclasses
+import sys
 import threading
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
@@ -30,10 +31,10 @@ from distcron_app.locks.redis_clients import get_timeouts, setting_name
 from distcron_app.platforms import after_fork
 
 if TYPE_CHECKING:
-    from distcron_app.locks import file, redis
+    from distcron_app.locks import project_files, redis
     from distcron_app.locks.redlock import backend as redlock
 else:
-    file = deferred("distcron_app.locks.file")
+    project_files = deferred("distcron_app.locks.project_files")
     redis = deferred("distcron_app.locks.redis")
     redlock = deferred("distcron_app.locks.redlock.backend")
 
@@ -75,6 +76,35 @@ def get_level(name: str = STANDARD, *, note: str = "", config: Config | None = N
         return Level(
             name=name, parts=parts, backend=_cached_backend(resolved, parts, note or resolved.label)
         )
+
+
+def get_named_level(name: str, note: str) -> Level:
+    """Like ``get_level()``, but for ``lock()``, which has no claim in the database to rely on."""
+    config = get_config()
+    level = get_level(name, note=note, config=config)
+    if name != STANDARD or not adds_database_lock(config):
+        return level
+    parts = (*level.parts, "database")
+    with _mutex:
+        return Level(name=name, parts=parts, backend=_cached_backend(config, parts, note))
+
+
+def adds_database_lock(config: Config) -> bool:
+    """Return whether ``lock()`` takes a database lock too, because files reach only one host."""
+    is_chosen = config.lock_backend != "auto" or STANDARD in dict(config.lock_levels)
+    if is_chosen or config.effective_lock_backend != "file" or _is_testing():
+        return False
+    return connections[config.lock_database].vendor in _LOCKING_DATABASES
+
+
+def _is_testing() -> bool:
+    """Return whether Django's test environment is set up.
+
+    A test has no other hosts, and may have no test database. A session would reach the real one,
+    and a minimum hold would keep the test database from being dropped.
+    """
+    state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
+    return hasattr(state, "saved_data")
 
 
 def part_backends(name: str, *, config: Config | None = None) -> dict[str, LockBackend]:
@@ -176,7 +206,7 @@ def _redlock_backend(config: Config, note: str) -> redlock.RedlockBackend:
 _BUILDERS: dict[str, Callable[[Config, str], LockBackend]] = {
     "redis": _build_redis,
     "redlock": _build_redlock,
-    "file": lambda config, note: file.FileLockBackend(config.lock_path, note=note),
+    "file": lambda config, note: project_files.project_backend(config, note),
     "memory": lambda config, note: MemoryLockBackend(note=note, shared_with=_memory),
     "none": lambda config, note: NoLockBackend(),
     "database": lambda config, note: DatabaseLockBackend(

@@ -5,10 +5,10 @@
     with lock("export", ttl=60):
         export()
 
-Only one thread or process per lock backend runs the block at a time. There is no database fallback,
-so the lock cannot be acquired while the backend is unavailable. A background thread renews the
-lease every third of its TTL; if the process is killed, the lock expires, unless the process belongs
-to a node, which releases it (see ``orphans``).
+Only one thread or process of the project runs the block at a time. Without Redis, a database server
+keeps other hosts out. The lock cannot be acquired while its backend is unavailable. A background
+thread renews the lease every third of its TTL; if the process is killed, the lock expires, unless
+the process belongs to a node, which releases it (see ``orphans``).
 
 A lease can be lost while the block runs: after a pause longer than the TTL, a forced release or
 data loss in Redis. ``Held.check()`` reports this, but the block is not interrupted, so protect
@@ -45,7 +45,7 @@ from distcron_app.errors import (
 from distcron_app.lazy import deferred
 from distcron_app.locks import orphans
 from distcron_app.locks.base import Lease, LockBackend, named_lock_name, new_owner_token
-from distcron_app.locks.levels import get_level
+from distcron_app.locks.levels import get_named_level
 from distcron_app.platforms import after_fork
 
 if TYPE_CHECKING:
@@ -292,7 +292,7 @@ class NamedLock:
         return held
 
     def _backend(self) -> LockBackend:
-        level = get_level(self.level, note=_holder_label(self.program))
+        level = get_named_level(self.level, _holder_label(self.program))
         if "none" in level.parts:
             raise ConfigurationError(
                 "LOCK_BACKEND",
@@ -349,7 +349,7 @@ class NamedLock:
         if held is not None and may_have_left_statement():
             # The work that the lock protects may be going on, as after a kill.
             held._hold_until = max(held._hold_until, _clock.monotonic() + held._ttl_ms / 1000)
-        if held is not None and held._hold_left_ms() and not held.lost and self._needs_session():
+        if held is not None and held._hold_left_ms() and not held.lost and _needs_session(held):
             # A session lock ends with its session, so keep holding it until a timer ends the
             # minimum hold. If the caller asked for that hold, the timer is not a daemon, which
             # keeps the process and its session alive.
@@ -360,11 +360,6 @@ class NamedLock:
             timer.start()
         else:
             self._release_now()
-
-    def _needs_session(self) -> bool:
-        """Return True if only a database session lock keeps other hosts out at this level."""
-        parts = set(get_config().levels.get(self.level, ()))
-        return "database" in parts and parts.isdisjoint({"redis", "redlock"})
 
     def _release_now(self) -> None:
         # With ``hold_at_least``, wait for any renewal in flight. A renewal resets the lock's expiry
@@ -508,6 +503,12 @@ class _Renewer:
 
 
 _renewer = _Renewer()
+
+
+def _needs_session(held: Held) -> bool:
+    """Return True if only a database session lock keeps other hosts out."""
+    parts = set(held._backend.name.split("+"))
+    return "database" in parts and parts.isdisjoint({"redis", "redlock"})
 
 
 def _abandon(held: Held) -> None:

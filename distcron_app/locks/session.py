@@ -7,11 +7,13 @@ settings, and it runs only lock statements.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 import socket
 import threading
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from django.db import Error, connections
@@ -50,9 +52,7 @@ class LockSession:
         self.vendor: str = self._wrapper.vendor
         try:
             with self._wrapper.wrap_database_errors:
-                self._wrapper.connection = self._wrapper.get_new_connection(
-                    self._wrapper.get_connection_params()
-                )
+                self._wrapper.connection = _connect(self._wrapper)
         except Error as error:
             raise LockUnavailable(BACKEND, _describe(error)) from error
         try:
@@ -175,6 +175,19 @@ class LockSession:
 
 
 _SESSION_ID_SQL = {"postgresql": "SELECT pg_backend_pid()", "mysql": "SELECT CONNECTION_ID()"}
+
+
+def _connect(wrapper: Any) -> Any:
+    params = wrapper.get_connection_params()
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        pass
+    else:
+        # Async code can use lock() too, but Django refuses to connect in an event loop's thread.
+        with ThreadPoolExecutor(1) as thread:
+            return thread.submit(wrapper.get_new_connection, params).result()
+    return wrapper.get_new_connection(params)
 
 
 def _create_wrapper(alias: str, label: str) -> Any:

@@ -12,6 +12,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.conf import Config
 from distcron_app.formatting import format_duration
+from distcron_app.locks.project_files import files_directory
 from distcron_app.platforms import IS_POSIX
 from distcron_app.queries.findings import OK, WARNING, Finding
 from distcron_app.timetable.text.phrases import group_digits
@@ -45,7 +46,7 @@ def check_disk(config: Config) -> list[Finding]:
     """Check the free disk space if the file lock backend is in use."""
     if config.effective_lock_backend != "file" or not IS_POSIX:
         return []
-    path = config.lock_path
+    path = files_directory(config)
     existing = next(part for part in (Path(path), *Path(path).parents) if os.path.exists(part))
     files = os.statvfs(existing)
     # A file system without a fixed inode table reports 0 total and 0 free inodes, which means no

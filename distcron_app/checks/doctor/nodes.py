@@ -7,11 +7,13 @@ from collections.abc import Sequence
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from distcron_app.conf import Config
+from distcron_app.conf import STANDARD, Config
 from distcron_app.conf.constants import CLOCK_OFFSET_ALERT_MS
 from distcron_app.db import database_name
 from distcron_app.lifecycle.nodes import computed_state
+from distcron_app.locks.levels import adds_database_lock
 from distcron_app.locks.lock_directory import is_on_local_disk
+from distcron_app.locks.project_files import sqlite_file
 from distcron_app.locks.wakeup_pipes import count_listeners
 from distcron_app.models import Node
 from distcron_app.queries.cluster import node_warnings
@@ -72,7 +74,13 @@ def _separate_hosts(alive: Sequence[Node], celery_workers: Sequence[Node]) -> se
 
 def _host_local_backend(config: Config) -> str:
     """Return "file" or "memory" if a lock level uses only such host-local backends, or ""."""
-    local = (parts[0] for parts in config.levels.values() if set(parts) <= {"file", "memory"})
+    is_shared = adds_database_lock(config) or (sqlite_file() and not config.lock_directory)
+    local = (
+        parts[0]
+        for name, parts in config.levels.items()
+        if set(parts) <= {"file", "memory"}
+        and not (name == STANDARD and parts == ("file",) and is_shared)
+    )
     return next(local, "")
 
 

@@ -8,9 +8,11 @@ from typing import Any
 from django.db import DEFAULT_DB_ALIAS, DatabaseError, InterfaceError, connections  # noqa: TID251
 from django.utils.translation import gettext as _
 
+from distcron_app.conf import get_config
 from distcron_app.database.pooler import is_direct, shares_sessions
 from distcron_app.db import db_alias
 from distcron_app.errors import LockUnavailable
+from distcron_app.locks.levels import adds_database_lock
 from distcron_app.locks.session import LockSession
 from distcron_app.queries.findings import OK, WARNING, Finding
 
@@ -36,14 +38,18 @@ def _check_proxy(alias: str) -> Finding:
     if not is_shared:
         text = _("database %r is behind a proxy that does not share sessions") % alias
         return Finding(code="database.sessions", level=OK, text=text)
+    consequence = _(
+        "Sessions cannot be reset, so a job's settings, role and session locks can reach "
+        "later jobs and the site."
+    )
+    config = get_config()
+    if alias == config.lock_database and adds_database_lock(config):
+        consequence += " " + _("lock() and locked fail until LOCK_DATABASE is a direct alias.")
     return Finding(
         code="database.sessions",
         level=WARNING,
         text=_("database %r is behind a pooler that shares sessions") % alias,
-        consequence=_(
-            "Sessions cannot be reset, so a job's settings, role and session locks can reach "
-            "later jobs and the site."
-        ),
+        consequence=consequence,
         fix=_(
             "Give the nodes a direct or session-mode endpoint, or use only SET LOCAL and "
             "transaction-level locks in jobs."

@@ -13,6 +13,7 @@ from distcron_app.conf import Config
 from distcron_app.errors import ConfigurationError, LockUnavailable
 from distcron_app.locks.base import LockBackend, LockInfo, is_run_lock
 from distcron_app.locks.levels import level_names, part_backends
+from distcron_app.locks.project_files import files_directory
 from distcron_app.queries.findings import WARNING, Finding
 from distcron_app.queries.locks.foreign import CERTAIN_MS, foreign_locks, without_run
 from distcron_app.queries.locks.types import SESSION_BACKENDS
@@ -48,7 +49,7 @@ def _finding(part: str, found: list[LockInfo], config: Config) -> Finding:
     return Finding(
         code="nodes.shared_locks",
         level=WARNING,
-        subject=config.lock_path if part == "file" else part,
+        subject=files_directory(config) if part == "file" else part,
         text=_("locks are held without an active run in this database, by: %s")
         % ", ".join(sorted({info.note or "?" for info in found})),
         consequence=_(

@@ -187,6 +187,9 @@ def _verdict(
                 "The run is active, but the heartbeat of node %(node)s is late."
             ) % params
         return HEALTHY, _("The run is active and its node is alive.")
+    if lock.name.startswith("#") and lock.node is None:
+        # The database knows only a hash of the name that another host has passed to lock().
+        return HEALTHY, _expiry_text(info)
     if lock.name.startswith(NAMED_LOCK_PREFIX) and (lock.in_session or info.is_renewed):
         return HEALTHY, _("The holder is renewing the lock.")
     if is_liveness_lock(lock.name) and info.is_renewed:

@@ -15,6 +15,7 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.database.instants import database_now
 from distcron_app.formatting import format_approximate, format_duration
+from distcron_app.locks.base import named_lock_name
 from distcron_app.locks.levels import level_problem
 from distcron_app.management.cli.arguments import (
     HelpFormatter,
@@ -231,14 +232,14 @@ def _find_lock(options: dict[str, Any]) -> HeldLock:
 
 
 def _expected_locks(name: str, held: LockReport) -> list[HeldLock]:
-    """Return the lock that an active run should hold, although no backend lists it.
+    """Return a lock that no backend lists by name, such as that of an active run or another host.
 
-    ``name`` is a schedule key or a full lock name.
+    ``name`` is a schedule key, a full lock name, or the name passed to ``lock()``.
     """
     schedule = Schedule.objects.filter(key=name).first()
     now = database_now()
     found = lock_for_schedule(schedule, now) if schedule else lock_by_name(name, now)
-    return list(found.locks)
+    return list(found.locks or lock_by_name(named_lock_name(name), now).locks)
 
 
 def _ambiguous_text(name: str, locks: list[HeldLock]) -> str:

@@ -1,0 +1,153 @@
+"""On default settings, ``lock()`` excludes all of its own project, and no other project."""
+
+import asyncio
+import contextlib
+import os
+import tempfile
+
+import pytest
+from django.db import connection
+
+from distcron_app.checks.doctor.nodes import _host_local_backend
+from distcron_app.conf import get_config
+from distcron_app.errors import LockNotAcquired, LockUnavailable
+from distcron_app.locks import database, levels, lock
+from distcron_app.locks.file import FileLockBackend
+from distcron_app.locks.project_files import project_backend
+from tests.integration.schedulerctl import ctl
+
+NAME = "name:export"
+on_servers = pytest.mark.databases("postgresql", "mysql")
+
+
+@pytest.fixture(autouse=True)
+def move_to(settings, monkeypatch, tmp_path):
+    """Provide a function that continues on another host, which has its own temporary directory."""
+
+    def move(host):
+        (tmp_path / host).mkdir(exist_ok=True)
+        monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / host))
+        left.extend(levels._backends.values())
+        levels._backends.clear()
+
+    left = []
+    settings.DISTCRON = {"REDIS_ALIAS": "missing"}
+    move("first")
+    yield move
+    for backend in left:
+        backend.close()
+
+
+@pytest.fixture
+def in_production(monkeypatch, transactional_db):
+    monkeypatch.setattr(levels, "_is_testing", lambda: False)
+
+
+@pytest.fixture
+def project(monkeypatch):
+    """Provide a function that returns the file backend of a project with this database."""
+
+    def make(vendor="sqlite", **values):
+        with monkeypatch.context() as patch:
+            patch.setattr(connection, "vendor", vendor)
+            for key, value in values.items():
+                patch.setitem(connection.settings_dict, key, value)
+            return stack.enter_context(contextlib.closing(project_backend(get_config(), "")))
+
+    with contextlib.ExitStack() as stack:
+        yield make
+
+
+def take(backend, name=NAME):
+    return backend.acquire({name: "token"}, 60_000).get(name)
+
+
+def test_another_host_is_kept_out(in_production, move_to):
+    with lock("export"):
+        move_to("second")
+        with pytest.raises(LockNotAcquired), lock("export"):
+            pass
+    with lock("export"):
+        assert _host_local_backend(get_config()) == ""
+
+
+def test_another_host_can_find_and_release_the_lock(in_production, move_to):
+    with lock("export") as held:
+        move_to("second")
+        listed = ctl("locks", "--json").data["locks"]
+        assert len(listed) == (connection.vendor != "mysql")
+        assert ctl("locks", "release", "export", "--reason=test", "--yes").code == 0
+        assert held._backend.renew([held._lease], 1000) == {}
+        with lock("export"):
+            pass
+
+
+@on_servers
+def test_async_code_can_lock(in_production):
+    async def view():
+        with lock("export") as held:
+            return held._backend.name
+
+    assert asyncio.run(view()) == "file+database"
+
+
+@on_servers
+def test_a_pooler_is_refused_unless_files_are_chosen(in_production, monkeypatch, settings):
+    monkeypatch.setattr(database, "pooling_problem", lambda alias: "a transaction pooler")
+    with pytest.raises(LockUnavailable, match="pooler"), lock("export"):
+        pass
+    settings.DISTCRON = {"LOCK_BACKEND": "file"}
+    with lock("export"):
+        pass
+
+
+def test_a_projects_tests_need_no_database():
+    assert levels._is_testing()
+    assert levels.get_named_level("standard", "").parts == ("file",)
+
+
+@pytest.mark.parametrize(
+    "other", [{"NAME": "blog"}, {"HOST": "db-2"}, {"PORT": 1}, {"OPTIONS": {"service": "blog"}}]
+)
+def test_projects_on_servers_do_not_share_files(project, other):
+    shop = {"vendor": "postgresql", "NAME": "shop", "HOST": "db-1"}
+    first, second = project(**shop), project(**shop | other)
+    assert take(first) and take(first, "schedule:1") and second.held() == []
+    assert take(second) and take(second, "schedule:1")
+    assert not take(project(**shop))
+
+
+@pytest.mark.databases("sqlite")
+def test_sqlite_is_identified_by_its_real_file(project, monkeypatch, tmp_path):
+    shop, blog, release = (tmp_path / name for name in ("shop", "blog", "release"))
+    for directory in (shop, blog, release):
+        directory.mkdir()
+    (shop / "db").touch()
+    (shop / "db").chmod(0o664)
+    (release / "db").symlink_to(shop / "db")
+
+    def from_(directory):
+        monkeypatch.chdir(directory)
+        return project(NAME="db")
+
+    holder, long_name = from_(shop), "name:" + "é" * 200
+    assert take(holder) and take(from_(blog))
+    assert not take(from_(release)) and not take(project(NAME=f"file:{shop}/db?mode=rw"))
+    assert take(holder, long_name)
+    assert [info.name for info in from_(release).held()] == [NAME, long_name]
+    assert {file.stat().st_mode & 0o777 for file in shop.iterdir()} == {0o664}
+    holder.close()
+    assert os.listdir(shop) == ["db"]
+
+
+def test_the_last_release_and_this_one_exclude_each_other(project):
+    new = project("postgresql", NAME="shop")
+    with contextlib.closing(FileLockBackend(get_config().lock_path)) as old:
+        lease = take(new)
+        assert not take(old)
+        new.release([lease])
+        assert os.listdir(get_config().lock_path) == []
+        lease = take(old)
+        assert not take(new)
+        old.release_after(lease, 60_000)
+        assert not take(new)

@@ -19,7 +19,7 @@ from distcron_app.forms.arguments import build_panel, merge_inputs, refuse_confl
 from distcron_app.forms.fields import ArgumentsField, UntilField, ZonedDateTimeField, choice_errors
 from distcron_app.forms.widgets import ArgumentsInput, ZoneInput
 from distcron_app.lifecycle import audit
-from distcron_app.models import Backfill, Schedule
+from distcron_app.models import Backfill, Maintenance, Schedule
 from distcron_app.models.zones import zone_or_default
 from distcron_app.operations import actions
 from distcron_app.operations.actor import REASON_LENGTH, InvalidInput
@@ -349,8 +349,15 @@ class RevertForm(ActionForm):
 
 class MaintenanceForm(ActionForm):
     until = UntilField()
+    force = forms.BooleanField(
+        label=_("Replace the current maintenance"),
+        required=False,
+        help_text=_("Otherwise, maintenance mode lasts until both have ended."),
+    )
 
     def prepare_fields(self, fields: dict[str, Any]) -> None:
+        if not Maintenance.objects.on().exists():
+            del fields["force"]
         note = _("Enter a time in {zone}, or leave blank to end maintenance manually.")
         fields["until"].set_zone(self.zone, note)
 

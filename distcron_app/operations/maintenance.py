@@ -1,17 +1,29 @@
-"""Start and end maintenance mode, in which no node claims runs."""
+"""Start and end maintenance mode, in which no node claims runs.
+
+Each start adds a hold, and the mode lasts until the last hold ends, so a deploy script cannot cut
+short an operator's maintenance or another deploy's. Nodes read only the ``Maintenance`` row, which
+has the longest hold. If there are several, the latest audit entry lists them. They have no column,
+because a script may start maintenance with new code before it migrates.
+"""
 
 from __future__ import annotations
 
-from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import audit
-from distcron_app.models import Maintenance
+from distcron_app.models import AuditEntry, Maintenance
 from distcron_app.operations.actor import Actor, audit_key, check_until, idempotent, require_reason
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser
+
+
+class _Hold(NamedTuple):
+    reason: str
+    by: str
+    until: datetime | None
 
 
 def begin_maintenance(
@@ -21,29 +33,39 @@ def begin_maintenance(
     user: AbstractBaseUser | None = None,
     via: audit.Via,
     until: datetime | None = None,
+    force: bool = False,
     idempotency_key: str | None = None,
 ) -> Maintenance:
     """Stop all nodes from claiming runs, from their next sweep to ``until``.
 
-    Running jobs finish and due runs stay due. If maintenance mode is already on, its reason and end
-    time are replaced. Raise ValueError without a reason or if ``until`` is in the past.
+    Running jobs finish and due runs stay due. Earlier holds continue, unless ``force`` replaces
+    them. Raise ValueError without a reason or if ``until`` is in the past.
     """
     require_reason(reason)
     check_until(until)
     author = Actor(actor, user, via, reason)
     key = audit_key("maintenance_on", Maintenance.ONLY, idempotency_key)
-    return idempotent(key, _current_state, lambda: _set_state(author, key, is_on=True, until=until))
+    new = _Hold(author.reason, author.name, until)
+
+    def begin() -> Maintenance:
+        row, holds = _lock_state()
+        # A repeated hold without an end counts once. Equal ones with an end may be two deploys.
+        kept = [] if force else [hold for hold in holds if hold.until or hold != new]
+        return _save(row, [*kept, new], "maintenance_on", author, key)
+
+    return idempotent(key, _current_state, begin)
 
 
 def end_maintenance(
     *,
     reason: str = "",
+    force: bool = False,
     actor: str,
     user: AbstractBaseUser | None = None,
     via: audit.Via,
     idempotency_key: str | None = None,
 ) -> Maintenance | None:
-    """End maintenance mode. Return None if it was already off.
+    """End the caller's hold, or with ``force`` all. Return None if that changes nothing.
 
     Runs missed in the meantime follow their schedule's misfire policy.
     """
@@ -51,9 +73,14 @@ def end_maintenance(
     key = audit_key("maintenance_off", Maintenance.ONLY, idempotency_key)
 
     def end() -> Maintenance | None:
-        if not Maintenance.objects.on().select_for_update().exists():
+        row, holds = _lock_state()
+        if force and holds:
+            holds.clear()
+        elif own := _own_holds(holds, author):
+            holds.remove(min(own, key=_end_of))
+        else:
             return None
-        return _set_state(author, key, is_on=False, until=None)
+        return _save(row, holds, "maintenance_off", author, key)
 
     return idempotent(key, _current_state, end)
 
@@ -62,19 +89,50 @@ def _current_state(_after: dict[str, Any]) -> Maintenance:
     return Maintenance.objects.get()
 
 
-def _set_state(
-    author: Actor, key: str | None, *, is_on: bool, until: datetime | None
-) -> Maintenance:
+def _own_holds(holds: list[_Hold], author: Actor) -> list[_Hold]:
+    """Return the holds that the author may mean: those that the reason names, or else their own."""
+    named = [hold for hold in holds if hold.reason == author.reason]
+    if named or not author.reason:
+        return named or [hold for hold in holds if hold.by == author.name]
+    # The reason may name a hold that has already ended, or only explain why maintenance ends.
+    earlier = AuditEntry.objects.filter(object_type="maintenance", verb="maintenance_on")
+    if earlier.filter(reason=author.reason).exists():
+        return []
+    return [hold for hold in holds if hold.by == author.name]
+
+
+def _end_of(hold: _Hold) -> datetime:
+    return hold.until or datetime.max.replace(tzinfo=UTC)
+
+
+def _lock_state() -> tuple[Maintenance, list[_Hold]]:
+    """Lock the row, and return it with the holds that have not ended, oldest first."""
     row, _created = Maintenance.objects.select_for_update().get_or_create(pk=Maintenance.ONLY)
+    if not row.is_on:
+        return row, []
+    latest = AuditEntry.objects.filter(object_type="maintenance").order_by("id").last()
+    listed = (latest.after or {}).get("holds", ()) if latest else ()
+    holds = [
+        _Hold(each["reason"], each["by"], each["until"] and datetime.fromisoformat(each["until"]))
+        for each in listed
+    ] or [_Hold(row.reason, row.by, row.until)]
+    now = database_now()
+    return row, [hold for hold in holds if _end_of(hold) > now]
+
+
+def _save(
+    row: Maintenance, holds: list[_Hold], verb: str, author: Actor, key: str | None
+) -> Maintenance:
     before = {"is_on": row.is_on, "until": audit.json_value(row.until)}
-    row.is_on, row.until, row.reason = is_on, until, author.reason
-    row.by, row.at = author.name, database_now()
+    shown = max(reversed(holds), key=_end_of, default=_Hold(author.reason, author.name, None))
+    if not (holds and row.is_on and shown == (row.reason, row.by, row.until)):
+        row.at = database_now()
+    row.is_on, (row.reason, row.by, row.until) = bool(holds), shown
     row.save()
-    author.record(
-        "maintenance_on" if is_on else "maintenance_off",
-        row,
-        before=before,
-        after={"is_on": is_on, "until": audit.json_value(until)},
-        idempotency_key=key,
-    )
+    after: dict[str, Any] = {"is_on": row.is_on, "until": audit.json_value(row.until)}
+    if len(holds) > 1:
+        after["holds"] = [
+            h._asdict() | {"until": audit.json_value(h.until)} for h in holds
+        ]
+    author.record(verb, row, before=before, after=after, idempotency_key=key)
     return row

@@ -133,11 +133,12 @@ def test_a_broken_release_leaves_the_old_one_running_and_its_correction_deploys(
     deploy(project)
     counts.wait_for_tick("tick", "2")
 
-    # A script that was killed leaves maintenance on, perhaps without a scheduler.
-    manage(project, "scheduler", "schedulerctl", "maintenance", "on", "--reason=deploy")
+    # An operator's maintenance outlasts a deploy, even one that finds no scheduler.
+    manage(project, "scheduler", "schedulerctl", "maintenance", "on", "--reason=disks")
     project.docker("compose", "stop", "scheduler")
     deploy(project)
-    assert not is_in_maintenance(project)
+    assert is_in_maintenance(project)
+    manage(project, "scheduler", "schedulerctl", "maintenance", "off")
     counts.wait_for_tick("tick", "2")
     counts.assert_each_time_ran_once("tick")
     assert set(counts.labels("tick")) == {"1", "2"}

@@ -136,7 +136,7 @@ def test_released_database_migrates_and_a_node_runs_it(release, released_schema,
     new_runs = Run.objects.filter(pk__gt=Run.objects.latest("pk").pk)
     succeeded = new_runs.filter(state="succeeded").values_list("schedule__key", flat=True)
     expected = {"nightly", "follower", "interval"}
-    ctl("maintenance", "off")
+    ctl("maintenance", "off", "--reason", "Upgrade")
     ctl("run", "failing")
     if "distcron.IsolatedSchedule" in release.labels:
         # This job only succeeds in a separate process.

@@ -111,7 +111,7 @@ def _maintenance(mode: Maintenance) -> Finding:
         level=WARNING,
         text=_("maintenance mode is on: “%s”") % mode.reason,
         consequence=_("No runs start until it ends."),
-        fix=_("To end it, run: python manage.py schedulerctl maintenance off"),
+        fix=_("To end it, run: python manage.py schedulerctl maintenance off --force"),
         is_advice=True,
     )
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
+from django.db.models import Q
+
 from distcron_app.conf import get_config
 from distcron_app.models import AuditEntry, Maintenance, Run
 from distcron_app.queries.run_explanations.maintenance import MaintenancePeriod
@@ -53,7 +55,9 @@ def _period_within(
 ) -> MaintenancePeriod | None:
     """Return the latest maintenance period in the audit log that overlaps ``first`` to ``last``."""
     entries = AuditEntry.objects.filter(object_type="maintenance", verb__in=_VERBS).order_by("id")
-    start = entries.filter(verb=AuditEntry.Verb.MAINTENANCE_ON, at__lte=max(first, last)).last()
+    # The mode stays on after the end of one hold if there is another.
+    is_on = Q(verb=AuditEntry.Verb.MAINTENANCE_ON) | Q(after__is_on=True)
+    start = entries.filter(is_on, at__lte=max(first, last)).last()
     if start is None:
         return None
     planned = (start.after or {}).get("until")

@@ -117,6 +117,6 @@ class EndMaintenance(_MaintenanceView):
         return {"is_possible": self.membership.maintenance is not None}
 
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
-        if actions.END_MAINTENANCE.perform(**options) is None:
+        if actions.END_MAINTENANCE.perform(force=True, **options) is None:
             return self.finish(_("Maintenance mode is already off."))
         return self.finish(_("Maintenance mode is off."))

@@ -354,6 +354,6 @@ CASES = [
     case(
         "end maintenance", actions.END_MAINTENANCE, "maintenance_off", prepare=in_maintenance,
         dashboard="maintenance/end/",
-        cli="maintenance off",
+        cli="maintenance off --force",
     ),
 ]  # fmt: skip

@@ -14,6 +14,7 @@ from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Maintenance
 from distcron_app.operations.maintenance import begin_maintenance, end_maintenance
+from distcron_app.queries.cluster.maintenance import _period_within
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests.factories import make_user
 from tests.integration.schedulerctl import ctl
@@ -60,11 +61,69 @@ def test_both_ways_are_in_the_audit() -> None:
     ]
 
 
-def test_on_while_it_is_on_replaces_reason_and_end() -> None:
+def test_on_while_it_is_on_can_extend_it() -> None:
     begin_maintenance(reason="move", until=database_now() + timedelta(hours=1), **WHO)
     begin_maintenance(reason="it takes longer", **WHO)
     row = Maintenance.objects.get()
     assert (row.reason, row.until, row.by) == ("it takes longer", None, "siti")
+
+
+DEPLOY = "on --reason deploy --until +90m"
+
+
+@pytest.mark.parametrize(
+    ("steps", "reason", "minutes"),
+    [
+        (["on --reason disks", DEPLOY], "disks", None),
+        (["on --reason disks", DEPLOY, "off"], "disks", None),
+        (["on --reason deploy", DEPLOY, "off"], "deploy", None),
+        ([DEPLOY, "on --reason disks --until +4h", "off"], "disks", 240),
+        ([DEPLOY, "on --reason disks --until +10m", "off --reason deploy"], "disks", 10),
+        ([DEPLOY, "dashboard", "off"], "move", 10),
+        (["dashboard", "off", "off --reason done"], "move", 10),
+        ([DEPLOY, DEPLOY, "off"], "deploy", 90),
+        ([DEPLOY, DEPLOY, "off", "off"], None, None),
+        ([DEPLOY, "off --force", "on --reason disks", "off --reason deploy"], "disks", None),
+        (["on --reason disks", "on --reason disks", "off --reason done"], None, None),
+        (["dashboard", "off --reason move"], None, None),
+        (["dashboard", DEPLOY, "off --force"], None, None),
+        (["on --reason disks", DEPLOY, "on --reason soon --until +5m --force"], "soon", 5),
+        (["on --reason disks", "dashboard", "an hour", "off"], None, None),
+    ],
+)
+def test_only_its_starter_or_force_ends_a_hold(frozen_clock, steps, reason, minutes) -> None:
+    now = database_now()
+    for step in steps:
+        if step == "dashboard":
+            begin_maintenance(reason="move", until=now + timedelta(minutes=10), **WHO)
+        elif step == "an hour":
+            frozen_clock.advance(3600)
+        else:
+            assert ctl("maintenance", *step.split()).code == 0
+    row = Maintenance.objects.on().first()
+    left = row and row.until and round((row.until - now) / timedelta(minutes=1))
+    assert (row and row.reason, left) == (reason, minutes)
+    assert bool(_period_within(database_now(), database_now(), with_audit=False)) == bool(row)
+
+
+def test_off_says_that_another_hold_remains() -> None:
+    begin_maintenance(reason="move", **WHO)
+    answer = ctl("maintenance", "off", "--json")
+    assert (answer.data["on"], answer.data["changed"], answer.data["by"]) == (True, False, "siti")
+    assert "--force" in ctl("maintenance", "off").error
+
+
+def test_the_dashboard_shortens_only_on_request_and_ends_all(admin_client: Client) -> None:
+    def post(action: str, **data: str) -> Maintenance:
+        data |= {"reason": "disks", "idempotency_key": uuid.uuid4().hex}
+        assert admin_client.post(f"/cron/maintenance/{action}/", data).status_code == 302
+        return Maintenance.objects.get()
+
+    begin_maintenance(reason="move", **WHO)
+    assert post("begin", until="2090-01-01T09:00").until is None
+    assert post("begin", until="2090-01-01T09:00", force="on").until is not None
+    begin_maintenance(reason="move", **WHO)
+    assert not post("end").is_on
 
 
 def test_off_while_it_is_off_changes_nothing() -> None:

@@ -72,7 +72,7 @@ def test_maintenance_is_started_and_ended_once_and_requires_permission(client: C
     shown = visible_text(client, "/cron/schedules/")
     assert "“ database move ” · ratna" in shown
     assert "End now…" in shown
-    assert "Start maintenance…" not in shown
+    assert "Start maintenance…" in shown
     for _click in range(2):
         client.post(end, {"idempotency_key": KEY})
     client.post(begin, sent)  # resubmitted with the Back button

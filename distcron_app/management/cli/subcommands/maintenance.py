@@ -40,7 +40,8 @@ HELP = gettext_lazy("Turn maintenance mode on or off.")
 EXAMPLES = (
     'on --until +30m --reason "database move"',
     "on --reason deploy --wait --timeout 1h",
-    "off",
+    "off --reason deploy",
+    "off --force",
 )
 
 _FIELDS = {
@@ -59,7 +60,12 @@ def add_arguments(parser: CommandParser) -> None:
         "switch",
         choices=["on", "off"],
         metavar="on|off",
-        help=_("Turning it on requires --reason."),
+        help=_("Turning it on requires --reason. Give the same reason to turn it off."),
+    )
+    parser.add_argument(
+        "--force",
+        action="store_true",
+        help=_("Also end or shorten maintenance that was started earlier or by someone else."),
     )
     parser.add_argument("--wait", action="store_true", help=_("Wait until no job is running."))
     parser.add_argument(
@@ -83,23 +89,24 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     if options["timeout"] and not options["wait"]:
         raise Exit(USAGE, _("--timeout requires --wait."))
     user = authorize(options, actions.BEGIN_MAINTENANCE if is_on else actions.END_MAINTENANCE)
-    actor = {"reason": options["reason"], **actor_kwargs(user)}
+    actor = {"reason": options["reason"], "force": options["force"], **actor_kwargs(user)}
     zone_name = console.options.zone or settings.TIME_ZONE
     dry_run = options["dry_run"]
+    until = until_option(options["until"], zone_name) if options["until"] else None
     with rollback_if_dry_run(console, dry_run):
         if is_on:
-            until = until_option(options["until"], zone_name) if options["until"] else None
-            maintenance: Maintenance | None = actions.BEGIN_MAINTENANCE.perform(
-                until=until, **actor
-            )
+            changed: Maintenance | None = actions.BEGIN_MAINTENANCE.perform(until=until, **actor)
         else:
-            maintenance = actions.END_MAINTENANCE.perform(**actor)
-    if not console.options.as_json:
+            changed = actions.END_MAINTENANCE.perform(**actor)
+    maintenance = changed or Maintenance.objects.on().first()
+    if maintenance and maintenance.is_on and (not is_on or maintenance.until != until):
+        console.info(_describe_other(maintenance, zone_name), "yellow")
+    elif not console.options.as_json:
         console.info((_dry_run_message if dry_run else _message)(maintenance, zone_name))
     is_waiting = options["wait"] and not dry_run
     waited = wait_until_idle(console, options["timeout"]) if is_waiting else None
     if console.options.as_json:
-        data = _serialize(maintenance)
+        data = _serialize(maintenance) | {"changed": changed is not None}
         if waited:
             data.update(on=waited.is_on, active_runs=[run_id for run_id, _job in waited.runs])
         console.json("maintenance", dry_run=dry_run, **data)
@@ -122,11 +129,18 @@ def _require_idle(waited: WaitResult) -> None:
 def _serialize(maintenance: Maintenance | None) -> dict[str, Any]:
     return {
         "on": maintenance is not None and maintenance.is_on,
-        "changed": maintenance is not None,
         "reason": maintenance.reason if maintenance else "",
         "by": maintenance.by if maintenance else "",
         "until": iso(maintenance.until) if maintenance else None,
     }
+
+
+def _describe_other(maintenance: Maintenance, zone_name: str) -> str:
+    text = _(
+        "%(state)s %(by)s started it for “%(reason)s”. To end or shorten that too, add --force."
+    )
+    state = _message(maintenance, zone_name)
+    return text % {"state": state, "by": maintenance.by, "reason": maintenance.reason}
 
 
 def _dry_run_message(maintenance: Maintenance | None, zone_name: str) -> str:

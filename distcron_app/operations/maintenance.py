@@ -131,8 +131,6 @@ def _save(
     row.save()
     after: dict[str, Any] = {"is_on": row.is_on, "until": audit.json_value(row.until)}
     if len(holds) > 1:
-        after["holds"] = [
-            h._asdict() | {"until": audit.json_value(h.until)} for h in holds
-        ]
+        after["holds"] = [h._asdict() | {"until": audit.json_value(h.until)} for h in holds]
     author.record(verb, row, before=before, after=after, idempotency_key=key)
     return row

@@ -34,6 +34,7 @@ def create_token(
     name: str,
     *,
     expires_at: datetime | None = None,
+    reason: str = "",
     actor: str,
     user: AbstractBaseUser | None = None,
     via: audit.Via,
@@ -62,9 +63,7 @@ def create_token(
             hint=text[:_HINT_LENGTH],
             expires_at=expires_at,
         )
-        audit.record(
-            actor=actor, user=user, via=via, verb="add", target=token, after=_audit_values(token)
-        )
+        Actor(actor, user, via, reason).record("add", token, after=_audit_values(token))
     return token, text
 
 

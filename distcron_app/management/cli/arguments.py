@@ -266,13 +266,7 @@ def add_selection(parser: CommandParser) -> None:
     add_exact_job(parser)
     parser.add_argument("--queue", type=filter_text, metavar="NAME", help=_("Filter by queue."))
     add_shared_filters(parser)
-    add_yes(parser)
-    add_dry_run(parser)
     add_user(parser)
-
-
-def add_yes(parser: CommandParser) -> None:
-    parser.add_argument("--yes", action="store_true", help=_("Do not prompt for confirmation."))
 
 
 def add_if_missing(parser: CommandParser) -> None:
@@ -283,20 +277,19 @@ def add_if_missing(parser: CommandParser) -> None:
     )
 
 
-def add_dry_run(parser: CommandParser) -> None:
+def add_change_flags(parser: CommandParser, *, requires_reason: bool = False) -> None:
+    """Add the flags of every subcommand that changes something, whether or not it prompts."""
+    parser.add_argument("--yes", action="store_true", help=_("Do not prompt for confirmation."))
     parser.add_argument(
         "--dry-run",
         action="store_true",
         help=_("Show what would happen without changing anything."),
     )
-
-
-def add_reason(parser: CommandParser, *, required: bool) -> None:
     parser.add_argument(
         "--reason",
         type=reason,
         default="",
-        required=required,
+        required=requires_reason,
         metavar="TEXT",
         help=_("Reason to record in the audit log."),
     )

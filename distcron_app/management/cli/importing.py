@@ -15,11 +15,9 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from distcron_app.management.cli.arguments import (
-    add_dry_run,
+    add_change_flags,
     add_if_missing,
-    add_reason,
     add_user,
-    add_yes,
     named_value,
 )
 from distcron_app.management.cli.exits import INTERRUPTED, NOT_FOUND, PARTIAL, USAGE, Exit, Notice
@@ -216,9 +214,7 @@ def add_source_flags(parser: CommandParser) -> None:
 
 def add_import_flags(parser: CommandParser) -> None:
     add_if_missing(parser)
-    add_yes(parser)
-    add_dry_run(parser)
-    add_reason(parser, required=False)
+    add_change_flags(parser)
     add_user(parser)
 
 

@@ -14,7 +14,6 @@ from django.utils.translation import ngettext
 from distcron_app.jobs import registry
 from distcron_app.management.cli.arguments import (
     add_shared_filters,
-    add_yes,
     filter_text,
 )
 from distcron_app.management.cli.exits import INTERRUPTED, PARTIAL, USAGE, Exit
@@ -112,7 +111,6 @@ def add_run_selection(parser: CommandParser, run_states: Collection[str]) -> Non
         "--schedule", dest="key", type=filter_text, metavar="KEY", help=_("Filter by schedule key.")
     )
     add_run_filters(parser, run_states, filter_text)
-    add_yes(parser)
 
 
 def run_search(console: Console, options: dict[str, Any]) -> tuple[RunSearch, str]:

@@ -53,6 +53,8 @@ class SyncActor:
 
     actor: str
     user: AbstractBaseUser | None = None
+    # Replaces the default reason, which says where a schedule is defined.
+    reason: str = ""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -150,7 +152,7 @@ def sync(author: SyncActor, *, adopt: Collection[str] = (), dry_run: bool = Fals
     # Update the links after all writes, because a parent may be defined later than its follower.
     wanted = {each.key: each.after for each in definitions if is_applied(decisions[each.key][0])}
     wanted |= {row.key: None for row in dropped}
-    linker = Actor(author.actor, author.user, "code", "")
+    linker = Actor(author.actor, author.user, "code", author.reason)
     request = LinkRequest(in_code=wanted, new_keys=created)
     links = change_links(request, linker, trusted=True, dry_run=dry_run)
     busy = _with_active_runs(dropped) if created else set()
@@ -330,7 +332,8 @@ class _Synchronizer:
 
     def _actor(self, reason: str, row: Schedule) -> Actor:
         """Return the author, with the schedule's location filled into ``reason``."""
-        return Actor(self.author.actor, self.author.user, "code", reason % row.defined_in)
+        author = self.author
+        return Actor(author.actor, author.user, "code", author.reason or reason % row.defined_in)
 
 
 def _update_locations(entries: Collection[SyncResult], stored: Mapping[str, Schedule]) -> None:

@@ -17,9 +17,8 @@ from distcron_app.jobs.commands.command_names import (
     stored_job,
 )
 from distcron_app.management.cli.arguments import (
-    add_dry_run,
+    add_change_flags,
     add_if_missing,
-    add_reason,
     add_timezone,
     add_user,
     named_value,
@@ -108,8 +107,7 @@ def add_arguments(parser: CommandParser) -> None:
     add_timezone(parser)
     add_set_flag(parser)
     add_if_missing(parser)
-    add_dry_run(parser)
-    add_reason(parser, required=False)
+    add_change_flags(parser)
     add_user(parser)
 
 

@@ -12,10 +12,8 @@ from django.utils.translation import gettext_lazy, ngettext
 from distcron_app.formatting import format_approximate
 from distcron_app.jobs import registry
 from distcron_app.management.cli.arguments import (
-    add_dry_run,
-    add_reason,
+    add_change_flags,
     add_user,
-    add_yes,
     integer_between,
 )
 from distcron_app.management.cli.exits import USAGE, Exit
@@ -103,9 +101,7 @@ def add_arguments(parser: CommandParser) -> None:
     parser.add_argument(
         "--arguments", metavar="JSON", help=_("Replace all job arguments with this JSON object.")
     )
-    add_yes(parser)
-    add_dry_run(parser)
-    add_reason(parser, required=False)
+    add_change_flags(parser)
     add_user(parser)
 
 

@@ -15,12 +15,10 @@ from distcron_app.database.instants import database_now
 from distcron_app.formatting import format_approximate
 from distcron_app.management.cli.arguments import (
     HelpFormatter,
+    add_change_flags,
     add_django_flags,
-    add_dry_run,
     add_output_flags,
-    add_reason,
     add_user,
-    add_yes,
     object_id,
 )
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
@@ -76,12 +74,10 @@ def add_arguments(parser: CommandParser) -> None:
         )
         action.add_argument("backfill", type=object_id, metavar="ID", help=_("Backfill ID."))
         if name == "cancel":
-            add_dry_run(action)
-            add_reason(action, required=True)
+            add_change_flags(action, requires_reason=True)
             action.add_argument(
                 "--let-run", action="store_true", help=_("Let running jobs finish.")
             )
-            add_yes(action)
             add_user(action)
         add_output_flags(action, default=argparse.SUPPRESS)
         add_django_flags(action)

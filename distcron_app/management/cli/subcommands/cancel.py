@@ -8,7 +8,7 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.management.cli.arguments import add_dry_run, add_reason, add_user
+from distcron_app.management.cli.arguments import add_change_flags, add_user
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.exits import USAGE, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize, find_run
@@ -48,8 +48,7 @@ def add_arguments(parser: CommandParser) -> None:
         action="store_true",
         help=_("Kill the worker of a cancelled run that has outlasted its grace period."),
     )
-    add_dry_run(parser)
-    add_reason(parser, required=True)
+    add_change_flags(parser, requires_reason=True)
     add_user(parser)
 
 

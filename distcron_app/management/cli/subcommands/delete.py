@@ -9,10 +9,8 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.management.cli.arguments import (
-    add_dry_run,
-    add_reason,
+    add_change_flags,
     add_user,
-    add_yes,
 )
 from distcron_app.management.cli.exits import PARTIAL, REFUSED, Exit
 from distcron_app.management.cli.lookup import (
@@ -39,9 +37,7 @@ SCHEMAS: Schemas = {"delete": [record(_RESULT), record(_RESULT, **_DETAILS)]}
 
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("keys", nargs="+", metavar="KEY", help=_("One or more schedule keys."))
-    add_reason(parser, required=True)
-    add_yes(parser)
-    add_dry_run(parser)
+    add_change_flags(parser, requires_reason=True)
     add_user(parser)
 
 

@@ -11,10 +11,8 @@ from django.utils.translation import gettext_lazy, ngettext
 
 from distcron_app.clock import Clock
 from distcron_app.management.cli.arguments import (
-    add_dry_run,
-    add_reason,
+    add_change_flags,
     add_user,
-    add_yes,
     seconds,
 )
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
@@ -56,7 +54,7 @@ _POLL_SECONDS = 0.5
 
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("node", metavar="NODE", help=_("Node name or ID prefix."))
-    add_reason(parser, required=True)
+    add_change_flags(parser, requires_reason=True)
     parser.add_argument("--wait", action="store_true", help=_("Wait for the node to stop."))
     parser.add_argument(
         "--timeout",
@@ -64,8 +62,6 @@ def add_arguments(parser: CommandParser) -> None:
         metavar="SECONDS",
         help=_("With --wait: exit 7 after this time. The node keeps draining."),
     )
-    add_dry_run(parser)
-    add_yes(parser)
     add_user(parser)
 
 

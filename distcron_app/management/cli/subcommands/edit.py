@@ -16,8 +16,7 @@ from django.utils.translation import gettext_lazy
 from distcron_app.errors import StaleVersion
 from distcron_app.lifecycle import audit
 from distcron_app.management.cli.arguments import (
-    add_dry_run,
-    add_reason,
+    add_change_flags,
     add_timezone,
     add_user,
 )
@@ -85,8 +84,7 @@ def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("key", metavar="KEY", help=_("Schedule key."))
     add_timezone(parser, _("Change the time zone in which the schedule runs."))
     add_set_flag(parser)
-    add_dry_run(parser)
-    add_reason(parser, required=False)
+    add_change_flags(parser)
     add_user(parser)
 
 

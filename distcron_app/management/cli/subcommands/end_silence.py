@@ -8,7 +8,7 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.management.cli.arguments import add_reason, add_user
+from distcron_app.management.cli.arguments import add_change_flags, add_user
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.subcommands.silence import add_failure_arguments, find_failure
@@ -30,7 +30,7 @@ SCHEMAS: Schemas = {
 
 def add_arguments(parser: CommandParser) -> None:
     add_failure_arguments(parser)
-    add_reason(parser, required=False)
+    add_change_flags(parser)
     add_user(parser)
 
 

@@ -19,14 +19,12 @@ from distcron_app.locks.base import named_lock_name
 from distcron_app.locks.levels import level_problem
 from distcron_app.management.cli.arguments import (
     HelpFormatter,
+    add_change_flags,
     add_django_flags,
-    add_dry_run,
     add_level,
     add_output_flags,
-    add_reason,
     add_user,
     add_watch,
-    add_yes,
 )
 from distcron_app.management.cli.exits import DEPENDENCY_DOWN, NOT_FOUND, USAGE, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize
@@ -116,9 +114,7 @@ def add_arguments(parser: CommandParser) -> None:
             help=_("Schedule key, full lock name, or the name passed to lock()."),
         )
         if name == "release":
-            add_dry_run(action)
-            add_reason(action, required=True)
-            add_yes(action)
+            add_change_flags(action, requires_reason=True)
             add_user(action)
         add_level(action, default=argparse.SUPPRESS)
         add_output_flags(action, default=argparse.SUPPRESS)

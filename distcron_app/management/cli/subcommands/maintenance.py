@@ -10,8 +10,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.management.cli.arguments import (
-    add_dry_run,
-    add_reason,
+    add_change_flags,
     add_until,
     add_user,
     seconds,
@@ -74,8 +73,7 @@ def add_arguments(parser: CommandParser) -> None:
         metavar="SECONDS",
         help=_("With --wait: exit 7 after this time. Maintenance mode stays on."),
     )
-    add_dry_run(parser)
-    add_reason(parser, required=False)
+    add_change_flags(parser)
     add_until(parser)
     add_user(parser)
 

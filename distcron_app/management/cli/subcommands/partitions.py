@@ -15,12 +15,10 @@ from distcron_app import lifecycle
 from distcron_app.lifecycle import PARTITIONS_AHEAD, PERIODS, Partition
 from distcron_app.management.cli.arguments import (
     HelpFormatter,
+    add_change_flags,
     add_django_flags,
-    add_dry_run,
     add_output_flags,
-    add_reason,
     add_user,
-    add_yes,
     integer_between,
 )
 from distcron_app.management.cli.exits import INTERRUPTED, Exit
@@ -102,9 +100,7 @@ def add_arguments(parser: CommandParser) -> None:
                 metavar="N",
                 help=_("Number of upcoming partitions (default: 3)."),
             )
-        add_yes(action)
-        add_dry_run(action)
-        add_reason(action, required=False)
+        add_change_flags(action)
         add_user(action)
         add_output_flags(action, default=argparse.SUPPRESS)
         add_django_flags(action)

@@ -9,7 +9,7 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.management.cli.arguments import add_reason, add_selection, add_until
+from distcron_app.management.cli.arguments import add_change_flags, add_selection, add_until
 from distcron_app.management.cli.exits import USAGE, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize, until_option
 from distcron_app.management.cli.output.console import Console
@@ -30,7 +30,7 @@ SCHEMAS: Schemas = {"pause": [STATE_CHANGE]}
 
 
 def add_arguments(parser: CommandParser) -> None:
-    add_reason(parser, required=True)
+    add_change_flags(parser, requires_reason=True)
     add_until(parser)
     add_selection(parser)
 

@@ -12,11 +12,9 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.clock import Clock
 from distcron_app.management.cli.arguments import (
-    add_dry_run,
-    add_reason,
+    add_change_flags,
     add_until,
     add_user,
-    add_yes,
     seconds,
 )
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
@@ -41,7 +39,7 @@ _POLL_SECONDS = 0.5
 
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("node", metavar="NODE", help=_("Node name or ID prefix."))
-    add_reason(parser, required=True)
+    add_change_flags(parser, requires_reason=True)
     add_until(parser)
     parser.add_argument(
         "--wait", action="store_true", help=_("Wait for the node's jobs to finish.")
@@ -52,8 +50,6 @@ def add_arguments(parser: CommandParser) -> None:
         metavar="SECONDS",
         help=_("With --wait: exit 7 after this time. The node stays paused."),
     )
-    add_dry_run(parser)
-    add_yes(parser)
     add_user(parser)
 
 

@@ -14,10 +14,8 @@ from distcron_app.lifecycle import PRUNE_BATCH
 from distcron_app.lifecycle.history.one_offs import expired_one_offs
 from distcron_app.lifecycle.history.pruning import count_prunable_and_protected
 from distcron_app.management.cli.arguments import (
-    add_dry_run,
-    add_reason,
+    add_change_flags,
     add_user,
-    add_yes,
     integer_between,
 )
 from distcron_app.management.cli.exits import INTERRUPTED, Exit
@@ -88,9 +86,7 @@ def add_arguments(parser: CommandParser) -> None:
         metavar="N",
         help=_("Runs per transaction, 1 to 10000 (default: 1000)."),
     )
-    add_yes(parser)
-    add_dry_run(parser)
-    add_reason(parser, required=False)
+    add_change_flags(parser)
     add_user(parser)
 
 

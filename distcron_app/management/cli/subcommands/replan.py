@@ -8,7 +8,7 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
-from distcron_app.management.cli.arguments import add_dry_run, add_reason, add_user
+from distcron_app.management.cli.arguments import add_change_flags, add_user
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.lookup import (
     actor_kwargs,
@@ -29,8 +29,7 @@ SCHEMAS: Schemas = {"replan": [STATE_CHANGE]}
 
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("keys", nargs="+", metavar="KEY", help=_("One or more schedule keys."))
-    add_reason(parser, required=False)
-    add_dry_run(parser)
+    add_change_flags(parser)
     add_user(parser)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import shlex
 import threading
+from collections.abc import Sequence
 from typing import Any
 
 from django.core.management.base import CommandParser
@@ -15,7 +16,8 @@ from django.utils.translation import gettext_lazy
 from distcron_app.clock import Clock
 from distcron_app.database.deadline import response_deadline
 from distcron_app.db import atomic, connection
-from distcron_app.management.cli.arguments import add_reason, add_user, seconds
+from distcron_app.management.cli.arguments import add_change_flags, add_user, seconds
+from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.exits import FAILED, TIMED_OUT, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize
 from distcron_app.management.cli.node_lookup import find_nodes
@@ -47,7 +49,7 @@ _NODE = record(
     release=nullable(STRING),
     left_behind=BOOLEAN,
 )
-SCHEMAS: Schemas = {"restart": [record(nodes=array(_NODE))]}
+SCHEMAS: Schemas = {"restart": [record(dry_run=BOOLEAN, nodes=array(_NODE))]}
 
 _POLL_SECONDS = 0.25
 _PROGRESS_SECONDS = 15
@@ -74,12 +76,15 @@ def add_arguments(parser: CommandParser) -> None:
         metavar="DURATION",
         help=_("Exit 7 if a node has not been replaced after this time. Default: 5m."),
     )
-    add_reason(parser, required=False)
+    add_change_flags(parser)
     add_user(parser)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
     user = authorize(options, actions.RESTART_NODE)
+    if options["dry_run"]:
+        _preview(console, options, user)
+        return
     # Request the restart of starting nodes before listing the registered ones, so that a node that
     # registers in between is not missed.
     if not options["nodes"]:
@@ -101,8 +106,30 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         )
         values = {"node": each.node.name, "host": each.node.host, "directory": each.node.directory}
         console.info(message % values, "yellow")
+    _finish(console, restarts, behind, dry_run=False)
+
+
+def _preview(console: Console, options: dict[str, Any], user: Any) -> None:
+    with rollback_if_dry_run(console, True):
+        nodes = _select_nodes(console, options["nodes"])
+        restarts = [_request(node, options, user) for node in nodes]
+    _warn_of_unsynced(console)
+    for each in _print_results(console, restarts):
+        each.outcome = "replaced"
+        console.info(_("Node %s would be replaced.") % each.node.name)
+    _finish(console, restarts, (), dry_run=True)
+
+
+def _finish(
+    console: Console,
+    restarts: list[RestartProgress],
+    behind: Sequence[RestartProgress],
+    *,
+    dry_run: bool,
+) -> None:
     if console.options.as_json:
-        console.json("restart", nodes=[_serialize(each, each in behind) for each in restarts])
+        nodes = [_serialize(each, each in behind) for each in restarts]
+        console.json("restart", dry_run=dry_run, nodes=nodes)
     if not restarts:
         raise Exit(FAILED, _describe_no_nodes())
     if left := [each for each in restarts if each.outcome != "replaced"]:

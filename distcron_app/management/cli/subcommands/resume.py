@@ -8,7 +8,7 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
-from distcron_app.management.cli.arguments import add_reason, add_selection
+from distcron_app.management.cli.arguments import add_change_flags, add_selection
 from distcron_app.management.cli.lookup import actor_kwargs, authorize
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.standstill import warn_of_standstill
@@ -44,7 +44,7 @@ def add_arguments(parser: CommandParser) -> None:
             " policy (default: each schedule's setting)."
         ),
     )
-    add_reason(parser, required=False)
+    add_change_flags(parser)
     add_selection(parser)
 
 

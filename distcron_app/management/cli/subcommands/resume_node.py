@@ -9,8 +9,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.management.cli.arguments import (
-    add_dry_run,
-    add_reason,
+    add_change_flags,
     add_user,
 )
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
@@ -30,8 +29,7 @@ SCHEMAS: Schemas = {"resume-node": [record(NODE_RESUMED["properties"], dry_run=B
 
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("node", metavar="NODE", help=_("Node name or ID prefix."))
-    add_reason(parser, required=False)
-    add_dry_run(parser)
+    add_change_flags(parser)
     add_user(parser)
 
 

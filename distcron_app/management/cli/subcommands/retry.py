@@ -8,7 +8,11 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.management.cli.arguments import add_dry_run, add_reason, add_user, filter_text
+from distcron_app.management.cli.arguments import (
+    add_change_flags,
+    add_user,
+    filter_text,
+)
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.lookup import actor_kwargs, authorize, find_run
 from distcron_app.management.cli.output.console import Console
@@ -43,8 +47,7 @@ def add_arguments(parser: CommandParser) -> None:
         metavar="TIME",
         help=_("Leave out runs that ended after this time."),
     )
-    add_dry_run(parser)
-    add_reason(parser, required=False)
+    add_change_flags(parser)
     add_user(parser)
 
 

@@ -15,8 +15,7 @@ from distcron_app.clock import Clock
 from distcron_app.errors import ScheduleBusy
 from distcron_app.formatting import format_approximate
 from distcron_app.management.cli.arguments import (
-    add_dry_run,
-    add_reason,
+    add_change_flags,
     add_user,
     named_value,
     seconds,
@@ -57,7 +56,6 @@ _CLEAR_LINE = "\r\x1b[K"
 
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("key", metavar="KEY", help=_("Schedule key."))
-    add_dry_run(parser)
     parser.add_argument(
         "--arg",
         action="append",
@@ -90,7 +88,7 @@ def add_arguments(parser: CommandParser) -> None:
         action="store_true",
         help=_("If the schedule is busy, queue this run behind the active one."),
     )
-    add_reason(parser, required=False)
+    add_change_flags(parser)
     add_user(parser)
 
 

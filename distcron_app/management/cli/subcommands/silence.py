@@ -10,7 +10,7 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.management.cli.arguments import add_dry_run, add_reason, add_user
+from distcron_app.management.cli.arguments import add_change_flags, add_user
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.exits import REFUSED, Exit
 from distcron_app.management.cli.lookup import (
@@ -44,7 +44,7 @@ SCHEMAS: Schemas = {
 
 def add_arguments(parser: CommandParser) -> None:
     add_failure_arguments(parser)
-    add_reason(parser, required=True)
+    add_change_flags(parser, requires_reason=True)
     add_user(parser)
     parser.add_argument(
         "--until",
@@ -61,7 +61,6 @@ def add_failure_arguments(parser: CommandParser) -> None:
     parser.add_argument(
         "--by-job", action="store_true", help=_("Apply to all schedules of the run's job.")
     )
-    add_dry_run(parser)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:

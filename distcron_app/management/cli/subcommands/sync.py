@@ -11,7 +11,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
 from distcron_app.jobs.defined import defined_keys
-from distcron_app.management.cli.arguments import add_dry_run, add_user
+from distcron_app.management.cli.arguments import add_change_flags, add_user
 from distcron_app.management.cli.exits import FAILED, NOT_FOUND, REFUSED, Exit
 from distcron_app.management.cli.lookup import actor_name, permitted_user
 from distcron_app.management.cli.output.console import Cell, Column, Console
@@ -71,7 +71,7 @@ def add_arguments(parser: CommandParser) -> None:
         metavar="KEY",
         help=_("Let code take over this manually created schedule; may be repeated."),
     )
-    add_dry_run(parser)
+    add_change_flags(parser)
     add_user(parser)
 
 
@@ -79,7 +79,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     user = permitted_user(options["user"], ADD_SCHEDULES, MANAGE_SCHEDULES)
     _check_adopted(options["adopt"])
     report = sync(
-        SyncActor(actor=actor_name(user), user=user),
+        SyncActor(actor=actor_name(user), user=user, reason=options["reason"]),
         adopt=options["adopt"],
         dry_run=options["dry_run"],
     )

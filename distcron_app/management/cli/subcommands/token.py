@@ -15,10 +15,9 @@ from distcron_app.database.instants import database_now
 from distcron_app.formatting import format_relative
 from distcron_app.management.cli.arguments import (
     HelpFormatter,
+    add_change_flags,
     add_django_flags,
-    add_dry_run,
     add_output_flags,
-    add_reason,
     add_until,
     integer_between,
 )
@@ -103,8 +102,7 @@ def add_arguments(parser: CommandParser) -> None:
                 metavar="ID",
                 help=_("Token ID."),
             )
-            add_reason(action, required=False)
-        add_dry_run(action)
+        add_change_flags(action)
         add_output_flags(action, default=argparse.SUPPRESS)
         add_django_flags(action)
 
@@ -140,7 +138,12 @@ def _create(console: Console, options: dict[str, Any]) -> None:
     try:
         with rollback_if_dry_run(console, dry_run):
             token, text = create_token(
-                owner, options["name"], expires_at=until, actor=actor_name(), via="cli"
+                owner,
+                options["name"],
+                expires_at=until,
+                reason=options["reason"],
+                actor=actor_name(),
+                via="cli",
             )
     except ValueError as error:
         raise Exit(USAGE, str(error)) from None

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import dataclasses
-import math
 import posixpath
 import re
 import shlex
 import shutil
+import string
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from django.conf import settings
 from django.core.management import get_commands
-from django.utils.text import slugify
 from django.utils.translation import gettext as _
 
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
@@ -31,6 +30,7 @@ from distcron_app.transfer.crontab.shell_syntax import (
     simple_commands,
     tokenize,
 )
+from distcron_app.transfer.crontab.wrapper_policies import LOCK_PROGRAMS
 from distcron_app.transfer.crontab.wrappers import Wrapped, unwrap
 
 CRON_PATH = "/usr/bin:/bin"
@@ -53,8 +53,6 @@ _STARTUP_VARIABLES = frozenset({"PATH", "HOME", "VIRTUAL_ENV", "PYTHONUNBUFFERED
 _LOG_FILTERS = frozenset({"logger", "tee", "ts", "cat", "systemd-cat", "cronolog", "rotatelogs"})
 _LOG_FILE = re.compile(r"^/dev/|^/proc/|(?<![a-z])log|\.(out|err)$", re.IGNORECASE)
 _DATA_FILE = re.compile(r"\.(jsonl?|csv|tsv|xml|sql|html?|ya?ml|gz|dump|ics|pdf|prom)$")
-_TIMEOUT = re.compile(r"([0-9]{1,9}(?:\.[0-9]+)?)([smhd]?)")
-_UNIT_SECONDS = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
 class ProgramNotFound(NeedsShell):
@@ -63,11 +61,15 @@ class ProgramNotFound(NeedsShell):
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Step:
-    """One job of a line. ``operator`` (``&&``, ``||`` or ``;``) joins it to the previous one."""
+    """One job of a line. ``operator`` (``&&``, ``||`` or ``;``) joins it to the previous one.
+
+    ``wrappers`` are the calls of ``flock`` and ``timeout`` around it, outermost first.
+    """
 
     job: str
     arguments: dict[str, Any]
     operator: str = ";"
+    wrappers: Sequence[Wrapped] = ()
     policies: Mapping[str, Any] = dataclasses.field(default_factory=dict)
 
 
@@ -88,7 +90,7 @@ def as_management_commands(line: CrontabLine) -> Translation | None:
     """
     reader = _ManagementReader(line)
     try:
-        reader.read(line.command, ";", {})
+        reader.read(line.command, ";", ())
     except ShellSyntaxError:
         return None
     except NeedsShell:
@@ -219,7 +221,7 @@ class _ManagementReader:
         # those that affect the control flow.
         self._skipped: set[str] = set()
 
-    def read(self, script: str, operator: str, policies: Mapping[str, Any]) -> None:
+    def read(self, script: str, operator: str, wrappers: Sequence[Wrapped]) -> None:
         commands = simple_commands(script)
         if self.steps and operator != ";" and any(c.operator != operator for c in commands[1:]):
             raise NeedsShell(operator)
@@ -232,7 +234,7 @@ class _ManagementReader:
             elif self._drop_setup(words, command):
                 self._skipped.add(command.operator)
             else:
-                self._read_call(words, command, dict(policies))
+                self._read_call(words, command, wrappers)
             self._drop_redirects(command, is_step=len(self.steps) > count)
 
     def all_notes(self) -> list[str]:
@@ -276,7 +278,7 @@ class _ManagementReader:
         return True
 
     def _read_call(
-        self, words: Sequence[str], command: SimpleCommand, policies: dict[str, Any]
+        self, words: Sequence[str], command: SimpleCommand, wrappers: Sequence[Wrapped]
     ) -> None:
         assigned, words = _split_assignments(words)
         self._assigned |= assigned
@@ -289,17 +291,18 @@ class _ManagementReader:
                     job=MANAGEMENT_COMMAND,
                     arguments=arguments,
                     operator=operator,
-                    policies=policies,
+                    wrappers=wrappers,
                 )
             )
         elif may_call_manage(words) and (wrapped := unwrap(words)):
-            policies |= self._wrapper_policies(wrapped)
+            wrappers = (*wrappers, *self._keep_wrapper(wrapped))
             if wrapped.script:
-                self.read(wrapped.script, command.operator, policies)
+                self.read(wrapped.script, command.operator, wrappers)
             else:
-                self._read_call(wrapped.command, command, policies)
+                self._read_call(wrapped.command, command, wrappers)
         elif self.steps and not self._has_sourced and command.words[0] not in SHELL_WORDS:
-            self._add(self._state.program(command, command.operator))
+            step = self._state.program(command, command.operator)
+            self._add(dataclasses.replace(step, wrappers=wrappers))
         else:
             raise NeedsShell(" ".join(words[:1]))
 
@@ -340,21 +343,15 @@ class _ManagementReader:
             self._notes.append(message % kept[0])
         return {"command": kept[0]} | ({"args": kept[1:]} if kept[1:] else {})
 
-    def _wrapper_policies(self, wrapped: Wrapped) -> dict[str, Any]:
+    def _keep_wrapper(self, wrapped: Wrapped) -> list[Wrapped]:
+        """Return the wrapper if it becomes schedule options, and otherwise note it as dropped."""
         self._wrappers += 1
         if self._wrappers > _MAX_WRAPPERS:
             raise BeyondLimit(_("The line has more than %d wrapper programs.") % _MAX_WRAPPERS)
-        operand = "".join(wrapped.operands)
-        if wrapped.program in ("flock", "setlock") and not wrapped.has_flag("s", "--shared"):
-            skips = wrapped.has_flag("n", "--nonblock", "--nb") or wrapped.has_flag("w", "--wait")
-            key = slugify(re.sub(r"[/.]", " ", operand))[-80:]
-            self._notes.append(_("The lock file is replaced by the schedule's overlap policy."))
-            return {"concurrency_key": key, "overlap": "skip" if skips else "queue_all"}
-        if wrapped.program == "timeout" and (match := _TIMEOUT.fullmatch(operand)):
-            seconds = math.ceil(float(match[1]) * _UNIT_SECONDS[match[2]])
-            return {"run_timeout_seconds": seconds} if seconds else {}
+        if wrapped.program in (*LOCK_PROGRAMS, "timeout"):
+            return [_with_full_path(wrapped, self._state.directory)]
         self._dropped.append(wrapped.program)
-        return {}
+        return []
 
     def _drop_log_filter(self, words: Sequence[str]) -> None:
         name = posixpath.basename(words[0]) if words else ""
@@ -380,6 +377,27 @@ class _ManagementReader:
             if "<" in operator or (is_data and not operator.startswith("2")):
                 raise NeedsShell(f"{operator} {word}")
             self._logs.append(word)
+
+
+def own_locks(step: Step) -> list[Wrapped]:
+    """Return the lock files that a program or a shell script still takes when its step runs."""
+    words = list(step.arguments.get("argv", ()))
+    if not any(name in word for word in words for name in LOCK_PROGRAMS):
+        return []
+    # The command may be inside a quoted script, so split at quotes and operators too.
+    variables = step.arguments["env"]
+    text = string.Template(" ".join(words)).safe_substitute(variables)
+    words = re.findall(r"[^\s'\";&|()]+", text)[:_MAX_WORDS]
+    starts = [i for i, word in enumerate(words) if posixpath.basename(word) in LOCK_PROGRAMS]
+    found = (unwrap(words[start:]) for start in starts)
+    return [_with_full_path(each, step.arguments["cwd"]) for each in found if each]
+
+
+def _with_full_path(wrapped: Wrapped, directory: str) -> Wrapped:
+    if wrapped.program not in LOCK_PROGRAMS:
+        return wrapped
+    paths = [posixpath.normpath(posixpath.join(directory, file)) for file in wrapped.operands]
+    return dataclasses.replace(wrapped, operands=paths)
 
 
 def _split_assignments(words: Sequence[str]) -> tuple[dict[str, str], Sequence[str]]:

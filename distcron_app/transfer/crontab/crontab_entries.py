@@ -18,11 +18,13 @@ from distcron_app.transfer.allowlists import missing_entries, runs_anything
 from distcron_app.transfer.crontab.commands import (
     SHELL_WORDS,
     ProgramNotFound,
+    Step,
     Translation,
     as_management_commands,
     as_program,
     as_shell_script,
     find_program,
+    own_locks,
 )
 from distcron_app.transfer.crontab.shell_syntax import (
     UNKNOWN,
@@ -31,6 +33,8 @@ from distcron_app.transfer.crontab.shell_syntax import (
     ShellSyntaxError,
     tokenize,
 )
+from distcron_app.transfer.crontab.wrapper_policies import LockKeys, locks_of, policies
+from distcron_app.transfer.crontab.wrappers import Wrapped
 
 _USER_NAME = re.compile(r"[A-Za-z_][\w.-]*", re.ASCII)
 _COMMON_USERS = frozenset(
@@ -86,6 +90,44 @@ def read_entry(line: CrontabLine, *, timezone: str, with_shell: bool) -> Entry:
         notes=notes,
         problem="" if usable else obstacle,
     )
+
+
+def with_policies(entries: Sequence[Entry]) -> list[Entry]:
+    """Return a crontab's entries with the schedule options that replace their wrappers.
+
+    A program keeps its own ``flock``. It gets a concurrency key too if it shares its lock file with
+    a management command, which no longer locks that file.
+    """
+    enabled = [entry for entry in entries if entry.translations and not entry.line.is_disabled]
+    steps = [step for entry in enabled for step in entry.translations[0].steps]
+    replaced = {lock.operands[0] for step in steps for lock in locks_of(step.wrappers)}
+
+    def wrappers_of(step: Step) -> list[Wrapped]:
+        shared = (lock for lock in locks_of(own_locks(step)) if lock.operands[0] in replaced)
+        return [*step.wrappers, *shared]
+
+    keys = LockKeys(map(wrappers_of, steps))
+
+    def convert(entry: Entry) -> Entry:
+        chosen, *others = entry.translations
+        converted: list[Step] = []
+        notes = list(entry.notes)
+        for step in chosen.steps:
+            earlier = converted[-1].wrappers if converted else ()
+            if converted and step.operator != "&&" and _may_be_skipped(converted[-1]):
+                notes.append(_("If a command is skipped for its lock, the later ones do not run."))
+            options, added = policies(wrappers_of(step), keys, earlier=earlier)
+            converted.append(dataclasses.replace(step, policies=options))
+            notes += [note.replace(UNKNOWN, "…") for note in added]
+        translations = [dataclasses.replace(chosen, steps=converted), *others]
+        return dataclasses.replace(entry, translations=translations, notes=[*dict.fromkeys(notes)])
+
+    return [convert(entry) if entry.translations else entry for entry in entries]
+
+
+def _may_be_skipped(step: Step) -> bool:
+    options = step.policies
+    return bool(options.get("overlap") == "skip" or options.get("start_deadline_seconds"))
 
 
 def not_allowed(translation: Translation) -> tuple[tuple[str, str], ...]:

@@ -19,7 +19,12 @@ from distcron_app.models import Schedule
 from distcron_app.timetable.crontab import read_lines
 from distcron_app.transfer.allowlists import is_secret
 from distcron_app.transfer.crontab.commands import Step
-from distcron_app.transfer.crontab.crontab_entries import Entry, not_allowed, read_entry
+from distcron_app.transfer.crontab.crontab_entries import (
+    Entry,
+    not_allowed,
+    read_entry,
+    with_policies,
+)
 from distcron_app.transfer.crontab.crontab_matching import (
     PIPE,
     Matches,
@@ -72,6 +77,7 @@ def read_crontab(
     """
     lines = list(read_lines(text, has_users=has_users))
     entries = [read_entry(line, timezone=timezone, with_shell=with_shell) for line in lines]
+    entries = with_policies(entries)
     builder = _ScheduleBuilder(
         entries, name=name, source=source, paused=paused, if_missing=if_missing
     )

@@ -4,19 +4,24 @@ from __future__ import annotations
 
 import dataclasses
 import posixpath
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from distcron_app.jobs.commands.shell_environment import SHELLS
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class _Syntax:
-    """The options that take a value, and the number of operands before the wrapped command."""
+    """The options that take a value, and the number of operands before the wrapped command.
+
+    ``long_names`` pairs the long options whose meaning matters with their short forms. They can
+    be abbreviated.
+    """
 
     value_options: str = ""
     operands: int = 0
     subcommands: str = ""
     takes_script: bool = False
+    long_names: str = ""
 
 
 _CONTAINER = _Syntax(
@@ -39,7 +44,13 @@ _WRAPPERS = {
     **dict.fromkeys(("docker", "docker-compose", "podman", "podman-compose"), _CONTAINER),
     "cronitor": _Syntax(operands=1, subcommands="exec"),
     "env": _Syntax("-u --unset -C --chdir"),
-    "flock": _Syntax("-w --wait --timeout -E --conflict-exit-code", operands=1, takes_script=True),
+    "flock": _Syntax(
+        "-w -E",
+        operands=1,
+        takes_script=True,
+        long_names="--wait=-w --timeout=-w --conflict-exit-code=-E --nonblock=-n --nonblocking=-n "
+        "--nb=-n --shared=-s --exclusive=-x --unlock=-u",
+    ),
     "ionice": _Syntax("-c --class -n --classdata"),
     "newrelic-admin": _Syntax(subcommands="run-program"),
     "nice": _Syntax("-n --adjustment"),
@@ -50,7 +61,9 @@ _WRAPPERS = {
     "sudo": _Syntax("-u --user -g --group"),
     "systemd-cat": _Syntax("-t --identifier -p --priority"),
     "time": _Syntax("-f --format -o --output"),
-    "timeout": _Syntax("-s --signal -k --kill-after", operands=1),
+    "timeout": _Syntax(
+        "-s -k", operands=1, long_names="--signal=-s --kill-after=-k --preserve-status=-p"
+    ),
 }
 WRAPPER_PROGRAMS = frozenset(_WRAPPERS)
 
@@ -60,14 +73,15 @@ class Wrapped:
     """A wrapper's own arguments, and the ``command`` or the ``-c`` script that it starts."""
 
     program: str
-    options: list[str] = dataclasses.field(default_factory=list)
+    # The value of each option, or "", in the order of their last use.
+    options: dict[str, str] = dataclasses.field(default_factory=dict)
     operands: list[str] = dataclasses.field(default_factory=list)
     command: Sequence[str] = ()
     script: str = ""
 
-    def has_flag(self, letter: str, *long_names: str) -> bool:
-        """Return whether the option was given, alone or combined as in ``-xn``."""
-        return any(_is_flag(option, letter) or option in long_names for option in self.options)
+    def last_of(self, *names: str) -> str:
+        """Return the one of these options that was given last, or ""."""
+        return next((name for name in reversed(self.options) if name in names), "")
 
 
 def unwrap(words: Sequence[str]) -> Wrapped | None:
@@ -86,9 +100,9 @@ def unwrap(words: Sequence[str]) -> Wrapped | None:
             wrapped.script = next(remaining, "")
             return wrapped if wrapped.script else None
         if word.startswith("-"):
-            wrapped.options.append(word)
-            if word in syntax.value_options.split():
-                next(remaining, None)
+            for name, value in _read_options(word, remaining, syntax):
+                wrapped.options.pop(name, None)
+                wrapped.options[name] = value
         elif word in syntax.subcommands.split():
             continue
         elif len(wrapped.operands) < syntax.operands:
@@ -97,6 +111,25 @@ def unwrap(words: Sequence[str]) -> Wrapped | None:
             wrapped.command = [word, *remaining]
             return wrapped
     return None
+
+
+def _read_options(
+    word: str, remaining: Iterator[str], syntax: _Syntax
+) -> Iterator[tuple[str, str]]:
+    """Yield the options in a word such as ``-xw10`` or ``--wait=10``, with their values."""
+    value_options = syntax.value_options.split()
+    if word.startswith("--"):
+        name, equals, value = word.partition("=")
+        pairs = (pair.split("=") for pair in syntax.long_names.split())
+        matches = {short for long, short in pairs if long.startswith(name)}
+        name = matches.pop() if len(matches) == 1 else name
+        yield name, next(remaining, "") if name in value_options and not equals else value
+        return
+    for end, letter in enumerate(word[1:], 2):
+        if f"-{letter}" in value_options:
+            yield f"-{letter}", word[end:] or next(remaining, "")
+            return
+        yield f"-{letter}", ""
 
 
 def _is_flag(word: str, letter: str) -> bool:

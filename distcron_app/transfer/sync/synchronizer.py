@@ -19,7 +19,7 @@ from distcron_app.db import atomic
 from distcron_app.lifecycle import audit
 from distcron_app.models import DEFINED_FIELDS, OVERRIDABLE_FIELDS, Calendar, Run, Schedule
 from distcron_app.models.schedule_batches import lock_schedules
-from distcron_app.operations.actor import Actor
+from distcron_app.operations.actor import REASON_LENGTH, Actor
 from distcron_app.operations.link_plans import LinkPlan, LinkRequest
 from distcron_app.operations.links import LinkChange, change_links, describe_changes
 from distcron_app.operations.pauses import prepare_pause, prepare_resume
@@ -53,7 +53,7 @@ class SyncActor:
 
     actor: str
     user: AbstractBaseUser | None = None
-    # Replaces the default reason, which says where a schedule is defined.
+    # Recorded before the default reason, which says where a schedule is defined.
     reason: str = ""
 
 
@@ -332,8 +332,8 @@ class _Synchronizer:
 
     def _actor(self, reason: str, row: Schedule) -> Actor:
         """Return the author, with the schedule's location filled into ``reason``."""
-        author = self.author
-        return Actor(author.actor, author.user, "code", author.reason or reason % row.defined_in)
+        text = "; ".join(filter(None, [self.author.reason, reason % row.defined_in]))
+        return Actor(self.author.actor, self.author.user, "code", text[:REASON_LENGTH])
 
 
 def _update_locations(entries: Collection[SyncResult], stored: Mapping[str, Schedule]) -> None:

@@ -44,4 +44,4 @@ def test_a_dry_restart_requests_nothing():
 @pytest.mark.parametrize("words", [["sync"], ["token", "create", "admin", "--name=ci"]])
 def test_the_reason_is_recorded(admin_user, words):
     assert ctl(*words, "--reason=release 7", "--yes").code == 0
-    assert set(AuditEntry.objects.values_list("reason", flat=True)) == {"release 7"}
+    assert {each.reason.partition(";")[0] for each in AuditEntry.objects.all()} == {"release 7"}

@@ -356,7 +356,11 @@ class NamedLock:
             successor = dataclasses.replace(self)
             _renewer.transfer(self, successor)
             timer = threading.Timer(held._hold_left_ms() / 1000, successor._release_now)
-            timer.name, timer.daemon = "distcron-lock-hold", not self.hold_at_least
+            # A fresh node waits for a job's process to exit, so at the default level, the hold
+            # would keep the run active and could make it time out.
+            answers = lock_signals.hold_outlasts_block.send(sender=None)
+            is_job = self.level == STANDARD and any(answer for _receiver, answer in answers)
+            timer.name, timer.daemon = "distcron-lock-hold", is_job or not self.hold_at_least
             timer.start()
         else:
             self._release_now()

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import os
 import tempfile
+import threading
 
 import pytest
 from django.db import connection
@@ -11,6 +12,7 @@ from django.db import connection
 from distcron_app.checks.doctor.nodes import _host_local_backend
 from distcron_app.conf import get_config
 from distcron_app.errors import LockNotAcquired, LockUnavailable
+from distcron_app.jobs.execution import caveats
 from distcron_app.locks import database, levels, lock
 from distcron_app.locks.file import FileLockBackend
 from distcron_app.locks.project_files import project_backend
@@ -89,6 +91,20 @@ def test_async_code_can_lock(in_production):
             return held._backend.name
 
     assert asyncio.run(view()) == "file+database"
+
+
+@on_servers
+@pytest.mark.parametrize("is_job", [False, True])
+def test_a_minimum_hold_keeps_any_process_alive_but_a_jobs(in_production, monkeypatch, is_job):
+    monkeypatch.setattr(caveats, "current_context", lambda: object() if is_job else None)
+    with lock("export", hold_at_least=600):
+        pass
+    timers = [each for each in threading.enumerate() if each.name == "distcron-lock-hold"]
+    for timer in timers:
+        timer.cancel()
+        timer.join()
+        timer.function()
+    assert [timer.daemon for timer in timers] == [is_job]
 
 
 @on_servers

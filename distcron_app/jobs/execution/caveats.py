@@ -10,7 +10,7 @@ from typing import Any
 from distcron_app.database.sqlite_turns import measured_runs
 from distcron_app.jobs.context import current_context
 from distcron_app.jobs.output.capture import write
-from distcron_app.lock_signals import lock_lost, lock_skipped
+from distcron_app.lock_signals import hold_outlasts_block, lock_lost, lock_skipped
 
 LOCK_LOST = "lock_lost"
 LOCK_SKIPPED = "lock_skipped"
@@ -58,6 +58,10 @@ def _note_skipped_lock(**_kwargs: object) -> None:
         _add(LOCK_SKIPPED)
 
 
+def _is_in_job(**_kwargs: object) -> bool:
+    return current_context() is not None
+
+
 def _add(code: str) -> None:
     if (context := current_context()) and (caveats := _by_run.get(context.run_id)):
         caveats.codes |= {code}
@@ -65,3 +69,4 @@ def _add(code: str) -> None:
 
 lock_lost.connect(_note_lost_lock)
 lock_skipped.connect(_note_skipped_lock)
+hold_outlasts_block.connect(_is_in_job)

@@ -8,12 +8,11 @@ from django.core.checks import CheckMessage, Error, Warning
 from django.utils.translation import gettext as _
 
 from distcron_app import conf
-from distcron_app.jobs.middleware import import_factory
+from distcron_app.jobs.middleware import SENTRY, import_factory
 
 E060 = "distcron.E060"
 W060 = "distcron.W060"
 
-_SENTRY = "distcron_app.contrib.sentry.SentryMiddleware"
 _EXTRAS = {"sentry_sdk": "sentry", "opentelemetry": "opentelemetry"}
 
 
@@ -35,7 +34,7 @@ def check_middleware(**kwargs: Any) -> list[CheckMessage]:
             messages.append(Error(text, hint=extra and f"pip install 'distcron[{extra}]'", id=E060))
         else:
             installed.update(f"{base.__module__}.{base.__name__}" for base in bases)
-    if config.sentry_monitors and _SENTRY not in installed:
+    if config.sentry_monitors and SENTRY not in installed:
         text = _("DISTCRON['SENTRY_MONITORS'] has no effect without the Sentry middleware.")
-        messages.append(Warning(text, hint=_("Add %r to JOB_MIDDLEWARE.") % _SENTRY, id=W060))
+        messages.append(Warning(text, hint=_("Add %r to JOB_MIDDLEWARE.") % SENTRY, id=W060))
     return messages

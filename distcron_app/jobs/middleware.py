@@ -15,6 +15,7 @@ import dataclasses
 import functools
 import inspect
 import logging
+import sys
 import threading
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
@@ -83,8 +84,21 @@ class JobAttempt:
 
 GetResult = Callable[[JobAttempt], AttemptResult]
 
+SENTRY = "distcron_app.contrib.sentry.SentryMiddleware"
+
 _chains: dict[tuple[str, ...], GetResult] = {}
 _build_lock = threading.Lock()
+
+
+def middleware_paths(find_secrets: Callable[[], list[str]]) -> tuple[str, ...]:
+    """Return the middleware for an attempt, with Sentry's if that has secrets to mask."""
+    config = get_config()
+    paths = config.job_middleware
+    sdk: Any = sys.modules.get("sentry_sdk")
+    # A project with monitors has listed that middleware or a subclass, and must not check in twice.
+    if SENTRY in paths or config.sentry_monitors or not hasattr(sdk, "get_client"):
+        return paths
+    return (SENTRY, *paths) if sdk.get_client().is_active() and find_secrets() else paths
 
 
 def run_middleware(paths: tuple[str, ...], attempt: JobAttempt) -> None:

@@ -11,7 +11,6 @@ from typing import Any
 
 from asgiref.sync import ThreadSensitiveContext, async_to_sync, sync_to_async
 
-from distcron_app.conf import get_config
 from distcron_app.errors import RunStopped, UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.jobs.context import JobContext, use_context
@@ -20,6 +19,7 @@ from distcron_app.jobs.execution.caveats import Caveats
 from distcron_app.jobs.execution.connections import clean_up_connections, prepare_connections
 from distcron_app.jobs.execution.logged_errors import LoggedErrors
 from distcron_app.jobs.execution.runner import Assignment, Outcome, OutcomeFields
+from distcron_app.jobs.middleware import middleware_paths
 from distcron_app.jobs.output.capture import captured
 from distcron_app.jobs.shared_loop.scope import JobScope
 from distcron_app.jobs.shared_loop.sessions import SessionWatcher
@@ -51,7 +51,7 @@ class LoopAttempt:
         with captured(output_limit_bytes, mask) as output, use_context(context):
             context.attach_output(lambda: mask(output.text()), lambda: output.total_bytes)
             self._logged = LoggedErrors(output, fails_run=assignment.fail_on_logged_error)
-            if paths := get_config().job_middleware:
+            if paths := middleware_paths(assignment.secrets):
                 fields = await sync_to_async(
                     self._run_middleware, thread_sensitive=False, executor=threads.middleware
                 )(paths)

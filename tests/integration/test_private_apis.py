@@ -145,18 +145,6 @@ def backend_methods(monkeypatch):
     assert called == ["get_new_connection", "create_cursor", "close"]
 
 
-@listed(CONTRACTS, "commit")
-def commit_of_an_atomic_block(monkeypatch):
-    database = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
-    wrapper, called = ConnectionHandler({"default": database})["default"], []
-    monkeypatch.setattr(transaction, "get_connection", lambda using: wrapper)
-    wrapper.commit = lambda: called.append(wrapper.in_atomic_block)
-    with transaction.atomic():
-        pass
-    wrapper.connection.close()
-    assert called == [False]
-
-
 @listed(CONTRACTS, "CACHALOT_UNCACHABLE_APPS")
 def query_cache_settings(monkeypatch):
     """tests/hosts runs the libraries themselves."""

@@ -8,7 +8,7 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.management.cli.arguments import add_dry_run, add_reason, add_user, add_yes
+from distcron_app.management.cli.arguments import add_change_flags, add_user
 from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.lookup import actor_kwargs, authorize
 from distcron_app.management.cli.output.console import Console
@@ -22,9 +22,7 @@ SCHEMAS: Schemas = {"confirm-database": [record(dry_run=BOOLEAN, changed=BOOLEAN
 
 
 def add_arguments(parser: CommandParser) -> None:
-    add_reason(parser, required=False)
-    add_dry_run(parser)
-    add_yes(parser)
+    add_change_flags(parser)
     add_user(parser)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import sys
 from collections.abc import Mapping
 from typing import Any
 
@@ -60,6 +61,12 @@ def is_set(key: str) -> bool:
     """Return whether the project has chosen a setting's value, even if that is the default."""
     given = _raw_settings()
     return isinstance(given, Mapping) and key in given
+
+
+def is_testing() -> bool:
+    """Return whether a test runner has set up Django's test environment."""
+    state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
+    return hasattr(state, "saved_data")
 
 
 def setting_errors(given: Mapping[str, Any] | None = None) -> list[ConfigurationError]:

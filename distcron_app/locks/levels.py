@@ -8,7 +8,6 @@ nothing starts without the lock.
 from __future__ import annotations
 
 import dataclasses
-import sys
 import threading
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
@@ -18,6 +17,7 @@ from django.db import connections
 from django.utils.translation import gettext as _
 
 from distcron_app.conf import STANDARD, Config, get_config
+from distcron_app.conf.config import is_testing
 from distcron_app.conf.validators import STRICT_PARTS
 from distcron_app.errors import ConfigurationError
 from distcron_app.lazy import deferred
@@ -92,19 +92,11 @@ def get_named_level(name: str, note: str) -> Level:
 def adds_database_lock(config: Config) -> bool:
     """Return whether ``lock()`` takes a database lock too, because files reach only one host."""
     is_chosen = config.lock_backend != "auto" or STANDARD in dict(config.lock_levels)
-    if is_chosen or config.effective_lock_backend != "file" or _is_testing():
+    # A test has no other hosts, and may have no test database. A session would reach the real one,
+    # and a minimum hold would keep the test database from being dropped.
+    if is_chosen or config.effective_lock_backend != "file" or is_testing():
         return False
     return connections[config.lock_database].vendor in _LOCKING_DATABASES
-
-
-def _is_testing() -> bool:
-    """Return whether Django's test environment is set up.
-
-    A test has no other hosts, and may have no test database. A session would reach the real one,
-    and a minimum hold would keep the test database from being dropped.
-    """
-    state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
-    return hasattr(state, "saved_data")
 
 
 def part_backends(name: str, *, config: Config | None = None) -> dict[str, LockBackend]:

@@ -11,12 +11,10 @@ from typing import Any
 from django.apps import AppConfig
 from django.apps import apps as global_apps
 from django.apps.registry import Apps
-from django.conf import settings
 from django.contrib.auth.management import create_permissions
-from django.core import mail
 from django.db import router
 
-from distcron_app.conf.config import get_setting, is_set
+from distcron_app.conf.config import get_setting, is_set, is_testing
 from distcron_app.operations.permissions import (
     BACKFILL_SCHEDULE,
     CANCEL_RUN,
@@ -74,7 +72,7 @@ def create_default_groups(
     if not has_groups() or not get_setting("CREATE_DEFAULT_GROUPS"):
         return
     # A group would take the first id in a test database, where a project's tests may expect none.
-    if _is_testing() and not is_set("CREATE_DEFAULT_GROUPS"):
+    if is_testing() and not is_set("CREATE_DEFAULT_GROUPS"):
         return
     try:
         apps.get_app_config(sender.label)
@@ -107,8 +105,3 @@ def revoke_if_overwritten(group: Any, using: str) -> None:
     stored = type(group).objects.using(using).filter(pk=group.pk, name__in=PERMISSIONS)
     if replaced := stored.exclude(name=group.name).first():
         replaced.permissions.clear()
-
-
-def _is_testing() -> bool:
-    """Return whether a test runner has called Django's ``setup_test_environment()``."""
-    return hasattr(mail, "outbox") and "testserver" in settings.ALLOWED_HOSTS

@@ -42,7 +42,7 @@ def move_to(settings, monkeypatch, tmp_path):
 
 @pytest.fixture
 def in_production(monkeypatch, transactional_db):
-    monkeypatch.setattr(levels, "_is_testing", lambda: False)
+    monkeypatch.setattr(levels, "is_testing", lambda: False)
 
 
 @pytest.fixture
@@ -118,7 +118,7 @@ def test_a_pooler_is_refused_unless_files_are_chosen(in_production, monkeypatch,
 
 
 def test_a_projects_tests_need_no_database():
-    assert levels._is_testing()
+    assert levels.is_testing()
     assert levels.get_named_level("standard", "").parts == ("file",)
 
 

@@ -96,10 +96,10 @@ def test_default_groups_can_be_turned_off(settings, enabled, count):
 
 
 @pytest.mark.parametrize(("is_testing", "count"), [(True, 0), (False, 2)])
-def test_a_test_database_gets_no_groups_by_default(settings, is_testing, count):
+def test_a_test_database_gets_no_groups_by_default(settings, monkeypatch, is_testing, count):
     settings.DISTCRON = {}
     if not is_testing:
-        settings.ALLOWED_HOSTS = ["example.com"]
+        monkeypatch.setattr(roles, "is_testing", lambda: False)
     Group.objects.all().delete()
     roles.create_default_groups(apps.get_app_config("distcron"), using="default")
     assert Group.objects.count() == count

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Mapping
-from email.utils import parseaddr
+from email.utils import getaddresses
 from typing import Any
 
 from django.conf import settings
@@ -114,8 +114,9 @@ def _default_recipients() -> tuple[str, ...]:
     if settings.DEBUG:
         return ()
     # An entry is an address from Django 6.0 on, and a (name, address) pair before.
-    entries = (each[-1] if isinstance(each, tuple | list) else each for each in settings.ADMINS)
-    addresses = (parseaddr(str(each))[1] for each in entries)
+    admins = settings.ADMINS or ()
+    entries = [str(each[-1] if isinstance(each, tuple | list) else each) for each in admins]
+    addresses = (address for each in entries for _name, address in getaddresses([each]))
     return tuple(dict.fromkeys(filter(is_email_address, addresses)))
 
 

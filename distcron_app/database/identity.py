@@ -6,8 +6,8 @@ import os
 
 from django.db import DatabaseError
 
-from distcron_app.database.error_kinds import is_rejection
-from distcron_app.db import connection
+from distcron_app.database.error_kinds import is_outage, is_rejection
+from distcron_app.db import atomic, connection
 
 # Identify a server by its start time, because nothing stored tells it from a copy. A copy has the
 # same data, and a server on a copied disk even has the same server id.
@@ -17,11 +17,16 @@ SERVER_SQL = {
     "mysql": "CONCAT_WS(' ', @@hostname, @@port, UUID_SHORT() >> 24)",
 }
 _DATABASE_SQL = {"postgresql": "current_database()", "mysql": "DATABASE()"}
-# A value that a table keeps for life, and that its copy from a dump does not share.
-_TABLE_SQL = {
-    "postgresql": "SELECT %s::regclass::oid",
-    "mysql": """SELECT UNIX_TIMESTAMP(create_time) FROM information_schema.tables
-                WHERE table_schema = DATABASE() AND table_name = %s""",
+# Values that a table keeps for life. Its copy from a dump differs in at least one of them.
+_STORAGE_SQL = {
+    "postgresql": (
+        "SELECT '{table}'::regclass::oid",
+        "SELECT system_identifier FROM pg_control_system()",
+    ),
+    "mysql": (
+        """SELECT UNIX_TIMESTAMP(create_time) FROM information_schema.tables
+           WHERE table_schema = DATABASE() AND table_name = '{table}'""",
+    ),
 }
 READ_ONLY_SQL = {
     "postgresql": "current_setting('transaction_read_only')::bool",
@@ -58,16 +63,25 @@ def database_identity() -> list[str]:
     return [str(file.st_dev), str(file.st_ino)]
 
 
-def database_place(table: str) -> list[str]:
-    """Return values that last through restarts, and change if the database is moved or copied.
-
-    The address alone would miss a copy in another Compose project, which has the same host name.
-    """
+def database_address() -> list[str]:
+    """Return the settings with which this process finds the database."""
     given = connection.settings_dict
-    address = [given["HOST"], given["PORT"], given["NAME"], given["OPTIONS"].get("service", "")]
-    if connection.vendor not in _TABLE_SQL:
-        # Leave out the device number, which can change at a reboot.
-        return [*map(str, address), database_identity()[-1]]
-    with connection.cursor() as cursor:
-        cursor.execute(_TABLE_SQL[connection.vendor], [table])
-        return [*map(str, address), str(cursor.fetchone()[0])]
+    values = [given["HOST"], given["PORT"], given["NAME"], given["OPTIONS"].get("service", "")]
+    return [str(value) for value in values]
+
+
+def storage_identity(table: str) -> list[str]:
+    """Return values that last through restarts, and differ in a copy from a dump or of a file."""
+    if connection.vendor not in _STORAGE_SQL:
+        return database_identity()[-1:]  # The file's device number can change at a reboot.
+    values = []
+    for sql in _STORAGE_SQL[connection.vendor]:
+        try:
+            with atomic(writes=False), connection.cursor() as cursor:
+                cursor.execute(sql.format(table=table))
+                values.append(str(cursor.fetchone()[0]))
+        except DatabaseError as error:
+            if is_outage(error):
+                raise
+            # A hosted or compatible server may withhold a function.
+    return values

@@ -43,6 +43,8 @@ from distcron_app.models.schedule_fields import PAUSE_FIELDS
 # validation may contain one.
 MAX_CHAIN_DEPTH = 50
 _CHUNK = 200
+# A key in the details of a waiting chained run, with the result of ``Lineage.pacing_schedule()``.
+PACED_BY = "paced_by"
 # The fields that this module loads. Reading any other field would cost a query per run.
 _PARENT_FIELDS = (
     *("state", "reason", "attempt", "result", "requested_in", "environment"),
@@ -268,6 +270,8 @@ class _FollowerBatch:
         self._open_runs = {each.schedule_id: each.runs for each in follower_runs}
         self._active = {each.schedule_id: each.active_id for each in follower_runs}
         self._now = now
+        # The number of stored runs that wait, by follower and pacing schedule.
+        self._paced: dict[tuple[int, int], int] = {}
         self.triggers: list[_Trigger] = []
         self.rows: list[Run] = []
         self.replaced: dict[Scope, tuple[OverlapAction, OpenRuns]] = {}
@@ -318,8 +322,11 @@ class _FollowerBatch:
         action, reason, details, replaces = admit(
             schedule, existing, due_at=run.due_at, now=self._now, is_chained=True
         )
-        if action == "skip" and absorbs_bursts(schedule) and self._is_burst(run, existing):
-            action, details = "queue", {"blocked_by": existing.blocked_by}
+        if action != "start" and absorbs_bursts(schedule):
+            pacer = self._lineage.pacing_schedule(run.parent_id or 0)
+            if action == "queue" or self._has_room(schedule, pacer):
+                action, details = "queue", {"blocked_by": existing.blocked_by}
+                details |= {PACED_BY: pacer} if pacer else {}
         if action == "skip":
             policy = schedule.effective_overlap(is_chained=True)
             if policy != Schedule.Overlap.QUEUE_ALL:
@@ -336,19 +343,24 @@ class _FollowerBatch:
             own_waiting=existing.own_waiting + (action == "queue"),
         )
 
-    def _is_burst(self, run: Run, existing: OpenRuns) -> bool:
-        """Return whether a full queue is due to a backlog that will end, such as a backfill.
+    def _has_room(self, follower: Schedule, pacer: int | None) -> bool:
+        """Return whether a full queue takes another run.
 
-        The queue limit is only for a follower that is slower than its parent's schedule.
+        The limit is only for a follower that is slower than a parent's schedule, so it counts the
+        runs of each such schedule separately, and no others.
         """
-        if existing.blocked_by is None:  # This batch alone has filled the queue.
+        if pacer is None:
             return True
-        return self._lineage.is_burst(run.parent_id or 0, existing.blocked_by)
+        if (follower.pk, pacer) not in self._paced:
+            waiting = Run.objects.open().filter(
+                schedule=follower, state=Run.State.QUEUED, attempt=0
+            )
+            self._paced[follower.pk, pacer] = waiting.filter(details__paced_by=pacer).count()
+        return self._paced[follower.pk, pacer] < follower.max_queued
 
     @functools.cached_property
     def _lineage(self) -> catching_up.Lineage:
-        blockers = {each.blocked_by for each in self._open_runs.values() if each.blocked_by}
-        return catching_up.Lineage({*self._parent_ids, *blockers})
+        return catching_up.Lineage(self._parent_ids)
 
     def _replace(self, scope: Scope, existing: OpenRuns) -> None:
         active = self._active.get(scope.schedule_id)

@@ -13,17 +13,25 @@ from typing import Any
 
 from django.conf import settings
 from django.db.models import Max, QuerySet
+from django.utils.translation import gettext_lazy
 
 from distcron_app.conf import current_environment
 from distcron_app.conf.environments import CopiedWork
-from distcron_app.database.identity import database_identity, database_place
+from distcron_app.database.identity import database_address, database_identity, storage_identity
 from distcron_app.models import Backfill, Node, Origin, Run, Schedule
 
+HELD_IN_COPY = gettext_lazy(
+    "Held, because the database looks like a copy of another environment's."
+)
+CONFIRM_ADVICE = gettext_lazy(
+    "If it has only moved, run: python manage.py schedulerctl confirm-database"
+)
 
-def examine() -> tuple[CopiedWork | None, bool]:
-    """Return the work that a starting node must hold, if any, and whether that hold is new.
 
-    If the database is not a copy, record it as this environment's.
+def examine() -> Origin | None:
+    """Return this environment's hold, which is stored if the database is a copy.
+
+    Otherwise, record the database as this environment's.
     """
     here, rows = _here(), list(Origin.objects.all())
     origins = [row for row in rows if row.held is None]
@@ -32,13 +40,21 @@ def examine() -> tuple[CopiedWork | None, bool]:
             own_hold().delete()
         if _may_record(here, origins):
             _record(here, origins)
-        return None, False
-    earlier = next((row for row in rows if row.held and _is_same_database(row, here)), None)
+        return None
+    holds = [row for row in rows if row.held and _is_same_database(row, here)]
+    if own := next((row for row in holds if row.key == _hold_key()), None):
+        return own
+    # Take over another environment's hold on this copy, so that the work since then still runs.
     last_ids = (_last_id(model) for model in (Schedule, Run, Backfill))
-    copied = CopiedWork(*earlier.held) if earlier else CopiedWork(*last_ids)
-    here.key, here.held = _hold_key(), list(copied)
+    here.key, here.held = _hold_key(), holds[0].held if holds else list(last_ids)
     _store(here)
-    return copied, earlier is None
+    return here
+
+
+def read_copied_work() -> CopiedWork | None:
+    """Return the work that this environment's nodes hold, for a process that is not a node."""
+    held = own_hold().values_list("held", flat=True).first()
+    return CopiedWork(*held) if held else None
 
 
 def confirm() -> bool:
@@ -55,6 +71,11 @@ def own_hold() -> QuerySet[Origin]:
 
 def _is_copy(here: Origin, origins: Sequence[Origin]) -> bool:
     environment = current_environment()
+    # A row from other storage was loaded into this database, perhaps beside this environment's own.
+    loaded = [
+        each for each in origins if each.storage != here.storage and each.server != here.server
+    ]
+    origins = loaded or origins
     if not origins or any(_is_same_database(each, here) for each in origins):
         return False
     for origin in origins:
@@ -68,7 +89,8 @@ def _is_copy(here: Origin, origins: Sequence[Origin]) -> bool:
 
 def _is_same_database(one: Origin, other: Origin) -> bool:
     # Hosts may reach one database under different addresses, which its server reveals.
-    return one.place == other.place or one.server == other.server
+    is_in_place = (one.address, one.storage) == (other.address, other.storage)
+    return is_in_place or one.server == other.server
 
 
 def _may_record(here: Origin, origins: Sequence[Origin]) -> bool:
@@ -97,9 +119,7 @@ def _store(row: Origin) -> None:
 
 
 def _values(row: Origin) -> dict[str, Any]:
-    return {
-        name: getattr(row, name) for name in ("environment", "debug", "place", "server", "held")
-    }
+    return {field.name: getattr(row, field.name) for field in Origin._meta.fields}
 
 
 def _here() -> Origin:
@@ -108,7 +128,8 @@ def _here() -> Origin:
         key=name,
         environment=name,
         debug=bool(settings.DEBUG),
-        place=_checksum(database_place(Origin._meta.db_table)),
+        address=_checksum(database_address()),
+        storage=_checksum(storage_identity(Origin._meta.db_table)),
         server=_checksum(database_identity()),
     )
 

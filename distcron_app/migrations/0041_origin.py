@@ -19,9 +19,11 @@ class Migration(YieldingMigration):
                 ("key", models.CharField(max_length=110, primary_key=True, serialize=False)),
                 ("environment", models.CharField(blank=True, max_length=100)),
                 ("debug", models.BooleanField()),
-                ("place", models.CharField(max_length=64)),
+                ("address", models.CharField(max_length=64)),
+                ("storage", models.CharField(max_length=64)),
                 ("server", models.CharField(max_length=64)),
                 ("held", models.JSONField(null=True)),
+                ("notified", models.JSONField(default=dict)),
             ],
             options={
                 "verbose_name": "database",

@@ -33,7 +33,7 @@ def implied_limit(given: Mapping[str, Any], stored: Mapping[str, Any] | None) ->
     if new == _SKIPS:
         is_chosen = "overlap" in given and ("max_queued" not in given or overlap != "skip")
         return {"max_queued": 0} if is_chosen else {}
-    is_revoked = (overlap, limit) == ("skip", 0) and new != (kind, overlap)
+    is_revoked = (kind, overlap) == _SKIPS and limit == 0
     return {"max_queued": DEFAULT_MAX_QUEUED} if is_revoked else {}
 
 

@@ -19,11 +19,13 @@ class Origin(PrimaryModel):
     key = models.CharField(max_length=110, primary_key=True)
     environment = models.CharField(max_length=100, blank=True)
     debug = models.BooleanField()
-    # Checksums of ``database_place()`` and ``database_identity()``.
-    place = models.CharField(max_length=64)
+    # Checksums of ``database_address()``, ``storage_identity()`` and ``database_identity()``.
+    address = models.CharField(max_length=64)
+    storage = models.CharField(max_length=64)
     server = models.CharField(max_length=64)
-    # For a hold, the fields of ``CopiedWork``.
+    # For a hold, the fields of ``CopiedWork``, and when each recipient was last alerted.
     held = models.JSONField(null=True)
+    notified = models.JSONField(default=dict)
 
     class Meta:
         verbose_name = verbose_name_plural = _("database")

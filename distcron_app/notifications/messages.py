@@ -14,6 +14,7 @@ from django.conf import settings
 from django.urls import NoReverseMatch
 from django.utils import dateformat
 from django.utils.crypto import salted_hmac
+from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext, ngettext_lazy
 
@@ -183,6 +184,7 @@ def compose_node_message(message_id: str, event: dict[str, Any], config: Config)
                 advice = _("If it hangs, cancel its runs, and then force them to stop.")
             if event["event"] == "origin_failed":
                 template = _("Node %(name)s holds the work in a copied database")
+                error = capfirst(error)
                 advice = _(
                     "If it is a copy, only new work runs. To end this alert, list the original "
                     "environment in DEFAULT_ENVIRONMENTS."

@@ -87,11 +87,13 @@ class Notifier:
         self._growth = _GrowthWarning()
         self._warning = _BackgroundTask("growth", self._growth)
         self._warn_at = 0.0
-        self._fault = _FaultAlert(clock, "worker")
+        self._fault = _FaultAlert(clock, "worker", f"worker-{uuid.uuid4().hex}")
         self._alerting = _BackgroundTask("fault", self._fault)
         self._fault_since: float | None = None
         self._alert_at = 0.0
-        self._copy = _FaultAlert(clock, "origin")
+        self._copy = _FaultAlert(clock, "origin", f"origin-{current_environment().stamp}")
+        # When each recipient was last alerted of a copied database.
+        self.copy_alerts = self._copy.notified
         self._alerting_copy = _BackgroundTask("copy", self._copy)
         self._copy_alert_at = 0.0
         self._work = (
@@ -288,9 +290,8 @@ class _GrowthWarning:
 class _FaultAlert:
     """Sends the alert about a fault of the node, its reminders and its recovery."""
 
-    def __init__(self, clock: Clock, topic: str) -> None:
-        self._clock, self._topic = clock, topic
-        self._key = f"{topic}-{uuid.uuid4().hex}"
+    def __init__(self, clock: Clock, topic: str, key: str) -> None:
+        self._clock, self._topic, self._key = clock, topic, key
         self._cause = self._since = ""
         self._recovers_at = 0.0
         # Only the first recovery is reported at once, so that a flapping worker floods nobody.

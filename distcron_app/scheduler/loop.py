@@ -93,7 +93,7 @@ class Scheduler:
             find_level, log, clock=clock, stall_seconds=config.node_lease_seconds
         )
         self._sweeper = Sweeper(config=config, clock=clock)
-        self._copy = CopyWatch(log, self._sweeper.notifier)
+        self._copy = CopyWatch(log, self._sweeper.notifier, clock)
         self._gate = LockGate(config, clock, find_level)
         self._supervisor = (SpawningSupervisor if pool.is_spawning else RunSupervisor)(
             session, pool, health=self._health, on_crash=self._sweeper.request_sweep
@@ -428,7 +428,7 @@ class Scheduler:
         heartbeat.update_stats(claimed_last_hour=session.totals.claimed_last_hour(now))
         if self._shutdown.is_retired:
             return False
-        self._copy.sweep()
+        self._blocked_steps.call("copy", self._copy.sweep, None)
         self._apply_maintenance_mode(result.maintenance)
         self._apply_pause(node_pauses.is_paused(session.node_id))
         self._publisher.set_paused(self._is_on_hold)

@@ -27,7 +27,7 @@ def check_nodes(config: Config, members: Membership, *, vendor: str) -> list[Fin
     """Check the live nodes. ``vendor`` is the database vendor."""
     alive = sorted(members.live, key=lambda node: (node.name, node.started_at))
     if config.trigger_interval_seconds and not alive:
-        return [evaluate_trigger(members, config), *map(_alert, members.unable_to_alert)]
+        return [evaluate_trigger(members, config), *map(_alert, members.reporting)]
     suspect = {node.name for node in alive if computed_state(node, members.now) == "suspect"}
     codes = (
         node_warnings.VERSIONS,

@@ -95,8 +95,9 @@ class _ParentWithoutResult(ParentRun):
     @property
     def result(self) -> Any:
         message = _(
-            "The result of the parent run %(run)d (%(key)s) was stored only in a cut or masked "
-            "form. Let its job return at most %(limit)d bytes of JSON, and run it again."
+            "The result of the parent run %(run)d (%(key)s) is not JSON, or was stored only in a "
+            "cut or masked form. Let its job return at most %(limit)d bytes of JSON values, and "
+            "run it again."
         )
         values = {"run": self.run_id, "key": self.schedule_key, "limit": EXACT_LIMIT_BYTES}
         raise JobError(message % values)

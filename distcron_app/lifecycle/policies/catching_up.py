@@ -9,15 +9,17 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 
+from django.db.models import F
+
 from distcron_app.conf import get_config
 from distcron_app.database.bulk import inline_ids, update_instances
 from distcron_app.jobs import registry
 from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 from distcron_app.lifecycle.types import SkippedRun
-from distcron_app.models import Run
+from distcron_app.models import Run, Schedule
 
 _FIELDS = (
-    *("job", "queue", "parent", "details", "claimed_at", "first_started_at"),
+    *("job", "queue", "parent", "schedule", "details", "claimed_at", "first_started_at"),
     *Run.SCHEDULED_TIME_FIELDS,
 )
 
@@ -67,7 +69,8 @@ class Lineage:
     def __init__(self, run_ids: Collection[int]) -> None:
         self.runs: dict[int, Run] = {}
         while run_ids:
-            level = list(Run.objects.filter(pk__in=inline_ids(run_ids)).only(*_FIELDS).order_by())
+            runs = Run.objects.filter(pk__in=inline_ids(run_ids)).only(*_FIELDS).order_by()
+            level = list(runs.annotate(misfire=F("schedule__misfire")))
             self.runs |= {run.pk: run for run in level}
             run_ids = {run.parent_id for run in level if run.parent_id} - self.runs.keys()
 
@@ -77,12 +80,18 @@ class Lineage:
             run = parent
         return run
 
-    def is_burst(self, parent_id: int, blocker_id: int) -> bool:
-        """Return whether a user or a catch-up, not the schedule's pace, made two chains overlap."""
-        if blocker_id not in self.runs:
-            return True
-        one, other = (self.first(self.runs[pk]) for pk in (parent_id, blocker_id))
-        return one.trigger == Run.Trigger.MANUAL or _are_back_to_back(one, other)
+    def pacing_schedule(self, run_id: int) -> int | None:
+        """Return the schedule whose regular times began the run's chain.
+
+        Return None for a chain that a user or a catch-up began, because those come to an end.
+        """
+        first = self.first(self.runs[run_id])
+        if first.trigger != Run.Trigger.TIMETABLE:
+            return None
+        delay = (first.claimed_at or first.scheduled_time) - first.scheduled_time
+        is_late = delay.total_seconds() > get_config().allowed_delay_seconds()
+        is_catch_up = is_late and vars(first)["misfire"] == Schedule.Misfire.RUN_ALL
+        return None if is_catch_up else first.schedule_id
 
 
 def _are_back_to_back(one: Run, other: Run) -> bool:

@@ -98,10 +98,20 @@ class Membership:
     def alerts(self) -> list[tuple[str, list[str]]]:
         """Return each problem that live nodes report, with the names of those nodes."""
         names_by_alert: dict[str, list[str]] = {}
-        for node in dict.fromkeys([*self.alive, *self.unable_to_alert]):
+        for node in self.reporting:
             if node.alert:
                 names_by_alert.setdefault(node.alert, []).append(node.name)
         return [*names_by_alert.items()]
+
+    @property
+    def reporting(self) -> list[Node]:
+        """Return the nodes whose alert counts: those alive, and others whose problem will last."""
+        return list(dict.fromkeys([*self.alive, *self.unable_to_alert, *self.holding_copy]))
+
+    @property
+    def holding_copy(self) -> list[Node]:
+        """Return the schedulers that hold the work in a copied database."""
+        return [node for node in (*self.alive, *self.waiting) if node.holds_copied_work]
 
     @property
     def unable_to_alert(self) -> list[Node]:

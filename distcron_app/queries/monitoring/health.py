@@ -103,7 +103,7 @@ def read_health(
         "locks_unavailable": len(locks.unknown) or int(bool(members.without_locks)),
         "no_nodes": int(not members.has_scheduler),
         "all_paused": int(members.is_all_paused and not members.maintenance),
-        "copied_work": int(any(node.holds_copied_work for node in members.claiming)),
+        "copied_work": int(bool(members.holding_copy)),
         "cannot_alert": len(members.unable_to_alert),
         "worker_faults": sum(node.has_worker_fault for node in members.alive),
         **{problem.value: len(verdicts.ids(problem)) for problem in Incident.Problem},

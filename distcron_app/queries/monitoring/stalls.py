@@ -668,7 +668,7 @@ def _skipping(suspects: Collection[int], limit: int, since: datetime) -> dict[in
     active: Any = Schedule.objects.filter(
         pk__in=set(suspects) - _within_timeout(suspects, since), state__in=_WATCHED_STATES
     )
-    return dict(
+    rows = list(
         active.exclude(state_at__gt=since)
         .alias(
             by_count=runs.newest(skip=limit - 1),
@@ -679,8 +679,22 @@ def _skipping(suspects: Collection[int], limit: int, since: datetime) -> dict[in
         .alias(started=runs.filter(attempt__gt=0, id__gte=OuterRef("first")).newest())
         .filter(by_count__isnull=False, by_age__isnull=False, started__isnull=True)
         .order_by("pk")
-        .values_list("pk", runs.newest())
+        .values_list("pk", runs.newest(), "first")
     )
+    moving = _with_moving_queue({pk: first for pk, _newest, first in rows})
+    return {pk: newest for pk, newest, _first in rows if pk not in moving}
+
+
+def _with_moving_queue(first_ids: Mapping[int, int]) -> set[int]:
+    """Return the schedules whose given run still waits, while older ones have had their turn."""
+    if not first_ids:
+        return set()
+    own = Run.objects.filter(schedule=OuterRef("schedule"))
+    began = own.active().alias(at=Coalesce("first_started_at", "claimed_at"))
+    ended = own.filter(state=Run.State.SUCCEEDED).last_finished("finished_at")
+    has_moved = Q(Exists(began.filter(at__gt=OuterRef("due_at")))) | Q(due_at__lt=ended)
+    waiting = Run.objects.filter(pk__in=list(first_ids.values()), state=Run.State.QUEUED)
+    return set(waiting.filter(has_moved).order_by().values_list("schedule", flat=True))
 
 
 def _within_timeout(ids: Collection[int], since: datetime) -> set[int]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import datetime
 
+from distcron_app.lifecycle.copies import CONFIRM_ADVICE, HELD_IN_COPY, read_copied_work
 from distcron_app.models import Attempt, Run
 from distcron_app.queries.cluster.maintenance import maintenance_behind
 from distcron_app.queries.cluster.nodes import Membership, read_membership
@@ -32,6 +33,9 @@ def read_explanation(
         members = members or read_membership()
         if attempts is None and run.attempt:
             attempts = list(run.attempts.defer("output", "traceback").order_by("fencing_token"))
+        copied = read_copied_work() if members.holding_copy else None
+        if copied and (run.parent_id or run.pk) <= copied.run:
+            return Explanation(why=str(HELD_IN_COPY), advice=str(CONFIRM_ADVICE))
     is_waiting_task = run.is_task and run.state == Run.State.QUEUED
     mode = members.maintenance if members else None
     return explain_run(

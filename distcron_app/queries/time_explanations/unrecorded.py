@@ -11,6 +11,7 @@ from django.utils.translation import gettext as _
 from distcron_app.conf import get_config
 from distcron_app.errors import ConfigurationError
 from distcron_app.lifecycle import audit
+from distcron_app.lifecycle.copies import CONFIRM_ADVICE, HELD_IN_COPY, read_copied_work
 from distcron_app.locks.levels import get_level
 from distcron_app.models import (
     AuditEntry,
@@ -218,6 +219,9 @@ def _due_reason(inquiry: Inquiry, members: Membership) -> tuple[str, str]:
     """Return the code and sentence for a run that is due but not claimed."""
     if period := current_period(members.maintenance):
         return "due_maintenance", period.describe(_("Due, but maintenance mode is on."))
+    copied = read_copied_work() if members.holding_copy else None
+    if copied and inquiry.schedule.pk <= copied.schedule:
+        return "environment", f"{HELD_IN_COPY} {CONFIRM_ADVICE}"
     level = inquiry.schedule.lock_level
     if _is_strict(level) and held_up({inquiry.schedule.pk: 0}):
         return "due_lock_away", Stall(inquiry.schedule.pk, Cause.FOREIGN_LOCK, None).describe(

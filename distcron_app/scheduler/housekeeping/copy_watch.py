@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
+import math
+
+from django.db import Error
 from django.utils.translation import gettext_lazy
 
+from distcron_app.clock import Clock
 from distcron_app.conf.config import hold_copied_work
+from distcron_app.conf.environments import CopiedWork
 from distcron_app.lifecycle import copies
 from distcron_app.models import Node, Origin
 from distcron_app.notifications.notifier import Notifier
@@ -14,18 +20,23 @@ _CAUSE = gettext_lazy(
     "the database looks like a copy of another environment's, so its schedules and queued runs are "
     "held. If it has only moved, run: python manage.py schedulerctl confirm-database"
 )
+# The interval between checks of a running node. They record a restart of the database, without
+# which another host's address would look like a move, and they notice a restore.
+_EXAMINE_SECONDS = 30.0
 
 
 class CopyWatch:
     """Applies the hold of ``lifecycle.copies`` to this process, and reports it."""
 
-    def __init__(self, log: EventLog, notifier: Notifier) -> None:
+    def __init__(self, log: EventLog, notifier: Notifier, clock: Clock) -> None:
         self._log = log
         self._notifier = notifier
+        self._clock = clock
+        self._examine_at = math.inf
         self.is_holding = False
-        # Only the node that finds a copy alerts, or ``--once`` would do so at every start.
-        self._alerts = False
-        self._awaits_rows = False
+        # The alerts as the hold's row has them. Storing them keeps the next start from repeating
+        # the alert, and lets it send one that has failed.
+        self._stored_alerts: dict[str, str] = {}
 
     @property
     def problem(self) -> str:
@@ -34,28 +45,40 @@ class CopyWatch:
 
     def examine(self) -> None:
         """Decide whether to hold. Call it before the node registers."""
-        copied, is_new = copies.examine()
-        hold_copied_work(copied)
-        was_holding, self.is_holding = self.is_holding, copied is not None
-        self._alerts = self.is_holding and (self._alerts or is_new)
-        self._awaits_rows = False
-        if self.is_holding and (is_new or not was_holding):
+        self._examine_at = self._clock.monotonic() + _EXAMINE_SECONDS
+        hold = copies.examine()
+        hold_copied_work(CopiedWork(*hold.held) if hold else None)
+        if hold and not self.is_holding:
             self._log(Node.COPIED_WORK, cause=str(_CAUSE))
-        elif was_holding and not self.is_holding:
+        elif self.is_holding and not hold:
             self._log("database_confirmed")
+        self.is_holding = hold is not None
+        if hold and hold.notified != self._stored_alerts:
+            self._stored_alerts = hold.notified
+            self._notifier.copy_alerts.update(hold.notified)
 
     def examine_again(self) -> None:
-        """Decide again after the node's row has vanished, which a restore also causes."""
-        # Record nothing in an empty table, because the restore may be about to fill it.
-        self._awaits_rows = not Origin.objects.exists()
-        if not self._awaits_rows:
+        """Decide again while the node runs, or after its row has vanished, as in a restore."""
+        self._examine_at = self._clock.monotonic() + _EXAMINE_SECONDS
+        # Record nothing in an empty table, because a restore may be about to fill it.
+        if Origin.objects.exists():
             self.examine()
 
     def sweep(self) -> None:
-        """Notice a confirmation, and send the alert. Takes no query unless there is a hold."""
-        if self._awaits_rows or (self.is_holding and not copies.own_hold().exists()):
+        """Notice a confirmation, and send the alert. Normally takes no query without a hold."""
+        self._store_alerts()
+        is_released = self.is_holding and not copies.own_hold().exists()
+        if is_released or self._clock.monotonic() >= self._examine_at:
             self.examine_again()
-        self._notifier.report_copy(str(_CAUSE) if self._alerts else "")
+        self._notifier.report_copy(str(_CAUSE) if self.is_holding else "")
 
     def close(self) -> None:
+        with contextlib.suppress(Error):
+            self._store_alerts()
         hold_copied_work(None)
+
+    def _store_alerts(self) -> None:
+        alerts = dict(self._notifier.copy_alerts)
+        if self.is_holding and alerts != self._stored_alerts:
+            copies.own_hold().update(notified=alerts)
+            self._stored_alerts = alerts

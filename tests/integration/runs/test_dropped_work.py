@@ -113,6 +113,7 @@ class TestMarks:
     @pytest.mark.parametrize("cause", ["backfill", "manual", "catch-up"])
     def test_a_burst_of_parents_may_exceed_the_queue_limit(self, clock, node, overlap, cause):
         self.chain(cron("0 9 * * *", timezone="UTC"), overlap=overlap, max_queued=1)
+        schedules.update("load", misfire="run_all")
         if cause == "backfill":
             ctl("backfill", "load", *THREE_DAYS, "--yes")
         elif cause == "manual":
@@ -131,6 +132,34 @@ class TestMarks:
             clock.move_to(NINE + 5 * index * MINUTE)
             self.execute(node, "load")
         assert skips() == [False, False]
+
+    @pytest.mark.usefixtures("short_queue")
+    def test_each_parent_has_its_own_share_of_the_queue(self, clock, node):
+        self.chain(max_queued=1)
+        for key in "abc":
+            recording(key, FIVE_MINUTES)
+            link(key, "report")
+        for _ in range(3):
+            ctl("run", "load", "--behind")
+            self.execute(node, "load")
+        clock.move_to(NINE + SECOND)
+        for key in ("a", "b", "c", "load"):
+            self.execute(node, key)
+        assert Run.objects.filter(schedule__key="report", state="queued").count() == 7
+
+    def test_a_follower_whose_queue_moves_is_not_blocked(self, clock, node):
+        self.chain(None, overlap="skip")
+        for _ in range(7):
+            ctl("run", "load", "--behind")
+            self.execute(node, "load")
+        first = self.start(node, "report")
+        clock.move_to(MINUTE)
+        assert ctl("status", "--json").data["checks"]["blocked"] == 1
+        lifecycle.finish([report(first)])
+        clock.move_to(SECOND)
+        self.start(node, "report")
+        clock.move_to(MINUTE)
+        assert ctl("status", "--json").data["checks"]["blocked"] == 0
 
     def test_not_an_ordinary_job(self, clock, node):
         recording("load", FIVE_MINUTES)

@@ -1,6 +1,6 @@
 """A node holds the work in a copy of another environment's database.
 
-A move is simulated by changing the recorded place. The host tests make real copies.
+A move is simulated by changing the recorded address. The host tests make real copies.
 """
 
 from datetime import timedelta
@@ -32,16 +32,16 @@ def start(settings):
             "ENVIRONMENT": name,
             "DEFAULT_ENVIRONMENTS": defaults,
         }
-        copied, _is_new = copies.examine()
-        hold_copied_work(copied)
-        return copied is not None
+        is_held = copies.examine() is not None
+        hold_copied_work(copies.read_copied_work())
+        return is_held
 
     yield start
     hold_copied_work(None)
 
 
 def move():
-    Origin.objects.update(place="elsewhere", server="other")
+    Origin.objects.update(address="elsewhere", server="other")
 
 
 @pytest.mark.parametrize(
@@ -84,7 +84,32 @@ def test_a_former_name_is_forgotten(start):
 
 def test_another_address_of_the_same_server_is_no_move(start):
     start("blue")
-    Origin.objects.update(place="through a pooler")
+    Origin.objects.update(address="through a pooler")
+    assert not start("green")
+
+
+def test_a_copy_under_the_same_address_is_held(start):
+    start("production")
+    Origin.objects.update(storage="original", server="other")
+    assert start("staging")
+
+
+def test_a_dump_that_is_loaded_beside_the_own_row_is_held(start):
+    start("staging")
+    Origin.objects.create(key="production", environment="production", debug=False, storage="other")
+    assert start("staging")
+    ctl("confirm-database", "--yes")
+    assert not start("staging")
+
+
+def test_a_running_node_records_a_restart_of_the_database(start):
+    start("blue")
+    loop = Loop(2)
+    loop.scheduler._copy.examine()
+    Origin.objects.update(server="before the restart")
+    loop.clock.ahead += 60
+    loop.scheduler._copy.sweep()
+    Origin.objects.update(address="through a pooler")
     assert not start("green")
 
 
@@ -151,6 +176,7 @@ def test_a_move_can_be_confirmed_before_the_first_start(start, settings):
 
 def test_the_node_reports_its_hold_until_it_is_confirmed(start, settings):
     start("production")
+    run = make_run(state="queued")
     move()
     settings.DISTCRON = settings.DISTCRON | {"ENVIRONMENT": "staging"}
     loop = Loop(2, notify=("ops@example.com",))
@@ -159,7 +185,14 @@ def test_the_node_reports_its_hold_until_it_is_confirmed(start, settings):
     watch.sweep()
     loop.scheduler._sweeper.notifier.wait(60)
     assert "confirm-database" in mail.outbox[0].body
+    watch.sweep()
+    restarted = Loop(2, notify=("ops@example.com",)).scheduler
+    restarted._copy.examine()
+    restarted._copy.sweep()
+    restarted._sweeper.notifier.wait(60)
+    assert len(mail.outbox) == 1
     Node.objects.update(alert=watch.problem)
+    assert "confirm-database" in ctl("show", str(run.pk)).out
     assert read_health(read_membership()).checks["copied_work"] == 1
 
     ctl("confirm-database", "--yes")

@@ -4,11 +4,11 @@ from datetime import timedelta
 
 import pytest
 
-from distcron_app import schedules
+from distcron_app import every, lifecycle, schedules
 from distcron_app.database.instants import database_now
 from distcron_app.models import Node, Run
 from distcron_app.operations.runs import retry_run
-from tests.factories import make_run, make_schedule
+from tests.factories import make_node, make_run, make_schedule
 
 pytestmark = [
     pytest.mark.django_db,
@@ -98,3 +98,20 @@ def test_a_schedule_without_a_queue_never_waits(member, frozen_clock):
     make_run(schedule, "running", trigger="manual", attempt=1)
     next_minute(member, frozen_clock)
     assert states(schedule) == ["skipped"]
+
+
+def test_an_edit_keeps_the_choice_never_to_wait():
+    minutely("close", max_queued=0)
+    assert schedules.update("close", every(1, "hours")).max_queued == 0
+
+
+def test_runs_with_start_jitter_that_are_claimed_together_wait_for_each_other(frozen_clock):
+    node = make_node()
+    due_at = database_now() - timedelta(seconds=1)
+    times = {"scheduled_at": due_at - timedelta(seconds=1), "due_at": due_at}
+    runs = [
+        make_run(minutely(key, concurrency_key="k"), "queued", concurrency_key="k", **times)
+        for key in "ab"
+    ]
+    lifecycle.claim_queued({run.pk: f"{run.pk:032}" for run in runs}, node.pk)
+    assert [states(run.schedule) for run in runs] == [["claimed"], ["queued"]]

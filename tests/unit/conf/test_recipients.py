@@ -156,13 +156,15 @@ def test_an_address_is_valid_exactly_if_django_accepts_it():
     ],
 )
 def test_alerts_go_to_the_admins_by_default(settings, debug, given, expected):
-    settings.ADMINS = [("A", "a@example.com"), "b@example.com", '"C, D" <c@example.com>', "", "x"]
+    settings.ADMINS = [("A", "a@example.com"), 'b@example.com, "C, D" <c@example.com>', "", "x"]
     settings.DEBUG, settings.DISTCRON = debug, given
     assert resolve_recipients("", conf.get_config()) == expected
 
 
-def test_admins_alone_add_no_warning(settings):
-    settings.ADMINS, settings.DISTCRON = ["a@example.com"], {}
+@pytest.mark.parametrize("admins", [["a@example.com"], None])
+def test_admins_alone_add_no_warning(settings, admins):
+    settings.ADMINS, settings.DISTCRON = admins, {}
+    assert conf.setting_errors() == []
     assert checks.check_notifications(None) == []
 
 

@@ -242,7 +242,7 @@ def _rows(status: _Status) -> list[list[Cell | str]]:
 
 
 def _alert_rows(members: Membership) -> Iterator[list[Cell | str]]:
-    for node in dict.fromkeys([*members.alive, *members.unable_to_alert]):
+    for node in members.reporting:
         if node.is_unhealthy:
             yield _row(False, node.name, node.alert)
         elif node.alert:

@@ -26,7 +26,7 @@ const CONDITIONS = {
   give_up_on: hasRetries,
   retry_on_timeout: () => hasRetries() && hasTimeout(),
   auto_pause_minutes: () => isSet("auto_pause_after"),
-  max_queued: () => value("overlap") === "queue_all",
+  max_queued: () => !["queue_one", "replace"].includes(value("overlap")),
   max_recoveries: () => value("delivery") !== "at_most_once",
   lock_level: () => inputs("lock_level").length > 1,
   misfire: isScheduled,

@@ -47,7 +47,7 @@ class CopyWatch:
         """Decide whether to hold. Call it before the node registers."""
         self._examine_at = self._clock.monotonic() + _EXAMINE_SECONDS
         hold = copies.examine()
-        hold_copied_work(CopiedWork(*hold.held) if hold else None)
+        hold_copied_work(CopiedWork(*hold.held) if hold and hold.held else None)
         if hold and not self.is_holding:
             self._log(Node.COPIED_WORK, cause=str(_CAUSE))
         elif self.is_holding and not hold:

@@ -10,8 +10,14 @@ import copy
 import dataclasses
 import logging
 from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
-from django.utils.log import AdminEmailHandler
+from distcron_app.lazy import deferred
+
+if TYPE_CHECKING:
+    from django.utils import log
+else:
+    log = deferred("django.utils.log")  # It loads the database layer.
 
 # The marks on a record. Formatters and Sentry leave out attributes with a leading underscore.
 _HAS_ALERT, _HAS_SECRETS = "_distcron_has_alert", "_distcron_has_secrets"
@@ -30,7 +36,7 @@ def hide_exception(record: logging.LogRecord) -> None:
 
 @dataclasses.dataclass(frozen=True)
 class _Filter:
-    handler: AdminEmailHandler
+    handler: log.AdminEmailHandler
 
     def filter(self, record: logging.LogRecord) -> bool:
         if hasattr(record, _HAS_ALERT) and self._repeats_alert(record):
@@ -44,7 +50,7 @@ class _Filter:
         return False
 
     def _repeats_alert(self, record: logging.LogRecord) -> bool:
-        kind, base = type(self.handler), AdminEmailHandler
+        kind, base = type(self.handler), log.AdminEmailHandler
         # A subclass may send the record elsewhere, such as to a chat.
         is_djangos = (kind.emit, kind.send_mail) == (base.emit, base.send_mail)
         return is_djangos and self.handler not in _email_handlers(logging.getLogger(record.name))
@@ -61,8 +67,10 @@ def _mark(record: logging.LogRecord, mark: str) -> None:
         logger = logger.parent
 
 
-def _email_handlers(logger: logging.Logger) -> Iterator[AdminEmailHandler]:
+def _email_handlers(logger: logging.Logger) -> Iterator[log.AdminEmailHandler]:
     for handler in logger.handlers:
         # Since Python 3.12, a QueueHandler refers to its listener, which has the actual handlers.
         listened = getattr(getattr(handler, "listener", None), "handlers", ())
-        yield from (each for each in (handler, *listened) if isinstance(each, AdminEmailHandler))
+        for each in (handler, *listened):
+            if isinstance(each, log.AdminEmailHandler):
+                yield each

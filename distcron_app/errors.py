@@ -156,6 +156,7 @@ class LockUnavailable(LockError):
 
     def __init__(self, backend: str, cause: str, *, refused: bool = False) -> None:
         text = _("Lock backend %(backend)r: unavailable, %(cause)s.")
+        cause = cause.removesuffix(".")  # Each message that quotes it adds a full stop.
         super().__init__(text % {"backend": backend, "cause": cause})
         self.backend = backend
         self.cause = cause

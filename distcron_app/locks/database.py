@@ -26,7 +26,7 @@ from django.utils.translation import gettext as _
 from distcron_app.clock import Clock
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks.advisory import session_locks
-from distcron_app.locks.base import Lease, LockBackend, LockInfo, new_owner_token, validate_ttl
+from distcron_app.locks.base import Lease, LockBackend, LockInfo, validate_ttl
 from distcron_app.locks.session import BACKEND, LockSession, SessionLost, SessionMoved
 from distcron_app.platforms import after_fork
 
@@ -168,6 +168,10 @@ class DatabaseLockBackend(LockBackend):
             if name in self._held:
                 return name in self._release([name])
             return self._locks.terminate_holder(self._get_session(), self._locks.key(name))
+
+    def is_same_lock(self, name: str, other: str) -> bool:
+        """Return whether two names mean one lock. ``held()`` lists some only by a number."""
+        return bool(self._locks.key(name) == self._locks.key(other))
 
     def ping(self) -> float:
         with self._operation():
@@ -331,16 +335,17 @@ def pooling_problem(alias: str) -> str:
     still be in the same session, the second must not get the lock, and the first must be able to
     release it.
 
-    The probe opens two sessions and does not change their settings. It may leave an unused lock
-    behind in a pooler. Raise LockUnavailable if the database is unreachable or does not allow two
-    sessions at once.
+    The probe opens two sessions and does not change their settings. It may leave one unused lock
+    behind for each session of a pooler. Raise LockUnavailable if the database is unreachable or
+    does not allow two sessions at once.
     """
-    locks = session_locks(alias, new_owner_token())
-    keys = [locks.key("probe")]
+    locks = session_locks(alias, "distcron-probe")
     with (
         contextlib.closing(LockSession(alias, label="probe")) as first,
         contextlib.closing(LockSession(alias, label="probe")) as second,
     ):
+        # Concurrent probes need different keys. A random one would add a lock with each probe.
+        keys = [locks.key(f"probe:{first.id}")]
         try:
             is_direct = locks.acquire(first, keys) != set()
             for _round in range(_PROBE_ROUNDS):

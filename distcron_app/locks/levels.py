@@ -10,7 +10,7 @@ from __future__ import annotations
 import dataclasses
 import threading
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from django.core.signals import setting_changed
 from django.db import connections
@@ -31,9 +31,10 @@ from distcron_app.locks.redis_clients import get_timeouts, setting_name
 from distcron_app.platforms import after_fork
 
 if TYPE_CHECKING:
-    from distcron_app.locks import project_files, redis
+    from distcron_app.locks import default_named, project_files, redis
     from distcron_app.locks.redlock import backend as redlock
 else:
+    default_named = deferred("distcron_app.locks.default_named")
     project_files = deferred("distcron_app.locks.project_files")
     redis = deferred("distcron_app.locks.redis")
     redlock = deferred("distcron_app.locks.redlock.backend")
@@ -84,9 +85,13 @@ def get_named_level(name: str, note: str) -> Level:
     level = get_level(name, note=note, config=config)
     if name != STANDARD or not adds_database_lock(config):
         return level
-    parts = (*level.parts, "database")
+    # The key differs from that of the critical level, which has the same parts.
+    key = (config, ("named",), note)
     with _mutex:
-        return Level(name=name, parts=parts, backend=_cached_backend(config, parts, note))
+        if key not in _backends:
+            database = cast(DatabaseLockBackend, _cached_backend(config, ["database"], note))
+            _backends[key] = default_named.DefaultNamedBackend(level.backend, database)
+        return Level(name=name, parts=(*level.parts, "database"), backend=_backends[key])
 
 
 def adds_database_lock(config: Config) -> bool:

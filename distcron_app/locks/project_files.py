@@ -3,7 +3,8 @@
 A project is identified by its database, because its directory can change with each release. The
 locks of an SQLite database lie beside its file, like its journal, so every user and container that
 can write to the database shares them. Other projects use the system user's lock directory, with a
-digest of the database's address in each file name.
+digest of the names of the database and the project in each file name. The server's address is left
+out, because processes can reach one server under several, for example through a pooler.
 """
 
 from __future__ import annotations
@@ -21,8 +22,8 @@ from distcron_app.db import connection
 from distcron_app.locks.file import FileLockBackend
 from distcron_app.platforms import IS_POSIX, files
 
-# The OPTIONS with which a driver can be pointed to a database.
-_ADDRESS_OPTIONS = ("service", "host", "port", "dbname", "database", "read_default_file")
+# The OPTIONS that can select a database if NAME is empty.
+_NAME_OPTIONS = ("dbname", "database", "service", "read_default_file")
 
 
 def project_backend(config: Config, note: str) -> FileLockBackend:
@@ -31,7 +32,7 @@ def project_backend(config: Config, note: str) -> FileLockBackend:
         return FileLockBackend(config.lock_directory, note=note)
     if database := sqlite_file():
         return _BesideDatabase(database, config, note)
-    prefix = hashlib.sha256(ascii(_address()).encode()).hexdigest()[:16]
+    prefix = hashlib.sha256(ascii(_identity()).encode()).hexdigest()[:16]
     return FileLockBackend(config.lock_path, prefix=prefix, guards=config.lock_path, note=note)
 
 
@@ -48,14 +49,16 @@ def sqlite_file() -> str:
     return os.path.realpath(unquote(urlsplit(name).path) if name.startswith("file:") else name)
 
 
-def _address() -> list[str]:
+def _identity() -> list[str]:
     database = connection.settings_dict
-    address = [connection.vendor, database["HOST"], database["PORT"], database["NAME"]]
-    address += [database["OPTIONS"].get(name) for name in _ADDRESS_OPTIONS]
+    names = [database["NAME"], *map(database["OPTIONS"].get, _NAME_OPTIONS)]
+    # Hosted databases often have the same name, such as "postgres", so add the project's package.
+    package, dot, _module = str(getattr(settings, "ROOT_URLCONF", "")).partition(".")
+    identity = [connection.vendor, next(filter(None, names), ""), package if dot else ""]
     if connection.vendor == "sqlite":
         # The name of a database in memory is the same in every project.
-        address.append(getattr(settings, "BASE_DIR", None) or os.getcwd())
-    return [str(part) for part in address]
+        identity.append(getattr(settings, "BASE_DIR", None) or os.getcwd())
+    return [str(part) for part in identity]
 
 
 class _BesideDatabase(FileLockBackend):

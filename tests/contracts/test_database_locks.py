@@ -8,6 +8,7 @@ import os
 import signal
 import threading
 import time
+from datetime import UTC, datetime
 from pathlib import Path
 
 import psycopg
@@ -623,6 +624,20 @@ class TestPgBouncer:
     def test_no_lock_is_taken_behind_transaction_pooling(self, behind, start):
         with pytest.raises(LockUnavailable, match="PgBouncer in transaction mode"):
             take(start(behind("transaction")), "schedule:1")
+
+    def test_refusals_do_not_pile_up_locks(self, behind, start):
+        started = datetime.now(UTC)
+        alias = behind("transaction", "default_pool_size = 2")
+        for _ in range(6):
+            with pytest.raises(LockUnavailable, match=r"direct connection\.$"):
+                take(start(alias), "name:export")
+        with self.connect(alias) as link:
+            locks = link.execute(
+                "SELECT 1 FROM pg_locks JOIN pg_stat_activity USING (pid)"
+                " WHERE locktype = 'advisory' AND backend_start > %s",
+                [started],
+            )
+            assert len(locks.fetchall()) <= 2
 
     def test_settings_of_pooled_sessions_are_left_alone(self, behind, start):
         alias = behind("transaction")

@@ -84,6 +84,69 @@ def test_another_host_can_find_and_release_the_lock(in_production, move_to):
             pass
 
 
+def is_renewed(held):
+    return held._lease.name in held._backend.renew([held._lease], 60_000)
+
+
+@pytest.fixture
+def outsider(in_production):
+    """Provide the database backend of another host. Its ``force_release()`` drops a session."""
+    backend = database.DatabaseLockBackend(get_config().lock_database, get_config().namespace)
+    with contextlib.closing(backend):
+        yield backend
+
+
+@on_servers
+def test_a_lock_outlasts_its_session(outsider, project, monkeypatch):
+    def refuse(*_args, **_kwargs):
+        raise LockUnavailable("database", "restarting")
+
+    with lock("export"):
+        assert ctl("locks", "release", "export", "--reason=earlier", "--yes").code == 0
+    with lock("export") as held:
+        assert outsider.force_release(NAME)
+        monkeypatch.setattr(database, "_RECONNECT_DELAY_SECONDS", 0)
+        with monkeypatch.context() as patch:
+            patch.setattr(database, "LockSession", refuse)
+            assert is_renewed(held) and not take(project(connection.vendor))
+        assert is_renewed(held) and not take(outsider)
+        assert outsider.force_release(NAME)
+        with lock("another"):
+            assert outsider.force_release("name:another")
+    assert not held.lost
+
+
+@on_servers
+@pytest.mark.parametrize("renews", [False, True])
+def test_a_lock_is_lost_to_a_host_that_took_it_meanwhile(outsider, project, renews):
+    with lock("export") as held:
+        assert outsider.force_release(NAME) and take(outsider)
+        assert not (renews and is_renewed(held))
+        assert not take(project(connection.vendor))
+    assert held.lost
+
+
+@on_servers
+def test_a_critical_lock_ends_with_its_session(outsider):
+    with lock("other"), lock("export", level="critical") as held:
+        assert outsider.force_release(NAME) and not is_renewed(held)
+
+
+@on_servers
+@pytest.mark.parametrize("source", ["same host", "other host", "other host's list"])
+def test_a_release_spares_the_holders_other_locks(outsider, move_to, source):
+    with lock("export") as released, lock("other") as other:
+        name = "export"
+        if source != "same host":
+            move_to("second")
+        if source == "other host's list" and connection.vendor == "postgresql":
+            name = f"#{outsider._locks.key(NAME)[1] % 2**64:016x}"
+        answer = ctl("locks", "release", name, "--reason=test", "--yes")
+        assert answer.code == 0 and "session" in answer.error
+        assert is_renewed(other) and not is_renewed(released)
+        assert take(outsider) and not take(outsider, "name:other")
+
+
 @on_servers
 def test_async_code_can_lock(in_production):
     async def view():
@@ -123,14 +186,27 @@ def test_a_projects_tests_need_no_database():
 
 
 @pytest.mark.parametrize(
-    "other", [{"NAME": "blog"}, {"HOST": "db-2"}, {"PORT": 1}, {"OPTIONS": {"service": "blog"}}]
+    ("other", "urls"),
+    [
+        ({"NAME": "blog"}, "shop.urls"),
+        ({"NAME": "", "OPTIONS": {"service": "blog"}}, "shop.urls"),
+        ({}, "blog.urls"),
+    ],
 )
-def test_projects_on_servers_do_not_share_files(project, other):
-    shop = {"vendor": "postgresql", "NAME": "shop", "HOST": "db-1"}
-    first, second = project(**shop), project(**shop | other)
+def test_projects_on_servers_do_not_share_files(project, settings, other, urls):
+    shop = {"vendor": "postgresql", "NAME": "shop"}
+    settings.ROOT_URLCONF = "shop.urls"
+    first = project(**shop)
+    settings.ROOT_URLCONF = urls
+    second = project(**shop | other)
     assert take(first) and take(first, "schedule:1") and second.held() == []
     assert take(second) and take(second, "schedule:1")
-    assert not take(project(**shop))
+
+
+@pytest.mark.parametrize("other", [{"HOST": "127.0.0.1"}, {"PORT": 6432}, {"OPTIONS": {"port": 1}}])
+def test_every_address_of_a_database_has_the_same_files(project, other):
+    shop = {"vendor": "postgresql", "NAME": "shop", "HOST": "localhost"}
+    assert take(project(**shop)) and not take(project(**shop | other))
 
 
 @pytest.mark.databases("sqlite")

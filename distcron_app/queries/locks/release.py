@@ -31,8 +31,8 @@ def release_effects(lock: HeldLock) -> ReleaseEffects:
     session = ""
     if lock.in_session:
         session = _(
-            "The holder's database session will be terminated, which releases all its other "
-            "locks too."
+            "The holder's database session will be terminated, which releases its other session "
+            "locks too. It retakes only those of lock() and locked at the default level."
         )
     if lock.schedule is None and lock.info is not None and lock.info.ttl_ms is None:
         return ReleaseEffects(session=session, holder=_("The lock will be available immediately."))

@@ -38,8 +38,8 @@ def begin_maintenance(
 ) -> Maintenance:
     """Stop all nodes from claiming runs, from their next sweep to ``until``.
 
-    Running jobs finish and due runs stay due. Earlier holds continue, unless ``force`` replaces
-    them. Raise ValueError without a reason or if ``until`` is in the past.
+    Running jobs finish and due runs stay due. The new hold replaces the author's hold with the same
+    reason, or with ``force`` all. Raise ValueError without a reason or if ``until`` is in the past.
     """
     require_reason(reason)
     check_until(until)
@@ -49,8 +49,7 @@ def begin_maintenance(
 
     def begin() -> Maintenance:
         row, holds = _lock_state()
-        # A repeated hold without an end counts once. Equal ones with an end may be two deploys.
-        kept = [] if force else [hold for hold in holds if hold.until or hold != new]
+        kept = [] if force else [h for h in holds if (h.reason, h.by) != (new.reason, new.by)]
         return _save(row, [*kept, new], "maintenance_on", author, key)
 
     return idempotent(key, _current_state, begin)
@@ -76,8 +75,8 @@ def end_maintenance(
         row, holds = _lock_state()
         if force and holds:
             holds.clear()
-        elif own := _own_holds(holds, author):
-            holds.remove(min(own, key=_end_of))
+        elif own := _hold_to_end(holds, author):
+            holds.remove(own)
         else:
             return None
         return _save(row, holds, "maintenance_off", author, key)
@@ -89,16 +88,22 @@ def _current_state(_after: dict[str, Any]) -> Maintenance:
     return Maintenance.objects.get()
 
 
-def _own_holds(holds: list[_Hold], author: Actor) -> list[_Hold]:
-    """Return the holds that the author may mean: those that the reason names, or else their own."""
-    named = [hold for hold in holds if hold.reason == author.reason]
-    if named or not author.reason:
-        return named or [hold for hold in holds if hold.by == author.name]
+def _hold_to_end(holds: list[_Hold], author: Actor) -> _Hold | None:
+    """Return the hold that the reason names, preferably the author's, or else their newest."""
+    own = [hold for hold in holds if hold.by == author.name]
+    if named := [hold for hold in holds + own if hold.reason == author.reason]:
+        return named[-1]
+    if not (own and author.reason):
+        return own[-1] if own else None
     # The reason may name a hold that has already ended, or only explain why maintenance ends.
-    earlier = AuditEntry.objects.filter(object_type="maintenance", verb="maintenance_on")
-    if earlier.filter(reason=author.reason).exists():
-        return []
-    return [hold for hold in holds if hold.by == author.name]
+    starts = AuditEntry.objects.filter(object_type="maintenance", verb="maintenance_on")
+    if starts.filter(reason=author.reason).exists():
+        return None
+    # Scripts and operators can share a user. A script whose ``on`` has failed must not end an
+    # open-ended hold that has outlasted a later one.
+    latest = starts.filter(actor=author.name).order_by("id").last()
+    is_older = latest is not None and latest.reason != own[-1].reason
+    return None if is_older and own[-1].until is None else own[-1]
 
 
 def _end_of(hold: _Hold) -> datetime:

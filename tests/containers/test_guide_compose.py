@@ -63,9 +63,12 @@ def deploy(project, script=SCRIPT, **options):
 def interrupt_the_wait(project):
     """Start the script, press Ctrl-C once it has begun to wait, and return its exit code."""
     options = {"cwd": project.path, "env": project.engine.env, "stdin": subprocess.DEVNULL}
+    starts = "SELECT 1 FROM distcron_auditentry WHERE verb = 'maintenance_on'"
+    # The second ``maintenance on`` of the script is the one that waits.
+    expected = len(project.query(starts)) + 2
     with subprocess.Popen(["sh", "-c", SCRIPT], start_new_session=True, **options) as script:
         try:
-            wait_for(lambda: is_in_maintenance(project), TIMEOUT, "maintenance mode")
+            wait_for(lambda: len(project.query(starts)) == expected, TIMEOUT, "the wait")
         finally:
             os.killpg(script.pid, signal.SIGINT)
     return script.returncode

@@ -76,13 +76,18 @@ DEPLOY = "on --reason deploy --until +90m"
     [
         (["on --reason disks", DEPLOY], "disks", None),
         (["on --reason disks", DEPLOY, "off"], "disks", None),
-        (["on --reason deploy", DEPLOY, "off"], "deploy", None),
-        ([DEPLOY, "on --reason disks --until +4h", "off"], "disks", 240),
+        (["on --reason deploy", DEPLOY], "deploy", 90),
+        (["on --reason disks --until +30m", DEPLOY, "off"], "disks", 30),
+        (["on --reason disks --until +30m", DEPLOY, "off --reason finished"], "disks", 30),
+        ([DEPLOY, "on --reason disks --until +4h", "off"], "deploy", 90),
+        ([DEPLOY, "off --reason finished"], None, None),
+        (["on --reason disks", DEPLOY, "off", "off --reason next"], "disks", None),
+        (["on --reason disks", DEPLOY, "off", "off"], None, None),
+        (["on --reason move --until +90m", "dashboard", "off --reason move"], "move", 10),
         ([DEPLOY, "on --reason disks --until +10m", "off --reason deploy"], "disks", 10),
         ([DEPLOY, "dashboard", "off"], "move", 10),
         (["dashboard", "off", "off --reason done"], "move", 10),
-        ([DEPLOY, DEPLOY, "off"], "deploy", 90),
-        ([DEPLOY, DEPLOY, "off", "off"], None, None),
+        ([DEPLOY, DEPLOY, "off"], None, None),
         ([DEPLOY, "off --force", "on --reason disks", "off --reason deploy"], "disks", None),
         (["on --reason disks", "on --reason disks", "off --reason done"], None, None),
         (["dashboard", "off --reason move"], None, None),
@@ -110,7 +115,7 @@ def test_off_says_that_another_hold_remains() -> None:
     begin_maintenance(reason="move", **WHO)
     answer = ctl("maintenance", "off", "--json")
     assert (answer.data["on"], answer.data["changed"], answer.data["by"]) == (True, False, "siti")
-    assert "--force" in ctl("maintenance", "off").error
+    assert "--force" in ctl("maintenance", "off", "--quiet").error
 
 
 def test_the_dashboard_shortens_only_on_request_and_ends_all(admin_client: Client) -> None:

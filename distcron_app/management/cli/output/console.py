@@ -117,6 +117,10 @@ class Console:
         if not self.options.is_quiet:
             self.err.write(self.err.colourize(self.err.escape(text), colour))
 
+    def warning(self, text: str) -> None:
+        """Write a warning to stderr, even with ``--quiet``."""
+        self.err.write(self.err.colourize(self.err.escape(_("warning: %s") % text), "yellow"))
+
     def dry_run_notice(self) -> None:
         self.info(_("Nothing was changed (dry run)."), "yellow")
 

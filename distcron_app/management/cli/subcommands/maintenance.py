@@ -97,7 +97,9 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         else:
             changed = actions.END_MAINTENANCE.perform(**actor)
     maintenance = changed or Maintenance.objects.on().first()
-    if maintenance and maintenance.is_on and (not is_on or maintenance.until != until):
+    if maintenance and maintenance.is_on and not is_on:
+        console.warning(_describe_other(maintenance, zone_name))
+    elif maintenance and maintenance.is_on and maintenance.until != until:
         console.info(_describe_other(maintenance, zone_name), "yellow")
     elif not console.options.as_json:
         console.info((_dry_run_message if dry_run else _message)(maintenance, zone_name))

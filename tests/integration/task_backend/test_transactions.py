@@ -120,6 +120,16 @@ def test_failing_callback_does_not_keep_the_nodes_asleep(monkeypatch):
     assert b"t" in sent
 
 
+def test_last_commit_wakes_the_nodes(monkeypatch):
+    sent = []
+    monkeypatch.setattr(wakeup, "wake_host", sent.append)
+    with transaction.atomic("other"):
+        with atomic():
+            tasks.identity.enqueue(1)
+        sent.clear()
+    assert b"t" in sent
+
+
 def test_failing_receiver_loses_no_call_and_no_earlier_callback():
     called = []
     with receiving(fail), pytest.raises(ZeroDivisionError), transaction.atomic("other"):

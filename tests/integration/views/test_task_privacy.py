@@ -12,14 +12,14 @@ from django.urls import NoReverseMatch, reverse
 import distcron_app
 from distcron_app import urls
 from distcron_app.database.instants import database_now
-from distcron_app.jobs.tasks.call_privacy import conceals_calls
+from distcron_app.jobs.tasks.call_privacy import conceals_calls, shown_to
 from distcron_app.locks.base import new_owner_token, scope_lock_name
 from distcron_app.locks.levels import get_backend
 from distcron_app.models import Attempt, Notification, Run
 from distcron_app.operations.roles import OPERATOR, PERMISSIONS, VIEWER
 from distcron_app.operations.tokens import create_token
 from distcron_app.testing import run_due
-from distcron_app.views.cache import clear_caches
+from distcron_app.views.cache import QueryCache, clear_caches
 from tests import sample_tasks as tasks
 from tests.factories import make_node, make_user
 
@@ -165,3 +165,11 @@ def test_templates_use_the_shown_texts():
     stored = re.compile(r"\b(run|attempt|newest)\.(error|result|progress_message)\b")
     templates = Path(distcron_app.__file__).with_name("templates").rglob("*.html")
     assert [path.name for path in templates if stored.search(path.read_text())] == []
+
+
+def test_a_cached_query_is_not_shared_with_a_user_without_view_output(rf):
+    cache, request = QueryCache(conceals_calls, 60), rf.get("/")
+    request.user = make_user()
+    assert cache.get().value is False
+    with shown_to(request):
+        assert cache.get().value is True

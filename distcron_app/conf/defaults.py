@@ -171,6 +171,11 @@ class Config:
         return os.path.join(parent, f"{self.namespace}-locks-{user_id()}")
 
     @property
+    def has_chosen_locks(self) -> bool:
+        """Return whether the project has chosen the backend of the standard lock level."""
+        return self.lock_backend != "auto" or STANDARD in dict(self.lock_levels)
+
+    @property
     def effective_lock_backend(self) -> str:
         """Return ``lock_backend`` with ``auto`` resolved."""
         if self.lock_backend != "auto":

@@ -17,16 +17,12 @@ SERVER_SQL = {
     "mysql": "CONCAT_WS(' ', @@hostname, @@port, UUID_SHORT() >> 24)",
 }
 _DATABASE_SQL = {"postgresql": "current_database()", "mysql": "DATABASE()"}
-# Values that a table keeps for life. Its copy from a dump differs in at least one of them.
+# Values that a table keeps for life, and that differ in another database of the same server.
 _STORAGE_SQL = {
-    "postgresql": (
-        "SELECT '{table}'::regclass::oid",
-        "SELECT system_identifier FROM pg_control_system()",
-    ),
-    "mysql": (
-        """SELECT UNIX_TIMESTAMP(create_time) FROM information_schema.tables
-           WHERE table_schema = DATABASE() AND table_name = '{table}'""",
-    ),
+    "postgresql": """SELECT oid, %s::regclass::oid FROM pg_database
+                     WHERE datname = current_database()""",
+    "mysql": """SELECT UNIX_TIMESTAMP(create_time) FROM information_schema.tables
+                WHERE table_schema = DATABASE() AND table_name = %s""",
 }
 READ_ONLY_SQL = {
     "postgresql": "current_setting('transaction_read_only')::bool",
@@ -64,9 +60,18 @@ def database_identity() -> list[str]:
 
 
 def database_address() -> list[str]:
-    """Return the settings with which this process finds the database."""
+    """Return the settings with which this process finds the database, and any cluster id."""
     given = connection.settings_dict
     values = [given["HOST"], given["PORT"], given["NAME"], given["OPTIONS"].get("service", "")]
+    if connection.vendor == "postgresql":
+        # New clusters assign the same OIDs, and two Compose projects have the same host name.
+        try:
+            with atomic(writes=False), connection.cursor() as cursor:
+                cursor.execute("SELECT system_identifier FROM pg_control_system()")
+                values += cursor.fetchone()
+        except DatabaseError as error:
+            if is_outage(error):  # Otherwise the server withholds the function from this role.
+                raise
     return [str(value) for value in values]
 
 
@@ -74,14 +79,6 @@ def storage_identity(table: str) -> list[str]:
     """Return values that last through restarts, and differ in a copy from a dump or of a file."""
     if connection.vendor not in _STORAGE_SQL:
         return database_identity()[-1:]  # The file's device number can change at a reboot.
-    values = []
-    for sql in _STORAGE_SQL[connection.vendor]:
-        try:
-            with atomic(writes=False), connection.cursor() as cursor:
-                cursor.execute(sql.format(table=table))
-                values.append(str(cursor.fetchone()[0]))
-        except DatabaseError as error:
-            if is_outage(error):
-                raise
-            # A hosted or compatible server may withhold a function.
-    return values
+    with connection.cursor() as cursor:
+        cursor.execute(_STORAGE_SQL[connection.vendor], [table])
+        return [str(value) for value in cursor.fetchone()]

@@ -71,10 +71,8 @@ def own_hold() -> QuerySet[Origin]:
 
 def _is_copy(here: Origin, origins: Sequence[Origin]) -> bool:
     environment = current_environment()
-    # A row from other storage was loaded into this database, perhaps beside this environment's own.
-    loaded = [
-        each for each in origins if each.storage != here.storage and each.server != here.server
-    ]
+    # Production's row may have been loaded beside this environment's own, which proves nothing.
+    loaded = [each for each in origins if _is_loaded(each, here) and not each.debug]
     origins = loaded or origins
     if not origins or any(_is_same_database(each, here) for each in origins):
         return False
@@ -85,6 +83,10 @@ def _is_copy(here: Origin, origins: Sequence[Origin]) -> bool:
     # if it lists the original one, to which the queued runs are then tied.
     is_listed = any(each.environment in environment.defaults for each in origins)
     return environment.runs("") and not is_listed
+
+
+def _is_loaded(row: Origin, here: Origin) -> bool:
+    return row.storage != here.storage and row.server != here.server
 
 
 def _is_same_database(one: Origin, other: Origin) -> bool:

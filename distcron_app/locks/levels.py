@@ -96,10 +96,9 @@ def get_named_level(name: str, note: str) -> Level:
 
 def adds_database_lock(config: Config) -> bool:
     """Return whether ``lock()`` takes a database lock too, because files reach only one host."""
-    is_chosen = config.lock_backend != "auto" or STANDARD in dict(config.lock_levels)
     # A test has no other hosts, and may have no test database. A session would reach the real one,
     # and a minimum hold would keep the test database from being dropped.
-    if is_chosen or config.effective_lock_backend != "file" or is_testing():
+    if config.has_chosen_locks or config.effective_lock_backend != "file" or is_testing():
         return False
     return connections[config.lock_database].vendor in _LOCKING_DATABASES
 

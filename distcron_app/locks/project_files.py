@@ -32,7 +32,7 @@ def project_backend(config: Config, note: str) -> FileLockBackend:
         return FileLockBackend(config.lock_directory, note=note)
     if database := sqlite_file():
         return _BesideDatabase(database, config, note)
-    prefix = hashlib.sha256(ascii(_identity()).encode()).hexdigest()[:16]
+    prefix = hashlib.sha256(ascii(_identity(config)).encode()).hexdigest()[:16]
     return FileLockBackend(config.lock_path, prefix=prefix, guards=config.lock_path, note=note)
 
 
@@ -49,12 +49,15 @@ def sqlite_file() -> str:
     return os.path.realpath(unquote(urlsplit(name).path) if name.startswith("file:") else name)
 
 
-def _identity() -> list[str]:
+def _identity(config: Config) -> list[str]:
     database = connection.settings_dict
     names = [database["NAME"], *map(database["OPTIONS"].get, _NAME_OPTIONS)]
     # Hosted databases often have the same name, such as "postgres", so add the project's package.
     package, dot, _module = str(getattr(settings, "ROOT_URLCONF", "")).partition(".")
     identity = [connection.vendor, next(filter(None, names), ""), package if dot else ""]
+    if not config.has_chosen_locks:
+        # One server can have several addresses, but by default the database also excludes holders.
+        identity += [database["HOST"], database["PORT"]]
     if connection.vendor == "sqlite":
         # The name of a database in memory is the same in every project.
         identity.append(getattr(settings, "BASE_DIR", None) or os.getcwd())

@@ -22,6 +22,7 @@ from distcron_app.models.audit import AuditEntry
 from distcron_app.models.calendars import Calendar, CalendarEntry
 from distcron_app.models.deletions import DeletedSchedule
 from distcron_app.models.fields import FormerId
+from distcron_app.models.origins import Origin
 from distcron_app.models.runs import Run
 from distcron_app.models.schedule_queryset import FOREIGN_IDS
 from distcron_app.models.schedules import Schedule
@@ -44,6 +45,9 @@ def before_raw_save(instance: models.Model, using: str) -> None:
         load.revise(instance.calendar_id)
     elif isinstance(instance, Run):
         load.protect_history(instance)
+    elif isinstance(instance, Origin):
+        # The dump may add work that a hold does not cover, so let the nodes decide again.
+        Origin.objects.using(using).filter(held__isnull=False).delete()
 
 
 @dataclasses.dataclass

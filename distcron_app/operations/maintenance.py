@@ -94,7 +94,9 @@ def _hold_to_end(holds: list[_Hold], author: Actor) -> _Hold | None:
     if named := [hold for hold in holds + own if hold.reason == author.reason]:
         return named[-1]
     if not (own and author.reason):
-        return own[-1] if own else None
+        # A script's hold has an end, so spare an open-ended one that an operator has added since.
+        timed = [hold for hold in own if hold.until]
+        return (timed or own)[-1] if own else None
     # The reason may name a hold that has already ended, or only explain why maintenance ends.
     starts = AuditEntry.objects.filter(object_type="maintenance", verb="maintenance_on")
     if starts.filter(reason=author.reason).exists():

@@ -191,9 +191,11 @@ def test_a_projects_tests_need_no_database():
         ({"NAME": "blog"}, "shop.urls"),
         ({"NAME": "", "OPTIONS": {"service": "blog"}}, "shop.urls"),
         ({}, "blog.urls"),
+        ({"PORT": 5433}, "shop.urls"),
     ],
 )
 def test_projects_on_servers_do_not_share_files(project, settings, other, urls):
+    settings.DISTCRON = {"REDIS_ALIAS": "missing"}
     shop = {"vendor": "postgresql", "NAME": "shop"}
     settings.ROOT_URLCONF = "shop.urls"
     first = project(**shop)
@@ -204,7 +206,8 @@ def test_projects_on_servers_do_not_share_files(project, settings, other, urls):
 
 
 @pytest.mark.parametrize("other", [{"HOST": "127.0.0.1"}, {"PORT": 6432}, {"OPTIONS": {"port": 1}}])
-def test_every_address_of_a_database_has_the_same_files(project, other):
+def test_with_only_files_every_address_of_a_database_has_the_same_ones(project, settings, other):
+    settings.DISTCRON = settings.DISTCRON | {"LOCK_BACKEND": "file"}
     shop = {"vendor": "postgresql", "NAME": "shop", "HOST": "localhost"}
     assert take(project(**shop)) and not take(project(**shop | other))
 

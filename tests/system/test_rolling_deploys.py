@@ -38,7 +38,7 @@ def test_node_leaves_queued_runs_of_an_unknown_job_to_others(make_cluster):
     manage(cluster.env | NEXT_RELEASE, "shell", "--command", LINK_AND_TRIGGER)
     cluster.start_node()
     cluster.wait_for_run("leader", count=3, state="succeeded")
-    assert [run["key"] for run in cluster.runs(state="queued")] == ["manual", "follower"]
+    assert {run["key"] for run in cluster.runs(state="queued")} == {"manual", "follower"}
 
     cluster.start_node(**NEXT_RELEASE)
     cluster.add("spread", "added", every=1, spread_seconds=1, spread_by="random")

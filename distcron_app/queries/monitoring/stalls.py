@@ -69,6 +69,8 @@ _CLAIMED_GRACE_PERIODS = 10
 _LOCK_WAIT_SECONDS = 2
 # The schedule states that are checked for stalls. A finished (exhausted) schedule is included,
 # because its last run may not have ended yet.
+# A queue has stopped if its active run takes this many times as long as the last successful one.
+_SLOW_RUN_FACTOR = 3
 _WATCHED_STATES = (Schedule.State.ACTIVE, Schedule.State.EXHAUSTED)
 
 
@@ -681,20 +683,22 @@ def _skipping(suspects: Collection[int], limit: int, since: datetime) -> dict[in
         .order_by("pk")
         .values_list("pk", runs.newest(), "first")
     )
-    moving = _with_moving_queue({pk: first for pk, _newest, first in rows})
+    moving = _with_moving_queue({pk: first for pk, _newest, first in rows}, since)
     return {pk: newest for pk, newest, _first in rows if pk not in moving}
 
 
-def _with_moving_queue(first_ids: Mapping[int, int]) -> set[int]:
-    """Return the schedules whose given run still waits, while older ones have had their turn."""
+def _with_moving_queue(first_ids: Mapping[int, int], since: datetime) -> set[int]:
+    """Return the schedules whose given run still waits, while older ones keep succeeding."""
     if not first_ids:
         return set()
-    own = Run.objects.filter(schedule=OuterRef("schedule"))
-    began = own.active().alias(at=Coalesce("first_started_at", "claimed_at"))
-    ended = own.filter(state=Run.State.SUCCEEDED).last_finished("finished_at")
-    has_moved = Q(Exists(began.filter(at__gt=OuterRef("due_at")))) | Q(due_at__lt=ended)
+    succeeded = Run.objects.filter(schedule=OuterRef("schedule"), state=Run.State.SUCCEEDED)
     waiting = Run.objects.filter(pk__in=list(first_ids.values()), state=Run.State.QUEUED)
-    return set(waiting.filter(has_moved).order_by().values_list("schedule", flat=True))
+    times = map(succeeded.last_finished, ("started_at", "finished_at"))
+    moving = set()
+    for pk, due_at, began, ended in waiting.order_by().values_list("schedule", "due_at", *times):
+        if began and ended > due_at and ended + _SLOW_RUN_FACTOR * (ended - began) > since:
+            moving.add(pk)
+    return moving
 
 
 def _within_timeout(ids: Collection[int], since: datetime) -> set[int]:

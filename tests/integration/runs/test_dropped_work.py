@@ -147,7 +147,7 @@ class TestMarks:
             self.execute(node, key)
         assert Run.objects.filter(schedule__key="report", state="queued").count() == 7
 
-    def test_a_follower_whose_queue_moves_is_not_blocked(self, clock, node):
+    def test_a_follower_is_blocked_only_while_its_queue_stands_still(self, clock, node):
         self.chain(None, overlap="skip")
         for _ in range(7):
             ctl("run", "load", "--behind")
@@ -160,6 +160,8 @@ class TestMarks:
         self.start(node, "report")
         clock.move_to(MINUTE)
         assert ctl("status", "--json").data["checks"]["blocked"] == 0
+        clock.move_to(10 * MINUTE)
+        assert ctl("status", "--json").data["checks"]["blocked"] == 1
 
     def test_not_an_ordinary_job(self, clock, node):
         recording("load", FIVE_MINUTES)

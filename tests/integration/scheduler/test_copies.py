@@ -102,6 +102,22 @@ def test_a_dump_that_is_loaded_beside_the_own_row_is_held(start):
     assert not start("staging")
 
 
+def test_a_developers_fixture_does_not_hold_production(start):
+    start("production")
+    Origin.objects.create(key="development", debug=True, storage="other")
+    assert not start("production")
+
+
+def test_the_work_of_a_second_dump_is_held_too(start):
+    start("production")
+    move()
+    assert start("staging")
+    run = make_run(state="queued")
+    Origin.objects.get(key="production").save_base(raw=True)
+    assert start("staging")
+    assert copies.read_copied_work().run == run.pk
+
+
 def test_a_running_node_records_a_restart_of_the_database(start):
     start("blue")
     loop = Loop(2)

@@ -80,6 +80,7 @@ DEPLOY = "on --reason deploy --until +90m"
         (["on --reason disks --until +30m", DEPLOY, "off"], "disks", 30),
         (["on --reason disks --until +30m", DEPLOY, "off --reason finished"], "disks", 30),
         ([DEPLOY, "on --reason disks --until +4h", "off"], "deploy", 90),
+        ([DEPLOY, "on --reason disks", "off"], "disks", None),
         ([DEPLOY, "off --reason finished"], None, None),
         (["on --reason disks", DEPLOY, "off", "off --reason next"], "disks", None),
         (["on --reason disks", DEPLOY, "off", "off"], None, None),

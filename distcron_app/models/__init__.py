@@ -6,8 +6,8 @@
 * The scheduler writes a schedule's ``next_run_at``, ``fencing_token`` and ``runs_planned``, and
   its ``state`` and ``state_reason`` if it can no longer run. It pauses and resumes schedules
   like a user, under the name "distcron".
-* Only ``lifecycle`` writes ``Run.state``, ``ChainStart``, ``Node``, ``NodeRestart``, ``Deployment``
-  and ``RunTotal``. Only ``notifications`` writes ``Notification`` and ``Incident``.
+* Only ``lifecycle`` writes ``Run.state``, ``ChainStart``, ``Node``, ``NodeRestart``, ``Origin``,
+  ``Deployment`` and ``RunTotal``. Only ``notifications`` writes ``Notification`` and ``Incident``.
 
 Foreign keys of history rows have no database constraint, so deleting a schedule with a million runs
 takes no longer than any other, and its history keeps the names it had.

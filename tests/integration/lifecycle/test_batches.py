@@ -308,8 +308,9 @@ def test_a_claim_sees_the_run_of_the_previous_lock_holder(node: Node) -> None:
         return execute(sql, *args)
 
     with connection.execute_wrapper(overtake):
-        (skipped,) = lifecycle.claim([decide_portably(schedule)], node.pk).skipped
-    assert skipped.details == {"blocked_by": manual.pk}
+        assert lifecycle.claim([decide_portably(schedule)], node.pk).runs == ()
+    states = dict(Run.objects.values_list("trigger", "state"))
+    assert states == {Run.Trigger.MANUAL: "claimed", Run.Trigger.TIMETABLE: "queued"}
 
 
 @pytest.mark.databases("mysql")

@@ -245,6 +245,7 @@ class Cluster:
         self._template = template
         self._name = f"system_{os.getpid()}_{next(_numbers)}"
         self._watched: dict[int, tuple[float, datetime, Planned]] = {}
+        self._lease_seconds = (config or {}).get("NODE_LEASE_SECONDS", LEASE_SECONDS)
         self._more = {
             "DISTCRON_SYSTEM_EFFECTS": str(self.folder / "effects"),
             "DISTCRON_SYSTEM_CONFIG": json.dumps(
@@ -529,7 +530,7 @@ class Cluster:
     def _locks_left(self) -> tuple[str, ...]:
         """Return the locks in Redis that do not expire within their TTL."""
         with contextlib.suppress(AssertionError):
-            wait_for(lambda: not self._locks(), LEASE_SECONDS + 1)
+            wait_for(lambda: not self._locks(), self._lease_seconds + 1)
         return self._locks()
 
     def _locks(self) -> tuple[str, ...]:

@@ -3,8 +3,9 @@
 A project is identified by its database, because its directory can change with each release. The
 locks of an SQLite database lie beside its file, like its journal, so every user and container that
 can write to the database shares them. Other projects use the system user's lock directory, with a
-digest of the names of the database and the project in each file name. The server's address is left
-out, because processes can reach one server under several, for example through a pooler.
+digest of the database and the project's package in each file name. If the project has chosen file
+locks, nothing else excludes holders, so the digest leaves out the server's address: processes can
+reach one server under several, for example through a pooler.
 """
 
 from __future__ import annotations

@@ -67,10 +67,10 @@ CLOCK_TOLERANCE = timedelta(minutes=1)
 # queue that other tasks share, or for its worker to load.
 _CLAIMED_GRACE_PERIODS = 10
 _LOCK_WAIT_SECONDS = 2
-# The schedule states that are checked for stalls. A finished (exhausted) schedule is included,
-# because its last run may not have ended yet.
 # A queue has stopped if its active run takes this many times as long as the last successful one.
 _SLOW_RUN_FACTOR = 3
+# The schedule states that are checked for stalls. A finished (exhausted) schedule is included,
+# because its last run may not have ended yet.
 _WATCHED_STATES = (Schedule.State.ACTIVE, Schedule.State.EXHAUSTED)
 
 

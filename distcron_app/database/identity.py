@@ -60,19 +60,24 @@ def database_identity() -> list[str]:
 
 
 def database_address() -> list[str]:
-    """Return the settings with which this process finds the database, and any cluster id."""
+    """Return the settings with which this process finds the database."""
     given = connection.settings_dict
     values = [given["HOST"], given["PORT"], given["NAME"], given["OPTIONS"].get("service", "")]
+    return [str(value) for value in values]
+
+
+def cluster_identity() -> str:
+    """Return the PostgreSQL cluster's id, or "" if there is none that this role may read."""
     if connection.vendor == "postgresql":
         # New clusters assign the same OIDs, and two Compose projects have the same host name.
         try:
             with atomic(writes=False), connection.cursor() as cursor:
                 cursor.execute("SELECT system_identifier FROM pg_control_system()")
-                values += cursor.fetchone()
+                return str(cursor.fetchone()[0])
         except DatabaseError as error:
             if is_outage(error):  # Otherwise the server withholds the function from this role.
                 raise
-    return [str(value) for value in values]
+    return ""
 
 
 def storage_identity(table: str) -> list[str]:

@@ -17,7 +17,12 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.conf import current_environment
 from distcron_app.conf.environments import CopiedWork
-from distcron_app.database.identity import database_address, database_identity, storage_identity
+from distcron_app.database.identity import (
+    cluster_identity,
+    database_address,
+    database_identity,
+    storage_identity,
+)
 from distcron_app.models import Backfill, Node, Origin, Run, Schedule
 
 HELD_IN_COPY = gettext_lazy(
@@ -72,7 +77,8 @@ def own_hold() -> QuerySet[Origin]:
 def _is_copy(here: Origin, origins: Sequence[Origin]) -> bool:
     environment = current_environment()
     # Production's row may have been loaded beside this environment's own, which proves nothing.
-    loaded = [each for each in origins if _is_loaded(each, here) and not each.debug]
+    # A developer's row can come with a fixture, and must not stop production.
+    loaded = [row for row in origins if _is_loaded(row, here) and (here.debug or not row.debug)]
     origins = loaded or origins
     if not origins or any(_is_same_database(each, here) for each in origins):
         return False
@@ -86,12 +92,17 @@ def _is_copy(here: Origin, origins: Sequence[Origin]) -> bool:
 
 
 def _is_loaded(row: Origin, here: Origin) -> bool:
-    return row.storage != here.storage and row.server != here.server
+    return not _is_same_storage(row, here) and row.server != here.server
+
+
+def _is_same_storage(one: Origin, other: Origin) -> bool:
+    is_other_cluster = one.cluster and other.cluster and one.cluster != other.cluster
+    return one.storage == other.storage and not is_other_cluster
 
 
 def _is_same_database(one: Origin, other: Origin) -> bool:
     # Hosts may reach one database under different addresses, which its server reveals.
-    is_in_place = (one.address, one.storage) == (other.address, other.storage)
+    is_in_place = one.address == other.address and _is_same_storage(one, other)
     return is_in_place or one.server == other.server
 
 
@@ -132,6 +143,7 @@ def _here() -> Origin:
         debug=bool(settings.DEBUG),
         address=_checksum(database_address()),
         storage=_checksum(storage_identity(Origin._meta.db_table)),
+        cluster=cluster_identity(),
         server=_checksum(database_identity()),
     )
 

@@ -21,6 +21,7 @@ class Migration(YieldingMigration):
                 ("debug", models.BooleanField()),
                 ("address", models.CharField(max_length=64)),
                 ("storage", models.CharField(max_length=64)),
+                ("cluster", models.CharField(blank=True, max_length=64)),
                 ("server", models.CharField(max_length=64)),
                 ("held", models.JSONField(null=True)),
                 ("notified", models.JSONField(default=dict)),

@@ -23,6 +23,8 @@ class Origin(PrimaryModel):
     address = models.CharField(max_length=64)
     storage = models.CharField(max_length=64)
     server = models.CharField(max_length=64)
+    # The result of ``cluster_identity()``.
+    cluster = models.CharField(max_length=64, blank=True)
     # For a hold, the fields of ``CopiedWork``, and when each recipient was last alerted.
     held = models.JSONField(null=True)
     notified = models.JSONField(default=dict)

@@ -3,13 +3,16 @@
 A move is simulated by changing the recorded address. The host tests make real copies.
 """
 
+from contextlib import closing
 from datetime import timedelta
 
 import pytest
 from django.core import mail
+from django.db import connection
 
 from distcron_app import lifecycle
 from distcron_app.conf.config import hold_copied_work
+from distcron_app.database import identity
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import copies
 from distcron_app.models import AuditEntry, ChainLink, Node, Origin, Run, Schedule
@@ -100,6 +103,39 @@ def test_a_dump_that_is_loaded_beside_the_own_row_is_held(start):
     assert start("staging")
     ctl("confirm-database", "--yes")
     assert not start("staging")
+
+
+@pytest.mark.databases("postgresql")
+def test_a_dump_from_another_cluster_with_the_same_oids_is_held(start):
+    start("staging")
+    row = Origin.objects.get()
+    row.key = row.environment = "production"
+    row.cluster, row.server = "other", "other"
+    row.save()
+    assert start("staging")
+
+
+@pytest.mark.databases("postgresql")
+def test_databases_from_one_template_differ_in_storage(monkeypatch):
+    """A system catalog has the same OID in every database, like a table from a template."""
+    own = identity.storage_identity("pg_class")
+    with closing(connection.copy()) as other:
+        other.settings_dict["NAME"] = "postgres"
+        with monkeypatch.context() as patch:
+            patch.setattr(identity, "connection", other)
+            assert identity.storage_identity("pg_class") != own
+
+
+def test_a_role_that_cannot_read_the_cluster_sees_no_move(start):
+    start("blue")
+    Origin.objects.update(cluster="", server="before the restart")
+    assert not start("green")
+
+
+def test_a_dump_is_held_if_both_environments_have_debug(start):
+    start("staging", debug=True)
+    Origin.objects.create(key="production", environment="production", debug=True, storage="other")
+    assert start("staging", debug=True)
 
 
 def test_a_developers_fixture_does_not_hold_production(start):

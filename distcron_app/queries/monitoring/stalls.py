@@ -67,8 +67,9 @@ CLOCK_TOLERANCE = timedelta(minutes=1)
 # queue that other tasks share, or for its worker to load.
 _CLAIMED_GRACE_PERIODS = 10
 _LOCK_WAIT_SECONDS = 2
-# A queue has stopped if its active run takes this many times as long as the last successful one.
-_SLOW_RUN_FACTOR = 3
+# A queue has stopped if its active run takes three times as long as the last successful one.
+# That run may have been unusually short or long, so the excess is kept within these bounds.
+_MIN_EXCESS, _MAX_EXCESS = timedelta(minutes=8), timedelta(hours=1)
 # The schedule states that are checked for stalls. A finished (exhausted) schedule is included,
 # because its last run may not have ended yet.
 _WATCHED_STATES = (Schedule.State.ACTIVE, Schedule.State.EXHAUSTED)
@@ -688,15 +689,21 @@ def _skipping(suspects: Collection[int], limit: int, since: datetime) -> dict[in
 
 
 def _with_moving_queue(first_ids: Mapping[int, int], since: datetime) -> set[int]:
-    """Return the schedules whose given run still waits, while older ones keep succeeding."""
+    """Return the schedules whose given run still waits, while older ones keep starting."""
     if not first_ids:
         return set()
-    succeeded = Run.objects.filter(schedule=OuterRef("schedule"), state=Run.State.SUCCEEDED)
+    own = Run.objects.filter(schedule=OuterRef("schedule"))
+    succeeded = own.filter(state=Run.State.SUCCEEDED)
+    active = own.active().annotate(at=Coalesce("first_started_at", "claimed_at")).order_by("-at")
     waiting = Run.objects.filter(pk__in=list(first_ids.values()), state=Run.State.QUEUED)
+    rows = waiting.order_by().annotate(turn=active.values("at")[:1])
     times = map(succeeded.last_finished, ("started_at", "finished_at"))
     moving = set()
-    for pk, due_at, began, ended in waiting.order_by().values_list("schedule", "due_at", *times):
-        if began and ended > due_at and ended + _SLOW_RUN_FACTOR * (ended - began) > since:
+    for pk, due_at, turn, began, ended in rows.values_list("schedule", "due_at", "turn", *times):
+        moved_at = max(filter(None, (due_at, turn, ended)))
+        usual = ended - began if began else timedelta()
+        excess = min(max(2 * usual, _MIN_EXCESS), _MAX_EXCESS)
+        if moved_at > due_at and moved_at + usual + excess > since:
             moving.add(pk)
     return moving
 

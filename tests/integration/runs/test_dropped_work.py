@@ -6,7 +6,7 @@ from django.urls import reverse
 
 from distcron_app import cron, job, lifecycle, once, schedules
 from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
-from distcron_app.models import Run, Schedule
+from distcron_app.models import Node, Run, Schedule
 from distcron_app.queries.run_explanations.states import explain_run
 from distcron_app.queries.scheduling.dropped_work import (
     count_dropped_one_offs,
@@ -162,6 +162,33 @@ class TestMarks:
         assert ctl("status", "--json").data["checks"]["blocked"] == 0
         clock.move_to(10 * MINUTE)
         assert ctl("status", "--json").data["checks"]["blocked"] == 1
+
+    @pytest.mark.parametrize(
+        ("earlier", "state", "minutes", "blocked"),
+        [
+            ([0], "succeeded", 3, 0),
+            ([], "succeeded", 5, 0),
+            ([2, 2, 2], "failed", 2, 0),
+            ([600], "succeeded", 630, 0),
+            ([600], "succeeded", 720, 1),
+        ],
+    )
+    def test_a_followers_run_may_be_longer_than_its_last(
+        self, clock, node, earlier, state, minutes, blocked
+    ):
+        Node.objects.update(expires_at=node.expires_at + 2 * DAY)
+        self.chain(None, overlap="skip")
+        for _ in range(10):
+            ctl("run", "load", "--behind")
+            self.execute(node, "load")
+        clock.move_to(SECOND)
+        for duration in earlier:
+            run = self.start(node, "report")
+            clock.move_to(duration * MINUTE + SECOND)
+            lifecycle.finish([report(run, state)])
+        self.start(node, "report")
+        clock.move_to(minutes * MINUTE)
+        assert ctl("status", "--json").data["checks"]["blocked"] == blocked
 
     def test_not_an_ordinary_job(self, clock, node):
         recording("load", FIVE_MINUTES)

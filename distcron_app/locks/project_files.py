@@ -3,8 +3,8 @@
 A project is identified by its database, because its directory can change with each release. The
 locks of an SQLite database lie beside its file, like its journal, so every user and container that
 can write to the database shares them. Other projects use the system user's lock directory, with a
-digest of the database and the project's package in each file name. If the project has chosen file
-locks, nothing else excludes holders, so the digest leaves out the server's address: processes can
+digest of the database and the project's package in each file name. If a lock level has only
+files, nothing else excludes holders, so the digest leaves out the server's address: processes can
 reach one server under several, for example through a pooler.
 """
 
@@ -56,7 +56,9 @@ def _identity(config: Config) -> list[str]:
     # Hosted databases often have the same name, such as "postgres", so add the project's package.
     package, dot, _module = str(getattr(settings, "ROOT_URLCONF", "")).partition(".")
     identity = [connection.vendor, next(filter(None, names), ""), package if dot else ""]
-    if not config.has_chosen_locks:
+    levels = dict(config.lock_levels).values()
+    relies_on_files = any("file" in parts and "database" not in parts for parts in levels)
+    if not (config.has_chosen_locks or relies_on_files):
         # One server can have several addresses, but by default the database also excludes holders.
         identity += [database["HOST"], database["PORT"]]
     if connection.vendor == "sqlite":

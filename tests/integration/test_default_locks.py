@@ -192,6 +192,7 @@ def test_a_projects_tests_need_no_database():
         ({"NAME": "", "OPTIONS": {"service": "blog"}}, "shop.urls"),
         ({}, "blog.urls"),
         ({"PORT": 5433}, "shop.urls"),
+        ({"HOST": "staging-db"}, "shop.urls"),
     ],
 )
 def test_projects_on_servers_do_not_share_files(project, settings, other, urls):
@@ -206,8 +207,9 @@ def test_projects_on_servers_do_not_share_files(project, settings, other, urls):
 
 
 @pytest.mark.parametrize("other", [{"HOST": "127.0.0.1"}, {"PORT": 6432}, {"OPTIONS": {"port": 1}}])
-def test_with_only_files_every_address_of_a_database_has_the_same_ones(project, settings, other):
-    settings.DISTCRON = settings.DISTCRON | {"LOCK_BACKEND": "file"}
+@pytest.mark.parametrize("chosen", [{"LOCK_BACKEND": "file"}, {"LOCK_LEVELS": {"local": ["file"]}}])
+def test_with_only_files_every_address_has_the_same_ones(project, settings, chosen, other):
+    settings.DISTCRON = {"REDIS_ALIAS": "missing", **chosen}
     shop = {"vendor": "postgresql", "NAME": "shop", "HOST": "localhost"}
     assert take(project(**shop)) and not take(project(**shop | other))
 

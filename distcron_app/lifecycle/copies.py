@@ -76,10 +76,7 @@ def own_hold() -> QuerySet[Origin]:
 
 def _is_copy(here: Origin, origins: Sequence[Origin]) -> bool:
     environment = current_environment()
-    # Production's row may have been loaded beside this environment's own, which proves nothing.
-    # A developer's row can come with a fixture, and must not stop production.
-    loaded = [row for row in origins if _is_loaded(row, here) and (here.debug or not row.debug)]
-    origins = loaded or origins
+    origins = _loaded_rows(here, origins) or origins
     if not origins or any(_is_same_database(each, here) for each in origins):
         return False
     for origin in origins:
@@ -89,6 +86,15 @@ def _is_copy(here: Origin, origins: Sequence[Origin]) -> bool:
     # if it lists the original one, to which the queued runs are then tied.
     is_listed = any(each.environment in environment.defaults for each in origins)
     return environment.runs("") and not is_listed
+
+
+def _loaded_rows(here: Origin, origins: Sequence[Origin]) -> list[Origin]:
+    """Return the rows from another database, beside which this environment's own proves nothing."""
+    # A developer's row can come with a fixture, and must not stop production.
+    loaded = [row for row in origins if _is_loaded(row, here) and (here.debug or not row.debug)]
+    # A dump may have been loaded into a restored backup, whose rows are from elsewhere too.
+    own = next((row for row in loaded if row.key == here.key), None)
+    return [row for row in loaded if own and _is_loaded(row, own)] or loaded
 
 
 def _is_loaded(row: Origin, here: Origin) -> bool:

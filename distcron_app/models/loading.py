@@ -77,7 +77,7 @@ class _Load:
         """
         if Run in self.kinds:
             self.kinds.add(Schedule)
-        for model in self.kinds - {CalendarEntry}:
+        for model in self.kinds - {CalendarEntry, Origin}:
             skip_ids(model, self._highest_id(model), self.using)
         Schedule.objects.using(self.using).wake_host_on_commit()
 

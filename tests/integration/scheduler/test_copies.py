@@ -138,18 +138,30 @@ def test_a_dump_is_held_if_both_environments_have_debug(start):
     assert start("staging", debug=True)
 
 
+@pytest.mark.parametrize("debug", [False, True])
+@pytest.mark.parametrize(("storage", "is_held"), [("production", True), ("backup", False)])
+def test_a_backup_is_held_only_if_a_dump_was_loaded_into_it(start, debug, storage, is_held):
+    start("staging", debug=debug)
+    Origin.objects.update(storage="backup", server="other")
+    Origin.objects.create(key="production", environment="production", debug=False, storage=storage)
+    assert start("staging", debug=debug) is is_held
+
+
 def test_a_developers_fixture_does_not_hold_production(start):
     start("production")
     Origin.objects.create(key="development", debug=True, storage="other")
     assert not start("production")
 
 
-def test_the_work_of_a_second_dump_is_held_too(start):
+def test_the_work_of_a_second_dump_is_held_too(start, django_capture_on_commit_callbacks):
     start("production")
     move()
     assert start("staging")
     run = make_run(state="queued")
-    Origin.objects.get(key="production").save_base(raw=True)
+    with django_capture_on_commit_callbacks() as callbacks:
+        Origin.objects.get(key="production").save_base(raw=True)
+    (finish_load,) = callbacks
+    finish_load()
     assert start("staging")
     assert copies.read_copied_work().run == run.pk
 

@@ -67,7 +67,7 @@ CLOCK_TOLERANCE = timedelta(minutes=1)
 # queue that other tasks share, or for its worker to load.
 _CLAIMED_GRACE_PERIODS = 10
 _LOCK_WAIT_SECONDS = 2
-# A queue has stopped if its active run takes three times as long as the last successful one.
+# A queue has stopped if its active run takes three times as long as the last success or failure.
 # That run may have been unusually short or long, so the excess is kept within these bounds.
 _MIN_EXCESS, _MAX_EXCESS = timedelta(minutes=8), timedelta(hours=1)
 # The schedule states that are checked for stalls. A finished (exhausted) schedule is included,
@@ -693,19 +693,31 @@ def _with_moving_queue(first_ids: Mapping[int, int], since: datetime) -> set[int
     if not first_ids:
         return set()
     own = Run.objects.filter(schedule=OuterRef("schedule"))
-    succeeded = own.filter(state=Run.State.SUCCEEDED)
-    active = own.active().annotate(at=Coalesce("first_started_at", "claimed_at")).order_by("-at")
+    active = own.active_by_index().annotate(at=Coalesce("first_started_at", "claimed_at"))
     waiting = Run.objects.filter(pk__in=list(first_ids.values()), state=Run.State.QUEUED)
-    rows = waiting.order_by().annotate(turn=active.values("at")[:1])
-    times = map(succeeded.last_finished, ("started_at", "finished_at"))
+    rows = waiting.order_by().annotate(turn=active.order_by("-at").values("at")[:1])
     moving = set()
-    for pk, due_at, turn, began, ended in rows.values_list("schedule", "due_at", "turn", *times):
-        moved_at = max(filter(None, (due_at, turn, ended)))
-        usual = ended - began if began else timedelta()
-        excess = min(max(2 * usual, _MIN_EXCESS), _MAX_EXCESS)
-        if moved_at > due_at and moved_at + usual + excess > since:
-            moving.add(pk)
+    for state in (Run.State.SUCCEEDED, Run.State.FAILED):
+        times = map(own.filter(state=state).last_finished, ("started_at", "finished_at"))
+        for pk, due_at, turn, began, end in rows.values_list("schedule", "due_at", "turn", *times):
+            if _is_moving(due_at, turn, began, end, since):
+                moving.add(pk)
     return moving
+
+
+def _is_moving(
+    due_at: datetime,
+    turn: datetime | None,
+    began: datetime | None,
+    end: datetime | None,
+    since: datetime,
+) -> bool:
+    """Judge by the start of the active run (``turn``), and the times of an earlier one."""
+    moved_at, usual = max(due_at, turn or due_at), timedelta()
+    if began and end:
+        moved_at, usual = max(moved_at, end), end - began
+    excess = min(max(2 * usual, _MIN_EXCESS), _MAX_EXCESS)
+    return moved_at > due_at and moved_at + usual + excess > since
 
 
 def _within_timeout(ids: Collection[int], since: datetime) -> set[int]:

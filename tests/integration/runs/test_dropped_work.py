@@ -169,6 +169,8 @@ class TestMarks:
             ([0], "succeeded", 3, 0),
             ([], "succeeded", 5, 0),
             ([2, 2, 2], "failed", 2, 0),
+            ([15], "failed", 15, 0),
+            ([15], "failed", 60, 1),
             ([600], "succeeded", 630, 0),
             ([600], "succeeded", 720, 1),
         ],

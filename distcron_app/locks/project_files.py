@@ -57,7 +57,7 @@ def _identity(config: Config) -> list[str]:
     package, dot, _module = str(getattr(settings, "ROOT_URLCONF", "")).partition(".")
     identity = [connection.vendor, next(filter(None, names), ""), package if dot else ""]
     levels = dict(config.lock_levels).values()
-    relies_on_files = any("file" in parts and "database" not in parts for parts in levels)
+    relies_on_files = any(set(parts) - {"memory"} == {"file"} for parts in levels)
     if not (config.has_chosen_locks or relies_on_files):
         # One server can have several addresses, but by default the database also excludes holders.
         identity += [database["HOST"], database["PORT"]]

@@ -195,8 +195,9 @@ def test_a_projects_tests_need_no_database():
         ({"HOST": "staging-db"}, "shop.urls"),
     ],
 )
-def test_projects_on_servers_do_not_share_files(project, settings, other, urls):
-    settings.DISTCRON = {"REDIS_ALIAS": "missing"}
+@pytest.mark.parametrize("levels", [{}, {"money": ["file", "database"]}])
+def test_projects_on_servers_do_not_share_files(project, settings, levels, other, urls):
+    settings.DISTCRON = {"REDIS_ALIAS": "missing", "LOCK_LEVELS": levels}
     shop = {"vendor": "postgresql", "NAME": "shop"}
     settings.ROOT_URLCONF = "shop.urls"
     first = project(**shop)

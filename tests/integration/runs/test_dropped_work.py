@@ -192,6 +192,21 @@ class TestMarks:
         clock.move_to(minutes * MINUTE)
         assert ctl("status", "--json").data["checks"]["blocked"] == blocked
 
+    def test_retries_do_not_move_a_followers_queue(self, clock, node):
+        Node.objects.update(expires_at=node.expires_at + DAY)
+        self.chain(None, overlap="skip", max_attempts=5)
+        for _ in range(10):
+            ctl("run", "load", "--behind")
+            self.execute(node, "load")
+        clock.move_to(SECOND)
+        run = self.start(node, "report")
+        lifecycle.finish(
+            [report(run, "failed", failure=lifecycle.Failure(exceptions=("OSError",)))]
+        )
+        clock.move_to(HOUR)
+        assert self.start(node, "report").run_id == run.run_id
+        assert ctl("status", "--json").data["checks"]["blocked"] == 1
+
     def test_not_an_ordinary_job(self, clock, node):
         recording("load", FIVE_MINUTES)
         clock.move_to(NINE + 5 * MINUTE)

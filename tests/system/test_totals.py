@@ -20,7 +20,7 @@ def test_totals_match_the_runs_after_a_drain(cluster: Cluster) -> None:
     held = {"job": "hold", "arguments": {"gate": str(cluster.gate())}}
     cluster.add("held", every=1, **held)
     cluster.add("replaced", every=1, overlap="replace", **held)
-    follower = cluster.add("follower", kind="manual", planned=False, **held)
+    follower = cluster.add("follower", kind="manual", planned=False, max_queued=0, **held)
     cluster.database.value(
         "INSERT INTO distcron_chainlink (schedule_id, event, follower_id) "
         "VALUES (%s, 'failed', %s) RETURNING id",

@@ -209,7 +209,8 @@ def test_partial_first_migrate_creates_the_groups(database, make_host):
 def test_settings_of_the_testing_guide_let_tests_reset_sequences(make_host):
     files = {"shop/tests.py": PROJECT_TESTS}
     host = make_host(database="postgresql", jobs=JOBS, files=files, migrate=False)
-    assert "auth_group_pkey" in host.manage("test", "--noinput", check=False).stderr
+    # The group can always be created, but the schedule meets the rows that the sync has stored.
+    assert 'constraint "distcron_' in host.manage("test", "--noinput", check=False).stderr
 
     (settings,) = code_blocks("docs/how-to/testing.md", "python", "# settings.py, for tests")
     host.add_settings(settings)

@@ -73,8 +73,9 @@ def _base_timetable(columns: tuple[Any, ...]) -> kinds.Timetable:
 
 
 def _build_line(values: dict[str, Any], number: int, line: str) -> kinds.Timetable:
+    values = {**values, "cron": line}
     try:
-        return rules.build(**values | {"cron": line})
+        return rules.build(**values)
     except TimetableError as error:
         if error.field != "cron":
             raise

@@ -59,7 +59,7 @@ def schedule_body(*required: str) -> Schema:
 
 def _column_schema(column: Any) -> Schema:
     if column.is_relation:
-        schema = STRING | {"description": "The name of a holiday calendar."}
+        schema: Schema = STRING | {"description": "The name of a holiday calendar."}
     elif isinstance(column, models.URLField):
         # Pass assume_scheme to avoid a deprecation warning in Django 5.2.
         schema = field_schema(column.formfield(assume_scheme="https"))

@@ -69,7 +69,7 @@ def _body_bytes(request: HttpRequest) -> bytes:
         raise ApiError("bad_request", message)
     limit, stream = settings.DATA_UPLOAD_MAX_MEMORY_SIZE, environ["wsgi.input"]
     try:
-        body = stream.read() if limit is None else stream.read(limit + 1)
+        body = bytes(stream.read() if limit is None else stream.read(limit + 1))
     except OSError as error:
         raise UnreadablePostError(*error.args) from error
     if limit is not None and len(body) > limit:

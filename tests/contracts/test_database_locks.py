@@ -132,6 +132,7 @@ class SessionContract(LockContract):
         # Ends the child, which waits for EOF.
         node.communicate()
 
+    @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
     def test_end_of_a_forked_child_leaves_the_lock_to_its_parent(self, backend, other):
         won = take(backend, "schedule:1")
         child = os.fork()

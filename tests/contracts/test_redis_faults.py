@@ -527,6 +527,7 @@ def test_publishing_in_an_exit_handler_returns_the_connection(backend, monkeypat
     assert len(pool._in_use_connections) == before
 
 
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 def test_forked_child_does_not_use_the_parents_connection(backend):
     won = take(backend, "schedule:1")
     child = os.fork()

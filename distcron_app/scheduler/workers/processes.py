@@ -19,6 +19,7 @@ import signal
 import subprocess
 import sys
 import threading
+import warnings
 from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 
@@ -36,6 +37,15 @@ _KILL_WAIT_SECONDS = 2.0
 _EXEC_WAIT_SECONDS = 1.0
 # Larger than the environment that Linux allows by default.
 _ENVIRONMENT_BYTES = 2 * 1024 * 1024
+
+
+def fork() -> int:
+    """Call ``os.fork()`` without its warning about threads, which ``fork_safety`` has examined.
+
+    If the project makes warnings errors, Python 3.15 raises it after the child has started.
+    """
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+        return os.fork()  # noqa: TID251
 
 
 def adopt_orphans() -> None:

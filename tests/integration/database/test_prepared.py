@@ -151,6 +151,7 @@ def test_a_statement_that_cannot_be_prepared_is_executed_plainly():
     assert proxy.refused == 1
 
 
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 def test_another_process_that_shares_the_session_has_other_names():
     def prepare_in_child():
         reading, writing = os.pipe()

@@ -225,6 +225,7 @@ def test_closing_it_ends_the_thread(breaker, backend):
     assert breaker.state == "closed"
 
 
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 def test_forked_child_starts_closed(breaker, backend):
     disable(breaker, backend)
     backend.is_down = False

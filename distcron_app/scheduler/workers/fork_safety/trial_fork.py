@@ -12,6 +12,7 @@ import threading
 from collections.abc import Callable
 
 from distcron_app.clock import Clock
+from distcron_app.scheduler.workers import processes
 
 # A trial is killed after this time, because it may wait for a lock that a library held at the fork
 # and that nothing releases in the child.
@@ -34,7 +35,7 @@ _TRAP, _ALLOW = 0x00030000, 0x7FFF0000
 
 def holds_in_fork(condition: Callable[[], bool]) -> bool:
     """Return whether ``condition`` returns True in a fork, without crashing or hanging."""
-    pid = os.fork()
+    pid = processes.fork()
     if pid == 0:
         try:
             os._exit(_PASSED if condition() else 1)

@@ -10,6 +10,8 @@ import contextlib
 import os
 from collections.abc import Iterable
 
+from distcron_app.scheduler.workers import processes
+
 TAIL_BYTES = 32_768
 # Enough to empty a pipe with one read.
 _READ_BYTES = 1024 * 1024
@@ -25,7 +27,7 @@ class ErrorPipes:
     def fork(self) -> int:
         """Like ``os.fork()``, but give the child a pipe as its standard error."""
         pipe, write_end = os.pipe()
-        if pid := os.fork():
+        if pid := processes.fork():
             os.set_blocking(pipe, False)
             self.workers[pipe], self._tails[pid] = pid, b""
         else:

@@ -79,7 +79,7 @@ class Server:
         self._spared = SparedProcesses()
         self._locks = HeldLocks()
         self._errors = ErrorPipes()
-        self._fork_process = self._errors.fork if keeps_errors else os.fork
+        self._fork_process = self._errors.fork if keeps_errors else processes.fork
         self._buffer = b""
         # The sockets that came with spawn requests, in the same order.
         self._descriptors: list[int] = []

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from distcron_app.jobs.output import capture
 from distcron_app.lazy import deferred
 from distcron_app.platforms.origin import Invocation, python_command
+from distcron_app.scheduler.workers import processes
 from distcron_app.scheduler.workers.events import PoolBroken, UnsafeToFork
 from distcron_app.scheduler.workers.fork_safety import forking
 from distcron_app.scheduler.workers.fork_server.server import (
@@ -56,7 +57,7 @@ def fork_server(main: WorkerMain) -> ForkServerClient:
         Server(theirs, work).serve()
 
     forking.flush_buffers()
-    pid = os.fork()
+    pid = processes.fork()
     if pid == 0:
         ours.close()
         run_and_exit(serve)

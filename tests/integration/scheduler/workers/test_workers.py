@@ -41,6 +41,7 @@ from distcron_app.scheduler.workers.events import (
     UnsafeToFork,
 )
 from distcron_app.scheduler.workers.fork_safety.forking import unsafe_to_fork
+from distcron_app.scheduler.workers.fork_safety.trial_fork import holds_in_fork
 from distcron_app.scheduler.workers.ipc import FrameReader, encode
 from distcron_app.scheduler.workers.node_side.pool import ProcessPool
 from distcron_app.scheduler.workers.node_side.server_client import spawn_server
@@ -95,6 +96,24 @@ def test_outcomes_come_back_with_result_and_output(pool: ProcessPool) -> None:
         "hello 🚀",
         "hello 🚀\n",
     )
+
+
+@pytest.mark.filterwarnings("error")
+def test_forking_beside_a_thread_works_when_warnings_are_errors(make_pool, monkeypatch):
+    done = threading.Event()
+
+    def start_thread():  # as OpenTelemetry does, in the node and again in the fork server
+        threading.Thread(target=done.wait, daemon=True).start()
+
+    monkeypatch.setattr("distcron_app.jobs.output.capture.install", start_thread)
+    start_thread()
+    try:
+        assert holds_in_fork(lambda: True)
+        pool = make_pool()
+    finally:
+        done.set()
+    pool.submit([assignment(1, text="hello")])
+    assert ended(collect(pool, lambda seen: bool(ended(seen))))[1].outcome.result == "hello"
 
 
 @pytest.mark.tier("ci")

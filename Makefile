@@ -6,9 +6,9 @@ unexport PYTHONDONTWRITEBYTECODE
 # Targets share virtualenvs, so only test-ci runs stages side by side, after it has installed them.
 .NOTPARALLEL:
 
-# The first optimized Python 3.11 or later among these, or else any; PYTHON=… overrides it.
-PYTHON ?= $(shell sh .ci/find-python python3 python3.11 python3.12 python3.13 python3.14 /usr/bin/python3)
-ANY_PYTHON = $(or $(PYTHON),$(error Python 3.11 or later is needed))
+# The Python of .python-version, or else the newest one on this machine; PYTHON=… overrides it.
+PYTHON ?= $(shell sh .ci/find-python)
+ANY_PYTHON = "$(or $(PYTHON),$(error Python 3.11 or later is needed))"
 
 # `make test PYTHON_VERSION=3.14 DJANGO_VERSION=6.1` uses a virtualenv with these versions.
 # They count only on the command line, because Python's Docker images export PYTHON_VERSION.
@@ -16,18 +16,18 @@ PYTHON_VERSION :=
 DJANGO_VERSION :=
 ifeq ($(PYTHON_VERSION)$(DJANGO_VERSION),)
 VENV := .venv
-FIND_PYTHON = echo $(ANY_PYTHON)
 else ifeq ($(and $(PYTHON_VERSION),$(DJANGO_VERSION)),)
 $(error Give both versions, such as PYTHON_VERSION=3.14 DJANGO_VERSION=6.1)
 else
 VENV := .venv-py$(PYTHON_VERSION)-django$(DJANGO_VERSION)
-FIND_PYTHON = sh .ci/install-python $(PYTHON_VERSION)
 endif
-CONSTRAINTS := constraints/django$(or $(DJANGO_VERSION),5.2).txt
+# CI also tests the two older Django series.
+VENV_52 := .venv-py3.11-django5.2
+VENV_60 := .venv-py3.13-django6.0
 
 PY := $(VENV)/bin/python
-PYTEST = $(PY) -m pytest -q $(PYTEST_ARGS)
-PYTEST_DJANGO6 = .venv-django6.1/bin/python -m pytest -q $(PYTEST_ARGS)
+RUN_PYTEST = -m pytest -q $(PYTEST_ARGS)
+PYTEST = $(PY) $(RUN_PYTEST)
 # The quick tier runs in a shuffled order, which is the same every time unless SEED=… changes it.
 SEED := 1
 QUICK = -n auto -p randomly --randomly-seed=$(SEED) --randomly-dont-reset-seed
@@ -73,7 +73,7 @@ test: ruff ## ruff and the quick tier; needs only Python; SEED=2 changes the ord
 
 # Two stages run at a time, the longest first, so that no core is idle while tests wait.
 CI_STAGES := ci-postgresql ci-smoke ci-mysql lint lint-workflows docs dist
-CI_TOOLS := $(VENV)/.browser .venv-django6.1/.installed
+CI_TOOLS := $(VENV)/.browser $(VENV_52)/.installed $(VENV_60)/.installed
 # A recipe that names $(MAKE) directly would also run under --dry-run.
 STAGE := bash .ci/stage $(MAKE) --no-print-directory
 test-ci: $(CI_TOOLS) ## what CI runs after `make test`
@@ -108,22 +108,22 @@ test-all: ## every tier; required before a release
 
 ##@ Stages of test-ci and test-matrix
 .PHONY: $(CI_STAGES) $(MATRIX_STAGES) integration
-ci-postgresql: .venv-django6.1/.installed ## the slower tests, and the quick ones that depend on the database, on PostgreSQL and Django 6.1
-	TEST_DATABASE=postgresql $(PYTEST_DJANGO6) -n auto --tier ci --repeat-sql $(IN_PROCESS)
+ci-postgresql: $(VENV_52)/.installed ## the slower tests, and the quick ones that depend on the database, on PostgreSQL, Python 3.11 and Django 5.2
+	TEST_DATABASE=postgresql $(VENV_52)/bin/python $(RUN_PYTEST) -n auto --tier ci --repeat-sql $(IN_PROCESS)
 
-ci-mysql: $(VENV)/.installed ## the SQL tests on MySQL 9
+ci-mysql: $(VENV_60)/.installed ## the SQL tests on MySQL 9, Python 3.13 and Django 6.0
 	@.ci/install-mysql $(or $(TEST_MYSQL_VERSION),9)
-	TEST_DATABASE=mysql $(PYTEST) -n 2 --tier quick --tier ci -m 'every_database or databases' tests/integration
+	TEST_DATABASE=mysql $(VENV_60)/bin/python $(RUN_PYTEST) -n 2 --tier quick --tier ci -m 'every_database or databases' tests/integration
 
 ci-smoke: $(VENV)/.browser ## smoke tests of nodes, of a host project and in Chromium
 	$(PYTEST) -n 2 --dist loadfile --tier ci tests/system tests/hosts
 	$(PYTEST) --tier ci tests/browser
 
 INTEGRATION := --no-print-directory integration
-matrix-sqlite: ## Python 3.14, Django 6.1 and SQLite, with the unit tests
-	@$(MAKE) $(INTEGRATION) PYTHON_VERSION=3.14 DJANGO_VERSION=6.1 TEST_DATABASE=sqlite MORE_TESTS=tests/unit
+matrix-sqlite: ## Python 3.11, Django 5.2 and SQLite, with the unit tests
+	@$(MAKE) $(INTEGRATION) PYTHON_VERSION=3.11 DJANGO_VERSION=5.2 TEST_DATABASE=sqlite MORE_TESTS=tests/unit
 
-matrix-postgresql: ## the default Python, Django 5.2 and PostgreSQL, with the unit, model and contract tests
+matrix-postgresql: ## the default versions and PostgreSQL, with the unit, model and contract tests
 	@$(MAKE) $(INTEGRATION) TEST_DATABASE=postgresql MORE_TESTS='tests/unit tests/model tests/contracts'
 
 matrix-mariadb: ## Python 3.12, Django 6.0 and MariaDB
@@ -156,8 +156,8 @@ constraints: ## pin the newest allowed versions in constraints/
 
 versions-newest: ## the quick tier with the newest allowed versions, without pins
 	rm -rf .venv-newest
-	python=$$(sh .ci/install-python 3.14) && sh .ci/venv .venv-newest "$$python" '' --upgrade $(DEV)
-	.venv-newest/bin/python -m pytest -q $(PYTEST_ARGS) $(QUICK)
+	python=$$(sh .ci/install-python "$$(cat .python-version)") && sh .ci/venv .venv-newest "$$python" '' --upgrade $(DEV)
+	.venv-newest/bin/python $(RUN_PYTEST) $(QUICK)
 
 # The test tools keep their pins. The Redis transport of a current kombu refuses redis-py 5.
 versions-lowest: ## the quick tier with the lowest allowed versions of distcron's dependencies
@@ -166,7 +166,7 @@ versions-lowest: ## the quick tier with the lowest allowed versions of distcron'
 	.venv-lowest/bin/uv pip install --quiet --python .venv-lowest --upgrade --resolution lowest-direct \
 	    -r pyproject.toml --all-extras 'kombu>=5.3.4'
 	.venv-lowest/bin/uv pip check --python .venv-lowest
-	.venv-lowest/bin/python -m pytest -q $(PYTEST_ARGS) $(QUICK)
+	.venv-lowest/bin/python $(RUN_PYTEST) $(QUICK)
 
 ##@ Checks and documentation
 .PHONY: lint lint-workflows docs ruff mysql pictures
@@ -203,8 +203,10 @@ mysql:
 
 ##@ Benchmarks
 .PHONY: bench bench-table
-bench: $(VENV)/.bench ## run the benchmarks beside their peers; BENCH_ARGS="--quick lag"
-	@$(PY) -m benchmarks $(BENCH_ARGS)
+# django-celery-beat, one of the peers, does not install with Django 6.1.
+BENCH_VENV := $(if $(PYTHON_VERSION),$(VENV),$(VENV_60))
+bench: $(BENCH_VENV)/.bench ## run the benchmarks beside their peers; BENCH_ARGS="--quick lag"
+	@$(BENCH_VENV)/bin/python -m benchmarks $(BENCH_ARGS)
 
 bench-table: $(VENV)/.installed ## update docs/performance.md from the stored results
 	@$(PY) -m benchmarks.table
@@ -222,19 +224,24 @@ clean: demo-clean ## remove virtualenvs, caches and build output
 	rm -rf .venv .venv-* .mypy_cache .ruff_cache .pytest_cache .hypothesis build dist
 
 DEV := -r requirements.txt --group dev
-$(VENV)/.installed: requirements.txt pyproject.toml $(CONSTRAINTS)
-	python=$$($(FIND_PYTHON)) && sh .ci/venv $(VENV) "$$python" $(CONSTRAINTS) $(DEV)
+# The name of a virtualenv, such as .venv-py3.13-django6.0, gives its Python and its pins.
+NAMED = $(subst -, ,$(@D:.venv-py%=%))
+INSTALL_NAMED = python=$$(sh .ci/install-python $(word 1,$(NAMED))) && \
+    sh .ci/venv $(@D) "$$python" constraints/$(word 2,$(NAMED)).txt
+INSTALL = $(if $(filter .venv-py%,$(@D)),$(INSTALL_NAMED),sh .ci/venv $(@D) $(ANY_PYTHON) constraints/default.txt)
+PINS := pyproject.toml $(wildcard constraints/*.txt)
 
-.venv-django6.1/.installed: requirements.txt pyproject.toml constraints/django6.1.txt
-	python=$$(sh .ci/install-python 3.13) && \
-	    sh .ci/venv .venv-django6.1 "$$python" constraints/django6.1.txt $(DEV)
+$(addsuffix /.installed,$(sort $(VENV) $(VENV_52) $(VENV_60))): requirements.txt $(PINS)
+	$(INSTALL) $(DEV)
 
-$(VENV)/.browser $(VENV)/.deployment $(VENV)/.bench: $(VENV)/.%: $(VENV)/.installed
-	python=$$($(FIND_PYTHON)) && sh .ci/venv $(VENV) "$$python" $(CONSTRAINTS) $(DEV) --group $*
+$(VENV)/.browser $(VENV)/.deployment: $(VENV)/.installed
+$(BENCH_VENV)/.bench: $(BENCH_VENV)/.installed
+$(VENV)/.browser $(VENV)/.deployment $(BENCH_VENV)/.bench:
+	$(INSTALL) $(DEV) --group $(@F:.%=%)
 	@touch $@
 
-.venv-docs/.installed .venv-dist/.installed: .venv-%/.installed: pyproject.toml constraints/django5.2.txt
-	sh .ci/venv .venv-$* $(ANY_PYTHON) constraints/django5.2.txt --group $*
+.venv-docs/.installed .venv-dist/.installed: .venv-%/.installed: $(PINS)
+	$(INSTALL) --group $*
 
 help:
 	@awk -F ':.*## ' '/^##@/ {print "\n" substr($$0, 5)} /^[a-z-]+:.*## / {printf "  make %-18s %s\n", $$1, $$2}' Makefile

@@ -39,7 +39,7 @@ _IN_PROCESS = ("unit", "model", "contracts", "integration")
 TIERS = {
     QUICK: Tier("the fast tests, on SQLite and Valkey", _IN_PROCESS),
     "ci": Tier(
-        "mypy, docs, PostgreSQL, MySQL, Redis, Django 6.1, slower tests and smoke tests",
+        "mypy, docs, PostgreSQL, MySQL, Redis, older versions, slower tests and smoke tests",
         marked_in=(*_IN_PROCESS, "system", "hosts", "browser"),
     ),
     "matrix": Tier(

@@ -31,11 +31,13 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14"]
+        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
         django: ["5.2", "6.0", "6.1"]
         exclude:
           - { python: "3.11", django: "6.0" }
           - { python: "3.11", django: "6.1" }
+          - { python: "3.15", django: "5.2" }
+          - { python: "3.15", django: "6.0" }
     uses: ./.github/workflows/make.yml
     with:
       arguments: test PYTHON_VERSION=${{ matrix.python }} DJANGO_VERSION=${{ matrix.django }}
@@ -70,11 +72,11 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - name: Install distcron in a virtualenv
         run: |
           python -m venv --upgrade-deps ../env
-          "$PYTHON" -m pip install --constraint constraints/django6.1.txt . --group portable
+          "$PYTHON" -m pip install --constraint constraints/default.txt . --group portable
       - name: Run the cases on SQLite
         run: |
           "$PYTHON" -P -m pytest -c tests/windows/portable/pytest.ini tests/windows/portable

@@ -21,7 +21,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       # The tests need an init process that reaps orphans, and Chromium needs shared memory.
       # Podman needs privileges, and a /tmp that is not on an overlay file system.
       options: --init --shm-size=2g ${{ inputs.arguments == 'test-containers' && '--privileged --volume /tmp' || '' }}
@@ -46,6 +46,7 @@ jobs:
           OPTION: ${{ inputs.programs == 'all' && '--all' || '' }}
         run: |
           .ci/install-packages "$OPTION"
+          .ci/install-python 3.11
           .ci/install-python 3.13
       - name: make ${{ inputs.arguments }}
         env:

@@ -1,7 +1,7 @@
 # Image of the bundled project. Runs a web server, a node or any management command.
 #
 #   docker build -f deploy/docker/Dockerfile -t distcron .
-FROM python:3.13-slim-bookworm
+FROM python:3.15-slim-bookworm
 
 # As PID 1, tini reaps the orphaned subprocesses of jobs and forwards SIGTERM.
 # hadolint ignore=DL3008

@@ -27,10 +27,10 @@ from project.demo.processes import (
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 REQUIREMENTS = ROOT / "requirements.txt"
-CONSTRAINTS = ROOT / "constraints" / "django5.2.txt"
+CONSTRAINTS = ROOT / "constraints" / "default.txt"
 PYPROJECT = ROOT / "pyproject.toml"
-# The demo runs on Django 5.2, which has no ``django.tasks``.
-TASKS_BACKPORT = "django-tasks"
+# Python 3.11 gets Django 5.2, which has no ``django.tasks``.
+TASKS_BACKPORT = "django-tasks; python_version < '3.12'"
 
 
 def main() -> None:

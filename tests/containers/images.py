@@ -41,7 +41,7 @@ RUN rm /etc/nginx/sites-enabled/default && ln -sf /dev/stderr /var/log/nginx/err
 CMD ["nginx", "-g", "daemon off;"]
 """
 STAND_INS = {
-    "python:3.13-slim-bookworm": PYTHON,
+    "python:3.15-slim-bookworm": PYTHON,
     "postgres:17-alpine": POSTGRES,
     "redis:7.4-alpine": "WORKDIR /data",
     "nginx:1.28-alpine": NGINX,

@@ -9,7 +9,7 @@ from tests.containers.counts import JOBS
 from tests.docs import example
 
 DOCKERFILE = """
-FROM python:3.13-slim-bookworm
+FROM python:3.15-slim-bookworm
 COPY wheel /wheel
 RUN pip install --no-cache-dir /wheel/*.whl gunicorn && useradd --uid 10001 --create-home mysite
 WORKDIR /app

@@ -6,11 +6,12 @@ import subprocess
 import sys
 import tomllib
 from dataclasses import dataclass
-from pathlib import Path
 
 from uv import find_uv_bin
 
-ROOT = Path(__file__).resolve().parents[2]
+from tests.versions import DEFAULT_PYTHON, ROOT
+
+PYTHON_FOR_DJANGO = {"5.2": "3.11", "6.0": "3.13", "6.1": DEFAULT_PYTHON}
 GROUPS = tomllib.loads((ROOT / "pyproject.toml").read_text())["dependency-groups"]
 
 
@@ -19,25 +20,26 @@ class Environment:
     """The packages to install. Each environment is built once per test run, on first use.
 
     ``lowest`` installs the lowest allowed version of distcron's dependencies and of
-    ``requirements``. ``newest_python`` uses Python 3.13 or 3.12, and so Django 6, if available.
-    ``pinned`` installs the versions in constraints/, which every test in the CI tier needs.
-    ``django`` chooses their series. Django 6 gets Python 3.13, which is installed if necessary.
+    ``requirements``. ``pinned`` installs the versions in constraints/, which every test in the CI
+    tier needs. ``django`` chooses their series, and the Python, which is installed if necessary.
     """
 
     name: str
     requirements: tuple[str, ...] = ()
     extras: tuple[str, ...] = ()
     lowest: bool = False
-    newest_python: bool = False
     pinned: bool = False
-    django: str = "5.2"
+    django: str = "6.1"
 
 
 # A library has no effect until a project's settings enable it, so most tests share this one.
 STANDARD = Environment("standard", tuple(GROUPS["host"]), ("postgres", "server"), pinned=True)
 # The Redis transport of kombu 5.6 imports packaging, which is not always installed with it.
 BEAT = Environment(
-    "beat", ("django-celery-beat", "django-celery-results", "packaging"), ("postgres",)
+    "beat",
+    ("django-celery-beat", "django-celery-results", "packaging"),
+    ("postgres",),
+    django="6.0",
 )
 
 
@@ -66,7 +68,8 @@ class Installer:
 
     def _install(self, environment, path):
         uv = find_uv_bin()
-        _run(uv, "venv", "--clear", "--no-project", "--python", _base_python(environment), path)
+        python = _run("sh", ROOT / ".ci/install-python", PYTHON_FOR_DJANGO[environment.django])
+        _run(uv, "venv", "--clear", "--no-project", "--python", python, path)
         extras = f"[{','.join(environment.extras)}]" if environment.extras else ""
         arguments = [f"distcron{extras} @ {self.wheel().as_uri()}", *environment.requirements]
         if environment.pinned:
@@ -85,20 +88,6 @@ class Installer:
                 build(path)
                 done.touch()
         return path
-
-
-def _base_python(environment):
-    if environment.django != "5.2":
-        return _run("sh", ROOT / ".ci" / "install-python", "3.13")
-    return _newest_python() if environment.newest_python else sys.executable
-
-
-def _newest_python():
-    for minor in ("13", "12"):
-        command = ["sh", ROOT / ".ci" / "find-python", "--minor", minor]
-        if found := subprocess.run(command, capture_output=True, text=True).stdout.strip():
-            return found
-    return sys.executable
 
 
 def _run(*command):

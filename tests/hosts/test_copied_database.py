@@ -9,7 +9,9 @@ from tests.hosts.databases import create_database, query
 from tests.hosts.environments import Environment
 from tests.services.postgres import run_tool
 
-BACKPORT = Environment("tasks-5.2", ("django-tasks", "PyMySQL"), ("postgres",), pinned=True)
+BACKPORT = Environment(
+    "tasks-5.2", ("django-tasks", "PyMySQL"), ("postgres",), pinned=True, django="5.2"
+)
 SETTINGS = """
 import os
 DEBUG = "DEBUG" in os.environ

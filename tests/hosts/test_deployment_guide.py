@@ -39,7 +39,7 @@ GUIDE = "docs/how-to/deployment.md"
 CLOUD = "docs/how-to/cloud.md"
 ACCESS = "docs/how-to/access.md"
 QUICKSTART = "docs/quickstart.md"
-WHEEL_AND_GUNICORN = Environment("wheel-and-gunicorn", ("gunicorn", "django-tasks"))
+WHEEL_AND_GUNICORN = Environment("wheel-and-gunicorn", ("gunicorn",))
 OPEN_FILES = min(65535, resource.getrlimit(resource.RLIMIT_NOFILE)[1])
 USUAL_LIMIT = ("sh", "-c", 'ulimit -Sn 1024; exec "$@"', "sh")
 HONCHO = Path(sys.executable).with_name("honcho")
@@ -81,7 +81,7 @@ SEND_STATEMENT = """
 LONG_WORK = """
     import asyncio, time
 
-    from django_tasks import task
+    from django.tasks import task
     from distcron_app import JobContext, job
 
     def record(kind, name):

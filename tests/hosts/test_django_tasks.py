@@ -8,8 +8,8 @@ from tests.hosts.web import Browser, create_admin, serve
 
 PAGE = "docs/how-to/django-tasks.md"
 EXTRAS = ("postgres", "server")
-BUILT_IN = Environment("tasks", ("django>=6", "django-tasks-db"), EXTRAS, newest_python=True)
-BACKPORT = Environment("tasks-backport", ("django-tasks-db[compat]",), EXTRAS)
+BUILT_IN = Environment("tasks", ("django>=6", "django-tasks-db"), EXTRAS)
+BACKPORT = Environment("tasks-backport", ("django-tasks-db[compat]",), EXTRAS, django="5.2")
 SETTINGS = """
 INSTALLED_APPS += ["django_tasks_db"]
 TASKS = {

@@ -6,7 +6,7 @@ import pytest
 
 from tests.hosts.environments import Environment
 
-SCHEDULERS = Environment("other-schedulers", ("django-celery-beat", "django-q2"))
+SCHEDULERS = Environment("other-schedulers", ("django-celery-beat", "django-q2"), django="6.0")
 SETTINGS = """
 INSTALLED_APPS += ["django_celery_beat", "django_q"]
 Q_CLUSTER = {"name": "shop", "orm": "default", "timeout": 30, "time_zone": "America/New_York"}

@@ -2,7 +2,7 @@
 
 from tests.hosts.environments import Environment
 
-MINIMAL = Environment("minimal", newest_python=True)
+MINIMAL = Environment("minimal")
 
 JOBS = """
     import distcron_app

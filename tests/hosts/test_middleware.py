@@ -9,9 +9,12 @@ from tests.hosts.environments import Environment
 from tests.hosts.records import lines
 
 EXTRAS = ("postgres", "celery", "sentry", "opentelemetry")
-NEWEST = Environment("tracing", ("opentelemetry-sdk", "celery[redis]"), EXTRAS, newest_python=True)
+NEWEST = Environment("tracing", ("opentelemetry-sdk", "celery[redis]"), EXTRAS)
 OLDEST = Environment(
-    "tracing-oldest", ("sentry-sdk==2.20.0", "opentelemetry-sdk==1.25.0", "celery[redis]"), EXTRAS
+    "tracing-oldest",
+    ("sentry-sdk==2.20.0", "opentelemetry-sdk==1.25.0", "celery[redis]"),
+    EXTRAS,
+    django="5.2",
 )
 TELEMETRY = """
     import json

@@ -9,10 +9,10 @@ import pytest
 from tests.hosts.environments import Environment
 
 EXTRAS = ("postgres",)
-BACKPORT = Environment("tasks-5.2", ("django-tasks", "PyMySQL"), EXTRAS, pinned=True)
+BACKPORT = Environment("tasks-5.2", ("django-tasks", "PyMySQL"), EXTRAS, pinned=True, django="5.2")
 DJANGO_60 = Environment("tasks-6.0", ("django-tasks", "PyMySQL"), EXTRAS, pinned=True, django="6.0")
-DJANGO_61 = Environment("tasks-6.1", ("PyMySQL",), EXTRAS, pinned=True, django="6.1")
-WITH_CELERY = Environment("tasks-celery", ("celery[redis]",), EXTRAS, newest_python=True)
+DJANGO_61 = Environment("tasks-6.1", ("PyMySQL",), EXTRAS, pinned=True)
+WITH_CELERY = Environment("tasks-celery", ("celery[redis]",), EXTRAS)
 SETTINGS = """
 POLICIES = {
     "shop.tasks.flaky": {"max_attempts": 2, "backoff_delays": [0]},

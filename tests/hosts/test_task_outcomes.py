@@ -23,6 +23,7 @@ LIBRARIES = Environment(
         *("django-tasks-db[compat]", "opentelemetry-sdk", "sentry-sdk>=3.1", "packaging"),
     ),
     ("postgres",),
+    django="5.2",
 )
 APP = """
 import os

@@ -10,7 +10,9 @@ from tests.hosts.databases import create_database
 from tests.hosts.environments import Environment
 from tests.separate_database import GUIDE
 
-TENANTS = Environment("tenants", ("django-tenants", "django-tasks", "celery[redis]"), ("postgres",))
+TENANTS = Environment(
+    "tenants", ("django-tenants", "django-tasks", "celery[redis]"), ("postgres",), django="5.2"
+)
 SETTINGS = """
 ALLOWED_HOSTS = ["*"]
 DATABASES["default"]["ENGINE"] = "django_tenants.postgresql_backend"

@@ -10,8 +10,8 @@ from tests.hosts.environments import Environment
 from tests.hosts.web import Document
 
 REQUIREMENTS = ("django-prometheus", "django-click", "PyMySQL", "PyYAML")
-UNUSUAL = Environment("unusual", REQUIREMENTS, ("postgres",))
-NEWEST = Environment("unusual-newest", ("django>=6.1", "PyYAML"), newest_python=True)
+UNUSUAL = Environment("unusual", REQUIREMENTS, ("postgres",), django="5.2")
+NEWEST = Environment("unusual-newest", ("django>=6.1", "PyYAML"))
 SURVEY = Path(__file__).parent / "sources" / "survey.py"
 
 SETTINGS = """

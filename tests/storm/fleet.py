@@ -13,7 +13,7 @@ from tests.services.redis_failover import RedisPair
 
 # The Redis transport of kombu imports "packaging" without requiring it.
 ENVIRONMENT = Environment(
-    "storm", ("PyMySQL", "packaging", "django-tasks"), extras=("postgres", "celery")
+    "storm", ("PyMySQL", "packaging", "django-tasks"), extras=("postgres", "celery"), django="5.2"
 )
 LEASE_SECONDS = 6
 SEED = int(os.environ.get("DISTCRON_STORM_SEED", 1))

@@ -2,12 +2,12 @@
 
 import itertools
 import re
-import tomllib
 
 import yaml
 
 from tests.docs import ROOT
 from tests.tiers import QUICK, TIERS
+from tests.versions import DEFAULT_PYTHON, PAIRS
 
 MAKEFILE = (ROOT / "Makefile").read_text()
 
@@ -23,11 +23,6 @@ def matrix(workflow, name):
 def stages(tier):
     (line,) = re.findall(rf"^{tier.upper()}_STAGES := (.*)", MAKEFILE, re.M)
     return line.split()
-
-
-def declared(prefix):
-    classifiers = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["classifiers"]
-    return [name.removeprefix(prefix) for name in classifiers if name.startswith(prefix)]
 
 
 def test_ci_has_a_job_for_each_stage_of_its_tier():
@@ -56,8 +51,10 @@ def test_the_job_that_installs_from_a_git_url_fetches_the_full_history():
 
 def test_the_quick_tier_runs_on_every_declared_pair_of_versions():
     quick = matrix("ci.yml", "quick")
-    assert quick["python"] == declared("Programming Language :: Python :: ")
-    assert quick["django"] == declared("Framework :: Django :: ")
-    # Django 6 needs Python 3.12.
-    unsupported = set(itertools.product(["3.11"], quick["django"])) - {("3.11", "5.2")}
-    assert {(pair["python"], pair["django"]) for pair in quick["exclude"]} == unsupported
+    excluded = {(pair["python"], pair["django"]) for pair in quick["exclude"]}
+    assert set(itertools.product(quick["python"], quick["django"])) - excluded == set(PAIRS)
+
+
+def test_the_images_have_the_default_python():
+    assert job("make.yml", "make")["container"]["image"].startswith(f"python:{DEFAULT_PYTHON}-")
+    assert f"FROM python:{DEFAULT_PYTHON}-" in (ROOT / "deploy/docker/Dockerfile").read_text()

@@ -2,7 +2,7 @@
 
 import sys
 from textwrap import dedent
-from types import ModuleType
+from types import MappingProxyType, ModuleType
 
 import django_tasks
 import pytest
@@ -54,6 +54,17 @@ def define(monkeypatch):
 def test_without_the_setting_no_task_is_registered(settings):
     settings.TASKS = {"default": {"BACKEND": f"{tasks.PACKAGE}.backends.dummy.DummyBackend"}}
     assert registry.task_jobs() == []
+
+
+def test_read_only_setting_loads_the_tasks(settings, monkeypatch):
+    frozen = MappingProxyType  # Like Python 3.15's frozendict, it is not a dict.
+    entry = frozen({"BACKEND": f"{__name__}.Subclass", "OPTIONS": frozen({"MODULES": []})})
+    loads = []
+    with monkeypatch.context() as patch:
+        patch.setattr(registration, "load", lambda: loads.append(True))
+        patch.delitem(sys.modules, "distcron_app.task_backend")  # as at start-up
+        settings.TASKS = frozen({"default": entry})
+    assert loads
 
 
 def test_task_that_nodes_do_not_import_is_refused_with_the_fix(define):

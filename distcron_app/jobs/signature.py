@@ -103,11 +103,11 @@ def call_signature(function: Callable[..., object], **options: Any) -> inspect.S
 
 def _annotations(owner: object) -> dict[str, Any]:
     # Python 3.14 evaluates annotations when they are read. Fall back to strings if one of them has
-    # an undefined name.
+    # an undefined name, or a lazy import that fails, as a circular one does.
     if sys.version_info >= (3, 14):
         try:
             return get_annotations(owner)
-        except NameError:
+        except Exception:  # noqa: BLE001 - an annotation is any expression
             return get_annotations(owner, format=Format.STRING)
     return getattr(owner, "__annotations__", {})
 

@@ -790,3 +790,14 @@ def test_deferred_annotation_with_an_undefined_name_keeps_the_others() -> None:
     assert signature.context_parameter == "context"
     count, price = signature.parameters
     assert (count.name, count.type.kind, price.name) == ("count", "int", "price")
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="needs lazy imports")
+def test_annotation_whose_lazy_import_fails_does_not_affect_the_others():
+    namespace = {}
+    source = (
+        "lazy from nowhere import Missing\ndef work(count: int, other: Missing) -> Missing: ..."
+    )
+    exec(compile(source, "jobs.py", "exec", dont_inherit=True), namespace)
+    parameters = read_signature(namespace["work"], "work").parameters
+    assert [each.type.kind for each in parameters] == ["int", "json"]

@@ -12,6 +12,7 @@ import contextlib
 import dis
 import functools
 import sys
+import types
 from collections.abc import Iterator
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any
@@ -40,6 +41,8 @@ _OPERATIONS = {"LOAD_GLOBAL", "LOAD_ATTR", "STORE_ATTR", "IMPORT_NAME"}
 # Yielded for a process-wide feature that is recognised by its name rather than by identity, because
 # its module may not be loaded yet.
 _FOUND = object()
+# Since Python 3.15, a global has this type from its lazy import until its first use.
+_LAZY_IMPORT = getattr(types, "LazyImportType", None)
 
 
 @functools.cache
@@ -51,8 +54,9 @@ def needs_process(job_name: str) -> bool:
         return False
     for name in _OPERATIONS - dis.opmap.keys():
         warn_missing(f"dis.{name}")
-    targets = {id(_FOUND)} | {
-        id(value)
+    # Keep the values, so that no other object gets the id of a stand-in for a lazy import.
+    targets = {id(_FOUND): _FOUND} | {
+        id(value): value
         for module, names in _PROCESS_WIDE.items()
         for name in names
         if (value := _module_attribute(sys.modules.get(module), name)) is not None
@@ -107,7 +111,7 @@ def _code_references(code: CodeType, namespace: dict[str, Any]) -> Iterator[obje
     for instruction in dis.get_instructions(code):
         operation, name = instruction.opname, instruction.argval
         if operation == "LOAD_GLOBAL":
-            value = namespace.get(name)
+            value = _global(namespace, name)
         elif operation in ("LOAD_ATTR", "LOAD_METHOD"):
             names = _PROCESS_WIDE.get(_module_attribute(value, "__name__"), ())
             is_match = name in names or name == "add_signal_handler"
@@ -134,4 +138,21 @@ def _may_be_sys(value: object, code: CodeType) -> bool:
 
 
 def _module_attribute(module: object, name: str) -> Any:
-    return vars(module).get(name) if type(module) is ModuleType else None
+    return _global(vars(module), name) if type(module) is ModuleType else None
+
+
+def _global(namespace: dict[str, Any], name: str) -> object:
+    """Return a global. For a lazy import, return what is known of it without importing it."""
+    value = namespace.get(name)
+    if type(value) is not _LAZY_IMPORT:
+        return value
+    # Only the repr has the target, as in <lazy_import 'subprocess.run'>.
+    path = repr(value).partition("'")[2].rpartition("'")[0]
+    module, _, attribute = path.rpartition(".")
+    if attribute in _PROCESS_WIDE.get(module, ()):
+        return _FOUND
+    if attribute != name and path.startswith(f"{name}."):
+        path = name  # "lazy import os.path" binds os.
+    elif type(owner := sys.modules.get(module)) is ModuleType and attribute in vars(owner):
+        return vars(owner)[attribute]
+    return sys.modules.get(path, ModuleType(path))

@@ -16,6 +16,7 @@ from distcron_app.lazy import deferred
 
 if TYPE_CHECKING:
     from django.utils import log
+    from django.utils.log import AdminEmailHandler
 else:
     log = deferred("django.utils.log")  # It loads the database layer.
 
@@ -36,7 +37,8 @@ def hide_exception(record: logging.LogRecord) -> None:
 
 @dataclasses.dataclass(frozen=True)
 class _Filter:
-    handler: log.AdminEmailHandler
+    # Python 3.15 looks up a dotted name here, which would run the deferred import.
+    handler: AdminEmailHandler
 
     def filter(self, record: logging.LogRecord) -> bool:
         if hasattr(record, _HAS_ALERT) and self._repeats_alert(record):

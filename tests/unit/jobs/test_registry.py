@@ -761,7 +761,6 @@ def test_short_values_and_flags_are_not_searched_for():
     assert mask("abc True None", arguments) == "abc True None"
 
 
-@pytest.mark.tier("ci")
 def test_discovery_needs_no_database_and_no_models():
     code = textwrap.dedent("""
         import sys

@@ -8,7 +8,7 @@ across databases, W050, E051 and I052 task queues, E060 and W060 job middleware,
 from __future__ import annotations
 
 import importlib.util
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import django
@@ -143,7 +143,7 @@ def check_content_security_policy(
     """
     policy = getattr(settings, "SECURE_CSP", None) or {}
     policy = policy or (getattr(settings, "CONTENT_SECURITY_POLICY", None) or {}).get("DIRECTIVES")
-    if not isinstance(policy, dict):
+    if not isinstance(policy, Mapping):
         return []
     blocked = [
         directive

@@ -376,7 +376,7 @@ def test_a_call_with_a_new_argument_waits_for_the_new_code(make_shop, flags):
 
 def test_a_small_connection_pool_fails_no_task(make_shop):
     settings = """
-DATABASES["default"]["OPTIONS"] = {"pool": {"min_size": 1, "max_size": 2, "timeout": 1}}
+DATABASES["default"]["OPTIONS"] = {"pool": frozendict(min_size=1, max_size=2, timeout=1)}
 DISTCRON["THREADS"] = 8
 """
     environment = Environment("tasks-pool", ("django-tasks", "psycopg-pool"), EXTRAS, pinned=True)

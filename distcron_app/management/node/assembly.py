@@ -11,7 +11,7 @@ import logging
 import os
 import platform
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, TextIO, cast
 from uuid import UUID
 
@@ -311,7 +311,7 @@ def _fit_connection_pools(config: Config) -> Config:
     sizes: dict[int, str] = {}
     for alias, database in connections.settings.items():
         pool = database["OPTIONS"].get("pool")
-        if isinstance(pool, dict) and pool.get("max_size"):
+        if isinstance(pool, Mapping) and pool.get("max_size"):
             sizes[pool["max_size"]] = alias
     threads = min([config.threads, *sizes])
     if threads == config.threads:

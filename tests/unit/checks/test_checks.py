@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from types import MappingProxyType
 from typing import Any
 
 import pytest
@@ -31,7 +32,7 @@ def test_csp_directive_that_blocks_same_origin_resources_is_reported(
     settings.CONTENT_SECURITY_POLICY = None
     in_django = [message.msg for message in checks.check_content_security_policy(None)]
     settings.SECURE_CSP = None
-    settings.CONTENT_SECURITY_POLICY = {"DIRECTIVES": policy}
+    settings.CONTENT_SECURITY_POLICY = {"DIRECTIVES": MappingProxyType(policy)}
     assert [message.msg for message in checks.check_content_security_policy(None)] == in_django
     named = [re.findall(r"\w+-src", message) for message in in_django]
     assert named == ([[refused]] if refused else [])

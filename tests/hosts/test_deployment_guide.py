@@ -277,9 +277,10 @@ def test_supervisor_gunicorn_and_nginx_serve_the_dashboard_and_run_jobs(host):
         assert request(other_client, path).status == 403
     host.wait_for(lambda: request(other_client, "/admin/login/", "POST").status == 429, "a 429")
 
-    warnings = set(re.findall(r"security\.W\d+", host.manage("check", "--deploy").stderr))
-    # W009 is the SECRET_KEY of startproject.
-    assert warnings == {"security.W004", "security.W008", "security.W009"}
+    output = host.manage("check", "--deploy", check=False).stderr
+    # The last two are the SECRET_KEY and the console mailer of startproject.
+    expected = {"security.W004", "security.W008", "security.W009", "mail.E001"}
+    assert set(re.findall(r"\((\w+\.[EW]\d+)\)", output)) == expected
     assert (
         "open file limit" in host.manage("schedulerctl", "doctor", "--deploy", check=False).stdout
     )

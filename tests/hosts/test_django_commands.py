@@ -266,7 +266,6 @@ def test_restored_backup_repeats_no_run(make_host, postgresql):
     host.query(
         "UPDATE distcron_schedule SET run_at = now(), next_run_at = now() WHERE key = 'once'"
     )
-    host.add_settings('EMAIL_BACKEND = "django.core.mail.backends.console.EmailBackend"')
     for arguments in documented("docs/reference/backups.md", "pg_restore"):
         host.manage(*arguments)
     host.manage("schedulerctl", "resume", "paused", "--missed", "skip")

@@ -15,8 +15,8 @@ from distcron_app.scheduler.workers.spawning import loading_limit
 JOBS = (Path(__file__).parent / "sources/fresh_jobs.py").read_text()
 LOADING_LIMIT = min(MAX_STARTING, loading_limit())
 ALERTS = """
-    EMAIL_BACKEND = "django.core.mail.backends.filebased.EmailBackend"
-    EMAIL_FILE_PATH = BASE_DIR / "mail"
+    mailer = "django.core.mail.backends.filebased.EmailBackend"
+    MAILERS["default"] = dict(BACKEND=mailer, OPTIONS=dict(file_path=BASE_DIR / "mail"))
     DISTCRON.update(NOTIFY=["ops@example.com"], NOTIFY_GATHER_SECONDS=1)
 """
 OTHER_VERSION = (

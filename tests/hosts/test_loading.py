@@ -12,8 +12,8 @@ JOBS = (Path(__file__).parent / "sources/fresh_jobs.py").read_text()
 # Unlike its workers, the node is never held up while it loads.
 JOBS = JOBS.replace('"runscheduler" in sys.argv', '"DISTCRON_SPAWNED_WORKER" in os.environ')
 SETTINGS = """
-    EMAIL_BACKEND = "django.core.mail.backends.filebased.EmailBackend"
-    EMAIL_FILE_PATH = BASE_DIR / "mail"
+    mailer = "django.core.mail.backends.filebased.EmailBackend"
+    MAILERS["default"] = dict(BACKEND=mailer, OPTIONS=dict(file_path=BASE_DIR / "mail"))
     DISTCRON.update(NOTIFY=["ops@example.com"], NOTIFY_GATHER_SECONDS=1, PROCESSES=1)
     DISTCRON.update(NODE_LEASE_SECONDS=6, HEARTBEAT_SECONDS=1.5, WORKER_START_METHOD={method!r})
 """

@@ -33,8 +33,7 @@ def make_alerting_site(make_site, mail, webhook):
 
             BANK_TOKEN = "t0ps3cret"
             BANK = {{"client": SimpleLazyObject(lambda: 1 / 0)}}
-            EMAIL_BACKEND = "django.core.mail.backends.smtp.EmailBackend"
-            EMAIL_HOST, EMAIL_PORT = "127.0.0.1", {mail.port}
+            MAILERS["default"] = {{"OPTIONS": {{"host": "127.0.0.1", "port": {mail.port}}}}}
             DISTCRON["NOTIFY_CHANNELS"] = {{"hook": {{"webhook": "{webhook.url}"}}}}
             DISTCRON["NOTIFY"] = ["ops@example.com", "hook"]
         """)

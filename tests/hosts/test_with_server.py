@@ -17,6 +17,7 @@ from distcron_app.scheduler.workers.processes import process_children
 from tests.docs import code_blocks, example
 from tests.hosts.web import Browser, is_listening
 from tests.hosts.with_server import (
+    CONFIGURATIONS,
     GUIDE,
     SERVERS,
     UWSGI,
@@ -309,7 +310,8 @@ def test_the_server_gets_the_settings_of_the_node(host, port, program):
     assert "DEBUG" not in parent.output
 
 
-def test_both_follow_the_configuration_of_django_configurations(host, port):
+def test_both_follow_the_configuration_of_django_configurations(make_site, port):
+    host = make_site(CONFIGURATIONS)
     host.write(
         "mysite/classes.py",
         """

@@ -42,6 +42,9 @@ COMMANDS = {
     "script": ["script.py"],
 }
 SETTINGS = """
+import multiprocessing
+
+multiprocessing.set_start_method("fork", force=True)  # Haystack's workers cannot load Django.
 INSTALLED_APPS += ["haystack", "dbbackup", "post_office", "import_export", "easy_thumbnails"]
 HAYSTACK_CONNECTIONS = {
     "default": {

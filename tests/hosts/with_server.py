@@ -15,9 +15,11 @@ from tests.processes import working_in
 from tests.services import HOST
 
 GUIDE = "docs/how-to/with-server.md"
-SERVERS = Environment("servers", ("gunicorn", "uvicorn", "django-configurations"), ("postgres",))
-# Apart, because it is compiled on installation.
-UWSGI = Environment("uwsgi", ("uwsgi",))
+SERVERS = Environment("servers", ("gunicorn", "uvicorn"), ("postgres",))
+# Apart, because it is compiled on installation, against the library of Debian's Python.
+UWSGI = Environment("uwsgi", ("uwsgi",), django="5.2")
+# Its import hook has only load_module(), which Python 3.15 no longer calls.
+CONFIGURATIONS = Environment("configurations", ("gunicorn", "django-configurations"), django="6.0")
 ADDRESSES = {
     "gunicorn": f"--bind {HOST}:%d",
     "uvicorn": f"--host {HOST} --port %d",

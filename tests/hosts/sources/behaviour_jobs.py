@@ -53,7 +53,7 @@ def threads():
 def process_pools():
     parent = backend_pid()
     for _ in range(5):
-        with multiprocessing.Pool(2) as pool:
+        with multiprocessing.get_context("fork").Pool(2) as pool:
             pool.apply_async(signal.pause)  # busy when the block ends
             assert pool.apply(backend_pid) != parent
     assert backend_pid() == parent

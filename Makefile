@@ -72,7 +72,7 @@ test: ruff ## ruff and the quick tier; needs only Python; SEED=2 changes the ord
 	$(PYTEST) $(QUICK)
 
 # Two stages run at a time, the longest first, so that no core is idle while tests wait.
-CI_STAGES := ci-postgresql ci-smoke ci-mysql lint lint-workflows docs dist
+CI_STAGES := ci-postgresql ci-smoke ci-oldest ci-mysql lint lint-workflows docs dist
 CI_TOOLS := $(VENV)/.browser $(VENV_52)/.installed $(VENV_60)/.installed
 # A recipe that names $(MAKE) directly would also run under --dry-run.
 STAGE := bash .ci/stage $(MAKE) --no-print-directory
@@ -108,8 +108,11 @@ test-all: ## every tier; required before a release
 
 ##@ Stages of test-ci and test-matrix
 .PHONY: $(CI_STAGES) $(MATRIX_STAGES) integration
-ci-postgresql: $(VENV_52)/.installed ## the slower tests, and the quick ones that depend on the database, on PostgreSQL, Python 3.11 and Django 5.2
-	TEST_DATABASE=postgresql $(VENV_52)/bin/python $(RUN_PYTEST) -n auto --tier ci --repeat-sql $(IN_PROCESS)
+ci-postgresql: $(VENV)/.installed ## the slower tests on PostgreSQL
+	TEST_DATABASE=postgresql $(PYTEST) -n auto --tier ci $(IN_PROCESS)
+
+ci-oldest: $(VENV_52)/.installed ## the quick tests that depend on the database, on PostgreSQL, Python 3.11 and Django 5.2
+	TEST_DATABASE=postgresql $(VENV_52)/bin/python $(RUN_PYTEST) -n auto --tier quick --only-sql $(IN_PROCESS)
 
 ci-mysql: $(VENV_60)/.installed ## the SQL tests on MySQL 9, Python 3.13 and Django 6.0
 	@.ci/install-mysql $(or $(TEST_MYSQL_VERSION),9)

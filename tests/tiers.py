@@ -102,9 +102,9 @@ def pytest_addoption(parser):
         help="Run the tests of this tier; may be repeated. Default: quick, unless paths are given.",
     )
     parser.addoption(
-        "--repeat-sql",
+        "--only-sql",
         action="store_true",
-        help="Also run the quick tests whose result depends on the database.",
+        help="Run only the tests whose result depends on the database.",
     )
 
 
@@ -126,8 +126,7 @@ def pytest_collection_modifyitems(config, items):
         tier, vendors = _placement(item)
         if "ci" in tiers and _is_further_database(item, tier):
             tier = tier_of(item.path, "matrix", vendors)
-        is_repeated = config.option.repeat_sql and tier == QUICK and _depends_on_database(item)
-        is_wanted = tier in tiers or is_repeated
+        is_wanted = tier in tiers and (not config.option.only_sql or _depends_on_database(item))
         (selected if is_wanted and connection.vendor in vendors else deselected).append(item)
     config.hook.pytest_deselected(items=deselected)
     items[:] = selected
@@ -142,7 +141,8 @@ def pytest_terminal_summary(terminalreporter, config):
     write = terminalreporter.write_line
     if skipped := _forbidden_skips(config):
         write(f"REQUIRE_SERVICES=1: {skipped} tests were skipped.", red=True)
-    if selected_tiers(config.option) == {QUICK} and not config.option.collectonly:
+    options = config.option
+    if selected_tiers(options) == {QUICK} and not (options.collectonly or options.only_sql):
         write("This was the quick tier. These tiers were left out (make test-all runs them all):")
         for name, tier in TIERS.items():
             if name != QUICK:

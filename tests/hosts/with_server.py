@@ -19,7 +19,7 @@ SERVERS = Environment("servers", ("gunicorn", "uvicorn"), ("postgres",))
 # Apart, because it is compiled on installation, against the library of Debian's Python.
 UWSGI = Environment("uwsgi", ("uwsgi",), django="5.2")
 # Its import hook has only load_module(), which Python 3.15 no longer calls.
-CONFIGURATIONS = Environment("configurations", ("gunicorn", "django-configurations"), django="6.0")
+CONFIGURATIONS = Environment("configurations", ("gunicorn", "django-configurations"), django="5.2")
 ADDRESSES = {
     "gunicorn": f"--bind {HOST}:%d",
     "uvicorn": f"--host {HOST} --port %d",

@@ -151,8 +151,14 @@ def test_the_upgrade_from_the_last_release_loses_and_doubles_no_run(
     for key in COUNTED_QUEUES:
         wait_for_runs_on(releases, key, RELEASED)
 
-    # The old node starts workers that load the new code.
+    # A worker that is loading while the files are replaced would get parts of both releases.
+    host.manage("schedulerctl", "pause-node", "first", "--reason=upgrade", "--yes")
+    host.wait_for(lambda: parent.events("node_paused"), "the pause")
+    host.wait_for_runs("default", count=len(host.runs("default")))
     first.install(ROOT)
+    host.manage("schedulerctl", "resume-node", "first")
+
+    # The old node starts workers that load the new code.
     host.manage("migrate")
     host.create_schedules(
         strict={"job": "shop.logs", "queue": "first", "fail_on_logged_error": True},

@@ -37,6 +37,8 @@ _PROCESS_WIDE = {
 _STANDARD_STREAMS = {"stdout", "stderr", "__stdout__", "__stderr__"}
 _RUN_LOOP = {"run_until_complete", "run_forever"}
 _MAX_OBJECTS = 2000
+# Lazy imports can form a cycle, as `lazy from . import helpers` does in a package's __init__.py.
+_MAX_REEXPORTS = 10
 _OPERATIONS = {"LOAD_GLOBAL", "LOAD_ATTR", "STORE_ATTR", "IMPORT_NAME"}
 # Yielded for a process-wide feature that is recognised by its name rather than by identity, because
 # its module may not be loaded yet.
@@ -113,9 +115,11 @@ def _code_references(code: CodeType, namespace: dict[str, Any]) -> Iterator[obje
         if operation == "LOAD_GLOBAL":
             value = _global(namespace, name)
         elif operation in ("LOAD_ATTR", "LOAD_METHOD"):
-            names = _PROCESS_WIDE.get(_module_attribute(value, "__name__"), ())
-            is_match = name in names or name == "add_signal_handler"
+            module = _module_attribute(value, "__name__")
+            is_match = name in _PROCESS_WIDE.get(module, ()) or name == "add_signal_handler"
             value = _FOUND if is_match else _module_attribute(value, name)
+            if module and value is None:  # It may be a submodule that is imported lazily.
+                value = ModuleType(f"{module}.{name}")
         elif operation == "STORE_ATTR":
             value = _FOUND if name in _STANDARD_STREAMS and _may_be_sys(value, code) else None
         elif operation == "IMPORT_NAME":
@@ -141,7 +145,7 @@ def _module_attribute(module: object, name: str) -> Any:
     return _global(vars(module), name) if type(module) is ModuleType else None
 
 
-def _global(namespace: dict[str, Any], name: str) -> object:
+def _global(namespace: dict[str, Any], name: str, hops: int = _MAX_REEXPORTS) -> object:
     """Return a global. For a lazy import, return what is known of it without importing it."""
     value = namespace.get(name)
     if type(value) is not _LAZY_IMPORT:
@@ -151,8 +155,9 @@ def _global(namespace: dict[str, Any], name: str) -> object:
     module, _, attribute = path.rpartition(".")
     if attribute in _PROCESS_WIDE.get(module, ()):
         return _FOUND
+    owner = sys.modules.get(module)
     if attribute != name and path.startswith(f"{name}."):
         path = name  # "lazy import os.path" binds os.
-    elif type(owner := sys.modules.get(module)) is ModuleType and attribute in vars(owner):
-        return vars(owner)[attribute]
+    elif hops and type(owner) is ModuleType and attribute in vars(owner):
+        return _global(vars(owner), attribute, hops - 1)
     return sys.modules.get(path, ModuleType(path))

@@ -2,6 +2,7 @@ import asyncio
 import io
 import os
 import sys
+from types import ModuleType
 
 import pytest
 
@@ -89,3 +90,24 @@ if sys.version_info >= (3, 15):
             exec(f"lazy {statement}\ndef work(): {use}", namespace)
         registry.job(namespace["work"], name="inspected.work")
         assert inspection.needs_process.__wrapped__("inspected.work") is expected
+
+    @pytest.mark.parametrize(("name", "expected"), [("alarm", True), ("circular", False)])
+    def test_lazy_reexport_is_followed(name, expected, monkeypatch):
+        monkeypatch.setattr(registry, "_jobs", {})
+        namespace, package = {"__name__": "inspected"}, ModuleType("exports")
+        with monkeypatch.context() as patch:
+            patch.delitem(sys.modules, "signal")
+            exec("lazy from signal import alarm\nlazy from exports import circular", vars(package))
+            exec(f"lazy from exports import {name}\ndef work(): {name}()", namespace)
+        monkeypatch.setitem(sys.modules, "exports", package)
+        registry.job(namespace["work"], name="inspected.work")
+        assert inspection.needs_process.__wrapped__("inspected.work") is expected
+
+    def test_lazy_submodule_is_recognized_before_it_is_loaded(monkeypatch):
+        monkeypatch.setattr(registry, "_jobs", {})
+        monkeypatch.delitem(sys.modules, "multiprocessing.pool", raising=False)
+        monkeypatch.setitem(sys.modules, "multiprocessing", ModuleType("multiprocessing"))
+        namespace = {"__name__": "inspected"}
+        exec("lazy import multiprocessing.pool\ndef work(): multiprocessing.pool.Pool()", namespace)
+        registry.job(namespace["work"], name="inspected.work")
+        assert inspection.needs_process.__wrapped__("inspected.work")

@@ -171,7 +171,7 @@ def _sufficient_sources(directive: str) -> set[str]:
     return {"'self'", "*", "https:", *(["<CSP_NONCE_SENTINEL>"] if has_nonces else [])}
 
 
-def _sources(policy: dict[str, Any], directive: str) -> set[str]:
+def _sources(policy: Mapping[str, Any], directive: str) -> set[str]:
     """Return the sources that a directive allows, or "*" if no policy covers it."""
     sources = policy.get(directive, policy.get("default-src", ["*"]))
     return {sources} if isinstance(sources, str) else {str(source) for source in sources or ()}

@@ -79,7 +79,7 @@ def test_extend_makes_as_many_as_are_wanted_once() -> None:
 
 @only_postgresql
 def test_prune_drops_expired_partitions() -> None:
-    partition_as_if_earlier(days=100)
+    partition_as_if_earlier(days=110)  # The first partition starts up to 32 days later.
     schedule = make_invoice_schedule()
     for days in (1, 70):
         at = database_now() - timedelta(days=days)

@@ -16,6 +16,7 @@ from distcron_app.conf import Environment, current_environment
 from distcron_app.database.bulk import update_rows
 from distcron_app.database.instants import DatabaseNow, InstantField
 from distcron_app.jobs.tasks.django_tasks import JOB_PREFIX
+from distcron_app.jobs.workloads import TASKS, Workload
 from distcron_app.models.base import PrimaryQuerySet
 from distcron_app.models.environments import HAS_OWN_ENVIRONMENTS, runs_elsewhere, runs_here
 from distcron_app.models.failing import is_failing
@@ -54,6 +55,10 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
     def here(self, environment: Environment | None = None) -> ScheduleQuerySet:
         """Return the schedules that start automatically and alert in this environment."""
         return self.filter(runs_here(environment))
+
+    def of(self, workload: Workload) -> ScheduleQuerySet:
+        """Return users' schedules, or the rows that hold the options and pauses of tasks."""
+        return self.filter(IS_OF_TASK if workload is TASKS else ~IS_OF_TASK)
 
     def tasks(self) -> ScheduleQuerySet:
         """Return the rows that hold the options and pauses of tasks."""

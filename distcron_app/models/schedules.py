@@ -25,6 +25,7 @@ from distcron_app.errors import StaleVersion, TimetableError
 from distcron_app.jobs import registry
 from distcron_app.jobs.concurrency_keys import render_key
 from distcron_app.jobs.tasks.django_tasks import is_task_job
+from distcron_app.jobs.workloads import Workload, workload_of
 from distcron_app.language import gettext_lazy as _
 from distcron_app.lazy import deferred
 from distcron_app.models import one_off_skips, replanning, schedule_validation
@@ -508,6 +509,10 @@ class Schedule(Policies):
         has_no_queue = self.overlap in (self.Overlap.SKIP, self.Overlap.ALLOW)
         waits = is_unique and has_no_queue and self.max_queued
         return self.Overlap.QUEUE_ALL if waits else self.overlap
+
+    @property
+    def workload(self) -> Workload:
+        return workload_of(str(self.job))
 
     @property
     def is_task(self) -> bool:

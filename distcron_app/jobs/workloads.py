@@ -1,0 +1,113 @@
+"""The two kinds of work, schedules and tasks, and everything in which they differ.
+
+A task is stored as a manual schedule and its calls as runs, so both kinds share the claim, retries
+and recovery. Other code asks the workload what it allows and how it is worded. A query chooses one
+with ``Schedule.objects.of()`` or ``Run.objects.of()``. On a node, each workload has its own slots
+and workers, so that no number of tasks can delay a schedule.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from typing import TYPE_CHECKING, Literal
+
+from django.utils.translation import gettext_lazy as _
+from django.utils.translation import ngettext_lazy
+
+from distcron_app.jobs import registry
+from distcron_app.jobs.tasks.django_tasks import JOB_PREFIX
+
+if TYPE_CHECKING:
+    from django_stubs_ext import StrOrPromise
+
+# What a user can do besides pausing, resuming, deleting, cancelling and retrying. "edit" includes
+# whatever writes or copies the definition: duplicating, reverting, linking, import and export.
+Action = Literal["run", "backfill", "edit", "explain"]
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True, eq=False, repr=False)
+class Workload:
+    # Also the name of the route of its list.
+    name: Literal["schedules", "tasks"]
+    actions: frozenset[Action]
+    # Whether it can have a timetable, and so a time zone, a next run and missed runs.
+    has_times: bool
+    # Whether its runs are separate calls, each with its own arguments, instead of repeats of the
+    # same work. One call's success then says nothing about another's failure.
+    has_calls: bool
+
+    title: StrOrPromise
+    time_label: StrOrPromise
+    # Why an action that is not in ``actions`` is refused.
+    refusal: StrOrPromise = ""
+    without_timetable: StrOrPromise
+    already_paused: StrOrPromise
+    not_paused: StrOrPromise
+    while_paused: StrOrPromise
+    defined_in_code: StrOrPromise
+    # Takes "key" and "place".
+    delete_in_code: StrOrPromise
+    deletion_note: StrOrPromise = ""
+    # Takes a number.
+    changed: StrOrPromise
+
+    def __repr__(self) -> str:
+        return self.name.upper()
+
+    @property
+    def is_used(self) -> bool:
+        return self is SCHEDULES or registry.has_tasks()
+
+    def allows(self, action: Action) -> bool:
+        return action in self.actions
+
+
+SCHEDULES = Workload(
+    name="schedules",
+    actions=frozenset({"run", "backfill", "edit", "explain"}),
+    has_times=True,
+    has_calls=False,
+    title=_("Schedules"),
+    time_label=_("Scheduled time"),
+    without_timetable=_("the schedule only runs manually or when triggered by another schedule"),
+    already_paused=_("The schedule is already paused."),
+    not_paused=_("The schedule is not paused, so there is nothing to resume."),
+    while_paused=_("No scheduled runs start until the schedule is resumed."),
+    defined_in_code=_("This schedule is defined in code. Remove it there, or pause it."),
+    delete_in_code=_("schedule %(key)r: defined in code (%(place)s). Remove it there first."),
+    changed=ngettext_lazy("%d schedule changed.", "%d schedules changed."),
+)
+TASKS = Workload(
+    name="tasks",
+    actions=frozenset(),
+    has_times=False,
+    has_calls=True,
+    title=_("Tasks"),
+    time_label=_("Enqueued"),
+    refusal=_(
+        "This is a task. Only enqueue() can start it, and the TASKS setting has its options."
+    ),
+    without_timetable=_("a task only runs when it is enqueued"),
+    already_paused=_("The task is already paused."),
+    not_paused=_("The task is not paused."),
+    while_paused=_("Waiting runs are held until the task is resumed."),
+    defined_in_code=_("This task is defined in code. Remove it there, or pause it."),
+    delete_in_code=_("task %(key)r: defined in code (%(place)s). Remove it there first."),
+    deletion_note=_("Deleting a task cancels its waiting runs."),
+    changed=ngettext_lazy("%d task changed.", "%d tasks changed."),
+)
+WORKLOADS = (SCHEDULES, TASKS)
+
+
+def in_use() -> list[Workload]:
+    """Return the workloads of this project, so that one without tasks makes no query for them."""
+    return [workload for workload in WORKLOADS if workload.is_used]
+
+
+def workload_of(job: str) -> Workload:
+    """Return the workload of the job with this name."""
+    return TASKS if job.startswith(JOB_PREFIX) else SCHEDULES
+
+
+def workload_of_trigger(trigger: str) -> Workload:
+    return TASKS if trigger == "task" else SCHEDULES

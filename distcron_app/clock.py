@@ -14,6 +14,8 @@ EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 # The clock that keeps counting during suspend: CLOCK_BOOTTIME on Linux, CLOCK_MONOTONIC on macOS.
 _UPTIME_CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
+# Limit the exponent, because larger powers overflow. By then, the delay has reached any maximum.
+_MAX_DOUBLINGS = 40
 
 
 class Clock:
@@ -38,3 +40,12 @@ class Clock:
 def utc_now() -> datetime:
     """Return the host's time as aware UTC, regardless of USE_TZ. Used as a field default."""
     return Clock().now()
+
+
+def backoff_seconds(doublings: int, first: float, longest: float) -> float:
+    """Return a delay that starts at ``first`` and has doubled so many times, up to ``longest``.
+
+    >>> [backoff_seconds(doublings, 1.0, 5.0) for doublings in (0, 1, 2, 9999)]
+    [1.0, 2.0, 4.0, 5.0]
+    """
+    return min(longest, first * 2.0 ** min(doublings, _MAX_DOUBLINGS))

@@ -7,8 +7,9 @@ a hint needs a known synonym, a missing or different unit, or a single typo.
 
 from __future__ import annotations
 
+import difflib
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
 from django.utils.translation import gettext as _
 
@@ -66,7 +67,7 @@ def correct_typo(text: str, names: Collection[str]) -> str | None:
     >>> correct_typo("fromat", ["format", "secret"]), correct_typo("from", ["format", "secret"])
     ('format', None)
     """
-    matches = [name for name in names if is_within_one_edit(text, name)]
+    matches = close_names(text, names)
     return matches[0] if len(matches) == 1 else None
 
 
@@ -77,9 +78,12 @@ def _with_unit(stem: str, settings: Collection[str]) -> str | None:
     return related[0] if is_match else None
 
 
-def is_within_one_edit(first: str, second: str) -> bool:
-    """Return whether at most one character was added, omitted, replaced or transposed."""
-    while first and second and first[0] == second[0]:
-        first, second = first[1:], second[1:]
-    is_swap = first[:2] == second[:2][::-1] and first[2:] == second[2:]
-    return is_swap or first[1:] in (second, second[1:]) or first == second[1:]
+def close_names(text: str, names: Iterable[str]) -> list[str]:
+    """Return the names that differ from ``text`` in one added, omitted, replaced or moved letter.
+
+    difflib's fixed cutoff would accept more differences in a longer name.
+    """
+    as_long = [name for name in names if abs(len(name) - len(text)) <= 1]
+    return (
+        difflib.get_close_matches(text, as_long, cutoff=(len(text) - 1) / len(text)) if text else []
+    )

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection
 
-from distcron_app.conf.suggestions import is_within_one_edit
+from distcron_app.conf.suggestions import close_names
 
 _SYNONYMS = {
     "max_attempts": "attempts retries retry max_retries max_retry max_tries tries retry_count",
@@ -51,7 +51,7 @@ def suggest_option(name: str, known: Collection[str]) -> str | None:
     name = _normalize(name)
     if name in spellings:
         return spellings[name]
-    options = {option for spelling, option in spellings.items() if _is_typo(name, spelling)}
+    options = {spellings[word] for word in close_names(name, spellings) if _is_typo(name, word)}
     return options.pop() if len(options) == 1 else None
 
 
@@ -64,4 +64,4 @@ def _is_typo(typed: str, word: str) -> bool:
     # another word: run_as is not a typo for run_at.
     if len(typed) == len(word) <= 5 and sorted(typed) != sorted(word):
         return False
-    return len(word) > 2 and is_within_one_edit(typed, word)
+    return len(word) > 2

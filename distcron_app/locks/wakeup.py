@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
-from distcron_app.clock import Clock
+from distcron_app.clock import Clock, backoff_seconds
 from distcron_app.conf import Config, get_config
 from distcron_app.lazy import deferred
 from distcron_app.locks.redis_clients import get_client
@@ -35,8 +35,7 @@ logger = logging.getLogger("distcron.wakeup")
 # The longest wait for a message. It does not delay wake-ups, but bounds how late the thread notices
 # a failover or a stop.
 _WAIT_SECONDS = 3.0
-_FIRST_BACKOFF_SECONDS = 0.1
-_MAX_BACKOFF_SECONDS = 5.0
+_BACKOFF_SECONDS = (0.1, 5.0)
 # After a Redis error, new tasks are not announced there for this long. Otherwise, each request that
 # enqueues one would wait for a hung Redis.
 _TASK_BACKOFF_SECONDS = 10.0
@@ -112,15 +111,14 @@ class WakeupListener:
             self._thread.join(timeout)
 
     def _run(self, config: Config) -> None:
-        backoff_seconds = 0.0
-        while not self._stopping.wait(backoff_seconds):
+        delay, failures = 0.0, 0
+        while not self._stopping.wait(delay):
             try:
-                self._listen(config, is_first=backoff_seconds == 0.0)
-                backoff_seconds = _FIRST_BACKOFF_SECONDS
+                self._listen(config, is_first=delay == 0.0)
+                failures = 1
             except _errors() as error:
                 # Reset the backoff if the connection had been working.
-                was_ready = self.ready.is_set()
-                backoff_seconds = _next_backoff(0.0 if was_ready else backoff_seconds)
+                failures = 1 if self.ready.is_set() else failures + 1
                 logger.info("wakeup_disconnected cause=%r", str(error))
             except Exception:
                 # Ignore any error after a stop, because the process may have closed the connection
@@ -129,6 +127,7 @@ class WakeupListener:
                     raise
             finally:
                 self.ready.clear()
+            delay = backoff_seconds(failures - 1, *_BACKOFF_SECONDS)
 
     def _listen(self, config: Config, *, is_first: bool) -> None:
         """Handle messages until a stop or a failover.
@@ -165,10 +164,6 @@ def _channel(config: Config) -> str:
     # Use the locks' hash tag. In a Cluster, the channel then works whenever the locks do, and lock
     # traffic keeps the client informed of which server has the slot.
     return f"{{{config.namespace}:lock}}-wakeup"
-
-
-def _next_backoff(seconds: float) -> float:
-    return min(max(seconds * 2, _FIRST_BACKOFF_SECONDS), _MAX_BACKOFF_SECONDS)
 
 
 def _errors() -> tuple[type[Exception], ...]:

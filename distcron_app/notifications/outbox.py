@@ -13,6 +13,7 @@ from datetime import timedelta
 
 from django.db.models import F, Max, Q, QuerySet
 
+from distcron_app.clock import backoff_seconds
 from distcron_app.conf import Config
 from distcron_app.database.bulk import MAX_ROWS, inline_ids
 from distcron_app.database.instants import DatabaseNow, database_now
@@ -30,8 +31,7 @@ logger = logging.getLogger("distcron.notifications")
 _RESERVATION = timedelta(minutes=5)
 # Renew the reservation after this many requests, which fit into it even if each is slow.
 _RENEW_EVERY = 8
-_FIRST_BACKOFF = timedelta(seconds=30)  # the delay doubles after each try
-_MAX_BACKOFF = timedelta(hours=1)
+_BACKOFF_SECONDS = (30.0, 3600.0)
 _MAX_TRIES = 12  # the tries span about five hours
 _RETENTION = timedelta(days=30)
 
@@ -182,7 +182,7 @@ def _schedule_retry(recipient: str, rows: list[Notification], error: NotSent) ->
     if retryable:
         tries = max(row.tries for row in retryable)
         requested = timedelta(seconds=error.retry_after_seconds)
-        delay = max(requested, min(_FIRST_BACKOFF * 2 ** (tries - 1), _MAX_BACKOFF))
+        delay = max(requested, timedelta(seconds=backoff_seconds(tries - 1, *_BACKOFF_SECONDS)))
         storing.update(
             reserved.filter(pk__in=[row.pk for row in retryable]),
             token="",

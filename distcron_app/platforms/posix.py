@@ -10,10 +10,8 @@ import select
 import shlex
 import signal
 import socket
-import subprocess
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from pathlib import Path
 
 # The words with which a run's error describes a killed process.
 KILLED = "killed by signal 9 (SIGKILL)"
@@ -165,17 +163,6 @@ def signals_blocked(signals: Iterable[int]) -> Iterator[None]:
         yield
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, previous)
-
-
-def resident_bytes(pid: int) -> int | None:
-    """Return the resident set size of a process, or None if it is unavailable."""
-    with contextlib.suppress(OSError, ValueError, IndexError, subprocess.SubprocessError):
-        if sys.platform == "linux":
-            pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
-            return pages * os.sysconf("SC_PAGE_SIZE")
-        command = ["/bin/ps", "-o", "rss=", "-p", str(pid)]
-        return int(subprocess.check_output(command, timeout=1)) * 1024  # noqa: S603
-    return None
 
 
 def _spawn(argv: list[str], env: Mapping[str, str], output: int) -> int:

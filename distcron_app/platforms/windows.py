@@ -306,12 +306,6 @@ def signals_blocked(signals: Iterable[int]) -> contextlib.AbstractContextManager
     return contextlib.nullcontext()
 
 
-def resident_bytes(pid: int) -> int | None:
-    with contextlib.suppress(psutil.Error, OSError):
-        return int(psutil.Process(pid).memory_info().rss)
-    return None
-
-
 def _members(job: int, room: int = 64) -> set[int]:
     """Return the pids in a job object.
 

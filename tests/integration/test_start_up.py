@@ -37,7 +37,16 @@ CHECKS = {
         "transfer.from_code.code_schedules",
     ),
 }
-LIBRARIES = {"celery", "croniter", "dateutil", "django_redis", "icalendar", "redis", "yaml"}
+LIBRARIES = {
+    "celery",
+    "croniter",
+    "dateutil",
+    "django_redis",
+    "icalendar",
+    "psutil",
+    "redis",
+    "yaml",
+}
 
 WEB_PROCESS = """
 from django.core.wsgi import get_wsgi_application

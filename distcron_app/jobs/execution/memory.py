@@ -5,8 +5,14 @@ from __future__ import annotations
 import contextlib
 import sys
 from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
-from distcron_app.platforms import native
+from distcron_app.lazy import deferred
+
+if TYPE_CHECKING:
+    import psutil
+else:
+    psutil = deferred("psutil")
 
 _MB = 1024 * 1024
 
@@ -38,5 +44,6 @@ def limited(limit_mb: int | None) -> Iterator[None]:
 
 def resident_mb(pid: int) -> float | None:
     """Return the resident set size of a process, or None if it is unavailable."""
-    size = native.resident_bytes(pid)
-    return None if size is None else size / _MB
+    with contextlib.suppress(psutil.Error, OSError):
+        return float(psutil.Process(pid).memory_info().rss / _MB)
+    return None

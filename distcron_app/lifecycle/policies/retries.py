@@ -8,13 +8,12 @@ import random
 from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
 
+from distcron_app.clock import backoff_seconds
 from distcron_app.errors import GiveUp
 from distcron_app.models import Schedule
 
 logger = logging.getLogger("distcron.lifecycle")
 
-# Limit the exponent, because larger powers overflow. By then, the delay has reached any maximum.
-_MAX_DOUBLINGS = 40
 _GIVE_UP = f"{GiveUp.__module__}.{GiveUp.__qualname__}"
 # The fields that ``retry_policy`` reads.
 RETRY_POLICY_FIELDS = (
@@ -121,7 +120,7 @@ def delay_range(policy: RetryPolicy, attempt: int) -> tuple[float, float]:
     if policy.backoff == "list":
         delay = policy.delays[min(attempt, len(policy.delays)) - 1]
     elif policy.backoff == "exponential":
-        delay = policy.delays[0] * 2 ** min(attempt - 1, _MAX_DOUBLINGS)
+        delay = backoff_seconds(attempt - 1, policy.delays[0], policy.longest)
     else:
         delay = policy.delays[0]
     delay = min(delay, policy.longest)

@@ -12,6 +12,7 @@ from typing import Any, Protocol, cast
 
 from django.core.management.base import CommandParser
 
+from distcron_app.conf.suggestions import close_names
 from distcron_app.language import gettext_lazy
 from distcron_app.management.cli.output.console import Console
 from distcron_app.queries.json_schema import Schemas
@@ -51,6 +52,27 @@ GROUPS = (
 NAMES = tuple(name for _title, names in GROUPS for name in names)
 # Other names of subcommands, as documented in the command-line reference.
 ALIASES = {"again": "retry", "output": "logs"}
+_SYNONYMS = {
+    "add": ("create", "new"),
+    "cancel": ("abort", "kill"),
+    "delete": ("del", "remove", "rm"),
+    "doctor": ("check",),
+    "edit": ("change", "set", "update"),
+    "end-silence": ("unmute", "unsilence"),
+    "failures": ("errors", "failed"),
+    "jobs": ("tasks",),
+    "list": ("ls", "schedules"),
+    "nodes": ("workers",),
+    "pause": ("disable", "suspend"),
+    "resume": ("enable", "unpause"),
+    "retry": ("replay", "requeue", "rerun"),
+    "run": ("execute", "trigger"),
+    "runs": ("history", "search"),
+    "show": ("describe", "get", "info", "inspect"),
+    "silence": ("mute",),
+    "status": ("health",),
+    "test-notify": ("test-alert",),
+}
 
 
 class Subcommand(Protocol):
@@ -71,3 +93,15 @@ def load_subcommand(name: str) -> Subcommand:
     if keyword.iskeyword(module):
         module += "_"
     return cast(Subcommand, import_module(f"{__package__}.subcommands.{module}"))
+
+
+def suggest_subcommands(word: str) -> list[str]:
+    """Return every subcommand that ``word`` plausibly stands for.
+
+    Only synonyms and single typos count. Similarity alone misleads: "unpause" resembles "pause".
+    """
+    word = word.lower().replace("_", "-")
+    synonyms = [name for name in NAMES if word in (name, *_SYNONYMS.get(name, ()))]
+    # Require the same first letter, because a prefix can reverse the meaning.
+    candidates = [name for name in (*NAMES, *ALIASES) if name[0] == word[:1]]
+    return synonyms or [ALIASES.get(name, name) for name in close_names(word, candidates)]

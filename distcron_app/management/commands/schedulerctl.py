@@ -22,9 +22,13 @@ from distcron_app.management.cli.arguments import add_output_flags, set_argparse
 from distcron_app.management.cli.exits import INTERRUPTED, USAGE, Exit, Notice, errors_as_exits
 from distcron_app.management.cli.output.console import Console, OutputOptions, Stream, wants_colour
 from distcron_app.management.cli.parser import add_subcommands
-from distcron_app.management.cli.registry import ALIASES, NAMES, load_subcommand
+from distcron_app.management.cli.registry import (
+    ALIASES,
+    NAMES,
+    load_subcommand,
+    suggest_subcommands,
+)
 from distcron_app.management.cli.standstill import delays_reported
-from distcron_app.management.cli.suggestions import suggest_subcommands
 from distcron_app.timetable.zones import parse_zone
 
 

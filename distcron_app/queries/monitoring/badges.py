@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import re
 import unicodedata
 from datetime import datetime
+from typing import TYPE_CHECKING
 from urllib.parse import quote
 
 from django.core.signing import BadSignature, Signer
@@ -14,6 +14,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import pgettext
 
 from distcron_app.formatting import LATENESS_LABELS
+from distcron_app.lazy import deferred
 from distcron_app.models import Schedule
 from distcron_app.models.predictions import Prediction
 from distcron_app.queries.chains.dropped_children import find_dropped
@@ -21,9 +22,13 @@ from distcron_app.queries.history.last_outcomes import read_last_outcomes
 from distcron_app.queries.history.runs import newest_runs
 from distcron_app.queries.history.statistics import count_consecutive_failures
 
+if TYPE_CHECKING:
+    import icalendar
+else:
+    icalendar = deferred("icalendar")
+
 _RUNS_READ = 20
 _FEED_RUNS = 50
-_MAX_LINE_OCTETS = 70  # iCalendar allows 75 per line; this leaves room for folding
 # Each color has a contrast ratio of at least 4.5:1 with white text.
 _GREEN, _RED, _AMBER, _GREY = "#1a7a41", "#c02a25", "#955800", "#596170"
 _MAX_NAME_LENGTH = 40
@@ -83,39 +88,18 @@ def badge(schedule: Schedule, verdict: str = "") -> SafeString:
 
 def feed(schedule: Schedule, now: datetime) -> str:
     """Render the next runs as iCalendar (RFC 5545), with a stable UID per scheduled time."""
-    lines = ["BEGIN:VCALENDAR", "VERSION:2.0", "PRODID:-//distcron//EN"]
+    calendar = icalendar.Calendar(version="2.0", prodid="-//distcron//EN")
     delayed = Prediction(schedule, now).catch_up
     for at in schedule.upcoming(_FEED_RUNS):
         if schedule.excluded(at):
             continue
-        lines += [
-            "BEGIN:VEVENT",
-            f"UID:{quote(schedule.key, safe='')}-{at:%Y%m%dT%H%M%SZ}@distcron",
-            f"DTSTAMP:{now:%Y%m%dT%H%M%SZ}",
-            f"DTSTART:{delayed.get(at, at):%Y%m%dT%H%M%SZ}",
-            f"SUMMARY:{_escaped(schedule.name)}",
-            "END:VEVENT",
-        ]
-    return "".join(f"{_folded(line)}\r\n" for line in (*lines, "END:VCALENDAR"))
-
-
-def _escaped(text: str) -> str:
-    """Escape an iCalendar text value.
-
-    >>> print(_escaped("Close; then, mail"))
-    Close\\; then\\, mail
-    """
-    return re.sub(r"([\\;,])", r"\\\1", " ".join(text.split()))
-
-
-def _folded(line: str) -> str:
-    """Fold a long content line (RFC 5545, section 3.1)."""
-    parts = [""]
-    for character in line:
-        if len((parts[-1] + character).encode()) > _MAX_LINE_OCTETS:
-            parts.append("")
-        parts[-1] += character
-    return "\r\n ".join(parts)
+        event = icalendar.Event()
+        event.add("uid", f"{quote(schedule.key, safe='')}-{at:%Y%m%dT%H%M%SZ}@distcron")
+        event.add("dtstamp", now)
+        event.add("dtstart", delayed.get(at, at))
+        event.add("summary", " ".join(schedule.name.split()))
+        calendar.add_component(event)
+    return str(calendar.to_ical(), "utf-8")
 
 
 def _state(schedule: Schedule, verdict: str) -> tuple[str, str]:

@@ -22,7 +22,7 @@ from django.conf import settings
 from django.db import DatabaseError, InterfaceError
 
 from distcron_app import lifecycle
-from distcron_app.clock import Clock
+from distcron_app.clock import Clock, backoff_seconds
 from distcron_app.conf import Config, get_config
 from distcron_app.database.deadline import response_deadline
 from distcron_app.database.failover import close_if_outdated, follow_primary
@@ -305,15 +305,17 @@ class Consumer:
 
     def _retry_on_db_error(self, action: Callable[[], T]) -> T:
         """Run ``action`` on the database thread. Retry with backoff; re-raise at shutdown."""
-        delay, max_delay = _DATABASE_BACKOFF_SECONDS
+        failures = 0
         while True:
             try:
                 return self._db_executor.submit(_close_connection_on_error, action).result()
             except (DatabaseError, InterfaceError) as error:
                 log_failure(logger, "database_away", error)
-                if self._clock.wait(self._stopping, delay):
+                if self._clock.wait(
+                    self._stopping, backoff_seconds(failures, *_DATABASE_BACKOFF_SECONDS)
+                ):
                     raise
-                delay = min(max_delay, delay * 2)
+                failures += 1
 
 
 def _close_connection_on_error(action: Callable[[], T]) -> T:

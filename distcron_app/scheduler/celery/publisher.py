@@ -17,7 +17,7 @@ from datetime import timedelta
 from django.db import DatabaseError, InterfaceError
 
 from distcron_app import lifecycle
-from distcron_app.clock import Clock
+from distcron_app.clock import Clock, backoff_seconds
 from distcron_app.conf import Config
 from distcron_app.database.deadline import response_deadline
 from distcron_app.database.failover import follow_primary
@@ -233,9 +233,7 @@ class CeleryPublisher:
         return sent
 
     def _backoff_seconds(self) -> float:
-        initial, maximum = _RETRY_SECONDS
-        delay: float = min(maximum, initial * 2 ** min(self._failures - 1, 8))
-        return delay
+        return backoff_seconds(self._failures - 1, *_RETRY_SECONDS)
 
     def _resend(self) -> bool:
         """Resend the messages of runs that Celery has not started.

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 
 from django.utils.translation import gettext as _
 
-from distcron_app.clock import Clock
+from distcron_app.clock import Clock, backoff_seconds
 from distcron_app.conf.constants import CLOCK_OFFSET_ALERT_MS
 from distcron_app.database.error_kinds import (
     describe_failure,
@@ -98,8 +98,7 @@ class NodeHealth:
                 CONTENTION_SECONDS if is_contention(error) else self._stall_seconds
             )
         self._failure_count += 1
-        low, high = BACKOFF_SECONDS
-        delay: float = min(high, low * 2 ** min(self._failure_count, 8))
+        delay = backoff_seconds(self._failure_count, *BACKOFF_SECONDS)
         return delay * random.uniform(0.5, 1.0)  # noqa: S311
 
     @property

@@ -3,7 +3,8 @@
 Each worker marks its processes in two ways: it leads a session, and it puts its pid in an
 environment variable. A process belongs to the worker if it has either mark or descends from a
 process that does. On Linux the fork server adopts all orphans, so only its descendants are
-searched; elsewhere ``ps`` lists the processes.
+searched; elsewhere psutil lists the processes. Linux reads /proc without psutil, which is many
+times slower at listing descendants, and knows neither a thread's children nor an exec in progress.
 
 A process is detached if it has left the worker's session. A detached process outlives a successful
 run.
@@ -16,19 +17,27 @@ import ctypes
 import functools
 import os
 import signal
-import subprocess
 import sys
 import threading
 import warnings
 from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from distcron_app.clock import Clock
+from distcron_app.lazy import deferred
+
+if TYPE_CHECKING:
+    import psutil
+else:
+    psutil = deferred("psutil")
 
 _WORKER_VARIABLE = "DISTCRON_WORKER_PID"
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
 _PF_EXITING = 0x4
+# psutil's names for the states of /proc.
+_STATES = {"running": b"R", "disk-sleep": b"D", "zombie": b"Z", "dead": b"X"}
 # Linux's __WALL: include children that were created without an exit signal.
 _WAIT_ALL = 0x40000000
 # How long to wait for killed processes to disappear. Giving up is safe: a process in
@@ -75,7 +84,7 @@ class ProcessTable:
         self._names: dict[int, str] = {}
         self._runnable: set[int] = set()
         if sys.platform != "linux":
-            self._read_ps()
+            self._read_all()
         elif server_pid and os.path.exists(f"/proc/{server_pid}/task/{server_pid}/children"):
             self._read_tree(server_pid, skip)
         else:
@@ -124,19 +133,17 @@ class ProcessTable:
             stat = Path(f"/proc/{pid}/stat").read_bytes()
             name, _bracket, fields = stat.partition(b"(")[2].rpartition(b")")
             state, parent = fields.split()[:2]
-            self._record(pid, int(parent), state, name)
+            self._record(pid, int(parent), state, name.decode(errors="replace"))
 
-    def _read_ps(self) -> None:
-        command = ["/bin/ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "stat=", "-o", "ucomm="]
-        with contextlib.suppress(OSError), subprocess.Popen(command, stdout=subprocess.PIPE) as ps:  # noqa: S603
-            for pid, parent, state, *name in map(bytes.split, ps.communicate()[0].splitlines()):
-                if int(pid) != ps.pid:
-                    self._record(int(pid), int(parent), state[:1], b" ".join(name))
+    def _read_all(self) -> None:
+        for process in psutil.process_iter(["ppid", "status", "name"], ad_value=""):
+            parent, status, name = (process.info[key] for key in ("ppid", "status", "name"))
+            self._record(process.pid, parent or 0, _STATES.get(status, b"S"), name)
 
-    def _record(self, pid: int, parent: int, state: bytes, name: bytes) -> None:
+    def _record(self, pid: int, parent: int, state: bytes, name: str) -> None:
         if state not in b"ZX":
             self._parents[pid] = parent
-            self._names[pid] = name.decode(errors="replace")
+            self._names[pid] = name
             if state in b"RD":
                 self._runnable.add(pid)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from distcron_app.management.cli.suggestions import suggest_subcommands
+from distcron_app.management.cli.registry import suggest_subcommands
 from distcron_app.transfer.importer import COLUMNS
 from tests.factories import make_invoice_schedule, make_past_run
 from tests.integration.schedulerctl import ctl

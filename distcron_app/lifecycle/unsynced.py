@@ -1,7 +1,7 @@
 """Find the schedules that are defined in a node's code, but are not stored as defined.
 
 Only a node knows the code that it runs, so it stores these schedules in ``Node.unsynced``.
-``queries.monitoring.unsynced`` decides which of them are stalls.
+``queries.waiting.unsynced`` decides which of them are stalls.
 """
 
 from __future__ import annotations

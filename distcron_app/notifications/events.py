@@ -33,7 +33,7 @@ from distcron_app.notifications import failed_calls
 from distcron_app.notifications.dropped_times import among_catch_ups, span_of
 from distcron_app.notifications.streaks import reportable_failures
 from distcron_app.queries.chains.dropped_children import IS_OVERLAPPED_CHILD, WANTS_EVERY_CHILD
-from distcron_app.queries.monitoring.stalls import CLOCK_TOLERANCE
+from distcron_app.queries.waiting.causes import CLOCK_TOLERANCE
 from distcron_app.timetable.rules import Span
 
 Event = Notification.Event

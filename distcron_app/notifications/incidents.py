@@ -42,19 +42,15 @@ from distcron_app.notifications.scanner import (
     with_targets,
 )
 from distcron_app.queries.cluster.nodes import Membership, read_membership
-from distcron_app.queries.monitoring.stalls import (
-    Cause,
-    Stall,
-    classify_schedules,
-    may_have_stalls,
-)
+from distcron_app.queries.monitoring.stalls import classify_schedules, may_have_stalls
+from distcron_app.queries.waiting.causes import CAUSES, Stall
 
 Event = Notification.Event
 
 _MAX_INTERVAL_SECONDS = 10.0
 # Limits the time and memory of one check. Further alerts are raised by the next checks.
 _MAX_ALERTS = 2000
-_CAUSED_BY_A_RUN = (Cause.SKIPPED.name.lower(), Cause.TIMEOUT.name.lower())
+_CAUSED_BY_A_RUN = {cause.reason for cause in CAUSES if cause.is_caused_by_run}
 
 
 @dataclasses.dataclass(slots=True)
@@ -129,7 +125,8 @@ def next_change_at(config: Config) -> datetime | None:
 def _compare(members: Membership, config: Config) -> _Changes:
     now, changes = members.now, _Changes()
     incidents, taken = _read_incidents()
-    stalls = classify_schedules(members, config).stalls
+    verdicts = classify_schedules(members, config)
+    stalls = verdicts.stalls
     if not (stalls or incidents):
         return changes
     due: dict[int, BaseIncident] = {}
@@ -148,7 +145,7 @@ def _compare(members: Membership, config: Config) -> _Changes:
             due[pk] = incident
         elif incident.alerted_at is not None:
             alerted[pk] = incident
-    unsaved = {pk: stall.unsynced for pk, stall in stalls.items() if stall.unsynced and pk < 0}
+    unsaved = {pk: schedule for pk, schedule in verdicts.unsynced.items() if pk < 0}
     names = _names_to_alert(due, alerted, unsaved, config)
     schedules = with_targets().in_bulk(list(names))
     schedules |= {pk: unsaved[pk] for pk in names if pk in unsaved}
@@ -191,9 +188,7 @@ def _all_incidents() -> QuerySet[Any]:
 def _is_alert_due(incident: BaseIncident, stall: Stall, config: Config, now: datetime) -> bool:
     if incident.alerted_at is not None:
         return bool(now - incident.alerted_at >= timedelta(hours=config.notify_remind_hours))
-    # An unserved queue or an exceeded timeout alerts only once it has lasted for the misfire grace
-    # period. Both occur briefly when a node restarts or a job is being stopped.
-    if stall.cause in (Cause.UNSERVED_QUEUE, Cause.TIMEOUT):
+    if stall.is_often_brief:
         return bool(now - incident.opened_at >= timedelta(seconds=config.misfire_grace_seconds))
     return True
 
@@ -243,7 +238,7 @@ def _raise(
         "alert": alert_key(schedule, "stalled", config),
         "since": incident.opened_at.isoformat(),
         "problem": stall.problem.value,
-        "reason": stall.cause.name.lower(),
+        "reason": stall.reason,
     }
     details: dict[str, Any] = {"error": stall.describe(schedule), "run": stall.run_id}
     if stall.full_slots:

@@ -13,7 +13,7 @@ from distcron_app.models import Node, Notification, NotificationLook, Run
 from distcron_app.notifications.events import STABLE_AFTER, has_recipients, recovering_tasks
 from distcron_app.notifications.incidents import next_change_at
 from distcron_app.queries.cluster.nodes import read_membership
-from distcron_app.queries.monitoring.unsynced import stall_times
+from distcron_app.queries.waiting.unsynced import stall_times
 
 _SECOND = timedelta(seconds=1)
 

@@ -125,12 +125,12 @@ def _blocked(verdicts: Verdicts) -> list[Finding]:
             subject=schedule.key,
             text=stalls[schedule.pk].describe(schedule),
             consequence=_("Nodes follow the database, not the code.")
-            if stalls[schedule.pk].unsynced
+            if schedule.pk in verdicts.unsynced
             else _("Its runs keep waiting.")
             if schedule.is_task
             else _("The schedule is not running."),
             fix=sync_advice()
-            if stalls[schedule.pk].unsynced
+            if schedule.pk in verdicts.unsynced
             else _("For details run: python manage.py schedulerctl show %s")
             % (stalls[schedule.pk].run_id or schedule.key),
         )

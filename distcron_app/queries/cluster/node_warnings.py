@@ -100,7 +100,7 @@ def _old_code(members: Membership) -> Iterator[Finding]:
 def _other_settings(members: Membership) -> Iterator[Finding]:
     """Warn about this environment's nodes whose settings differ from those of this process."""
     own = settings_digests(get_valid_config())
-    nodes = [node for node in (*members.alive, *members.waiting) if node.takes_runs]
+    nodes = [node for node in members.schedulers if node.takes_runs]
     # A node that lacks the right settings may lack ENVIRONMENT too. So if this environment has no
     # node, look at the nodes that name no environment.
     here = [node for node in nodes if node.is_here]

@@ -79,6 +79,11 @@ class Membership:
         return (*self.alive, *self.sleeping)
 
     @property
+    def schedulers(self) -> tuple[Node, ...]:
+        """Return the nodes that are awake, or expected to wake or to be started again."""
+        return (*self.alive, *self.waiting)
+
+    @property
     def live_celery(self) -> list[Node]:
         return [worker for worker in self.celery if worker.expires_at > self.now]
 
@@ -88,11 +93,14 @@ class Membership:
         active = (node for node in self.alive if node.state == Node.State.ACTIVE)
         return [node for node in (*active, *self.waiting) if node.pk not in self.paused]
 
+    def serving(self, queue: str) -> list[Node]:
+        """Return the nodes that take new runs from this queue."""
+        return [node for node in self.claiming if node.serves(queue)]
+
     @property
     def is_all_paused(self) -> bool:
         """Return whether pauses leave no node to take new runs."""
-        nodes = (*self.alive, *self.waiting)
-        return any(node.pk in self.paused for node in nodes) and not self.claiming
+        return any(node.pk in self.paused for node in self.schedulers) and not self.claiming
 
     @property
     def alerts(self) -> list[tuple[str, list[str]]]:
@@ -111,12 +119,12 @@ class Membership:
     @property
     def holding_copy(self) -> list[Node]:
         """Return the schedulers that hold the work in a copied database."""
-        return [node for node in (*self.alive, *self.waiting) if node.holds_copied_work]
+        return [node for node in self.schedulers if node.holds_copied_work]
 
     @property
     def unable_to_alert(self) -> list[Node]:
         """Return the schedulers that report that they cannot detect problems or record alerts."""
-        return [node for node in dict.fromkeys([*self.alive, *self.waiting]) if node.cannot_alert]
+        return [node for node in dict.fromkeys(self.schedulers) if node.cannot_alert]
 
     @property
     def without_locks(self) -> list[Node]:
@@ -130,7 +138,7 @@ class Membership:
     @property
     def has_scheduler(self) -> bool:
         """Return whether a node is alive and not retired, or is expected to start or wake."""
-        return any(not node.retired_at for node in (*self.alive, *self.waiting))
+        return any(not node.retired_at for node in self.schedulers)
 
     @property
     def asleep_until(self) -> datetime | None:
@@ -166,7 +174,7 @@ class Membership:
     @property
     def last_seen_at(self) -> datetime | None:
         """Return the latest heartbeat of a scheduler."""
-        return max((node.heartbeat_at for node in (*self.alive, *self.waiting)), default=None)
+        return max((node.heartbeat_at for node in self.schedulers), default=None)
 
     @property
     def served(self) -> frozenset[str] | None:

@@ -36,8 +36,9 @@ from distcron_app.queries.monitoring.schedule_summary import (
     summarize_failures,
     summarize_schedules,
 )
-from distcron_app.queries.monitoring.stalls import Cause, Lateness
+from distcron_app.queries.monitoring.stalls import Lateness
 from distcron_app.queries.monitoring.tasks import TaskTotals, count_queued, count_succeeded
+from distcron_app.queries.waiting.causes import UnservedQueue
 
 # Limits for the overview's lists. Each list links to a page with the remaining rows.
 _MAX_ROWS = 10
@@ -317,7 +318,7 @@ def _group_by_error(
 
 def _blocked(health: Health, tasks: Collection[int]) -> list[tuple[Schedule, str]]:
     stalls, blocked = health.verdicts.stalls, health.verdicts.ids(Incident.Problem.BLOCKED)
-    ids = [pk for pk in blocked if stalls[pk].cause != Cause.UNSERVED_QUEUE and pk not in tasks]
+    ids = [pk for pk in blocked if not (isinstance(stalls[pk], UnservedQueue) or pk in tasks)]
     task_ids = [pk for pk in blocked if pk in tasks]
     schedules = health.verdicts.schedules([*ids[:_MAX_ROWS], *task_ids[:_MAX_TASK_ROWS]])
     schedules.sort(key=lambda schedule: schedule.pk in tasks)

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import datetime
 
-from distcron_app.lifecycle.copies import CONFIRM_ADVICE, HELD_IN_COPY, read_copied_work
+from distcron_app.lifecycle.copies import CONFIRM_ADVICE, HELD_IN_COPY
 from distcron_app.models import Attempt, Run
 from distcron_app.queries.cluster.maintenance import maintenance_behind
 from distcron_app.queries.cluster.nodes import Membership, read_membership
 from distcron_app.queries.history.runs import blocking_schedule
 from distcron_app.queries.run_explanations.states import Explanation, explain_run
-from distcron_app.queries.run_explanations.tasks import explain_waiting_task
+from distcron_app.queries.waiting.obstacles import Obstacle, why_not_started
 
 
 def read_explanation(
@@ -29,14 +29,14 @@ def read_explanation(
     that a skipped run covers. Without ``with_audit``, the text omits the users and reasons that
     only the audit log holds.
     """
+    obstacle = None
     if run.state == Run.State.QUEUED:
         members = members or read_membership()
         if attempts is None and run.attempt:
             attempts = list(run.attempts.defer("output", "traceback").order_by("fencing_token"))
-        copied = read_copied_work() if members.holding_copy else None
-        if copied and (run.parent_id or run.pk) <= copied.run:
+        obstacle = why_not_started(run, members, now)
+        if obstacle is Obstacle.COPY:
             return Explanation(why=str(HELD_IN_COPY), advice=str(CONFIRM_ADVICE))
-    is_waiting_task = run.is_task and run.state == Run.State.QUEUED
     mode = members.maintenance if members else None
     return explain_run(
         run,
@@ -45,5 +45,5 @@ def read_explanation(
         served=members.served if members else None,
         blocking_schedule=blocking_schedule(run),
         maintenance=maintenance_behind(run, mode, with_audit=with_audit, at=at),
-        task_wait=explain_waiting_task(run, now, members) if members and is_waiting_task else None,
+        obstacle=obstacle,
     )

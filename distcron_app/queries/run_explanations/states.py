@@ -17,6 +17,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from distcron_app.jobs.concurrency_keys import masked_key
+from distcron_app.jobs.tasks.django_tasks import CALL
 from distcron_app.jobs.tasks.sent_tasks import SentTask
 from distcron_app.models import Attempt, ChainStart, Node, Run, Schedule
 from distcron_app.models.nodes import KILLED_IN_DRAIN
@@ -31,6 +32,7 @@ from distcron_app.queries.run_explanations.caveats import describe_caveats
 from distcron_app.queries.run_explanations.maintenance import MaintenancePeriod
 from distcron_app.queries.run_explanations.output import escape_control_characters
 from distcron_app.queries.run_explanations.stopping import describe_edited_limits, describe_stopping
+from distcron_app.queries.waiting.obstacles import Obstacle
 
 # The stored formats of a cancellation cause. They are always English and must not change.
 _CANCELLED_BY = re.compile(r"by (?P<who>.+?): (?P<why>.*)", re.DOTALL)
@@ -71,22 +73,22 @@ def explain_run(
     served: Collection[str] | None = None,
     blocking_schedule: str = "",
     maintenance: MaintenancePeriod | None = None,
-    task_wait: Explanation | None = None,
+    obstacle: Obstacle | None = None,
 ) -> Explanation:
     """Explain ``run``. Load its node and schedule with ``select_related()``.
 
     ``attempts`` are its earlier attempts, oldest first. ``served`` are the queues that have a node,
     or None for all. ``blocking_schedule`` names the blocking run's schedule, if it is a different
     one. ``maintenance`` is the period that holds the run back, or in which it was missed.
-    ``task_wait`` says what keeps a queued task from starting.
+    ``obstacle`` is what keeps a queued run from starting.
     """
     warning = _environment_warning(run) or _lock_warning(run) or _queue_warning(run, served)
     warning = f"{warning} {describe_caveats(run)}".strip()
     explanation = _explain_task(run) or _explain_state(run, now, attempts)
-    if task_wait and task_wait.why:
+    if obstacle and (wait := _explain_obstacle(run, obstacle)):
         # Keep the account of an earlier attempt, which says why the run is queued again.
         earlier = explanation.why if run.reason in _REQUEUED else ""
-        explanation = dataclasses.replace(task_wait, why=f"{earlier} {task_wait.why}".strip())
+        explanation = dataclasses.replace(wait, why=f"{earlier} {wait.why}".strip())
     if blocking_schedule and explanation.blocked_by is not None:
         explanation = dataclasses.replace(
             explanation,
@@ -269,7 +271,7 @@ def cancellation_reason(run: Run) -> str:
 def describe_trigger(run: Run) -> str:
     """Describe who triggered a manual run, a backfill run or an awaited task, or return ""."""
     who = {"who": escape_control_characters(run.triggered_by) or _("an unknown user")}
-    if run.is_task and run.triggered_by:
+    if run.workload.has_calls and run.triggered_by:
         return _("Enqueued by a run of “%(who)s”, which waits for its outcome.") % who
     if run.trigger == Run.Trigger.BACKFILL:
         return _("Part of backfill %(id)d, started by %(who)s.") % (who | {"id": run.backfill_id})
@@ -430,7 +432,7 @@ def _explain_lost(run: Run) -> Explanation:
         if is_transactional
         else _("Check whether the work was done. If not, run the schedule manually.")
     )
-    if run.is_task and not is_transactional:
+    if run.workload.has_calls and not is_transactional:
         advice = _("Check whether the work was done. If not, retry the run.")
     if was_killed(run):
         return Explanation(why=why, advice=f"{advice} {shutdown_advice(run)}")
@@ -478,13 +480,39 @@ def _explain_active(run: Run, now: datetime) -> Explanation:
     return Explanation(why=why, advice=describe_stopping(run, now))
 
 
+def _explain_obstacle(run: Run, obstacle: Obstacle) -> Explanation | None:
+    """Put the obstacle into words, or return None if the run's own reason says enough."""
+    is_call = run.workload.has_calls
+    match obstacle:
+        case Obstacle.PAUSE:
+            return Explanation(
+                why=_("Waiting for the task to be resumed.")
+                if is_call
+                else _("Waiting for the schedule to be resumed."),
+                advice=_("Cancel the run if it should not start after the pause."),
+            )
+        case Obstacle.UNKNOWN_TASK:
+            return Explanation(
+                why=_("Waiting: no node has this task."),
+                advice=_("Restart the nodes with code that has the task, or cancel the run."),
+            )
+        case Obstacle.NOT_DUE if is_call and run.reason == Run.Reason.DEFERRED:
+            if run.arguments.get(CALL, {}).get("run_after", True):
+                return Explanation(why=_("Deferred by run_after until it is due."))
+            return Explanation(why=_("Waiting for its caller to commit on another database."))
+        case Obstacle.LIMIT if run.schedule:
+            why = _("Waiting: the task is at its limit of concurrent runs (%d).")
+            return Explanation(why=why % run.schedule.active_limit)
+        case Obstacle.FULL_SLOTS | Obstacle.NONE if is_call:
+            why = _(
+                "Waiting for a free slot, behind any tasks that are older or have a higher "
+                "priority."
+            )
+            return Explanation(why=why)
+    return None
+
+
 def _explain_queued(run: Run, now: datetime, attempts: Sequence[Attempt]) -> Explanation:
-    is_paused = run.schedule is not None and run.schedule.state == Schedule.State.PAUSED
-    if is_paused and run.waits_during_pause and not run.is_task:
-        return Explanation(
-            why=_("Waiting for the schedule to be resumed."),
-            advice=_("Cancel the run if it should not start after the pause."),
-        )
     if run.reason == Run.Reason.RECOVERY and run.delivery == Schedule.Delivery.TRANSACTIONAL:
         return Explanation(
             why=_(
@@ -569,7 +597,7 @@ def _explain_failed(run: Run) -> Explanation:
 def _explain_cancelled(run: Run) -> Explanation:
     if run.reason != Run.Reason.CANCELLED:
         advice = ""
-        if run.reason == Run.Reason.LEASE_LOST and not run.is_task:
+        if run.reason == Run.Reason.LEASE_LOST and run.workload.allows("run"):
             advice = _("Run the schedule manually if the work is still needed.")
         elif run.reason == Run.Reason.SHUTDOWN:
             advice = shutdown_advice(run)

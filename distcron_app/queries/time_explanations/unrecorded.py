@@ -9,14 +9,11 @@ from django.db.models import Max, Min
 from django.utils.translation import gettext as _
 
 from distcron_app.conf import get_config
-from distcron_app.errors import ConfigurationError
 from distcron_app.lifecycle import audit
-from distcron_app.lifecycle.copies import CONFIRM_ADVICE, HELD_IN_COPY, read_copied_work
-from distcron_app.locks.levels import get_level
+from distcron_app.lifecycle.copies import CONFIRM_ADVICE, HELD_IN_COPY
 from distcron_app.models import (
     AuditEntry,
     Maintenance,
-    Node,
     Run,
     RunQuerySet,
     Schedule,
@@ -24,8 +21,6 @@ from distcron_app.models import (
 from distcron_app.models.predictions import Prediction
 from distcron_app.queries.cluster.maintenance import current_period
 from distcron_app.queries.cluster.nodes import Membership, read_membership
-from distcron_app.queries.locks.foreign import held_up
-from distcron_app.queries.monitoring.stalls import Cause, Stall
 from distcron_app.queries.run_explanations.output import escape_control_characters
 from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.queries.time_explanations.inquiry import Inquiry
@@ -35,6 +30,8 @@ from distcron_app.queries.time_explanations.types import (
     maintenance_details,
 )
 from distcron_app.queries.time_explanations.unscheduled import reschedule_details
+from distcron_app.queries.waiting.causes import ForeignLock
+from distcron_app.queries.waiting.obstacles import Obstacle, why_not_started
 from distcron_app.timetable.rules import runs_left
 
 
@@ -196,7 +193,8 @@ def _unknown(inquiry: Inquiry) -> TimeExplanation:
 
 def _explain_due(inquiry: Inquiry) -> TimeExplanation:
     members = read_membership()
-    code, why = _due_reason(inquiry, members)
+    obstacle = why_not_started(inquiry.schedule, members, inquiry.now)
+    code, why = _describe_due(inquiry.schedule, obstacle, members)
     late = (inquiry.now - inquiry.at).total_seconds()
     grace = get_config().allowed_delay_seconds(inquiry.schedule.misfire_grace_seconds)
     details = [
@@ -215,48 +213,33 @@ def _explain_due(inquiry: Inquiry) -> TimeExplanation:
     return TimeExplanation(at=inquiry.at, code=code, sentence=why, facts=tuple(details))
 
 
-def _due_reason(inquiry: Inquiry, members: Membership) -> tuple[str, str]:
+def _describe_due(schedule: Schedule, obstacle: Obstacle, members: Membership) -> tuple[str, str]:
     """Return the code and sentence for a run that is due but not claimed."""
-    if period := current_period(members.maintenance):
-        return "due_maintenance", period.describe(_("Due, but maintenance mode is on."))
-    copied = read_copied_work() if members.holding_copy else None
-    if copied and inquiry.schedule.pk <= copied.schedule:
-        return "environment", f"{HELD_IN_COPY} {CONFIRM_ADVICE}"
-    level = inquiry.schedule.lock_level
-    if _is_strict(level) and held_up({inquiry.schedule.pk: 0}):
-        return "due_lock_away", Stall(inquiry.schedule.pk, Cause.FOREIGN_LOCK, None).describe(
-            inquiry.schedule
-        )
-    if members.is_all_paused:
-        return "due_queue", _("Due, but all nodes are paused.")
-    if members.asleep_until:
-        return "due_trigger", _("Due, and waiting for the node to wake.")
-    serving = [node for node in members.claiming if node.serves(inquiry.schedule.queue)]
-    if any(node in serving for node in members.waiting):
-        return "due_trigger", _("Due, and waiting for the next trigger to start a node.")
-    if not members.alive:
-        return "due_no_node", _("Due, but no node is running.")
-    candidates = [node for node in members.alive if node.state == Node.State.ACTIVE]
-    if not candidates:
-        return "due_draining", _("Due, but all nodes are draining.")
-    candidates = [node for node in candidates if node in serving]
-    if not candidates:
-        why = _("Due, but no active node serves the queue “%s”.")
-        return "due_queue", why % inquiry.schedule.queue
-    alerts = [node.alert for node in candidates if level in node.alert]
-    if _is_strict(level) and len(alerts) == len(candidates):
-        why = _("Due, but waiting: %s.") % escape_control_characters(alerts[0]).rstrip(".")
-        return "due_lock_away", why
-    if all(node.running >= node.slots for node in candidates):
-        return "due_busy", _("Due, but no active node had a free slot at its last heartbeat.")
+    match obstacle:
+        case Obstacle.MAINTENANCE if period := current_period(members.maintenance):
+            return "due_maintenance", period.describe(_("Due, but maintenance mode is on."))
+        case Obstacle.COPY:
+            return "environment", f"{HELD_IN_COPY} {CONFIRM_ADVICE}"
+        case Obstacle.FOREIGN_LOCK:
+            return "due_lock_away", str(ForeignLock.text)
+        case Obstacle.PAUSED_NODES:
+            return "due_queue", _("Due, but all nodes are paused.")
+        case Obstacle.ASLEEP:
+            return "due_trigger", _("Due, and waiting for the node to wake.")
+        case Obstacle.TRIGGER:
+            return "due_trigger", _("Due, and waiting for the next trigger to start a node.")
+        case Obstacle.NO_NODE:
+            return "due_no_node", _("Due, but no node is running.")
+        case Obstacle.DRAINING:
+            return "due_draining", _("Due, but all nodes are draining.")
+        case Obstacle.UNSERVED_QUEUE:
+            return "due_queue", _("Due, but no active node serves the queue “%s”.") % schedule.queue
+        case Obstacle.LOCK_LEVEL:
+            alert = escape_control_characters(members.serving(schedule.queue)[0].alert)
+            return "due_lock_away", _("Due, but waiting: %s.") % alert.rstrip(".")
+        case Obstacle.FULL_SLOTS:
+            return "due_busy", _("Due, but no active node had a free slot at its last heartbeat.")
     return "due", _("Due, and not yet claimed by a node.")
-
-
-def _is_strict(level: str) -> bool:
-    try:
-        return get_level(level).is_strict
-    except ConfigurationError:
-        return True  # Treat an unusable level as strict, because runs wait until it is usable.
 
 
 def explain_future(inquiry: Inquiry) -> TimeExplanation:

@@ -14,7 +14,7 @@ from distcron_app.management.cli.exits import NOT_FOUND, TIMED_OUT
 from distcron_app.models import Node, Schedule
 from distcron_app.models.node_pauses import NodePause
 from distcron_app.queries.cluster.nodes import read_membership
-from distcron_app.queries.monitoring.stalls import Cause, classify_schedules, may_have_stalls
+from distcron_app.queries.monitoring.stalls import classify_schedules, may_have_stalls
 from tests.factories import make_node, make_run, make_schedule, make_user
 from tests.integration.api_client import client_for
 from tests.integration.schedulerctl import ctl
@@ -92,7 +92,7 @@ def test_a_queue_without_another_node_is_named_beforehand_and_stalls_once_work_i
     Schedule.objects.filter(pk=report.pk).update(next_run_at=database_now() - timedelta(minutes=5))
     assert may_have_stalls(database_now(), get_config())
     stalls = classify_schedules(read_membership()).stalls
-    assert {pk: stall.cause for pk, stall in stalls.items()} == {report.pk: Cause.UNCLAIMED}
+    assert {pk: stall.reason for pk, stall in stalls.items()} == {report.pk: "unclaimed"}
     assert stalls[report.pk].describe(report).endswith(f"Node {paused.name} is paused.")
 
 

@@ -11,7 +11,7 @@ from distcron_app.operations.tokens import create_token
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring.backlog import backlog
 from distcron_app.queries.monitoring.stalls import classify_schedules
-from distcron_app.queries.run_explanations.states import explain_run
+from distcron_app.queries.run_explanations.loading import read_explanation
 from distcron_app.scheduler.due.pending import pending_work
 from distcron_app.testing import run_due, run_until
 from tests.factories import make_node, make_run
@@ -45,7 +45,7 @@ def test_waiting_runs_start_only_after_the_resume(seen):
     assert not lifecycle.claim_queued(tokens, node.pk).runs
     assert (seen, pending_work(get_config()), backlog(NINE).waiting) == ([], None, 0)
     assert not classify_schedules(read_membership()).stalls
-    assert "resumed" in explain_run(Run.objects.first(), NINE).why
+    assert "resumed" in read_explanation(Run.objects.first(), NINE, with_audit=True).why
 
     answer = ctl("resume", "sync")
     assert "3 queued runs" in answer.out + answer.error

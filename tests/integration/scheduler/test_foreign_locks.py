@@ -23,7 +23,7 @@ from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Run, Schedule
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.locks.report import held_locks
-from distcron_app.queries.monitoring.stalls import Cause, classify_schedules
+from distcron_app.queries.monitoring.stalls import classify_schedules
 from distcron_app.scheduler.claiming.dispatch import Dispatcher
 from distcron_app.scheduler.due.pending import left_behind
 from distcron_app.scheduler.liveness.health import NodeHealth
@@ -237,9 +237,9 @@ class TestStalls:
         frozen_clock.advance(4)
         make_node()
         stalls = classify_schedules(read_membership()).stalls
-        assert {pk: (each.cause, each.run_id) for pk, each in stalls.items()} == {
-            scheduled.pk: (Cause.FOREIGN_LOCK, None),
-            manual.schedule_id: (Cause.FOREIGN_LOCK, manual.pk),
+        assert {pk: (each.reason, each.run_id) for pk, each in stalls.items()} == {
+            scheduled.pk: ("foreign_lock", None),
+            manual.schedule_id: ("foreign_lock", manual.pk),
         }
         assert only_late.pk not in stalls
         assert "NAMESPACE" in stalls[scheduled.pk].describe(scheduled)

@@ -25,9 +25,9 @@ from distcron_app.notifications import scanner, wake_times
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring import queue_lines
 from distcron_app.queries.monitoring.health import failing_runs
-from distcron_app.queries.monitoring.moving_tasks import moving_calls
 from distcron_app.queries.monitoring.stalls import classify_schedules
 from distcron_app.queries.monitoring.task_loads import read_task_loads
+from distcron_app.queries.waiting.excuses import moving_calls
 from distcron_app.scheduler.due.queue import _within_limits
 from distcron_app.scheduler.due.types import QueuedRun
 from distcron_app.testing import run_due

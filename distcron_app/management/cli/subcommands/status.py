@@ -53,6 +53,7 @@ from distcron_app.queries.monitoring.health import (
     read_scheduler_health,
 )
 from distcron_app.queries.monitoring.stalls import Lateness
+from distcron_app.queries.waiting.causes import Stranded, Unsynced
 
 HELP = gettext_lazy("Show a health summary; exit 1 if unhealthy.")
 EXAMPLES = ("", "--scheduler-only --json")
@@ -256,8 +257,8 @@ def _schedule_rows(health: Health) -> Iterator[list[Cell | str]]:
     for full in health.verdicts.full_slots:
         yield _row(False, _("slots"), str(full))
     for stall in health.verdicts.stalls.values():
-        if stall.stranded:
-            yield _row(False, _("environment"), str(stall.stranded))
+        if isinstance(stall, Stranded):
+            yield _row(False, _("environment"), str(stall.evidence))
     for text in _unsynced_lines(health):
         yield _row(False, _("not synced"), text)
     for lateness in (Lateness.IN_TURN, Lateness.IN_MAINTENANCE):
@@ -278,7 +279,8 @@ def _unsynced_lines(health: Health) -> list[str]:
     )
     by_advice: dict[str, list[str]] = {}
     for stall in health.verdicts.stalls.values():
-        if schedule := stall.unsynced:
+        if isinstance(stall, Unsynced):
+            schedule = stall.schedule
             advice = stall.describe(schedule) if schedule.key in here else other_code
             by_advice.setdefault(advice, []).append(schedule.key)
     return [f"{shorten_names(sorted(names))}. {advice}" for advice, names in by_advice.items()]

@@ -12,8 +12,7 @@ from distcron_app.models import Run
 from distcron_app.queries.cluster.nodes import read_membership, running_tasks
 from distcron_app.queries.history.runs import newest_runs
 from distcron_app.queries.monitoring.backlog import backlog
-from distcron_app.queries.monitoring.moving_queues import awaiting_turn
-from distcron_app.queries.monitoring.moving_tasks import moving_calls
+from distcron_app.queries.waiting.excuses import awaiting_turn, moving_calls
 from distcron_app.testing import frozen_clock
 from tests import sample_tasks
 from tests.factories import make_node, make_run, make_schedule

@@ -1,30 +1,30 @@
-"""Distinguish late work that is only waiting in a busy queue from work that is stalled.
-
-Work is waiting for its turn if a node that can run it has, within the grace period, started or
-finished a run that was due no later. Claims do not count, because a claimed run may never start.
-"""
+"""Recognize late work that is not stalled: it only waits for a busy queue or for a deploy."""
 
 from __future__ import annotations
 
 import functools
 import itertools
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import NamedTuple
 from uuid import UUID
 
-from django.db.models import Count, Min, Q, QuerySet
+from django.db.models import Case, Count, Min, OuterRef, Q
+from django.db.models.functions import Coalesce
 
 from distcron_app.conf import Config
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.plans import Derived
+from distcron_app.db import connection
 from distcron_app.errors import TimetableError
-from distcron_app.jobs import registry
-from distcron_app.jobs.tasks.django_tasks import is_task_job
+from distcron_app.jobs.workloads import TASKS, WORKLOADS, Workload, workload_of
+from distcron_app.lifecycle.arrays import pk_in
+from distcron_app.lifecycle.attempts.execution import timeout_at
 from distcron_app.models import Incident, Node, ParallelIncident, Run, RunQuerySet, Schedule
 from distcron_app.models.environments import is_own_alert
-from distcron_app.models.runs import unindexed
+from distcron_app.models.runs import IS_TASK, unindexed
+from distcron_app.models.schedule_queryset import IS_OF_TASK
 from distcron_app.queries.cluster.nodes import Membership
 from distcron_app.timetable.rules import build
 
@@ -37,6 +37,9 @@ _LONGEST_WAIT_PERIODS = 120
 # the wait is longer than the trend period and this many later times have passed, the schedule no
 # longer counts as merely waiting its turn.
 _STARVED_TIMES = 3
+# A queue has stopped if its active run takes three times as long as the last success or failure.
+# That run may have been unusually short or long, so the excess is kept within these bounds.
+_MIN_EXCESS, _MAX_EXCESS = timedelta(minutes=8), timedelta(hours=1)
 
 
 class _Waiting(NamedTuple):
@@ -52,20 +55,15 @@ class _Waiting(NamedTuple):
     is_lost: bool = False
 
 
-class _Work(NamedTuple):
-    """The schedules whose runs share slots, and those runs."""
-
-    schedules: QuerySet[Schedule]
-    runs: RunQuerySet
-
-
 def awaiting_turn(
     schedule_ids: Collection[int], run_ids: Collection[int], members: Membership, config: Config
 ) -> set[tuple[int, int]]:
     """Return the late schedules and runs that are only waiting their turn in a busy queue.
 
     Each is a pair of the schedule's id and the run's id, which is 0 for a due schedule without a
-    run.
+    run. Work is waiting for its turn if a node that can run it has, within the grace period,
+    started or finished a run that was due no later. Claims do not count, because a claimed run may
+    never start.
     """
     nodes = members.claiming
     if members.maintenance or not (nodes and (schedule_ids or run_ids)):
@@ -78,30 +76,128 @@ def awaiting_turn(
         for each in _read_waiting(schedule_ids, run_ids, now, config)
         if each.queue not in config.celery_queues
     ]
-    # Tasks have their own slots, so their progress says nothing about the other runs.
-    tasks = [each for each in waiting if is_task_job(each.job)]
-    others = [each for each in waiting if not is_task_job(each.job)]
-    scheduled = _Work(Schedule.objects.without_tasks(), Run.objects.without_tasks())
-    called = _Work(Schedule.objects.tasks(), Run.objects.tasks())
-    in_turn = _in_turn(others, scheduled, nodes, now, grace)
-    return in_turn | _in_turn(tasks, called, nodes, now, grace)
+    # Each workload has its own slots, so its progress says nothing about the other.
+    in_turn: set[tuple[int, int]] = set()
+    for workload in WORKLOADS:
+        own = [each for each in waiting if workload_of(each.job) is workload]
+        in_turn |= _in_turn(own, workload, nodes, now, grace)
+    return in_turn
+
+
+def awaiting_deploy(
+    ids: Collection[int], members: Membership, config: Config
+) -> tuple[set[int], set[int]]:
+    """Return the schedules that may be waiting for new code: on nodes, and on Celery workers.
+
+    That applies to schedules and tasks whose definition was stored within the deploy allowance,
+    because old nodes may be leaving their runs to the new code.
+    """
+    for_nodes, for_celery = set[int](), set[int]()
+    if not (ids and members.claiming):
+        return for_nodes, for_celery
+    recent = Schedule.objects.filter(
+        pk_in(ids),
+        ~Q(defined_in="") | IS_OF_TASK,
+        updated_at__gt=members.now - timedelta(seconds=config.deploy_allowance_seconds),
+    )
+    grace = timedelta(seconds=config.allowed_delay_seconds())
+    for each in recent.only("job", "queue", "updated_at", "next_run_at").order_by():
+        was_late = each.next_run_at is not None and each.next_run_at < each.updated_at - grace
+        if not was_late and any(
+            node.started_at < each.updated_at or not node.may_run(each.job, each.queue)
+            for node in members.serving(each.queue)
+        ):
+            for_nodes.add(each.pk)
+        if each.queue in config.celery_queues:
+            for_celery.add(each.pk)
+    return for_nodes, for_celery
+
+
+def with_refused_call(run_ids: Collection[int], members: Membership, config: Config) -> set[int]:
+    """Return the tasks with a call among these runs that a node has left to the code of a deploy.
+
+    Only such a call has an error before its first attempt.
+    """
+    if not (run_ids and members.claiming and TASKS.is_used):
+        return set()
+    since = members.now - timedelta(seconds=config.deploy_allowance_seconds)
+    is_refused = Q(IS_TASK, attempt=0, due_at__gt=since) & ~Q(error="")
+    calls = Run.objects.filter(pk_in(run_ids), unindexed(is_refused))
+    return set(calls.order_by().values_list("schedule", flat=True))
+
+
+def moving_calls(run_ids: Collection[int], nodes: Collection[Node], since: datetime) -> set[int]:
+    """Return those of the overdue runs whose task has made progress that could reach them.
+
+    That is a call that has ended after ``since`` on a node that may serve their queue, or one that
+    has started since then and now waits for its retry.
+    """
+    runs = Run.objects.filter(unindexed(IS_TASK), pk__in=inline_ids(run_ids)).order_by()
+    lines: dict[tuple[int, str], list[int]] = {}
+    for pk, schedule_id, queue in runs.values_list("pk", "schedule_id", "queue"):
+        lines.setdefault((schedule_id, queue), []).append(pk)
+    moving: set[int] = set()
+    # Usually there is no new retry at all, which saves a query for each task.
+    has_retries = bool(lines) and _has_new_retry(since)
+    for (schedule_id, queue), ids in lines.items():
+        others = [node.pk for node in nodes if not node.serves(queue)]
+        if _has_ended(schedule_id, since, others) or (
+            has_retries and _has_new_retry(since, _of_task(schedule_id), unindexed(Q(queue=queue)))
+        ):
+            moving.update(ids)
+    return moving
+
+
+def with_moving_queue(first_ids: Mapping[int, int], since: datetime) -> set[int]:
+    """Return the schedules whose given run still waits, while older ones keep starting."""
+    if not first_ids:
+        return set()
+    own = Run.objects.filter(schedule=OuterRef("schedule"))
+    active = own.active_by_index().annotate(at=Coalesce("first_started_at", "claimed_at"))
+    waiting = Run.objects.filter(pk__in=list(first_ids.values()), state=Run.State.QUEUED)
+    rows = waiting.order_by().annotate(turn=active.order_by("-at").values("at")[:1])
+    moving = set()
+    for state in (Run.State.SUCCEEDED, Run.State.FAILED):
+        times = map(own.filter(state=state).last_finished, ("started_at", "finished_at"))
+        for pk, due_at, turn, began, end in rows.values_list("schedule", "due_at", "turn", *times):
+            if _is_moving(due_at, turn, began, end, since):
+                moving.add(pk)
+    return moving
+
+
+def within_timeout(ids: Collection[int], since: datetime) -> set[int]:
+    """Return the ids of the schedules whose active runs are all still legitimately busy.
+
+    Each run must be waiting for its worker to load, or have a timeout that had not expired at
+    ``since``.
+    """
+    active = Run.objects.filter(schedule__in=ids, state__in=Run.ACTIVE_STATES).order_by()
+    active = active.exclude(state=Run.State.CLAIMED, node=None)
+    within, others = set(), set()
+    for run in active.select_related("schedule").defer("arguments", "checkpoint", "result"):
+        ends_at = since if run.state == Run.State.CLAIMED else timeout_at(run)
+        if ends_at is not None and ends_at >= since:
+            within.add(run.schedule_id or 0)
+        else:
+            others.add(run.schedule_id or 0)
+    return within - others
 
 
 def _in_turn(
     waiting: Sequence[_Waiting],
-    work: _Work,
+    workload: Workload,
     nodes: Sequence[Node],
     now: datetime,
     grace: timedelta,
 ) -> set[tuple[int, int]]:
-    """Apply ``awaiting_turn()`` to work that shares its slots with ``work``."""
+    """Apply ``awaiting_turn()`` to the work of one workload."""
     oldest = now - _LONGEST_WAIT_PERIODS * grace
     hopeful = [each for each in waiting if each.due_at >= oldest and not each.is_lost]
     # A task with one run that has waited too long is stalled, whatever its later runs are doing.
     stalled = {each.schedule_id for each in waiting if each.due_at < oldest}
-    if all(is_task_job(each.job) and each.schedule_id in stalled for each in hopeful):
+    if all(workload.has_calls and each.schedule_id in stalled for each in hopeful):
         return set()
-    reached = _reached(work, nodes, oldest, max(each.due_at for each in hopeful), now - grace)
+    reached = _reached(workload, nodes, oldest, max(each.due_at for each in hopeful), now - grace)
     moving = [
         each
         for each in hopeful
@@ -114,7 +210,7 @@ def _in_turn(
     ]
     if not moving:
         return set()
-    behind, alerted = _falling_behind(work, waiting, oldest, now, grace), _alerted()
+    behind, alerted = _falling_behind(workload, waiting, oldest, now, grace), _alerted()
     return {
         (each.schedule_id, each.run_id)
         for each in moving
@@ -177,7 +273,7 @@ def _count_times(
 
 
 def _reached(
-    work: _Work, nodes: Sequence[Node], oldest: datetime, newest: datetime, since: datetime
+    workload: Workload, nodes: Sequence[Node], oldest: datetime, newest: datetime, since: datetime
 ) -> dict[UUID, datetime]:
     """Return how far back in the queue each node has recently taken work, by node id.
 
@@ -185,24 +281,24 @@ def _reached(
     started or finished after ``since``.
     """
     is_started = Q(state__in=Run.ACTIVE_STATES, started_at__gte=since)
-    runs = _due_and_recent(work, Q(due_at__gte=oldest, due_at__lte=newest), since).filter(
+    runs = _due_and_recent(workload, Q(due_at__gte=oldest, due_at__lte=newest), since).filter(
         is_started | Q(finished_at__gte=since, started_at__isnull=False),
         node__in=[node.pk for node in nodes],
     )
     return dict(runs.values_list("node").annotate(Min("due_at")))
 
 
-def _due_and_recent(work: _Work, is_due: Q, since: datetime) -> RunQuerySet:
+def _due_and_recent(workload: Workload, is_due: Q, since: datetime) -> RunQuerySet:
     """Return the runs outside backfills that match ``is_due``, a range of due times.
 
     Runs that have not begun, or that ended before ``since``, may be left out.
     """
-    runs = work.runs.filter(backfill=None).order_by()
-    if not registry.has_tasks():
+    runs = Run.objects.of(workload).filter(backfill=None).order_by()
+    if not TASKS.is_used:
         return runs.filter(is_due)
     # A backlog of tasks fills the range, so look up the latest ends of each schedule instead.
     ended = Run.objects.filter(
-        schedule__in=work.schedules.values("pk"),
+        schedule__in=Schedule.objects.of(workload).values("pk"),
         state__in=(*Run.ENDED_STATES, *Run.BROKEN_STATES),
         finished_at__gte=since,
     )
@@ -212,7 +308,7 @@ def _due_and_recent(work: _Work, is_due: Q, since: datetime) -> RunQuerySet:
 
 
 def _falling_behind(
-    work: _Work,
+    workload: Workload,
     waiting: Sequence[_Waiting],
     oldest: datetime,
     now: datetime,
@@ -235,7 +331,7 @@ def _falling_behind(
         )
         for at in moments
     )
-    runs = _due_and_recent(work, Q(due_at__gte=oldest, due_at__lt=now - grace), start)
+    runs = _due_and_recent(workload, Q(due_at__gte=oldest, due_at__lt=now - grace), start)
     # Reconstruct each queue's backlog at each of ``moments``: count the schedules that had an
     # overdue run then, which has since started or been skipped as missed. Work that is still
     # waiting is taken from ``waiting`` below.
@@ -254,3 +350,35 @@ def _falling_behind(
         if 2 * len(schedules) >= values[0]
         if all(n or first_due[queue] < at - grace for n, at in zip(values, moments, strict=True))
     }
+
+
+def _has_ended(schedule_id: int, since: datetime, without_nodes: Collection[UUID]) -> bool:
+    states = (*Run.ENDED_STATES, *Run.BROKEN_STATES)
+    ended = Run.objects.filter(schedule=schedule_id, state__in=states, finished_at__gte=since)
+    return ended.exclude(node__in=without_nodes).exists()
+
+
+def _of_task(schedule_id: int) -> Q | Case:
+    # Without statistics, SQLite would search the task's whole history by this condition.
+    return (unindexed if connection.vendor == "sqlite" else Q)(Q(schedule=schedule_id))
+
+
+def _has_new_retry(since: datetime, *conditions: Q | Case) -> bool:
+    is_new = unindexed(Q(started_at__gte=since))
+    # exists() would drop the index's order, and PostgreSQL might then read the whole table.
+    return bool(Run.objects.in_lines().filter(is_new, *conditions, attempt__gt=0).values("pk")[:1])
+
+
+def _is_moving(
+    due_at: datetime,
+    turn: datetime | None,
+    began: datetime | None,
+    end: datetime | None,
+    since: datetime,
+) -> bool:
+    """Judge by the start of the active run (``turn``), and the times of an earlier one."""
+    moved_at, usual = max(due_at, turn or due_at), timedelta()
+    if began and end:
+        moved_at, usual = max(moved_at, end), end - began
+    excess = min(max(2 * usual, _MIN_EXCESS), _MAX_EXCESS)
+    return moved_at > due_at and moved_at + usual + excess > since

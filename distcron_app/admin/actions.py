@@ -9,21 +9,19 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import functools
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from django.contrib import messages
 from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
 from django.core.exceptions import PermissionDenied
 from django.db.models import QuerySet
 from django.http import (
-    Http404,
     HttpRequest,
     HttpResponse,
-    HttpResponseBase,
-    HttpResponseNotAllowed,
     HttpResponseRedirect,
+    QueryDict,
 )
 from django.template.response import TemplateResponse
 from django.urls import NoReverseMatch
@@ -31,27 +29,20 @@ from django.utils.translation import gettext as _
 
 from distcron_app.admin import base, display
 from distcron_app.admin.navigation import DashboardLinksMixin
-from distcron_app.admin.schedule_actions import (
-    ADMIN_ACTIONS,
-    ActionPreview,
-    AdminAction,
-    Submission,
-)
+from distcron_app.admin.permissions import permission_test
 from distcron_app.conf.routes import in_site, page_url
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import database_now
 from distcron_app.errors import InvalidBackfill, JobError
-from distcron_app.forms.actions import ActionForm, action_form
+from distcron_app.forms.actions import ActionForm
 from distcron_app.models import Backfill, Schedule
 from distcron_app.operations import actions
 from distcron_app.operations.actor import InvalidInput
 from distcron_app.operations.batches import Batch, parse_ids
 from distcron_app.operations.selections import select_schedules
+from distcron_app.views.actions.flow import BatchConfirmation, Subjects, states_of
 from distcron_app.views.actions.results import (
-    pause_end_response,
-    show_results,
-    summarize,
-    warn_about_options,
+    change_schedules,
     why_unchanged,
 )
 from distcron_app.views.actions.schedules import selected_batch
@@ -63,109 +54,259 @@ _MAX_LISTED_SCHEDULES = 100
 # Limit the schedules per request, because each is loaded so that the ModelAdmin can check the
 # user's permission for it.
 _MAX_PER_REQUEST = 2000
-# The actions that have a button on the change form.
-_OBJECT_TOOLS = ("run", "pause", "resume", "backfill", "duplicate")
 
 
-def offered_actions(
-    model_admin: ScheduleListAdmin,
-    request: HttpRequest,
-    schedules: Sequence[Schedule],
-    names: Iterable[str] = tuple(ADMIN_ACTIONS),
-) -> dict[int, list[AdminAction]]:
-    """Map each schedule's id to the actions that apply to it and that the user may perform."""
-    offered: dict[int, list[AdminAction]] = {each.pk: [] for each in schedules}
-    for item in (ADMIN_ACTIONS[name] for name in names):
-        forbidden = item.forbidden(model_admin, request, schedules)
-        refusals = item.action.refusals(request.user, schedules)
-        for schedule, refusal in zip(schedules, refusals, strict=True):
-            if item.action.applies_to(schedule) and not refusal and schedule.pk not in forbidden:
-                offered[schedule.pk].append(item)
-    return offered
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class ActionPreview:
+    """The expected effect of an action, with ``notes`` by schedule id.
 
-
-def object_tools(
-    model_admin: ScheduleListAdmin, request: HttpRequest, schedule: Schedule
-) -> list[dict[str, str]]:
-    """Return the URL and label of each action button on the schedule's change form."""
-    site = model_admin.admin_site.name
-    return [
-        {"url": f"{_url(action, site)}?ids={schedule.pk}", "label": str(action.label)}
-        for action in offered_actions(model_admin, request, [schedule], _OBJECT_TOOLS)[schedule.pk]
-    ]
-
-
-def run_saved(
-    request: HttpRequest, schedule: Schedule, idempotency_key: str | None, site: str
-) -> None:
-    """Queue a manual run of a schedule that was just saved, and show the result."""
-    options = {
-        "actor": request.user.get_username(),
-        "user": request.user,
-        "via": "admin",
-        "idempotency_key": idempotency_key,
-    }
-    batch = Batch(ids=[schedule.pk])
-    ADMIN_ACTIONS["run"].perform(Submission(batch=batch, options=options, site=site))
-    show_results(request, actions.RUN_NOW, batch)
-
-
-def confirm(
-    model_admin: ScheduleListAdmin,
-    request: HttpRequest,
-    name: str,
-    ids: Sequence[int] | None = None,
-) -> HttpResponseBase:
-    """Show the confirmation page of the action ``name``, or handle its POST.
-
-    ``ids`` is the change list's selection; without it, the selection is read from the request.
-    Raise Http404 for an unknown action and PermissionDenied for a forbidden one.
+    ``token`` identifies that effect. The form posts it back, and the action proceeds only if a
+    freshly computed preview has the same token.
     """
-    admin_action = ADMIN_ACTIONS.get(name)
-    if admin_action is None:
-        raise Http404
-    if not model_admin.has_view_or_change_permission(request):
-        raise PermissionDenied
-    admin_action.action.check(request.user)
-    if request.method not in ("GET", "HEAD", "POST"):
-        return HttpResponseNotAllowed(["GET", "POST"])
-    limit, site = admin_action.preview_limit, model_admin.admin_site.name
-    permitted = model_admin.get_queryset(request).order_by("name", "pk")
-    batch = _requested_batch(request, permitted, ids)
-    schedules = batch.first(permitted.select_related("calendar"), limit or _MAX_PER_REQUEST)
-    if not schedules and not batch.done:
-        messages.warning(request, _("The selected schedules no longer exist."))
-        return HttpResponseRedirect(_list_url(site))
-    if limit and len(batch.ids) > limit:
-        message = _("You selected %(count)d schedules; the maximum for this action is %(limit)d.")
-        messages.error(request, message % {"count": batch.total, "limit": limit})
-        return HttpResponseRedirect(_list_url(site))
-    forbidden = admin_action.forbidden(model_admin, request, schedules)
-    if len(forbidden) == batch.total:
-        raise PermissionDenied
-    if batch.total == 1 and (refusal := admin_action.action.refusal(request.user, schedules)):
-        messages.error(request, refusal)
-        return HttpResponseRedirect(_list_url(site))
-    if admin_action.action is actions.PAUSE and "pause_end" in request.GET:
-        return pause_end_response(request, schedules)
-    page = _ConfirmationPage(model_admin, request, admin_action, batch, schedules, forbidden)
-    return page.submit() if ids is None and "confirm" in request.POST else page.show()
+
+    notes: Mapping[int, str]
+    summary: str
+    token: str
+    is_empty: bool = False
 
 
-@dataclasses.dataclass
-class _ConfirmationPage:
-    model_admin: ScheduleListAdmin
-    request: HttpRequest
-    admin_action: AdminAction
-    batch: Batch
-    # The remaining schedules that this request handles, and the ids of those for which the
-    # ModelAdmin denies permission.
-    schedules: Sequence[Schedule]
-    forbidden: set[int]
+class AdminAction(BatchConfirmation):
+    """An action on the schedule list, and its page. ``name`` identifies it in the URL."""
+
+    via = "admin"
+    template = progress_template = "admin/distcron/schedule/confirm.html"
+    http_method_names = ["get", "head", "post"]
+
+    name: ClassVar[str]
+    verb: ClassVar[str]  # The verb in the ModelAdmin's has_<verb>_permission() method.
+    # The path data of a stroked 16 by 16 SVG icon. If it is empty, the label is shown.
+    icon: ClassVar[str]
+    # Whether the action changes the definition, and so does not apply to schedules defined in code.
+    changes_definition: ClassVar[bool] = False
+    # For an action with a preview, the maximum number of selected schedules. The preview of all of
+    # them is computed in one request.
+    preview_limit: ClassVar[int | None] = None
+
+    def __init__(self, model_admin: ScheduleListAdmin, ids: Sequence[int] | None) -> None:
+        """``ids`` is the change list's selection; without it, it is read from the request."""
+        self.model_admin, self.ids, self.site = model_admin, ids, model_admin.admin_site.name
+        self.preview: ActionPreview | None = None
+        # The runs, backfills or schedules that this request has created.
+        self.created: list[Any] = []
+
+    @classmethod
+    def url(cls, site: str) -> str:
+        return display.admin_url(Schedule, "act", cls.name, site=site)
+
+    @classmethod
+    def forbidden(
+        cls, model_admin: ScheduleListAdmin, request: HttpRequest, schedules: Iterable[Schedule]
+    ) -> set[int]:
+        """Return the ids of the schedules for which the admin class refuses the action."""
+        allows = permission_test(model_admin, request, cls.verb)
+        return {
+            each.pk
+            for each in schedules
+            if not (model_admin.has_view_or_change_permission(request, each) and allows(each))
+        }
+
+    # --- supplied by each action ---
+
+    def description(self, schedule_ids: Sequence[int]) -> str:
+        return str(self.action.description)
+
+    def context(self, schedule_ids: Sequence[int]) -> dict[str, Any]:
+        """Return further context for the page."""
+        return {}
+
+    def own_refusals(self) -> dict[int, str]:
+        """Map the id of each allowed schedule that the action must skip to the reason.
+
+        For example, a related object in the project may prevent a schedule's deletion.
+        """
+        return {}
+
+    def note(self, schedule: Schedule, now: datetime) -> str:
+        """Return a remark to show next to the schedule."""
+        return ""
+
+    def get_preview(self, options: dict[str, Any]) -> ActionPreview | None:
+        """Return the preview to confirm in a second step, if any. May raise InvalidBackfill."""
+        return None
+
+    def change(self, options: dict[str, Any]) -> None:
+        """Perform the action on as many of the batch's schedules as fit in this request."""
+        change_schedules(self.action, self.target, options, self.visible)
+
+    # --- the selection ---
+
+    @functools.cached_property
+    def visible(self) -> QuerySet[Schedule]:
+        """Return the admin's queryset, which a subclass may restrict for this user."""
+        return self.model_admin.get_queryset(self.request).order_by("name", "pk")
+
+    def select(self) -> Batch:
+        """Return the schedules with the ids in the URL, or those of the dashboard's list."""
+        query = self.request.GET
+        return Batch(ids=parse_ids(query["ids"])) if "ids" in query else selected_batch(query)
+
+    def get_target(self) -> Batch:
+        batch = super().get_target() if self.ids is None else Batch(ids=list(self.ids))
+        if self.ids is not None:
+            batch.is_by_filter = self.request.POST.get("select_across") == "1"
+        visible = select_schedules(self.visible.filter(pk__in=inline_ids(batch.ids)))
+        if not batch.done:
+            batch.total = len(visible.ids)
+        batch.ids, batch.latest = visible.ids, batch.latest or visible.latest
+        return batch
+
+    @functools.cached_property
+    def schedules(self) -> list[Schedule]:
+        """Return the remaining schedules that this request handles."""
+        rows = self.visible.select_related("calendar")
+        return self.target.first(rows, self.preview_limit or _MAX_PER_REQUEST)
+
+    @functools.cached_property
+    def denied(self) -> set[int]:
+        return self.forbidden(self.model_admin, self.request, self.schedules)
+
+    @functools.cached_property
+    def allowed(self) -> list[Schedule]:
+        return [each for each in self.schedules if each.pk not in self.denied]
+
+    @functools.cached_property
+    def refusals(self) -> dict[int, str]:
+        denied = dict.fromkeys(self.denied, _("You do not have permission to do this."))
+        return self.own_refusals() | denied
+
+    def subjects(self) -> Subjects:
+        return states_of(self.schedules[:_MAX_LISTED_SCHEDULES])
+
+    # --- the flow ---
+
+    def post(self, request: HttpRequest, **kwargs: Any) -> HttpResponse:
+        is_confirmed = self.ids is None and "confirm" in request.POST
+        return super().post(request) if is_confirmed else self.get(request)
+
+    def refuse(self) -> HttpResponse | None:
+        """Return a redirect if the selection is unfit. Raise PermissionDenied if it is denied."""
+        batch, limit = self.target, self.preview_limit
+        if not self.schedules and not batch.done:
+            return self._to_list(messages.WARNING, _("The selected schedules no longer exist."))
+        if limit and len(batch.ids) > limit:
+            text = _("You selected %(count)d schedules; the maximum for this action is %(limit)d.")
+            return self._to_list(messages.ERROR, text % {"count": batch.total, "limit": limit})
+        if len(self.denied) == batch.total:
+            raise PermissionDenied
+        if batch.total == 1 and (text := self.action.refusal(self.request.user, self.schedules)):
+            return self._to_list(messages.ERROR, text)
+        return None
+
+    def form_kwargs(self) -> dict[str, Any]:
+        # A row's button in the change list posts an idempotency key. Put that key in the form
+        # instead of a new one, so that going back to the list and submitting again does not repeat
+        # the action.
+        key = self.request.POST.get("idempotency_key")
+        initial = {"idempotency_key": key} if key else {}
+        return {"schedules": self.allowed or self.schedules, "initial": initial}
+
+    def get_form(self, data: QueryDict | None) -> ActionForm:
+        form = super().get_form(data)
+        form.fields["reason"].widget.attrs["size"] = 60
+        return form
+
+    def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
+        """Perform the action, unless its preview is not confirmed."""
+        if "agreed" not in self.target.notes:
+            try:
+                self.preview = self.get_preview(options)
+            except InvalidBackfill as error:
+                form.reject(error)
+                return self.render_form(form)
+            token = self.request.POST.get("agreed", "")
+            if self.preview and (self.preview.is_empty or token != self.preview.token):
+                return self.render_form(form, is_outdated=bool(token))
+            self.target.notes["agreed"] = token
+        return super().perform(form, options)
+
+    def perform_batch(self, options: dict[str, Any]) -> None:
+        batch = self.target
+        for refusal in self.refusals.values():
+            batch.skip(refusal)
+        checked = {each.pk for each in self.schedules}
+        later = [pk for pk in batch.ids if pk not in checked]
+        batch.ids = [pk for pk in batch.ids if pk in checked and pk not in self.refusals]
+        self.change(options)
+        batch.ids += later
+
+    def next_values(self, form: ActionForm) -> dict[str, Any]:
+        return form.cleaned_data | {"confirm": "yes"}
+
+    def handle_error(self, form: ActionForm, error: Exception) -> HttpResponse:
+        if not isinstance(error, JobError | InvalidBackfill | InvalidInput):
+            raise error
+        messages.error(self.request, str(error))
+        return self.report()
+
+    # --- the page ---
+
+    def confirmation_context(self) -> dict[str, Any]:
+        batch, now, listed = self.target, database_now(), self.schedules[:_MAX_LISTED_SCHEDULES]
+        lines = [
+            {
+                "schedule": schedule,
+                "url": display.admin_url(schedule, "change", site=self.site),
+                "state": display.state(schedule),
+                "note": self._note(schedule, reason, now),
+            }
+            for schedule, reason in why_unchanged(self.action, self.request.user, listed, batch)
+        ]
+        accepted = [pk for pk in batch.ids if pk not in self.refusals]
+        is_all_in_code = self.changes_definition and set(accepted) <= {
+            each.pk for each in self.schedules if each.is_in_code
+        }
+        description = "" if self.preview else self.description(accepted or batch.ids)
+        if accepted and is_all_in_code:
+            description = _(
+                "Schedules that are defined in code can only be changed or removed there."
+            )
+        return super().confirmation_context() | {
+            "lines": lines,
+            "more": len(batch.ids) - len(lines),
+            "preview": self.preview,
+            "description": description,
+            "is_possible": not is_all_in_code and bool(accepted or not self.refusals),
+            **self.context(accepted),
+        }
+
+    def respond(self, template: str, context: dict[str, Any], status: int) -> HttpResponse:
+        """Render the page. Like the admin's other forms, it has the status 200 despite errors."""
+        common = {
+            **self.model_admin.admin_site.each_context(self.request),
+            "opts": self.model_admin.opts,
+            "title": self.action.label,
+            "action": self,
+            "form_url": self.url(self.site),
+            "list_url": self.list_url,
+            "back_url": self.back_url(),
+            "return_url": self.return_url,
+            "crumbs_tag": base.BREADCRUMBS_TAG,
+        }
+        self.request.current_app = self.site
+        return TemplateResponse(self.request, template, common | context)
+
+    def _note(self, schedule: Schedule, unchanged: str, now: datetime) -> str:
+        if self.changes_definition and schedule.is_in_code:
+            return _("unchanged: defined in code, in %s") % schedule.defined_in
+        if reason := self.refusals.get(schedule.pk, unchanged):
+            return reason
+        return self.preview.notes[schedule.pk] if self.preview else self.note(schedule, now)
+
+    # --- destinations ---
 
     @property
-    def site(self) -> str:
-        return self.model_admin.admin_site.name
+    def list_url(self) -> str:
+        return display.admin_url(Schedule, "changelist", site=self.site)
 
     @functools.cached_property
     def return_url(self) -> str:
@@ -175,143 +316,20 @@ class _ConfirmationPage:
             return self.request.get_full_path()
         return self.model_admin.return_url(self.request)
 
-    @functools.cached_property
-    def allowed(self) -> list[Schedule]:
-        return [each for each in self.schedules if each.pk not in self.forbidden]
+    def back_url(self) -> str:
+        if self.return_url:
+            return self.return_url
+        if self.target.total == len(self.schedules) == 1 and self.name != "delete":
+            return display.admin_url(self.schedules[0], "change", site=self.site)
+        return self.list_url
 
-    @functools.cached_property
-    def refusals(self) -> dict[int, str]:
-        found = self.admin_action.refusals(self.request, self.model_admin.admin_site, self.allowed)
-        return found | dict.fromkeys(self.forbidden, _("You do not have permission to do this."))
-
-    def show(self) -> HttpResponse:
-        # A row's button in the change list posts an idempotency key. Put that key in the form
-        # instead of a new one, so that going back to the list and submitting again does not repeat
-        # the action.
-        key = self.request.POST.get("idempotency_key")
-        return self._render_form(self._form(initial={"idempotency_key": key} if key else {}))
-
-    def submit(self) -> HttpResponse:
-        """Perform the action, unless the form has errors or its preview is not confirmed."""
-        warn_about_options(self.request)
-        form = self._form(data=self.request.POST)
-        if "change" in self.request.POST or not form.is_valid():
-            return self._render_form(form)
-        batch, action, options = self.batch, self.admin_action.action, form.options("admin")
-        if "agreed" not in batch.notes:
-            try:
-                preview = self.admin_action.preview(self.allowed, options)
-            except InvalidBackfill as error:
-                form.reject(error)
-                return self._render_form(form)
-            token = self.request.POST.get("agreed", "")
-            if preview is not None and (preview.is_empty or token != preview.token):
-                return self._render_form(form, preview, is_outdated=bool(token))
-            batch.notes["agreed"] = token
-        for refusal in self.refusals.values():
-            batch.skip(refusal)
-        checked = {each.pk for each in self.schedules}
-        later = [pk for pk in batch.ids if pk not in checked]
-        batch.ids = [pk for pk in batch.ids if pk in checked and pk not in self.refusals]
-        submission = Submission(
-            batch=batch,
-            options=options,
-            site=self.site,
-            preview_token=batch.notes["agreed"],
-            visible=self.model_admin.get_queryset(self.request),
-        )
-        try:
-            self.admin_action.perform(submission)
-        except (JobError, InvalidBackfill, InvalidInput) as error:
-            messages.error(self.request, str(error))
-        else:
-            batch.ids += later
-            if batch.ids:
-                next_form = batch.next_form(form.cleaned_data | {"confirm": "yes"})
-                return self._render({"next_form": next_form, "results": summarize(action, batch)})
-        show_results(self.request, action, batch)
-        if batch.total == 1 and submission.created:
-            # If the user cannot open the duplicated schedule, go to the list. On the original's
-            # form, they could believe that they were editing the copy.
-            fallback = _list_url(self.site) if action is actions.DUPLICATE else self._back_url()
-            return HttpResponseRedirect(self._url_of_new(submission.created[0]) or fallback)
-        return HttpResponseRedirect(self._back_url())
-
-    def _form(self, **kwargs: Any) -> ActionForm:
-        form = action_form(
-            self.admin_action.action,
-            schedules=self.allowed or self.schedules,
-            user=self.request.user,
-            **kwargs,
-        )
-        form.fields["reason"].widget.attrs["size"] = 60
-        return form
-
-    def _render_form(
-        self, form: ActionForm, preview: ActionPreview | None = None, *, is_outdated: bool = False
-    ) -> HttpResponse:
-        now, listed = database_now(), self.schedules[:_MAX_LISTED_SCHEDULES]
-        unchanged = why_unchanged(self.admin_action.action, self.request.user, listed, self.batch)
-        lines = [
-            {
-                "schedule": schedule,
-                "url": display.admin_url(schedule, "change", site=self.site),
-                "state": display.state(schedule),
-                "note": self._note(schedule, reason, preview, now),
-            }
-            for schedule, reason in unchanged
-        ]
-        accepted = [pk for pk in self.batch.ids if pk not in self.refusals]
-        is_all_in_code = self.admin_action.changes_definition and set(accepted) <= {
-            each.pk for each in self.schedules if each.is_in_code
-        }
-        description = "" if preview else self.admin_action.description(accepted or self.batch.ids)
-        if accepted and is_all_in_code:
-            description = _(
-                "Schedules that are defined in code can only be changed or removed there."
-            )
-        context = {
-            "lines": lines,
-            "more": len(self.batch.ids) - len(lines),
-            "form": form,
-            "preview": preview,
-            "is_outdated": is_outdated,
-            "description": description,
-            "is_refused": is_all_in_code or (bool(self.refusals) and not accepted),
-        }
-        if self.admin_action.action is actions.PAUSE and len(self.batch.ids) == 1:
-            url = _url(self.admin_action, self.site)
-            context["pause_end_url"] = f"{url}?ids={self.batch.ids[0]}&pause_end"
-        visible = self.model_admin.get_queryset(self.request)
-        return self._render(context | self.admin_action.context(accepted, visible))
-
-    def _render(self, context: dict[str, Any]) -> HttpResponse:
-        common = {
-            **self.model_admin.admin_site.each_context(self.request),
-            "opts": self.model_admin.opts,
-            "title": self.admin_action.label,
-            "action": self.admin_action,
-            "batch": self.batch,
-            "form_url": _url(self.admin_action, self.site),
-            "list_url": _list_url(self.site),
-            "back_url": self._back_url(),
-            "return_url": self.return_url,
-            "crumbs_tag": base.BREADCRUMBS_TAG,
-        }
-        self.request.current_app = self.site
-        template = "admin/distcron/schedule/confirm.html"
-        return TemplateResponse(self.request, template, common | context)
-
-    def _note(
-        self, schedule: Schedule, unchanged: str, preview: ActionPreview | None, now: datetime
-    ) -> str:
-        if self.admin_action.changes_definition and schedule.is_in_code:
-            return _("unchanged: defined in code, in %s") % schedule.defined_in
-        if schedule.pk in self.refusals:
-            return self.refusals[schedule.pk]
-        if unchanged:
-            return unchanged
-        return preview.notes[schedule.pk] if preview else self.admin_action.note(schedule, now)
+    def done_url(self) -> str:
+        if self.target.total != 1 or not self.created:
+            return self.back_url()
+        # If the user cannot open the duplicated schedule, go to the list. On the original's form,
+        # they could believe that they were editing the copy.
+        fallback = self.list_url if self.action is actions.DUPLICATE else self.back_url()
+        return self._url_of_new(self.created[0]) or fallback
 
     def _url_of_new(self, created: Any) -> str:
         """Return the URL of a new schedule, run or backfill, or "" if the user cannot open it."""
@@ -320,45 +338,10 @@ class _ConfirmationPage:
             with contextlib.suppress(NoReverseMatch), in_site(self.site):
                 return page_url("backfill", created.pk)
         owner = site.get_model_admin(model) if site.is_registered(model) else None
-        return (
-            owner.url_of_new(self.request, created)
-            if isinstance(owner, DashboardLinksMixin)
-            else ""
-        )
+        if isinstance(owner, DashboardLinksMixin):
+            return owner.url_of_new(self.request, created)
+        return ""
 
-    def _back_url(self) -> str:
-        if self.return_url:
-            return self.return_url
-        if self.batch.total == len(self.schedules) == 1 and self.admin_action.name != "delete":
-            return display.admin_url(self.schedules[0], "change", site=self.site)
-        return _list_url(self.site)
-
-
-def _requested_batch(
-    request: HttpRequest, permitted: QuerySet[Schedule], ids: Sequence[int] | None
-) -> Batch:
-    """Return the selected schedules as a batch.
-
-    They come from ``ids``, from the ids in the request, or from the query of the dashboard's list.
-    """
-    if ids is None and request.method == "POST":
-        batch = Batch.from_form(request.POST)
-    elif ids is None and "ids" not in request.GET:
-        batch = selected_batch(request.GET)
-    else:
-        batch = Batch(ids=parse_ids(request.GET["ids"]) if ids is None else list(ids))
-        batch.is_by_filter = request.POST.get("select_across") == "1"
-    # Keep only the schedules in the admin's queryset, which a subclass may restrict for this user.
-    visible = select_schedules(permitted.filter(pk__in=inline_ids(batch.ids)))
-    if not batch.done:
-        batch.total = len(visible.ids)
-    batch.ids, batch.latest = visible.ids, batch.latest or visible.latest
-    return batch
-
-
-def _url(action: AdminAction, site: str) -> str:
-    return display.admin_url(Schedule, "act", action.name, site=site)
-
-
-def _list_url(site: str) -> str:
-    return display.admin_url(Schedule, "changelist", site=site)
+    def _to_list(self, level: int, text: str) -> HttpResponse:
+        messages.add_message(self.request, level, text)
+        return HttpResponseRedirect(self.list_url)

@@ -1,23 +1,21 @@
-"""The presentation of schedule actions in the admin: icons, previews and results."""
+"""The schedule actions of the admin, with their icons, previews and results."""
 
 from __future__ import annotations
 
-import dataclasses
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
-from typing import Any, ClassVar
+from typing import TYPE_CHECKING, Any
 
-from django.contrib import admin, messages
-from django.db.models import QuerySet
-from django.http import HttpRequest
-from django.utils.functional import Promise
+from django.contrib import messages
+from django.core.exceptions import PermissionDenied
+from django.http import Http404, HttpRequest, HttpResponse, HttpResponseBase
 from django.utils.html import format_html
 from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from distcron_app.admin import display
-from distcron_app.admin.permissions import permission_test
+from distcron_app.admin.actions import ActionPreview, AdminAction
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import database_now
 from distcron_app.errors import TimetableError
@@ -46,112 +44,21 @@ from distcron_app.queries.selections import count_pause_reasons
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.actions.results import (
     Message,
-    change_schedules,
     describe_exclusions,
     describe_pace,
+    pause_end_response,
     perform_each,
     run_schedules,
+    summarize,
 )
 
+if TYPE_CHECKING:
+    from distcron_app.admin.schedule_list import ScheduleListAdmin
+
+# The actions that have a button on the change form.
+_OBJECT_TOOLS = ("run", "pause", "resume", "backfill", "duplicate")
 # Count at most this many runs, because counting a million would slow the confirmation page.
 _MAX_COUNTED_RUNS = 10_000
-
-
-@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class Submission:
-    """The input of ``AdminAction.perform()``, from a submitted confirmation form.
-
-    ``options`` are the keyword arguments for the action, and ``site`` is the admin site's name.
-    """
-
-    batch: Batch
-    options: Mapping[str, Any]
-    site: str
-    preview_token: str = ""
-    # The schedules that the user may see, or None for all.
-    visible: QuerySet[Schedule] | None = None
-    # perform() appends the runs, backfills or schedules that it creates.
-    created: list[Any] = dataclasses.field(default_factory=list)
-
-
-@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class ActionPreview:
-    """The expected effect of an action, with ``notes`` by schedule id.
-
-    ``token`` identifies that effect. The form posts it back, and the action proceeds only if a
-    freshly computed preview has the same token.
-    """
-
-    notes: Mapping[int, str]
-    summary: str
-    token: str
-    is_empty: bool = False
-
-
-class AdminAction:
-    """An action on the schedule list. ``name`` identifies it in the URL."""
-
-    action: ClassVar[actions.Action[..., Any]]
-    name: ClassVar[str]
-    verb: ClassVar[str]  # The verb in the ModelAdmin's has_<verb>_permission() method.
-    # The path data of a stroked 16 by 16 SVG icon. If it is empty, the label is shown.
-    icon: ClassVar[str]
-    # Whether the action changes the definition, and so does not apply to schedules defined in code.
-    changes_definition: ClassVar[bool] = False
-    # For an action with a preview, the maximum number of selected schedules. The preview of all of
-    # them is computed in one request.
-    preview_limit: ClassVar[int | None] = None
-
-    @property
-    def label(self) -> Promise:
-        return self.action.label
-
-    def is_offered(self, user: Any, schedule: Schedule) -> bool:
-        return self.action.applies_to(schedule) and self.action.allows(user, schedule)
-
-    def forbidden(
-        self,
-        model_admin: admin.ModelAdmin[Schedule],
-        request: HttpRequest,
-        schedules: Iterable[Schedule],
-    ) -> set[int]:
-        """Return the ids of the schedules for which the admin class refuses the action."""
-        allows = permission_test(model_admin, request, self.verb)
-        return {
-            each.pk
-            for each in schedules
-            if not (model_admin.has_view_or_change_permission(request, each) and allows(each))
-        }
-
-    def description(self, schedule_ids: Sequence[int]) -> str:
-        return str(self.action.description)
-
-    def context(self, schedule_ids: Sequence[int], visible: QuerySet[Schedule]) -> dict[str, Any]:
-        """Return further context for the confirmation page."""
-        return {}
-
-    def refusals(
-        self, request: HttpRequest, site: admin.AdminSite, schedules: Sequence[Schedule]
-    ) -> dict[int, str]:
-        """Map the id of each schedule that the action must skip to the reason.
-
-        For example, a related object in the project may prevent a schedule's deletion.
-        """
-        return {}
-
-    def note(self, schedule: Schedule, now: datetime) -> str:
-        """Return a remark to show next to the schedule on the confirmation page."""
-        return ""
-
-    def preview(
-        self, schedules: Sequence[Schedule], options: Mapping[str, Any]
-    ) -> ActionPreview | None:
-        """Return the preview to confirm in a second step, if any. May raise InvalidBackfill."""
-        return None
-
-    def perform(self, submission: Submission) -> None:
-        """Perform the action on as many of the batch's schedules as fit in this request."""
-        change_schedules(self.action, submission.batch, submission.options, submission.visible)
 
 
 class RunNow(AdminAction):
@@ -159,22 +66,26 @@ class RunNow(AdminAction):
     name = verb = "run"
     icon = "M9 1.5L3.5 9H7.5L7 14.5 12.5 7H8.5z"
 
-    def context(self, schedule_ids: Sequence[int], visible: QuerySet[Schedule]) -> dict[str, Any]:
+    def context(self, schedule_ids: Sequence[int]) -> dict[str, Any]:
         return {"tested_id": schedule_ids[0] if len(schedule_ids) == 1 else None}
 
-    def perform(self, submission: Submission) -> None:
-        runs = run_schedules(
-            submission.batch,
-            submission.options,
-            lambda pk: display.admin_url(Run(pk=pk), "change", site=submission.site),
-        )
-        submission.created.extend(runs)
+    def change(self, options: dict[str, Any]) -> None:
+        self.created += run_schedules(self.target, options, _run_url(self.site))
 
 
 class Pause(AdminAction):
     action = actions.PAUSE
     name = verb = "pause"
     icon = "M5.5 3.5v9M10.5 3.5v9"
+
+    def get(self, request: HttpRequest, **kwargs: Any) -> HttpResponse:
+        if "pause_end" in request.GET:
+            return self.refuse() or pause_end_response(request, self.schedules)
+        return super().get(request)
+
+    def context(self, schedule_ids: Sequence[int]) -> dict[str, Any]:
+        ids = self.target.ids
+        return {"pause_end_url": len(ids) == 1 and f"{self.url(self.site)}?ids={ids[0]}&pause_end"}
 
     def note(self, schedule: Schedule, now: datetime) -> str:
         return describe_pause_policy(schedule) if schedule.has_timetable else ""
@@ -191,7 +102,7 @@ class Resume(AdminAction):
         held = describe_held(count_held(schedule_ids))
         return " ".join(filter(None, (super().description(schedule_ids), held, warning)))
 
-    def context(self, schedule_ids: Sequence[int], visible: QuerySet[Schedule]) -> dict[str, Any]:
+    def context(self, schedule_ids: Sequence[int]) -> dict[str, Any]:
         return {"pause_reasons": count_pause_reasons(schedule_ids)}
 
     def note(self, schedule: Schedule, now: datetime) -> str:
@@ -217,9 +128,9 @@ class StartBackfill(AdminAction):
     # The preview allows few schedules, because each can have thousands of scheduled times.
     preview_limit = 50
 
-    def preview(self, schedules: Sequence[Schedule], options: Mapping[str, Any]) -> ActionPreview:
-        request, zone = options["request"], common_zone(schedules)
-        allowed = (each for each in schedules if self.action.allows(options["user"], each))
+    def get_preview(self, options: dict[str, Any]) -> ActionPreview:
+        request, zone = options["request"], common_zone(self.allowed)
+        allowed = (each for each in self.allowed if self.action.allows(options["user"], each))
         plans = {schedule.pk: plan_backfill(schedule, request) for schedule in allowed}
         total = sum(plan.count for plan in plans.values())
         text = ngettext("This would queue %s run.", "This would queue %s runs.", total)
@@ -233,24 +144,23 @@ class StartBackfill(AdminAction):
             is_empty=not total,
         )
 
-    def perform(self, submission: Submission) -> None:
-        pairs = (part.split(":") for part in submission.preview_token.split(","))
+    def change(self, options: dict[str, Any]) -> None:
+        pairs = (part.split(":") for part in self.target.notes["agreed"].split(","))
         counts = {int(pk): int(count) for pk, count in pairs}
 
         def queue(schedule: Schedule) -> Message | None:
-            self.action.check(submission.options["user"], schedule)
+            self.action.check(options["user"], schedule)
             if not counts.get(schedule.pk):
                 return None
-            options = {**submission.options, "expected": counts[schedule.pk]}
-            backfill = actions.BACKFILL.perform(schedule, **options)
-            submission.created.append(backfill)
+            backfill = self.action.perform(schedule, **options | {"expected": counts[schedule.pk]})
+            self.created.append(backfill)
             count = backfill.planned
             text = ngettext(
                 "%(name)s: %(count)s run is queued.", "%(name)s: %(count)s runs are queued.", count
             )
             return messages.SUCCESS, text % {"name": schedule, "count": group_digits(count)}
 
-        perform_each(submission.batch, queue)
+        perform_each(self.target, queue)
 
 
 class Duplicate(AdminAction):
@@ -259,15 +169,15 @@ class Duplicate(AdminAction):
     verb = "add"
     icon = "M5.5 5.5h7.5v7.5H5.5zM3 10.5V3h7.5"
 
-    def perform(self, submission: Submission) -> None:
+    def change(self, options: dict[str, Any]) -> None:
         def duplicate(schedule: Schedule) -> Message:
-            copy = actions.DUPLICATE.perform(schedule, **submission.options)
-            submission.created.append(copy)
-            link = display.link(copy, copy, site=submission.site)
+            copy = actions.DUPLICATE.perform(schedule, **options)
+            self.created.append(copy)
+            link = display.link(copy, copy, site=self.site)
             text = _("{}: copied as {}, paused. Save your changes to the copy, then resume it.")
             return messages.SUCCESS, format_html(text, schedule, link)
 
-        perform_each(submission.batch, duplicate)
+        perform_each(self.target, duplicate)
 
 
 class MoveToZone(AdminAction):
@@ -279,12 +189,14 @@ class MoveToZone(AdminAction):
     # Previewing a schedule takes a few milliseconds, so this many still fit in one request.
     preview_limit = 1000
 
-    def preview(self, schedules: Sequence[Schedule], options: Mapping[str, Any]) -> ActionPreview:
+    def get_preview(self, options: dict[str, Any]) -> ActionPreview:
         zone, now = options["timezone"], database_now()
         moves = {
             schedule.pk: _describe_move(schedule, zone, now)
-            for schedule in schedules
-            if self.is_offered(options["user"], schedule) and schedule.timezone != zone
+            for schedule in self.allowed
+            if self.action.applies_to(schedule)
+            and self.action.allows(options["user"], schedule)
+            and schedule.timezone != zone
         }
         text = ngettext(
             "%(count)d schedule moves to %(zone)s.",
@@ -292,7 +204,7 @@ class MoveToZone(AdminAction):
             len(moves),
         )
         return ActionPreview(
-            notes={schedule.pk: _("already in this time zone") for schedule in schedules} | moves,
+            notes={each.pk: _("already in this time zone") for each in self.allowed} | moves,
             summary=text % {"count": len(moves), "zone": zone},
             token=zone,
             is_empty=not moves,
@@ -314,15 +226,14 @@ class Delete(AdminAction):
             text = ngettext("%s run is recorded.", "%s runs are recorded.", count)
         return f"{text % group_digits(min(count, _MAX_COUNTED_RUNS))} {self.action.description}"
 
-    def context(self, schedule_ids: Sequence[int], visible: QuerySet[Schedule]) -> dict[str, Any]:
+    def context(self, schedule_ids: Sequence[int]) -> dict[str, Any]:
         return {
             "related": describe_rows(deleted_with(schedule_ids)),
-            "followers_warning": followers_warning(follower_keys(schedule_ids, visible)),
+            "followers_warning": followers_warning(follower_keys(schedule_ids, self.visible)),
         }
 
-    def refusals(
-        self, request: HttpRequest, site: admin.AdminSite, schedules: Sequence[Schedule]
-    ) -> dict[int, str]:
+    def own_refusals(self) -> dict[int, str]:
+        request, site, schedules = self.request, self.model_admin.admin_site, self.allowed
         refusals = protections(each for each in schedules if not each.is_in_code)
         related = deleted_with_each(each.pk for each in schedules)
         # As on Django's delete page, the ModelAdmin of each related object must allow its deletion.
@@ -343,18 +254,71 @@ class Delete(AdminAction):
         return refusals
 
 
-ADMIN_ACTIONS: dict[str, AdminAction] = {
-    action.name: action
-    for action in (
-        RunNow(),
-        Pause(),
-        Resume(),
-        StartBackfill(),
-        Duplicate(),
-        MoveToZone(),
-        Delete(),
-    )
+ADMIN_ACTIONS: dict[str, type[AdminAction]] = {
+    each.name: each
+    for each in (RunNow, Pause, Resume, StartBackfill, Duplicate, MoveToZone, Delete)
 }
+
+
+def confirm(
+    model_admin: ScheduleListAdmin,
+    request: HttpRequest,
+    name: str,
+    ids: Sequence[int] | None = None,
+) -> HttpResponseBase:
+    """Show the confirmation page of the action ``name``, or handle its POST.
+
+    Raise Http404 for an unknown action and PermissionDenied for a forbidden one.
+    """
+    if name not in ADMIN_ACTIONS:
+        raise Http404
+    if not model_admin.has_view_or_change_permission(request):
+        raise PermissionDenied
+    page = ADMIN_ACTIONS[name](model_admin, ids)
+    page.action.check(request.user)
+    page.setup(request)
+    return page.dispatch(request)
+
+
+def offered_actions(
+    model_admin: ScheduleListAdmin,
+    request: HttpRequest,
+    schedules: Sequence[Schedule],
+    names: Iterable[str] = tuple(ADMIN_ACTIONS),
+) -> dict[int, list[type[AdminAction]]]:
+    """Map each schedule's id to the actions that apply to it and that the user may perform."""
+    offered: dict[int, list[type[AdminAction]]] = {each.pk: [] for each in schedules}
+    for item in (ADMIN_ACTIONS[name] for name in names):
+        forbidden = item.forbidden(model_admin, request, schedules)
+        refusals = item.action.refusals(request.user, schedules)
+        for schedule, refusal in zip(schedules, refusals, strict=True):
+            if item.action.applies_to(schedule) and not refusal and schedule.pk not in forbidden:
+                offered[schedule.pk].append(item)
+    return offered
+
+
+def object_tools(
+    model_admin: ScheduleListAdmin, request: HttpRequest, schedule: Schedule
+) -> list[dict[str, str]]:
+    """Return the URL and label of each action button on the schedule's change form."""
+    site = model_admin.admin_site.name
+    return [
+        {"url": f"{each.url(site)}?ids={schedule.pk}", "label": str(each.action.label)}
+        for each in offered_actions(model_admin, request, [schedule], _OBJECT_TOOLS)[schedule.pk]
+    ]
+
+
+def run_saved(request: HttpRequest, schedule: Schedule, key: str | None, site: str) -> None:
+    """Queue a manual run of a schedule that was just saved, and show the result."""
+    user, batch = request.user, Batch(ids=[schedule.pk])
+    options = {"actor": user.get_username(), "user": user, "via": "admin", "idempotency_key": key}
+    run_schedules(batch, options, _run_url(site))
+    for level, text in summarize(actions.RUN_NOW, batch):
+        messages.add_message(request, level, text)
+
+
+def _run_url(site: str) -> Callable[[int], str]:
+    return lambda pk: display.admin_url(Run(pk=pk), "change", site=site)
 
 
 def _describe_plan(schedule_id: int, plan: BackfillPlan) -> str:

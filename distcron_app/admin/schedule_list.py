@@ -37,7 +37,8 @@ from distcron_app.models.schedule_fields import SEARCHED_FIELDS
 from distcron_app.queries.scheduling.reasons import translate_reason
 
 if TYPE_CHECKING:
-    from distcron_app.admin import actions, schedule_actions
+    from distcron_app.admin import schedule_actions
+    from distcron_app.admin.actions import AdminAction
     from distcron_app.operations import permissions
     from distcron_app.queries.chains import dropped_children, lost_parents, parents
     from distcron_app.queries.history import runs as run_queries
@@ -49,7 +50,6 @@ if TYPE_CHECKING:
 
     _ScheduleAdmin = admin.ModelAdmin[Schedule]
 else:
-    actions = deferred("distcron_app.admin.actions")
     schedule_actions = deferred("distcron_app.admin.schedule_actions")
     command_search = deferred("distcron_app.queries.scheduling.command_search")
     dropped_children = deferred("distcron_app.queries.chains.dropped_children")
@@ -79,7 +79,7 @@ class _ScheduleListRow:
     failures: int
     is_failing: bool
     has_lost_parent: bool
-    actions: Sequence[schedule_actions.AdminAction]
+    actions: Sequence[type[AdminAction]]
     may_view_runs: bool
     dashboard_url: str
     dropped_id: int | None = None
@@ -138,7 +138,7 @@ class ScheduleChangeList(OfferedChangeList):
         last_of = {run.schedule_id: run for run in last.values()}
         lost = lost_parents.lost_parents_of(schedules)
         with_buttons = [] if self.is_popup else schedules
-        offered = actions.offered_actions(self.model_admin, request, with_buttons)
+        offered = schedule_actions.offered_actions(self.model_admin, request, with_buttons)
         for schedule in schedules:
             schedule.row = _ScheduleListRow(
                 runs=runs.get(schedule.pk, ()),
@@ -351,28 +351,27 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
         content = self._buttons(schedule, primary)
         return format_html('<div class="distcron-row-actions">{}{}</div>', content, menu)
 
-    def _buttons(
-        self, schedule: Schedule, available: Sequence[schedule_actions.AdminAction]
-    ) -> SafeString:
+    def _buttons(self, schedule: Schedule, available: Sequence[type[AdminAction]]) -> SafeString:
         """Render a row's action buttons.
 
         Their ``form`` attribute points to a separate form below the list, because the rows are
         already inside the change list's form, and forms cannot be nested.
         """
+        labelled = [(each, capfirst(str(each.action.label))) for each in available]
         return format_html_join(
             "",
             '<button class="distcron-row-action" form="distcron-row-actions" formaction="{}" '
             'name="ids" value="{}" title="{}…" aria-label="{}: {}">{}</button>',
             (
                 (
-                    display.admin_url(Schedule, "act", action.name, site=self.admin_site.name),
+                    each.url(self.admin_site.name),
                     schedule.pk,
-                    capfirst(str(action.label)),
-                    capfirst(str(action.label)),
+                    label,
+                    label,
                     schedule.name,
-                    format_html(_ICON, action.icon) if action.icon else capfirst(str(action.label)),
+                    format_html(_ICON, each.icon) if each.icon else label,
                 )
-                for action in available
+                for each, label in labelled
             ),
         )
 
@@ -446,7 +445,7 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
         self, request: HttpRequest, action: str, chosen: QuerySet[Schedule]
     ) -> HttpResponseBase:
         ids = list(chosen.order_by("name", "pk").values_list("pk", flat=True))
-        return actions.confirm(self, request, action, ids)
+        return schedule_actions.confirm(self, request, action, ids)
 
 
 def _elsewhere() -> SafeString:

@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractUser
     from django.utils.safestring import SafeString
 
-    from distcron_app.admin import actions, fieldsets, preview, retry_preview
+    from distcron_app.admin import fieldsets, preview, retry_preview, schedule_actions
     from distcron_app.forms import chains as picker
     from distcron_app.forms import overrides, timing, values
     from distcron_app.forms import schedule as schedule_forms
@@ -66,7 +66,7 @@ if TYPE_CHECKING:
     from distcron_app.views.actions import schedules as selection
 else:
     timetable_warnings = deferred("distcron_app.timetable.text.warnings")
-    actions = deferred("distcron_app.admin.actions")
+    schedule_actions = deferred("distcron_app.admin.schedule_actions")
     fieldsets = deferred("distcron_app.admin.fieldsets")
     preview = deferred("distcron_app.admin.preview")
     retry_preview = deferred("distcron_app.admin.retry_preview")
@@ -535,7 +535,7 @@ class ScheduleAdmin(ScheduleListAdmin):
 
     def _run_once(self, request: HttpRequest, schedule: Schedule) -> None:
         if "_runonce" in request.POST and permission_test(self, request, "run")(schedule):
-            actions.run_saved(request, schedule, _save_key(request), self.admin_site.name)
+            schedule_actions.run_saved(request, schedule, _save_key(request), self.admin_site.name)
 
     def log_addition(self, request: HttpRequest, obj: Schedule, message: Any) -> Any:
         """Write nothing: ``save_model`` has written the audit entry and its LogEntry."""
@@ -558,7 +558,7 @@ class ScheduleAdmin(ScheduleListAdmin):
 
     def act_view(self, request: HttpRequest, verb: str) -> HttpResponseBase:
         """Show the confirmation page of an action, and perform the action on POST."""
-        return actions.confirm(self, request, verb)
+        return schedule_actions.confirm(self, request, verb)
 
     def export_view(self, request: HttpRequest) -> HttpResponse:
         """Export the schedules that were selected in the dashboard."""
@@ -594,7 +594,7 @@ class ScheduleAdmin(ScheduleListAdmin):
         context["distcron_tools"] = []
         context.setdefault("show_save_and_add_another", False)
         if schedule is not None:
-            context["distcron_tools"] = actions.object_tools(self, request, schedule)
+            context["distcron_tools"] = schedule_actions.object_tools(self, request, schedule)
             # started_by_shown() reads this, because it does not receive the request.
             schedule.visible_schedules = self.get_queryset(request)
             parents.load_parents([schedule], schedule.visible_schedules)

@@ -35,8 +35,6 @@ class BackfillSchedule(SingleScheduleActionView):
         }
 
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
-        if "change" in self.request.POST:
-            return self.render_form(form)
         self.action.check(self.request.user, self.target, **options)
         if options["expected"] is None:
             return self._preview(form, options["request"])
@@ -87,6 +85,3 @@ class CancelBackfill(ActionView[Backfill]):
             return self.target.get_absolute_url()
         schedule = self.target.schedule
         return schedule.get_absolute_url() if schedule else page_url("overview")
-
-    def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
-        return self.finish(actions.CANCEL_BACKFILL.perform(self.target, **options).in_words())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from typing import Any
 
 from django.http import Http404, HttpResponse
@@ -16,6 +17,7 @@ from distcron_app.operations.jitter import spreadable
 from distcron_app.queries.scheduling.forecast import Peak, build_forecast
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.actions.base import ActionView
+from distcron_app.views.actions.flow import Subjects
 
 _MAX_NAMES = 200
 
@@ -36,8 +38,11 @@ class AddJitter(ActionView[Peak]):
     def missing_permission(self) -> str | None:
         return self.action.missing_permission(self.request.user, Batch(ids=[]))
 
+    def subjects(self) -> Subjects:
+        return {f"schedule {schedule.pk}": "without jitter" for schedule in self._selection[0]}
+
     def confirmation_context(self) -> dict[str, Any]:
-        schedules, skipped = self._select()
+        schedules, skipped = self._selection
         names = [(schedule.pk, schedule.name) for schedule in schedules[:_MAX_NAMES]]
         return {
             "peak": self.target,
@@ -48,14 +53,15 @@ class AddJitter(ActionView[Peak]):
         }
 
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
-        schedules, skipped = self._select()
+        schedules, skipped = self._selection
         count = self.action.perform(schedules, **options)
         text = ngettext(
             "Added start jitter to %s schedule.", "Added start jitter to %s schedules.", count
         )
         return self.finish(" ".join([text % group_digits(count), *skipped.describe_skipped()]))
 
-    def _select(self) -> tuple[list[Schedule], Batch]:
+    @functools.cached_property
+    def _selection(self) -> tuple[list[Schedule], Batch]:
         """Return the schedules due in this minute to which the user may add start jitter.
 
         Schedules that already have jitter, or are defined in code, are left out. The second value

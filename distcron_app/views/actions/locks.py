@@ -16,6 +16,7 @@ from distcron_app.queries.locks.report import lock_by_name, matching_locks
 from distcron_app.queries.locks.types import HeldLock
 from distcron_app.queries.run_explanations.output import escape_control_characters
 from distcron_app.views.actions.base import ActionView
+from distcron_app.views.actions.flow import Subjects, states_of
 
 
 class ReleaseLock(ActionView[HeldLock]):
@@ -44,6 +45,11 @@ class ReleaseLock(ActionView[HeldLock]):
                 message = _("The backend of lock “%(name)s” is unavailable: %(cause)s.")
                 raise Http404(message % {"name": label, "cause": report.unknown[0].problem})
         raise Http404(_("Lock “%s” is not held.") % label)
+
+    def subjects(self) -> Subjects:
+        lock = self.target
+        holder = {f"lock {lock.shown_name}": lock.owner_prefix}
+        return holder | states_of(filter(None, [lock.run]))
 
     def form_kwargs(self) -> dict[str, Any]:
         return {"names": self.target.names}

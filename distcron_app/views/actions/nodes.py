@@ -19,6 +19,7 @@ from distcron_app.queries.cluster.drains import (
     running_on,
 )
 from distcron_app.views.actions.base import ActionView
+from distcron_app.views.actions.flow import Subjects, states_of
 
 
 class _NodeView(ActionView[Node]):
@@ -53,9 +54,6 @@ class DrainNode(_NodeView):
             "is_possible": node.state != Node.State.DRAINING and state in ALIVE,
             "others": sum(other.state != Node.State.DRAINING for other in others),
         }
-
-    def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
-        return self.finish(actions.DRAIN_NODE.perform(self.target, **options).in_words())
 
 
 class PauseNode(_NodeView):
@@ -112,6 +110,9 @@ class BeginMaintenance(_MaintenanceView):
 class EndMaintenance(_MaintenanceView):
     action = actions.END_MAINTENANCE
     template = "distcron_app/actions/end_maintenance.html"
+
+    def subjects(self) -> Subjects:
+        return states_of(filter(None, [self.membership.maintenance]))
 
     def confirmation_context(self) -> dict[str, Any]:
         return {"is_possible": self.membership.maintenance is not None}

@@ -157,12 +157,6 @@ def summarize(action: actions.Action[..., Any], batch: Batch) -> list[Message]:
     return results
 
 
-def show_results(request: HttpRequest, action: actions.Action[..., Any], batch: Batch) -> None:
-    """Add the batch's results to Django's messages, which the next page displays."""
-    for level, text in summarize(action, batch):
-        add_message(request, text, level=level)
-
-
 def _keep_results(batch: Batch, results: Iterable[Message]) -> None:
     """Store result messages in the batch, so that they can be shown when it has finished.
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+from collections.abc import Sequence
 from typing import Any, ClassVar
 
 from django.db.models import QuerySet
@@ -34,8 +35,8 @@ from distcron_app.queries.run_explanations.stopping import (
 )
 from distcron_app.queries.selections import count_runs
 from distcron_app.timetable.text.phrases import group_digits
-from distcron_app.views.actions.base import ActionView
-from distcron_app.views.actions.batches import BatchView
+from distcron_app.views.actions.base import ActionView, BatchView
+from distcron_app.views.actions.flow import Subjects, states_of
 from distcron_app.views.lookups import run_or_404
 from distcron_app.views.page import add_message
 
@@ -95,9 +96,6 @@ class ForceStop(_RunActionView):
         refusal = forced_stop_refusal(self.target, self.membership.now)
         return super().confirmation_context() | {"refusal": refusal, "is_possible": not refusal}
 
-    def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
-        return self.finish(actions.FORCE_STOP.perform(self.target, **options).in_words())
-
 
 class RetryRun(_RunActionView):
     """Retry a run, or queue a new one for its scheduled time with the schedule's arguments."""
@@ -118,6 +116,9 @@ class RetryRun(_RunActionView):
         if is_same_call(run, schedule):
             return None
         return schedule if actions.RUN_NOW.allows(self.request.user, schedule) else None
+
+    def subjects(self) -> Subjects:
+        return states_of(filter(None, [self.target, self.changed]))
 
     def get_form(self, data: QueryDict | None) -> ActionForm:
         return RetryForm(data, user=self.request.user, changed=self.changed)
@@ -167,8 +168,15 @@ class RunBatchView(BatchView):
     def select(self) -> Batch:
         return selections.select_runs(self.action, self.runs())
 
+    @functools.cached_property
+    def counts(self) -> Sequence[tuple[str, str, int]]:
+        return count_runs(self.target.ids)
+
+    def subjects(self) -> Subjects:
+        return {f"{state} runs of {job}": str(count) for job, state, count in self.counts}
+
     def confirmation_context(self) -> dict[str, Any]:
-        total, counts = len(self.target.ids), count_runs(self.target.ids)
+        total, counts = len(self.target.ids), self.counts
         return super().confirmation_context() | {
             "subject": ngettext("%s run", "%s runs", total) % group_digits(total),
             "is_possible": bool(total),

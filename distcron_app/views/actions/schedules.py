@@ -36,13 +36,13 @@ from distcron_app.queries.scheduling.related_rows import deleted_with, describe_
 from distcron_app.queries.scheduling.schedules import schedules_matching
 from distcron_app.queries.selections import count_jobs, count_pause_reasons
 from distcron_app.timetable.text.phrases import group_digits
-from distcron_app.views.actions.batches import BatchView
+from distcron_app.views.actions.base import BatchView
+from distcron_app.views.actions.flow import Subjects, states_of
 from distcron_app.views.actions.results import (
     Message,
     change_schedules,
     pause_end_response,
     run_schedules,
-    warn_about_options,
     why_unchanged,
 )
 from distcron_app.views.lookups import schedule_or_404
@@ -125,6 +125,9 @@ class BatchActionView(BatchView):
     def missing_permission(self) -> str | None:
         return self.action.missing_permission(self.request.user, self.schedule or self.target)
 
+    def subjects(self) -> Subjects:
+        return states_of(self.listed)
+
     def form_kwargs(self) -> dict[str, Any]:
         return {"schedules": self.listed}
 
@@ -184,10 +187,6 @@ class BatchActionView(BatchView):
 class RunSchedules(BatchActionView):
     action = actions.RUN_NOW
     template = "distcron_app/actions/run_now.html"
-
-    def post(self, request: HttpRequest, **kwargs: Any) -> HttpResponse:
-        warn_about_options(request)
-        return super().post(request, **kwargs)
 
     def form_kwargs(self) -> dict[str, Any]:
         run, kwargs = self.earlier_run, super().form_kwargs()
@@ -341,6 +340,5 @@ class DeleteSchedule(BatchActionView):
             and followers_warning(follower_keys(self.target.ids)),
         }
 
-    def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
-        super().perform(form, options)
-        return redirect(page_url("tasks" if self.task else "schedules"))
+    def done_url(self) -> str:
+        return page_url("tasks" if self.task else "schedules")

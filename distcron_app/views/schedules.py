@@ -45,7 +45,7 @@ from distcron_app.queries.history.durations import (
     timed_runs,
     with_longest_recent,
 )
-from distcron_app.queries.history.last_outcomes import LastOutcomes, read_last_outcomes
+from distcron_app.queries.history.last_outcomes import health_of, read_last_outcomes
 from distcron_app.queries.history.run_search import PAGE_SIZE, RunListPage, run_page
 from distcron_app.queries.history.runs import (
     BriefRun,
@@ -272,7 +272,9 @@ class SchedulePage(Page):
         is_blocked = is_active and any(problem.is_fatal for problem in problems)
         context = {
             "schedule": schedule,
-            "health": "blocked" if is_blocked else hindrance or _health(schedule, last),
+            "health": "blocked"
+            if is_blocked
+            else hindrance or health_of(schedule, last, self.membership.now),
             "last": last,
             "queued": count_queued(schedule.pk, _MAX_COUNT + 1) if can_view_runs else 0,
             "most": _MAX_COUNT,
@@ -383,21 +385,6 @@ def _hindrance(schedule: Schedule, verdicts: Verdicts, now: datetime) -> str:
     if schedule.state != Schedule.State.ACTIVE:
         return str(schedule.state)
     return "" if schedule.runs_here else "elsewhere"
-
-
-def _health(schedule: Schedule, last: LastOutcomes) -> str:
-    """Return "failed", "dropped", "healthy" or "waiting" for a schedule that runs on time.
-
-    "dropped" means that a chained run was recently skipped because the schedule was busy, and no
-    other run has made up for it. A schedule is "waiting" until a run has succeeded or failed.
-    """
-    if last.is_failing:
-        return "failed"
-    if schedule.distcron_parents and find_dropped([schedule.pk]):
-        return "dropped"
-    # A past failure also means "healthy": the schedule is no longer failing, so a later run has
-    # succeeded, even if that run has since been pruned.
-    return "healthy" if last.success or last.failure else "waiting"
 
 
 def _is_set(schedule: Schedule, names: Sequence[str]) -> bool:

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import dataclasses
+from datetime import datetime
 from typing import Any
 
 from django.db.models import Exists
 
 from distcron_app.models import Run, Schedule
+from distcron_app.queries.chains.dropped_children import find_dropped
+from distcron_app.queries.history.statistics import RECENT_PERIOD
 
 _OUTCOME_STATES = (Run.State.SUCCEEDED, *Run.BROKEN_STATES)
 
@@ -47,3 +50,20 @@ def read_last_outcomes(schedule_id: int) -> LastOutcomes:
         success=next((run for run in runs if run.state == Run.State.SUCCEEDED), None),
         is_failing=any(run.is_failing for run in runs),
     )
+
+
+def health_of(schedule: Schedule, last: LastOutcomes, now: datetime) -> str:
+    """Return "failed", "dropped", "healthy" or "waiting" for a schedule that runs on time.
+
+    "dropped" means that a chained run was recently skipped because the schedule was busy, and no
+    other run has made up for it. A schedule is "waiting" until a run has succeeded or failed.
+    """
+    # No success makes up for another call, so a task's failure counts for as long as it is listed.
+    failed_at = last.failure.finished_at if last.failure and schedule.workload.has_calls else None
+    if last.is_failing or (failed_at and failed_at >= now - RECENT_PERIOD):
+        return "failed"
+    if schedule.distcron_parents and find_dropped([schedule.pk]):
+        return "dropped"
+    # A past failure also means "healthy": the schedule is no longer failing, so a later run has
+    # succeeded, even if that run has since been pruned.
+    return "healthy" if last.success or last.failure else "waiting"

@@ -6,6 +6,7 @@ import dataclasses
 from collections import Counter
 from collections.abc import Collection, Sequence
 from datetime import datetime
+from typing import Any
 
 from django.db.models import Count, Min, Q
 from django.utils.translation import ngettext
@@ -13,6 +14,7 @@ from django.utils.translation import ngettext
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.jit import without_jit
 from distcron_app.database.plans import Derived
+from distcron_app.jobs.workloads import SCHEDULES, Workload, workload_of_trigger
 from distcron_app.lifecycle.task_runs import AWAITED_PRIORITY, PRIORITY_OFFSET
 from distcron_app.models import Backfill, Run, Schedule
 from distcron_app.models.runs import is_held
@@ -27,8 +29,8 @@ MAX_ROWS = 20
 class QueueDepth:
     """The queued runs of one queue and priority, excluding backfills.
 
-    ``waiting`` runs are due, the first since ``oldest_at``. ``later`` runs are not due yet, or
-    wait for their schedule to be resumed. Tasks have lines of their own.
+    ``waiting`` runs are due, the first since ``oldest_at``. ``paused`` runs are due too, but
+    wait for a resume, and ``later`` runs are not due yet. Each workload has lines of its own.
     """
 
     queue: str
@@ -36,7 +38,8 @@ class QueueDepth:
     waiting: int
     later: int
     oldest_at: datetime | None
-    is_of_tasks: bool = False
+    paused: int = 0
+    workload: Workload = SCHEDULES
 
     @property
     def task_priority(self) -> int | None:
@@ -84,32 +87,27 @@ def backlog(now: datetime) -> Backlog:
     in_backfill = Q(backfill__isnull=False, attempt=0, reason="")
     # Look at a run's schedule only if that is paused, because there can be a flood of runs.
     paused = Schedule.objects.filter(state=Schedule.State.PAUSED).order_by().values("pk")
-    is_later = Q(due_at__gt=now) | Q(Q(schedule__in=paused), is_held())
-    is_due = ~is_later & ~in_backfill
-    rows = (
+    is_later, is_paused = Q(due_at__gt=now), Q(Q(schedule__in=paused), is_held())
+    is_due = ~(is_later | is_paused) & ~in_backfill
+    rows: Any = (
         queued.order_by()
-        .values_list("queue", "priority", "trigger", "backfill_id")
+        .values("queue", "priority", "trigger", "backfill_id")
         .annotate(
             waiting=Count("pk", filter=is_due),
             later=Count("pk", filter=is_later & ~in_backfill),
+            paused=Count("pk", filter=~is_later & is_paused & ~in_backfill),
             oldest_at=Min("due_at", filter=is_due),
             held=Count("pk", filter=in_backfill),
         )
     )
-    lines: dict[tuple[str, int, bool], QueueDepth] = {}
+    lines: dict[tuple[str, int, Workload], QueueDepth] = {}
     held: Counter[int | None] = Counter()
-    for queue, priority, trigger, backfill_id, waiting, later, oldest_at, backfill_count in rows:
-        held[backfill_id] += backfill_count
-        if waiting or later:
-            depth = QueueDepth(
-                queue=queue,
-                priority=priority,
-                waiting=waiting,
-                later=later,
-                oldest_at=oldest_at,
-                is_of_tasks=trigger == Run.Trigger.TASK,
-            )
-            key = (queue, priority, depth.is_of_tasks)
+    for row in rows:
+        held[row.pop("backfill_id")] += row.pop("held")
+        workload = workload_of_trigger(row.pop("trigger"))
+        depth = QueueDepth(workload=workload, **row)
+        if depth.waiting or depth.later or depth.paused:
+            key = (depth.queue, depth.priority, workload)
             lines[key] = _merge(lines[key], depth) if key in lines else depth
     planned = Schedule.objects.here().filter(state=Schedule.State.ACTIVE, next_run_at__lte=now)
     unclaimed = list(planned.order_by("next_run_at", "id")[: MAX_ROWS + 1])
@@ -149,5 +147,6 @@ def _merge(first: QueueDepth, second: QueueDepth) -> QueueDepth:
         first,
         waiting=first.waiting + second.waiting,
         later=first.later + second.later,
+        paused=first.paused + second.paused,
         oldest_at=min(filter(None, (first.oldest_at, second.oldest_at)), default=None),
     )

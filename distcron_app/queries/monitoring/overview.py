@@ -11,13 +11,14 @@ from typing import Any
 
 from django.utils.translation import gettext as _
 
-from distcron_app.jobs import registry
+from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle.history import totals
 from distcron_app.lifecycle.repairs.clock_steps import last_occurrence
 from distcron_app.models import FailureKey, Incident, Run, RunQuerySet, Schedule
 from distcron_app.models.failing import unresolved_misses
 from distcron_app.queries.chains.dropped_children import find_dropped
 from distcron_app.queries.cluster.nodes import Membership, unserved_queues
+from distcron_app.queries.cluster.versions import shorten_names
 from distcron_app.queries.history.failures import PERIOD_DAYS
 from distcron_app.queries.history.runs import BriefRun, newest_runs
 from distcron_app.queries.history.statistics import (
@@ -38,6 +39,7 @@ from distcron_app.queries.monitoring.schedule_summary import (
 )
 from distcron_app.queries.monitoring.stalls import Lateness
 from distcron_app.queries.monitoring.tasks import TaskTotals, count_queued, count_succeeded
+from distcron_app.queries.run_explanations.states import has_silent_node
 from distcron_app.queries.waiting.causes import UnservedQueue
 
 # Limits for the overview's lists. Each list links to a page with the remaining rows.
@@ -98,6 +100,8 @@ class RunProgress:
     run: Run
     seconds: float
     median_seconds: float | None
+    # Whether its node has stopped responding, so that the job may not be running at all.
+    is_silent: bool
 
     @property
     def percent(self) -> int | None:
@@ -138,16 +142,17 @@ class Overview:
     paused: Sequence[Schedule]
     # All active runs but those of tasks, with the columns needed to assess their locks.
     claimed: Sequence[Run]
-    has_silent_nodes: bool
+    # The names of the nodes that have stopped responding, as text.
+    silent_nodes: str
     # The number of overdue schedules if there are too many to list, otherwise 0.
     many_overdue: int = 0
     # Queues that no node serves, with how many active schedules are in each.
     unserved: Sequence[tuple[str, int]] = ()
     # The number of recipients with undelivered alerts.
     unreached: int = 0
-    # Runs that were missed in an outage, for schedules that have not run since. Each is paired with
-    # the last scheduled time that it covers.
-    missed: Sequence[tuple[Run, datetime]] = ()
+    # Runs that were missed in an outage, and that no later run has resolved. Each comes with
+    # the last scheduled time that it covers, and a sentence.
+    missed: Sequence[tuple[Run, datetime, str]] = ()
     has_more_missed: bool = False
     # The latest chained run of each schedule that was dropped because the schedule was busy.
     dropped: Sequence[Run] = ()
@@ -175,6 +180,10 @@ class Overview:
     @property
     def unlisted_active_count(self) -> int:
         return len(self.claimed) - len(self.active)
+
+    @property
+    def has_silent_nodes(self) -> bool:
+        return bool(self.silent_nodes)
 
     @property
     def has_problem_rows(self) -> bool:
@@ -237,10 +246,10 @@ def overview(
         paused=summary.paused[:_MAX_PAUSED_NAMES],
         many_overdue=health.checks["overdue"] if is_many else 0,
         claimed=claimed,
-        has_silent_nodes=bool(members.silent),
+        silent_nodes=shorten_names(sorted({node.name for node in members.silent})),
         unserved=unserved_queues(members.assigned),
         unreached=health.checks["undelivered"],
-        missed=[(run, last_occurrence(run)) for run in missed[:_MAX_ROWS]],
+        missed=[(run, last_occurrence(run), _describe_miss(run)) for run in missed[:_MAX_ROWS]],
         has_more_missed=len(missed) > _MAX_ROWS,
         dropped=_dropped() if summary.has_chains else [],
         tasks=_task_totals(tasks, health, recent, len(active) - len(claimed), now),
@@ -249,7 +258,7 @@ def overview(
 
 def _read_tasks() -> dict[int, str]:
     """Return each task's state by schedule id."""
-    return dict(Schedule.objects.tasks().order_by().values_list("pk", "state"))
+    return dict(Schedule.objects.of(TASKS).order_by().values_list("pk", "state"))
 
 
 def _task_totals(
@@ -260,7 +269,7 @@ def _task_totals(
     now: datetime,
 ) -> TaskTotals | None:
     # Tasks that remain after the backend was removed are shown only while they have problems.
-    if not tasks or not (registry.has_tasks() or any(health.of_tasks.values())):
+    if not tasks or not (TASKS.is_used or any(health.of_tasks.values())):
         return None
     return TaskTotals(
         queued=count_queued(),
@@ -330,6 +339,13 @@ def _blocked(health: Health, tasks: Collection[int]) -> list[tuple[Schedule, str
     ]
 
 
+def _describe_miss(run: Run) -> str:
+    if run.needs_backfill:
+        # The catch-up has run the later times, but has not made up for these.
+        return _("These times were too old to catch up. Backfill them if the work is still needed.")
+    return _("No node started it in time, and the schedule has not run since.")
+
+
 def _dropped() -> list[Run]:
     ids = sorted(find_dropped().values())[-_MAX_ROWS:]
     return list(_with_columns(Run.objects.filter(pk__in=ids))) if ids else []
@@ -363,6 +379,7 @@ def _progress(run: Run, newest: Iterable[BriefRun], now: datetime) -> RunProgres
         run=run,
         seconds=max(0.0, seconds // _STEP_SECONDS * _STEP_SECONDS),
         median_seconds=median_duration_seconds(newest),
+        is_silent=run.node_id is not None and has_silent_node(run, now),
     )
 
 

@@ -454,6 +454,12 @@ def _why_not_recovered(run: Run) -> str:
     return _("The schedule does not allow recovery after a crash.")
 
 
+def has_silent_node(run: Run, now: datetime) -> bool:
+    """Return whether the node of an active run has let its lease expire, or is gone."""
+    node = run.node
+    return node is None or node.state not in Node.MEMBER_STATES or node.expires_at <= now
+
+
 def _explain_active(run: Run, now: datetime) -> Explanation:
     if run.is_dispatched:
         return Explanation(
@@ -462,7 +468,7 @@ def _explain_active(run: Run, now: datetime) -> Explanation:
             % run.queue,
         )
     params = {"node": node_name(run) or _("unknown")}
-    if run.node is None or run.node.state not in Node.MEMBER_STATES or run.node.expires_at <= now:
+    if has_silent_node(run, now):
         return Explanation(
             why=_("Node %(node)s is not responding. Another node will recover this run shortly.")
             % params,

@@ -74,7 +74,7 @@ def test_overview_offers_to_run_the_latest_missed_time(clock, admin_user, client
     url = f"{reverse('distcron:run_now', args=[missed.schedule_id])}?like={missed.pk}"
     page = client.get(reverse("distcron:overview"))
     assert url in page.text
-    assert page.context["overview"].missed == [(missed, NINE + 31 * DAY)]
+    assert [row[:2] for row in page.context["overview"].missed] == [(missed, NINE + 31 * DAY)]
     assert "2 scheduled times, until Thu 08 Feb" in ctl("show", str(missed.pk)).out
     assert not page.context["overview"].health.failing
 

@@ -208,7 +208,7 @@ def _keep_attempts(runs: Collection[Run], now: datetime) -> None:
 
 
 def _reset(run: Run, requested_in: str | None, due_at: datetime) -> None:
-    if run.is_task and run.attempt == 0 and run.due_at > due_at:
+    if run.workload.has_calls and run.attempt == 0 and run.due_at > due_at:
         run.reason = Run.Reason.DEFERRED  # The task was cancelled before its ``run_after``.
     else:
         run.reason = Run.Reason.AGAIN

@@ -16,14 +16,12 @@ from datetime import datetime, timedelta
 from itertools import groupby
 from typing import Any
 
-from django.db.models import Case, Exists, F, OuterRef, Q, Subquery, Value, When
-from django.db.models.functions import Coalesce
+from django.db.models import BooleanField, Case, Exists, F, OuterRef, Q, Subquery, When
 
-from distcron_app.clock import EPOCH
-from distcron_app.database.instants import DatabaseNow, InstantField, UtcDay
+from distcron_app.database.instants import DatabaseNow, UtcDay
 from distcron_app.database.plans import IndexCondition
-from distcron_app.jobs import registry
 from distcron_app.jobs.tasks.django_tasks import JOB_PREFIX
+from distcron_app.jobs.workloads import TASKS
 
 # How long the failure or missed run of a finished schedule, or the failure of a task, needs
 # attention. Neither has a next run that is certain to clear the problem.
@@ -74,7 +72,7 @@ def latest_task_failures(schedule_model: Any) -> Any:
         for state in run_model.BROKEN_STATES
         for column in ("finished_at", "pk")
     ]
-    tasks, ids = schedule_model.objects.tasks().order_by(), []
+    tasks, ids = schedule_model.objects.of(TASKS).order_by(), []
     for succeeded_at, *row in tasks.values_list(success, *columns):
         failures = [end for end in zip(row[::2], row[1::2], strict=True) if end[1] is not None]
         if failures and (succeeded_at is None or max(failures)[0] >= succeeded_at):
@@ -87,13 +85,11 @@ def is_failing(schedule_model: Any) -> Any:
     run_model = schedule_model.runs.rel.related_model
     latest = run_model.objects.filter(pk=latest_outcome(run_model, OuterRef(OuterRef("pk"))))
     has_failed = Exists(open_failures(latest))
-    if not registry.has_tasks():
+    if not TASKS.is_used:
         return has_failed
-    # The rule of ``latest_task_failures()``, as a subquery.
-    successes = run_model.objects.filter(schedule=OuterRef(OuterRef("pk")), state="succeeded")
-    since = Coalesce(successes.last_finished("finished_at"), Value(EPOCH, InstantField()))
-    tasks = open_failures(run_model.objects.filter(schedule=OuterRef("pk"), finished_at__gte=since))
-    return Case(When(job__startswith=JOB_PREFIX, then=Exists(tasks)), default=has_failed)
+    tasks = open_failures(latest_task_failures(schedule_model)).values("schedule")
+    of_task = When(job__startswith=JOB_PREFIX, then=Q(pk__in=tasks))
+    return Case(of_task, default=has_failed, output_field=BooleanField())
 
 
 def open_failures(latest: Any) -> Any:

@@ -16,7 +16,7 @@ from distcron_app.conf import Environment, current_environment
 from distcron_app.database.bulk import update_rows
 from distcron_app.database.instants import DatabaseNow, InstantField
 from distcron_app.jobs.tasks.django_tasks import JOB_PREFIX
-from distcron_app.jobs.workloads import TASKS, Workload
+from distcron_app.jobs.workloads import SCHEDULES, TASKS, Workload
 from distcron_app.models.base import PrimaryQuerySet
 from distcron_app.models.environments import HAS_OWN_ENVIRONMENTS, runs_elsewhere, runs_here
 from distcron_app.models.failing import is_failing
@@ -133,7 +133,7 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
         """
         if served is None:
             return self.none()
-        active = self.here().without_tasks().filter(state=self.model.State.ACTIVE)
+        active = self.here().of(SCHEDULES).filter(state=self.model.State.ACTIVE)
         return active.exclude(queue__in=served)
 
     def with_last_run(self) -> ScheduleQuerySet:

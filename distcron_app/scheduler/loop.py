@@ -23,6 +23,7 @@ from distcron_app.database.compiled import ExistsBatch
 from distcron_app.database.failover import current_primary, follow_primary
 from distcron_app.database.limits import short_sqlite_waits
 from distcron_app.jobs.background_validation import validating_in_background
+from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.lifecycle import Claimed, node_pauses
 from distcron_app.locks.wakeup import WakeupListener
 from distcron_app.locks.wakeup_pipes import PipeListener
@@ -34,7 +35,7 @@ from distcron_app.scheduler.claiming.dispatch import Dispatcher, Tick
 from distcron_app.scheduler.claiming.lane_failures import affects_every_lane
 from distcron_app.scheduler.claiming.lock_gate import LockGate
 from distcron_app.scheduler.contention import BlockedRows
-from distcron_app.scheduler.due.lanes import TASKS, Lane, loop_job_names
+from distcron_app.scheduler.due.lanes import TASK_LANE, Lane, loop_job_names
 from distcron_app.scheduler.hot_restart import ParentLink, RestartRelay
 from distcron_app.scheduler.housekeeping.copy_watch import CopyWatch
 from distcron_app.scheduler.housekeeping.pruner import Pruner
@@ -99,13 +100,13 @@ class Scheduler:
             session, pool, health=self._health, on_crash=self._sweeper.request_sweep
         )
         loop_jobs = () if self._supervisor.is_fresh else loop_job_names()
-        threads = Lane(loop_jobs, tasks=False if self._supervisor.has_tasks else None)
+        threads = Lane(loop_jobs, workload=SCHEDULES if TASKS.is_used else None)
         self._claimers = [self._create_claimer(threads, find_level)]
         if loop_jobs:
             self._claimers.append(self._create_claimer(threads._replace(is_loop=True), find_level))
         self._task_claimer: Claimer | None = None
-        if self._supervisor.has_tasks:
-            self._task_claimer = self._create_claimer(TASKS, find_level)
+        if TASKS.is_used:
+            self._task_claimer = self._create_claimer(TASK_LANE, find_level)
             self._claimers.append(self._task_claimer)
         self._shutdown = Shutdown(
             session, pool, supervisor=self._supervisor, health=self._health, on_drain=self._on_drain
@@ -205,7 +206,7 @@ class Scheduler:
             gate=self._gate,
             ended_runs=supervisor.ended_runs,
         )
-        threads = supervisor.task_slots if lane.tasks else supervisor.slots
+        threads = supervisor.slots_by_workload[lane.workload or SCHEDULES]
         slots = supervisor.loop_slots if lane.is_loop else threads
         return Claimer(session, supervisor, slots=slots, dispatcher=dispatcher)
 
@@ -333,7 +334,7 @@ class Scheduler:
             problems.append(GROWTH_MARK + describe_growth(*growing))
             self._sweeper.notifier.report_growth(describe_growth(*growing))
         alert = "; ".join(filter(None, dict.fromkeys(problems)))
-        self._heartbeat.update_stats(running=self._pool.taken_slots, alert=alert)
+        self._heartbeat.update_stats(running=self._pool.taken_slots(SCHEDULES), alert=alert)
         if self._status_requested:
             self._status_requested = False
             self._log(

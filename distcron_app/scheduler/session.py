@@ -15,7 +15,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.db import atomic
 from distcron_app.jobs.execution.placement import Placement
-from distcron_app.jobs.tasks.django_tasks import is_task_job
+from distcron_app.jobs.workloads import workload_of
 from distcron_app.lifecycle import ClaimedRun, nodes
 from distcron_app.lifecycle.attempts.execution import Limits, describe_execution, record_executions
 from distcron_app.lifecycle.history.totals import NodeTotals
@@ -157,7 +157,7 @@ class NodeSession:
         prompt = (run for run in runs if run.is_first_attempt and not run.had_to_wait)
         due = Counter((run.due_at, run.schedule.job) for run in prompt)
         for (due_at, job), count in due.items():
-            if not is_task_job(job):
+            if workload_of(job).has_times:
                 self.totals.started(now - due_at, now, count)
         self.log.each("run_started", runs, start_fields)
         if self.config.ping_schedules:

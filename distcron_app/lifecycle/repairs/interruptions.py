@@ -9,12 +9,13 @@ from distcron_app import signals
 from distcron_app.db import on_commit
 from distcron_app.jobs import registry
 from distcron_app.jobs.execution.failure_log import FailureRecord
+from distcron_app.jobs.workloads import TASKS
 from distcron_app.models import Attempt, Run, Schedule
 
 
 def report_interrupted(runs: Sequence[Run], attempts: Sequence[Attempt]) -> None:
     """Report runs that were just recovered, once the current transaction has committed."""
-    if ended := [(run.job, run.pk) for run in runs if run.is_task and run.is_final]:
+    if ended := [(run.job, run.pk) for run in runs if run.workload is TASKS and run.is_final]:
         on_commit(functools.partial(report_ended_tasks, ended))
     died = {attempt.run_id for attempt in attempts if attempt.reason == Run.Reason.NODE_DIED}
     runs = [run for run in runs if run.state == Run.State.LOST or run.pk in died]

@@ -17,7 +17,7 @@ from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.database.rowlocks import first_unlocked, first_unlocked_of, lock_available
 from distcron_app.db import atomic
 from distcron_app.errors import TimetableError
-from distcron_app.jobs import registry
+from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle.attempts.output import store_attempts
 from distcron_app.lifecycle.attempts.ownership import lock_owned
 from distcron_app.lifecycle.chains import queue_followers, settled_losses
@@ -272,7 +272,7 @@ def expire() -> int:
     apply to retries, which have their own policy, or to backfills, which are late on purpose.
     """
     # Tasks have no deadline, but the database might read all deferred ones to find that out.
-    if registry.has_tasks() and not _schedules_with_deadline().exists():
+    if TASKS.is_used and not _schedules_with_deadline().exists():
         return 0
     limited = _with_deadline(current_environment())
     if not limited.exists():
@@ -419,7 +419,7 @@ def _recover_runs(
         lost=tuple(ended) if lost else (),
         failed=() if lost else tuple(ended),
         followers_skipped=followers_skipped,
-        ended_task_count=sum(run.is_task and run.is_final for run in rows),
+        ended_task_count=sum(run.workload is TASKS and run.is_final for run in rows),
     )
 
 

@@ -15,7 +15,7 @@ from django.utils.translation import gettext_lazy
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.errors import LockUnavailable
-from distcron_app.jobs import registry
+from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.locks.levels import get_backend
 from distcron_app.models import Incident, Notification, Run, Schedule
 from distcron_app.models.failing import (
@@ -119,7 +119,7 @@ def read_health(
 
 def task_ids() -> set[int]:
     """Return the ids of the tasks' schedules."""
-    return set(Schedule.objects.tasks().order_by().values_list("pk", flat=True))
+    return set(Schedule.objects.of(TASKS).order_by().values_list("pk", flat=True))
 
 
 def read_scheduler_health(health: Health, *, locks_answer: bool, lost: int) -> Health:
@@ -162,9 +162,9 @@ def failing_runs() -> dict[int, int]:
 
 def failing_outcomes() -> Any:
     """Return the queryset of ``failing_runs()``."""
-    if not registry.has_tasks():
+    if not TASKS.is_used:
         return unacknowledged_failures(_latest_failures(Run.objects.all(), Schedule.objects.all()))
-    of_schedules = _latest_failures(Run.objects.without_tasks(), Schedule.objects.without_tasks())
+    of_schedules = _latest_failures(Run.objects.of(SCHEDULES), Schedule.objects.of(SCHEDULES))
     ids = [*of_schedules.filter(state__in=Run.BROKEN_STATES).values_list("pk", flat=True)]
     return unacknowledged_failures(
         latest_task_failures(Schedule) | Run.objects.filter(pk__in=inline_ids(ids))

@@ -18,7 +18,7 @@ from typing import Any
 from django.db.models import Count, OuterRef, Q, Sum
 
 from distcron_app.errors import TimetableError
-from distcron_app.jobs import registry
+from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.lifecycle.nodes import computed_state
 from distcron_app.models import LAG_BUCKETS, Node, Run, RunTotal, Schedule
 from distcron_app.models.failing import latest_outcome, unacknowledged_failures
@@ -243,9 +243,9 @@ def health_families(health: Health) -> list[Family]:
 
 def task_families(now: datetime, health: Health) -> list[Family]:
     """Return the gauges of each task. There is no query if the project has no tasks."""
-    if not registry.has_tasks():
+    if not TASKS.is_used:
         return []
-    tasks = list(Schedule.objects.here().tasks().order_by("name").only("name", "state"))
+    tasks = list(Schedule.objects.here().of(TASKS).order_by("name").only("name", "state"))
     loads = read_task_loads(now)
     values = defaultdict[str, dict[str, float]](dict)
     for task in tasks:
@@ -322,7 +322,7 @@ def _schedules(now: datetime) -> Iterator[Family]:
     states = {f"in_{state}": Count("pk", filter=Q(state=state)) for state in Schedule.State.values}
     counts = (
         Schedule.objects.here()
-        .without_tasks()
+        .of(SCHEDULES)
         .aggregate(
             **states,
             due=Count("pk", filter=active & Q(next_run_at__lte=now)),
@@ -342,7 +342,7 @@ def _schedules(now: datetime) -> Iterator[Family]:
 def _per_schedule(now: datetime, limit: int) -> Iterator[Family]:
     """Yield per-schedule gauges. Schedules beyond ``limit`` share a series with the worst value."""
     succeeded = Run.objects.filter(schedule=OuterRef("pk"), state=Run.State.SUCCEEDED)
-    active = Schedule.objects.here().without_tasks().filter(state=Schedule.State.ACTIVE)
+    active = Schedule.objects.here().of(SCHEDULES).filter(state=Schedule.State.ACTIVE)
     rows = active.select_related("calendar").annotate(
         succeeded_at=succeeded.last_finished("finished_at"),
         last_outcome_id=latest_outcome(Run, OuterRef("pk")),

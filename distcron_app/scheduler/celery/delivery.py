@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 from uuid import UUID
 
 from distcron_app import lifecycle
@@ -10,7 +9,6 @@ from distcron_app.clock import utc_now
 from distcron_app.conf import Config
 from distcron_app.errors import ConfigurationError, LockUnavailable
 from distcron_app.jobs import registry
-from distcron_app.jobs.tasks.django_tasks import is_task_job
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.lifecycle.celery_dispatch import read_started, require_primary, start_if_ready
 from distcron_app.lifecycle.new_code import awaits_new_code, awaits_other_code
@@ -54,7 +52,7 @@ class Delivery:
         is_repeat, self._was_tried = self._was_tried, True
         message = self.run_id, self._message_token
         # A task's call has to be checked before it starts.
-        jobs = itertools.filterfalse(is_task_job, registry.names())
+        jobs = (job.name for job in registry.all_jobs())
         found = start_if_ready(*message, node_id, self._token, jobs, lenient)
         found = found or self._check_and_start(node_id)
         if found is None and is_repeat:

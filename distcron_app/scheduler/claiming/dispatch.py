@@ -17,6 +17,7 @@ from uuid import UUID
 from distcron_app import lifecycle
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
+from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle import Claimed, ClaimedRun, Decision
 from distcron_app.lifecycle.nodes import SINGLE_SHARD, Shard
 from distcron_app.lifecycle.repairs.rejected import fail_queued
@@ -88,7 +89,9 @@ class Dispatcher:
         self._config = config
         self._leases = leases
         self.gate = gate or LockGate(config, clock, find_level)
-        self._reader = (TaskReader if lane.tasks else DueReader)(config, clock, lane=lane)
+        self._reader = (TaskReader if lane.workload is TASKS else DueReader)(
+            config, clock, lane=lane
+        )
         self._planner = Planner(config, self.gate.level)
         self._refused_calls = new_code.RefusedCalls(config, clock)
         self.turns = Turns()

@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterable, Sequence
 
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
+from distcron_app.jobs.workloads import SCHEDULES, Workload
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.scheduler.workers.node_side.fresh_pool import FreshPool
 from distcron_app.scheduler.workers.node_side.pool import ProcessPool
@@ -30,8 +31,7 @@ INITIAL_CLAIM_SECONDS = 0.001
 class Slots:
     """The local queue of claimed runs that wait for a worker. Not thread-safe.
 
-    Reserved slots are available only to runs with at least ``RESERVED_PRIORITY``. Tasks have their
-    own slots and workers (``for_tasks``), so that no number of them can delay a schedule.
+    Reserved slots are available only to runs with at least ``RESERVED_PRIORITY``.
     """
 
     def __init__(
@@ -39,10 +39,9 @@ class Slots:
         config: Config,
         pool: ProcessPool,
         prefetch: PrefetchEstimator,
-        *,
-        for_tasks: bool = False,
+        workload: Workload = SCHEDULES,
     ) -> None:
-        self._for_tasks = for_tasks
+        self._workload = workload
         self._config = config
         self._pool = pool
         self.prefetch = prefetch
@@ -54,7 +53,7 @@ class Slots:
 
     @property
     def in_flight(self) -> int:
-        return self._pool.taken_task_slots if self._for_tasks else self._pool.taken_slots
+        return self._pool.taken_slots(self._workload)
 
     @property
     def waiting(self) -> Sequence[ClaimedRun]:
@@ -151,7 +150,7 @@ class Slots:
 
         No run is sent to a worker in advance: it would be stored as running, and lost in a crash.
         """
-        return self._pool.room(for_tasks=self._for_tasks)
+        return self._pool.room(self._workload)
 
     def _ahead(self, seconds: float) -> int:
         """Return how many extra runs the workers can execute in ``seconds``.
@@ -197,7 +196,7 @@ class FreshSlots(Slots):
 
     @property
     def is_loading(self) -> bool:
-        return self._pool.is_loading and not self._for_tasks
+        return self._pool.is_loading and self._workload is SCHEDULES
 
     def capacity(self) -> tuple[int, int]:
         free, reserved = super().capacity()

@@ -11,30 +11,29 @@ from django.db.models import Q
 
 from distcron_app.jobs import registry
 from distcron_app.jobs.inspection import needs_process
-from distcron_app.models import IsolatedSchedule, Run, Schedule
-from distcron_app.models.runs import IS_TASK
+from distcron_app.jobs.workloads import TASKS, Workload, workload_of_trigger
+from distcron_app.models import IsolatedSchedule, Schedule
+from distcron_app.models.runs import in_workload
 
 
 class Lane(NamedTuple):
     """Selects one of a node's kinds of work: that for its event loops, tasks, or all the rest.
 
     ``is_loop`` chooses the first kind, and ``loop_jobs`` names the jobs that may run on a loop.
-    ``tasks`` chooses only tasks or no tasks. It is None if tasks have no lane of their own.
+    ``workload`` is None if the lane has the runs of every workload.
     """
 
     loop_jobs: tuple[str, ...] = ()
     is_loop: bool = False
-    tasks: bool | None = None
+    workload: Workload | None = None
 
     def includes(self, trigger: str) -> bool:
         """Return False if the runs with this trigger belong to another lane."""
-        return self.tasks is None or self.tasks == (trigger == Run.Trigger.TASK)
+        return self.workload in (None, workload_of_trigger(trigger))
 
     def trigger_condition(self) -> Q:
         """Return ``includes()`` as a filter for runs."""
-        if self.tasks is None:
-            return Q()
-        return IS_TASK if self.tasks else ~IS_TASK
+        return in_workload(self.workload) if self.workload else Q()
 
     def condition(self, schedule_prefix: str = "") -> Q:
         """Return a filter for schedules or, with the prefix ``schedule__``, for runs."""
@@ -50,7 +49,7 @@ class Lane(NamedTuple):
 
 
 ALL_WORK = Lane()
-TASKS = Lane(tasks=True)
+TASK_LANE = Lane(workload=TASKS)
 
 
 def loop_job_names() -> tuple[str, ...]:

@@ -18,6 +18,7 @@ from distcron_app.conf import Config
 from distcron_app.database.compiled import Compiled
 from distcron_app.db import connection
 from distcron_app.jobs import registry
+from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle.policies.overlap import Scope, active_runs
 from distcron_app.models import Run, Schedule
 from distcron_app.models.runs import holds_place
@@ -30,7 +31,7 @@ from distcron_app.queries.monitoring.queue_lines import (
     long_lines,
     read_sample,
 )
-from distcron_app.scheduler.due.lanes import TASKS, Lane
+from distcron_app.scheduler.due.lanes import TASK_LANE, Lane
 from distcron_app.scheduler.due.line_search import SEARCH_SHARE, KeySearch, Walk, near_below
 from distcron_app.scheduler.due.locked import LockedWork
 from distcron_app.scheduler.due.queries import (
@@ -83,7 +84,7 @@ class QueueReader:
     @property
     def may_have_task_backlog(self) -> bool:
         """Return whether many tasks may be due, even if they cannot start, as during a pause."""
-        return self._clock.monotonic() >= self._no_task_backlog_until and registry.has_tasks()
+        return self._clock.monotonic() >= self._no_task_backlog_until and TASKS.is_used
 
     def read(self, wanted: RunFilter, limit: int) -> list[QueuedRun]:
         """Return up to ``limit`` runs of each long line, and of the rest, in queue order."""
@@ -93,7 +94,7 @@ class QueueReader:
         wanted_others = wanted._replace(without_lines=tuple(sorted(sample.heads)))
         self.has_backlog = self.is_at_limit = False
         self.wait_seconds = math.inf
-        tasks = _in_lane(sample, TASKS).heads.values()
+        tasks = _in_lane(sample, TASK_LANE).heads.values()
         is_due = any(entry.is_near for head in tasks for entry in head)
         self._no_task_backlog_until = 0.0 if is_due else self._clock.monotonic() + _RESAMPLE_SECONDS
         own = _in_lane(sample, wanted.lane)
@@ -276,7 +277,7 @@ def _is_paused(schedule_id: int) -> bool:
 
 
 def _in_lane(sample: Sample, lane: Lane) -> Sample:
-    if lane.tasks is None:
+    if lane.workload is None:
         return sample
     heads = {line: head for line, head in sample.heads.items() if lane.includes(line.trigger)}
     return Sample(heads, [entry for entry in sample.others if lane.includes(entry.line.trigger)])

@@ -26,7 +26,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.database.rowlocks import first_unlocked, first_unlocked_of
 from distcron_app.db import connection
 from distcron_app.errors import PartitionsRefused
-from distcron_app.jobs import registry
+from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.lifecycle import Recovered, nodes
 from distcron_app.lifecycle.history import totals
 from distcron_app.lifecycle.repairs.recovery import cancel_orphans
@@ -247,9 +247,9 @@ class Sweeper:
         cancelled = step("deleted", cancel_orphans, list[Run]())
         was_due = self._unknown_jobs.is_due
         ended_count = step("unknown jobs", self._unknown_jobs.end, 0)
-        if was_due and registry.has_tasks() and not (cancelled or ended_count):
+        if was_due and TASKS.is_used and not (cancelled or ended_count):
             self._abandoned_at = now + _ABANDONED_SECONDS
-        return sum(not run.is_task for run in cancelled)
+        return sum(run.workload is SCHEDULES for run in cancelled)
 
     def _plan_with_newer_zones(self, slices: TimeSlices) -> tuple[str, ...]:
         """Replan future runs that were computed with older time zone data; return the invalid keys.

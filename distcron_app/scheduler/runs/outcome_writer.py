@@ -16,6 +16,7 @@ from distcron_app.conf import Config
 from distcron_app.database.rejections import Settle, write_apart
 from distcron_app.jobs.execution.runner import Outcome
 from distcron_app.jobs.tasks.django_tasks import is_task_job
+from distcron_app.jobs.workloads import workload_of
 from distcron_app.lifecycle import ClaimedRun, Failure, Finished, FinishResult, Recovered
 from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.lifecycle.repairs.interruptions import report_ended_tasks
@@ -286,7 +287,7 @@ class OutcomeWriter:
             for report in reports
         )
         for (state, finished_at, job), count in counts.items():
-            if not is_task_job(job):
+            if workload_of(job).has_times:
                 self._totals.ended(state, finished_at, count)
             self.counts_by_state[state] += count
         if counts:

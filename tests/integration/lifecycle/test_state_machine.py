@@ -33,6 +33,7 @@ from distcron_app.conf import Config
 from distcron_app.database.instants import database_now
 from distcron_app.errors import ScheduleBusy
 from distcron_app.jobs import registry
+from distcron_app.jobs.workloads import WORKLOADS
 from distcron_app.lifecycle import ClaimedRun, Decision, Failure, Finished, nodes
 from distcron_app.lifecycle.nodes import NodeStats
 from distcron_app.lifecycle.task_runs import with_result_id
@@ -43,7 +44,7 @@ from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Attempt, Node, Run, Schedule
 from distcron_app.operations import pauses
 from distcron_app.scheduler.claiming.dispatch import Dispatcher
-from distcron_app.scheduler.due.lanes import ALL_WORK, TASKS, Lane
+from distcron_app.scheduler.due.lanes import ALL_WORK, TASK_LANE, Lane
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.scheduler.liveness.leases import LeaseRegistry
 from distcron_app.transfer.task_schedules import store_task_schedules
@@ -80,7 +81,9 @@ class Process:
                 leases=self.leases,
                 lane=lane,
             )
-            for lane in ((Lane(tasks=False), TASKS) if registry.task_jobs() else (ALL_WORK,))
+            for lane in (
+                [Lane(workload=each) for each in WORKLOADS] if registry.task_jobs() else (ALL_WORK,)
+            )
         }
         # The dispatcher for the schedules.
         self.dispatcher = next(iter(self.dispatchers.values()))
@@ -758,7 +761,7 @@ class TaskMachine(Machine):
         super().claim_queued(process, dispatcher, capacity)
         for run_id in process.owned.keys() - before:
             assert run_id not in held, f"task {run_id} was claimed during a pause"
-            is_task_lane = dispatcher is process.dispatchers[TASKS]
+            is_task_lane = dispatcher is process.dispatchers[TASK_LANE]
             assert (run_id in self.calls) == is_task_lane, f"run {run_id} took the wrong slot"
 
     def record_job_start(self, process: Process, run: ClaimedRun) -> None:

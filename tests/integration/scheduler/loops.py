@@ -10,6 +10,7 @@ from typing import Any
 from distcron_app import lifecycle
 from distcron_app.conf import Config
 from distcron_app.jobs.execution.runner import Assignment, Outcome
+from distcron_app.jobs.workloads import SCHEDULES, Workload
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.lifecycle.nodes import register
 from distcron_app.locks.levels import Level
@@ -43,15 +44,14 @@ class Pool:
     def run_ids(self) -> list[int]:
         return list(self.runs)
 
-    @property
-    def taken_slots(self) -> int:
-        return len(self.runs)
+    def taken_slots(self, workload: Workload) -> int:
+        return len(self.runs) if workload is SCHEDULES else 0
 
     @property
     def free_slots(self) -> int:
         return self.slots - len(self.runs)
 
-    def room(self, *, for_tasks: bool = False) -> int:
+    def room(self, workload: Workload) -> int:
         return self.free_slots
 
     def submit(self, assignments: Iterable[Assignment]) -> None:

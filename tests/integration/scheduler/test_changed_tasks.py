@@ -16,7 +16,7 @@ from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring.queue_lines import LONG_LINE
 from distcron_app.queries.monitoring.stalls import classify_schedules
 from distcron_app.scheduler.celery.delivery import Delivery
-from distcron_app.scheduler.due.lanes import TASKS
+from distcron_app.scheduler.due.lanes import TASK_LANE
 from distcron_app.task_backend import registration
 from tests import sample_tasks
 from tests.factories import make_node
@@ -41,7 +41,7 @@ def deploy(use_tasks, monkeypatch):
 
 
 def node():
-    return Member(MemoryLockBackend(), lane=TASKS)
+    return Member(MemoryLockBackend(), lane=TASK_LANE)
 
 
 def claimed(member, polls=2):

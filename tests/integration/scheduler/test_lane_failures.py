@@ -8,6 +8,7 @@ import pytest
 from django.db import OperationalError, ProgrammingError
 
 from distcron_app.database.instants import database_now
+from distcron_app.jobs.workloads import TASKS
 from distcron_app.models import Node, Run, Schedule
 from distcron_app.scheduler.workers.events import Broken
 from tests import sample_tasks
@@ -15,10 +16,6 @@ from tests.factories import make_schedule
 from tests.integration.scheduler.loops import Loop, Pool
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("use_tasks")]
-
-
-class PoolWithTasks(Pool):
-    taken_task_slots = 0
 
 
 class Cancelled(Exception):
@@ -52,7 +49,7 @@ def alert(loop, monkeypatch):
 
 @pytest.mark.parametrize("error", [timeout(), ProgrammingError("a bad statement")], ids=str)
 def test_a_schedule_starts_while_the_lane_for_tasks_fails(monkeypatch, caplog, error):
-    loop = Loop(4, PoolWithTasks(4))
+    loop = Loop(4, Pool(4))
     sample_tasks.add.enqueue(1)
     due = database_now() - timedelta(seconds=1)
     Schedule.objects.filter(pk=make_schedule().pk).update(next_run_at=due)
@@ -74,7 +71,7 @@ def test_a_schedule_starts_while_the_lane_for_tasks_fails(monkeypatch, caplog, e
 
 
 def test_a_failed_start_reaches_the_loop_and_its_run_keeps_its_lane(monkeypatch):
-    loop = Loop(4, PoolWithTasks(4))
+    loop = Loop(4, Pool(4))
     sample_tasks.add.enqueue(1)
     with monkeypatch.context() as patch:
         patch.setattr("distcron_app.lifecycle.finish_and_start", Mock(side_effect=timeout()))
@@ -83,7 +80,9 @@ def test_a_failed_start_reaches_the_loop_and_its_run_keeps_its_lane(monkeypatch)
             loop.scheduler._claim()
     supervisor = loop.scheduler._supervisor
     supervisor.reconcile_starts()
-    assert [run.run_id for run in supervisor.task_slots.waiting] == [Run.objects.get().pk]
+    assert [run.run_id for run in supervisor.slots_by_workload[TASKS].waiting] == [
+        Run.objects.get().pk
+    ]
 
 
 def write_at_once(_blocked, items, write, **_options):
@@ -92,14 +91,14 @@ def write_at_once(_blocked, items, write, **_options):
 
 
 def test_an_outage_reaches_the_loop(monkeypatch):
-    loop = Loop(4, PoolWithTasks(4))
+    loop = Loop(4, Pool(4))
     break_lane(loop, monkeypatch, loop.scheduler._task_claimer, OperationalError("no connection"))
     with pytest.raises(OperationalError):
         loop.scheduler._claim()
 
 
 def test_a_failure_of_every_lane_reaches_the_loop_and_pauses_none(monkeypatch):
-    loop = Loop(4, PoolWithTasks(4))
+    loop = Loop(4, Pool(4))
     for claimer in loop.scheduler._claimers:
         break_lane(loop, monkeypatch, claimer, timeout(), seconds=10)
     with pytest.raises(OperationalError):
@@ -108,7 +107,7 @@ def test_a_failure_of_every_lane_reaches_the_loop_and_pauses_none(monkeypatch):
 
 
 def test_a_lasting_fault_of_a_worker_reaches_the_notifier(monkeypatch):
-    loop = Loop(4, PoolWithTasks(4))
+    loop = Loop(4, Pool(4))
     loop.pool.faults = [Broken(7, "worker_blocked", ("parse",))]
     alerting = Mock()
     monkeypatch.setattr(loop.scheduler._sweeper.notifier, "_alerting", alerting)

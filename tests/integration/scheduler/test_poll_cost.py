@@ -14,7 +14,7 @@ from distcron_app.clock import Clock
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Run, Schedule
 from distcron_app.queries.monitoring.queue_lines import LONG_LINE, Line
-from distcron_app.scheduler.due.lanes import TASKS
+from distcron_app.scheduler.due.lanes import TASK_LANE
 from distcron_app.scheduler.due.line_search import KeySearch
 from distcron_app.scheduler.due.pending import pending_work
 from tests import sample_tasks as tasks
@@ -57,7 +57,7 @@ def backlog(use_tasks, policy, count, values):
 
 
 def node(**settings):
-    return Member(MemoryLockBackend(), replace(CONFIG, **settings), lane=TASKS)
+    return Member(MemoryLockBackend(), replace(CONFIG, **settings), lane=TASK_LANE)
 
 
 def poll(member):

@@ -7,12 +7,13 @@ from django.utils import timezone
 
 from distcron_app import lifecycle, schedules
 from distcron_app.clock import Clock
+from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.lifecycle.repairs import unknown_jobs
 from distcron_app.models import Run, Schedule
 from distcron_app.queries.monitoring import queue_lines
 from distcron_app.queries.monitoring.queue_lines import LONG_LINE
 from distcron_app.scheduler.due import queue, reader
-from distcron_app.scheduler.due.lanes import TASKS, Lane
+from distcron_app.scheduler.due.lanes import TASK_LANE, Lane
 from distcron_app.scheduler.due.queue import QueueReader
 from distcron_app.scheduler.due.reader import DueReader, TaskReader
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
@@ -40,8 +41,8 @@ def test_each_lane_reads_only_its_own_runs(no_search, count):
         tasks.add.enqueue(number)
     schedules.run_now(make_schedule().key)
 
-    assert triggers(DueReader(CONFIG, Clock(), lane=Lane(tasks=False))) == ["manual"]
-    assert set(triggers(TaskReader(CONFIG, Clock(), lane=TASKS))) == {"task"}
+    assert triggers(DueReader(CONFIG, Clock(), lane=Lane(workload=SCHEDULES))) == ["manual"]
+    assert set(triggers(TaskReader(CONFIG, Clock(), lane=TASK_LANE))) == {"task"}
 
 
 @pytest.mark.every_database
@@ -50,7 +51,7 @@ def test_deferred_tasks_hide_no_due_one(no_search, priority):
     later = tasks.add.using(run_after=timezone.now() + timedelta(days=1))
     for number in range(5 * LONG_LINE):
         later.enqueue(number)
-    due = TaskReader(CONFIG, Clock(), lane=TASKS)
+    due = TaskReader(CONFIG, Clock(), lane=TASK_LANE)
     assert triggers(due) == []
 
     tasks.add.using(priority=priority).enqueue(1)
@@ -67,10 +68,10 @@ def test_paused_backlog_is_not_searched_but_a_retry_in_it_starts(monkeypatch):
     for module, name in ((queue, "behind_head"), (reader, "first_queued")):
         monkeypatch.setattr(module, name, lambda *_: pytest.fail("read the whole backlog"))
 
-    due = TaskReader(CONFIG, Clock(), lane=TASKS)
+    due = TaskReader(CONFIG, Clock(), lane=TASK_LANE)
     assert (triggers(due), due.may_have_work(without=())) == ([], True)
     queue_retry(last.pk)
-    assert triggers(TaskReader(CONFIG, Clock(), lane=TASKS)) == ["task"]
+    assert triggers(TaskReader(CONFIG, Clock(), lane=TASK_LANE)) == ["task"]
 
 
 def test_each_task_may_have_a_long_line(monkeypatch):
@@ -79,7 +80,7 @@ def test_each_task_may_have_a_long_line(monkeypatch):
     for number in range(queue_lines.SAMPLE_SIZE):
         tasks.add.enqueue(number)
         tasks.echo.enqueue(number)
-    rows = TaskReader(CONFIG, Clock(), lane=TASKS).queued(8, 0, without=())
+    rows = TaskReader(CONFIG, Clock(), lane=TASK_LANE).queued(8, 0, without=())
     assert [row.pk for row in rows[:8]] == sorted(Run.objects.values_list("pk", flat=True))[:8]
 
 

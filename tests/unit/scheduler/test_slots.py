@@ -13,11 +13,14 @@ CONFIG = Config(processes=2, threads=5)
 
 
 class Pool:
-    def __init__(self, taken_slots):
-        self.taken_slots = taken_slots
+    def __init__(self, taken):
+        self.taken = taken
 
-    def room(self, *, for_tasks=False):
-        return CONFIG.slots - self.taken_slots
+    def taken_slots(self, workload):
+        return self.taken
+
+    def room(self, workload):
+        return CONFIG.slots - self.taken
 
 
 @pytest.mark.parametrize("job_seconds", [0.0001, 60])

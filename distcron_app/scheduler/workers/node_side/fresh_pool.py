@@ -14,6 +14,7 @@ from distcron_app.jobs.execution.process_errors import exception_line, hide_cred
 from distcron_app.jobs.execution.runner import Assignment, Outcome
 from distcron_app.jobs.output.capture import clean_text
 from distcron_app.jobs.output.descriptors import UNBUFFERED
+from distcron_app.jobs.workloads import SCHEDULES, Workload
 from distcron_app.platforms import IS_POSIX
 from distcron_app.platforms.origin import Invocation
 from distcron_app.scheduler.workers.events import Ended, WorkerEvent
@@ -35,12 +36,12 @@ class FreshPool(ProcessPool):
 
     @property
     def is_loading(self) -> bool:
-        return self._workers.starting_count() > 0
+        return self._workers.starting_count(SCHEDULES) > 0
 
-    def room(self, *, for_tasks: bool = False) -> int:
+    def room(self, workload: Workload) -> int:
         """Return how many runs have a slot, and can begin to load the project now."""
-        loading = self._workers.starting_count(for_tasks) + len(self._waiting_in(for_tasks))
-        return min(super().room(for_tasks=for_tasks), max(0, self._max_starting - loading))
+        loading = self._workers.starting_count(workload) + len(self._waiting_in(workload))
+        return min(super().room(workload), max(0, self._max_starting - loading))
 
     def submit(self, assignments: Iterable[Assignment]) -> None:
         super().submit(each._replace(own_process=True) for each in assignments)
@@ -48,10 +49,10 @@ class FreshPool(ProcessPool):
     def _ensure_shared_workers(self) -> list[WorkerHandle]:
         return []
 
-    def _find_processes(self, assignments: Sequence[Assignment], for_tasks: bool) -> None:
+    def _find_processes(self, assignments: Sequence[Assignment], workload: Workload) -> None:
         for assignment in assignments:
-            if self._may_start(for_tasks):
-                worker = self._spawn("own", for_tasks)
+            if self._may_start(workload):
+                worker = self._spawn("own", workload)
                 self._assign(worker, self._waiting.pop(assignment.run_id))
                 self._send(worker, [assignment])
 

@@ -17,6 +17,7 @@ from distcron_app.errors import RunStopped, RunTimedOut
 from distcron_app.jobs.context import LEASE_LOST, SHUTDOWN, TIMEOUT, WORKER_DIED
 from distcron_app.jobs.execution.error_text import with_statement_hint
 from distcron_app.jobs.execution.runner import Assignment, Outcome
+from distcron_app.jobs.workloads import Workload
 from distcron_app.platforms import IS_POSIX, SIGKILL, native
 from distcron_app.scheduler.workers.events import Died, Ended, WorkerEvent
 from distcron_app.scheduler.workers.fork_server.server import WorkerKind
@@ -70,11 +71,11 @@ class WorkerHandle:
         selector: selectors.BaseSelector,
         clock: Clock,
         ready_by: float,
-        for_tasks: bool = False,
+        workload: Workload,
     ) -> None:
         self.kind = kind
-        # Whether the worker executes only tasks. Otherwise, it executes none.
-        self.for_tasks = for_tasks
+        # The worker executes the runs of this workload alone.
+        self.workload = workload
         self.connection = WorkerConnection(sock, selector, self)
         self._clock = clock
         self._ready_by = ready_by

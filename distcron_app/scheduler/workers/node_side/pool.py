@@ -24,7 +24,7 @@ from distcron_app.jobs.execution import stop_signal
 from distcron_app.jobs.execution.memory import resident_mb
 from distcron_app.jobs.execution.placement import Placement
 from distcron_app.jobs.execution.runner import Assignment, Outcome, Transact
-from distcron_app.jobs.tasks.django_tasks import is_task_job
+from distcron_app.jobs.workloads import SCHEDULES, TASKS, WORKLOADS, Workload, workload_of
 from distcron_app.platforms import SIGKILL, native
 from distcron_app.platforms.origin import Invocation
 from distcron_app.scheduler.workers.events import (
@@ -113,9 +113,9 @@ class _Reservation:
 class ProcessPool:
     """``processes`` shared workers with ``threads`` threads each, plus separate processes.
 
-    Tasks get as many slots again, in workers of their own that start on demand. ``transact``
-    executes the attempts of transactional runs. A worker is replaced after ``max_runs`` runs or
-    above ``max_memory_mb``; 0 means never.
+    Each workload has that many slots and its own workers. Those for tasks start on demand.
+    ``transact`` executes the attempts of transactional runs. A worker is replaced after
+    ``max_runs`` runs or above ``max_memory_mb``; 0 means never.
     """
 
     def __init__(
@@ -223,21 +223,14 @@ class ProcessPool:
         """Return the number of submitted or reserved runs whose end has not been reported yet."""
         return len(self._worker_by_run) + len(self._waiting) + len(self._early_ends)
 
-    @property
-    def taken_slots(self) -> int:
-        """Return how many of the runs in flight are neither tasks nor on an event loop."""
-        loops = [worker for worker in self._workers if worker.kind == "loop"]
-        return self.in_flight - sum(len(worker.running) for worker in loops) - self.taken_task_slots
-
-    @property
-    def taken_task_slots(self) -> int:
-        """Return how many of the runs in flight are tasks."""
-        count = len(self._waiting_in(for_tasks=True))
+    def taken_slots(self, workload: Workload) -> int:
+        """Return how many of the workload's runs are in flight, except on an event loop."""
+        count = len(self._waiting_in(workload))
         for worker in self._workers:
-            if worker.for_tasks:
+            if worker.workload is workload and worker.kind != "loop":
                 count += len(worker.running)
         for run_id in self._early_ends:
-            count += is_task_job(self._reserved[run_id].assignment.job)
+            count += workload_of(self._reserved[run_id].assignment.job) is workload
         return count
 
     @property
@@ -259,9 +252,9 @@ class ProcessPool:
         """Return the jobs that must not be given to an event loop for now."""
         return self._workers.blocking_jobs()
 
-    def room(self, *, for_tasks: bool = False) -> int:
+    def room(self, workload: Workload) -> int:
         """Return how many more runs can begin at once."""
-        return max(0, self._slots - (self.taken_task_slots if for_tasks else self.taken_slots))
+        return max(0, self._slots - self.taken_slots(workload))
 
     def wake(self) -> None:
         """Interrupt a waiting ``poll``. Safe from any thread and from signal handlers."""
@@ -280,8 +273,8 @@ class ProcessPool:
             if self._needs_process(assignment) or assignment.job in blocking:
                 self._waiting[assignment.run_id] = assignment
                 continue
-            is_task = is_task_job(assignment.job)
-            worker = self._task_worker() if is_task else min(shared, key=_load)
+            is_task = workload_of(assignment.job) is TASKS
+            worker = self._on_demand("shared", TASKS) if is_task else min(shared, key=_load)
             self._assign(worker, assignment)
             batches.setdefault(worker, []).append(assignment)
             if self._max_runs and worker.run_count >= self._max_runs:
@@ -298,16 +291,12 @@ class ProcessPool:
         A blocked loop gets no runs and does not count.
         """
         batches: dict[WorkerHandle, list[Assignment]] = {}
-        loops = self._workers.serving("loop", for_tasks=False)
         for each in assignments:
-            if len(loops) < self._processes and all(worker.running for worker in loops):
-                loops.append(self._spawn("loop"))
-            worker = min(loops, key=_load)
+            worker = self._on_demand("loop", SCHEDULES)
             self._assign(worker, each)
             batches.setdefault(worker, []).append(each)
             if self._max_runs and worker.run_count >= self._max_runs:
                 self._recycle(worker, f"after {worker.run_count} runs")
-                loops.remove(worker)
         for worker, batch in batches.items():
             self._send(worker, batch)
 
@@ -525,7 +514,7 @@ class ProcessPool:
                 events += self._poll_once(remaining)[0]
         return events + [Ended(worker.outcome) for worker in self._workers if worker.outcome]
 
-    def _spawn(self, kind: WorkerKind, for_tasks: bool = False) -> WorkerHandle:
+    def _spawn(self, kind: WorkerKind, workload: Workload = SCHEDULES) -> WorkerHandle:
         sock, ready_by = self._server.spawn(kind), self._clock.monotonic() + START_SECONDS
         handle_class = {"loop": LoopHandle, "shared": SharedHandle}.get(kind, WorkerHandle)
         worker = handle_class(
@@ -534,7 +523,7 @@ class ProcessPool:
             selector=self._selector,
             clock=self._clock,
             ready_by=ready_by,
-            for_tasks=for_tasks,
+            workload=workload,
         )
         self._workers.append(worker)
         if self._has_stop_signal:
@@ -543,14 +532,14 @@ class ProcessPool:
 
     def _ensure_shared_workers(self) -> list[WorkerHandle]:
         """Return the shared workers that accept runs, starting any that are missing."""
-        workers = self._workers.serving("shared", for_tasks=False)
+        workers = self._workers.serving("shared", SCHEDULES)
         return workers + [self._spawn("shared") for _ in range(self._processes - len(workers))]
 
-    def _task_worker(self) -> WorkerHandle:
-        """Return the shared worker for a task, starting one if none of those for tasks is idle."""
-        workers = self._workers.serving("shared", for_tasks=True)
+    def _on_demand(self, kind: WorkerKind, workload: Workload) -> WorkerHandle:
+        """Return the least busy of these workers, starting another if none is idle."""
+        workers = self._workers.serving(kind, workload)
         if len(workers) < self._processes and all(worker.running for worker in workers):
-            return self._spawn("shared", for_tasks=True)
+            return self._spawn(kind, workload)
         return min(workers, key=_load)
 
     def _check_workers(self) -> None:
@@ -563,7 +552,7 @@ class ProcessPool:
             if worker.is_ready and now - worker.quiet_since > IDLE_SECONDS:
                 worker.retire()
         for worker in self._workers.shared():
-            surplus = self._workers.serving(worker.kind, worker.for_tasks)[self._processes :]
+            surplus = self._workers.serving(worker.kind, worker.workload)[self._processes :]
             # A surplus worker was started while another was blocked.
             if worker in surplus and not worker.running:
                 worker.retire()
@@ -620,16 +609,16 @@ class ProcessPool:
             or assignment.job in self._process_jobs
         )
 
-    def _waiting_in(self, for_tasks: bool) -> list[Assignment]:
-        return [each for each in self._waiting.values() if is_task_job(each.job) == for_tasks]
+    def _waiting_in(self, workload: Workload) -> list[Assignment]:
+        return [each for each in self._waiting.values() if workload_of(each.job) is workload]
 
     def _start_waiting(self) -> None:
         """Give waiting runs a separate process, in order."""
         if self._waiting:
-            for for_tasks in (False, True):
-                self._find_processes(self._waiting_in(for_tasks), for_tasks)
+            for workload in WORKLOADS:
+                self._find_processes(self._waiting_in(workload), workload)
 
-    def _find_processes(self, assignments: Sequence[Assignment], for_tasks: bool) -> None:
+    def _find_processes(self, assignments: Sequence[Assignment], workload: Workload) -> None:
         """Start these waiting runs in separate processes, as far as those can be had.
 
         A run is not assigned to a worker that is still loading the project, because another worker
@@ -638,21 +627,19 @@ class ProcessPool:
         awaited: list[WorkerHandle] = []
         for assignment in assignments:
             kind = _process_kind(assignment)
-            idle = [
-                each for each in self._workers.available(kind, for_tasks) if each not in awaited
-            ]
-            if not idle and not self._may_start(for_tasks):
+            idle = [each for each in self._workers.available(kind, workload) if each not in awaited]
+            if not idle and not self._may_start(workload):
                 return
             worker = (
-                max(idle, key=lambda each: each.is_ready) if idle else self._spawn(kind, for_tasks)
+                max(idle, key=lambda each: each.is_ready) if idle else self._spawn(kind, workload)
             )
             if self._is_spawning and not worker.is_ready:
                 awaited.append(worker)
             else:
                 self._start_in_process(worker, assignment)
 
-    def _may_start(self, for_tasks: bool) -> bool:
-        return self._workers.starting_count(for_tasks) < self._max_starting
+    def _may_start(self, workload: Workload) -> bool:
+        return self._workers.starting_count(workload) < self._max_starting
 
     def _start_in_process(self, worker: WorkerHandle, assignment: Assignment) -> None:
         self._assign(worker, self._waiting.pop(assignment.run_id))
@@ -660,18 +647,18 @@ class ProcessPool:
         if self._max_runs and worker.run_count >= self._max_runs:
             worker.retire()
         if worker.kind == "own":
-            for_tasks = worker.for_tasks
-            missing = SPARE_PROCESSES - len(self._workers.available("own", for_tasks))
+            workload = worker.workload
+            missing = SPARE_PROCESSES - len(self._workers.available("own", workload))
             for _spare in range(missing):
-                if self._may_start(for_tasks):
-                    self._spawn("own", for_tasks)
+                if self._may_start(workload):
+                    self._spawn("own", workload)
 
     def _assign_to_failed(self, worker: WorkerHandle) -> None:
         """Give one waiting run to a worker that failed to load the project, so that it fails too.
 
         If no worker can load the project, the run would otherwise wait forever.
         """
-        for assignment in self._waiting_in(worker.for_tasks):
+        for assignment in self._waiting_in(worker.workload):
             if _process_kind(assignment) == worker.kind:
                 self._assign(worker, self._waiting.pop(assignment.run_id))
                 return

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from distcron_app.jobs.workloads import Workload
 from distcron_app.scheduler.workers.fork_server.server import WorkerKind
 from distcron_app.scheduler.workers.node_side.handle import WorkerHandle
 from distcron_app.scheduler.workers.node_side.shared_handle import SharedHandle
@@ -12,26 +13,23 @@ _MAX_BLOCKED_LOOPS = 2
 
 
 class WorkerList(list[WorkerHandle]):
-    """Workers in the order in which they were requested.
-
-    Tasks have their own workers and slots. ``for_tasks`` selects those instead of the others.
-    """
+    """Workers in the order in which they were requested."""
 
     def accepting(self, kind: WorkerKind) -> list[WorkerHandle]:
         return [worker for worker in self if worker.kind == kind and not worker.is_retired]
 
-    def serving(self, kind: WorkerKind, for_tasks: bool) -> list[WorkerHandle]:
+    def serving(self, kind: WorkerKind, workload: Workload) -> list[WorkerHandle]:
         usable = (worker for worker in self.accepting(kind) if not worker.is_blocked)
-        return [worker for worker in usable if worker.for_tasks == for_tasks]
+        return [worker for worker in usable if worker.workload is workload]
 
     def idle(self, kind: WorkerKind) -> list[WorkerHandle]:
         return [worker for worker in self.accepting(kind) if not worker.running]
 
-    def available(self, kind: WorkerKind, for_tasks: bool) -> list[WorkerHandle]:
-        return [worker for worker in self.idle(kind) if worker.for_tasks == for_tasks]
+    def available(self, kind: WorkerKind, workload: Workload) -> list[WorkerHandle]:
+        return [worker for worker in self.idle(kind) if worker.workload is workload]
 
-    def starting_count(self, for_tasks: bool = False) -> int:
-        return sum(not worker.is_ready and worker.for_tasks == for_tasks for worker in self)
+    def starting_count(self, workload: Workload) -> int:
+        return sum(not worker.is_ready and worker.workload is workload for worker in self)
 
     def shared(self) -> list[SharedHandle]:
         return [worker for worker in self if isinstance(worker, SharedHandle)]

@@ -8,6 +8,7 @@ import pytest
 from django.db import OperationalError
 
 from distcron_app import lifecycle
+from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.models import Run
 from distcron_app.platforms.origin import Invocation
 from distcron_app.scheduler.workers.ipc import encode
@@ -84,7 +85,7 @@ def test_cancelling_does_not_wait_for_the_project_to_load(start, monkeypatch):
     pool = start("import signal; signal.pause()")
     pool.cancel({1: "enough"}, reason="cancelled")
     assert "not started" in end_of(pool).outcome.error
-    assert collect(pool, lambda _events: pool.room() == 1) == []
+    assert collect(pool, lambda _events: pool.room(SCHEDULES) == 1) == []
 
 
 def test_the_fork_server_does_not_import_django(start, monkeypatch, tmp_path):

@@ -29,6 +29,7 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.context import ParentRun
 from distcron_app.jobs.execution.runner import Assignment
 from distcron_app.jobs.tasks.django_tasks import JOB_PREFIX
+from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.platforms.origin import Invocation
 from distcron_app.scheduler.celery.jobs import CeleryJobs
 from distcron_app.scheduler.workers.events import (
@@ -122,7 +123,7 @@ def test_a_batch_is_spread_and_every_run_comes_back_once(pool: ProcessPool) -> N
     events = collect(pool, lambda seen: len(seen) >= 500)
     assert sorted(ended(events)) == list(range(500))
     assert pool.in_flight == 0
-    assert pool.room() == 4
+    assert pool.room(SCHEDULES) == 4
 
 
 def test_each_run_of_a_batch_keeps_its_own_fail_on_logged_error(
@@ -405,7 +406,7 @@ def test_a_timeout_kills_a_blocked_job_and_spares_the_others(pool, tmp_path):
         [limited_assignment(1, "tests.ignore_sigterm", timeout_seconds=0.2, kill_grace_seconds=0.2)]
     )
     outcome = outcome_of(pool, 1)
-    assert (outcome.state, outcome.reason, pool.room()) == ("failed", "timeout", 1)
+    assert (outcome.state, outcome.reason, pool.room(SCHEDULES)) == ("failed", "timeout", 1)
     gate.touch()
     others = ended(collect(pool, lambda seen: len(ended(seen)) == 3))
     assert {each.outcome.result for each in others.values()} == {"through"}
@@ -460,7 +461,7 @@ def test_each_isolated_run_has_a_process_and_a_group_and_takes_one_slot(
     pool: ProcessPool,
 ) -> None:
     pool.submit([in_own_process(1, "tests.cooperative"), in_own_process(2, "tests.cooperative")])
-    assert (pool.room(), pool.taken_slots) == (2, 2)
+    assert (pool.room(SCHEDULES), pool.taken_slots(SCHEDULES)) == (2, 2)
     pool.cancel({1: "enough", 2: "enough"}, reason="cancelled")
     collect(pool, lambda seen: len(ended(seen)) == 2)
     pool.submit([in_own_process(3, "tests.own_pid"), in_own_process(4, "tests.own_pid")])
@@ -469,7 +470,7 @@ def test_each_isolated_run_has_a_process_and_a_group_and_takes_one_slot(
     assert first != second
     for pid in (first, second):
         wait_for_exit(pid)
-    assert pool.room() == 4
+    assert pool.room(SCHEDULES) == 4
 
 
 @pytest.mark.tier("ci")
@@ -689,7 +690,7 @@ def test_a_worker_finishes_its_runs_while_it_is_replaced(
     pool = make_pool(processes=1, threads=2, max_runs=1)
     gate = tmp_path / "gate"
     pool.submit([assignment(1, "tests.stubborn", gate=str(gate))])
-    assert pool.room() == 1
+    assert pool.room(SCHEDULES) == 1
     pool.submit([assignment(2, text="at once")])
     assert outcome_of(pool, 2).result == "at once"
     gate.touch()

@@ -7,6 +7,7 @@ their messages.
 
 from __future__ import annotations
 
+import logging
 import pkgutil
 import sqlite3
 from pathlib import Path
@@ -203,3 +204,16 @@ def _mysql_code(error: BaseException) -> int:
 def _sqlite_code(error: BaseException) -> int:
     # The low byte of an extended result code is the primary code.
     return int(getattr(error.__cause__ or error, "sqlite_errorcode", 0)) & 0xFF
+
+
+def log_failure(logger: logging.Logger, outage_event: str, error: BaseException) -> None:
+    """Log a warning for an outage or contention, and a traceback for any other error.
+
+    ``outage_event`` is the event name in the warning about an outage.
+    """
+    if is_outage(error):
+        logger.warning("%s error=%s", outage_event, error)
+    elif is_contention(error):
+        logger.warning("database_busy error=%s", error)
+    else:
+        logger.error("database_error error=%s", error, exc_info=error)

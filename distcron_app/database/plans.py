@@ -1,15 +1,18 @@
-"""Expressions that steer the query planners without changing a result."""
+"""Expressions and settings that steer the query planners without changing a result."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from django.core.exceptions import EmptyResultSet
 from django.db import connections
 from django.db.models import BooleanField, CharField, ExpressionWrapper, Func, Q, QuerySet, Subquery
 from django.db.models.lookups import Exact, In, StartsWith
+
+from distcron_app.db import atomic, connection
 
 # The first table of a subquery, and its alias.
 _TABLE = re.compile(r" FROM `\w+`( `?[A-Z]+\d+`?)?")
@@ -174,3 +177,19 @@ class _Unlikely(ExpressionWrapper):  # type: ignore[type-arg]
     def as_sqlite(self, compiler: Any, connection: Any, **options: Any) -> tuple[str, Any]:
         sql, params = self.as_sql(compiler, connection)
         return f"likelihood({sql}, 0.000001)", params
+
+
+@contextmanager
+def without_jit() -> Iterator[None]:
+    """On PostgreSQL, run the block in a transaction with JIT compilation off.
+
+    With many correlated subqueries, compiling can take seconds while executing takes milliseconds.
+    On other databases, do nothing.
+    """
+    if connection.vendor != "postgresql":
+        yield
+        return
+    with atomic(savepoint=False):
+        with connection.cursor() as cursor:
+            cursor.execute("SET LOCAL jit = off")
+        yield

@@ -25,18 +25,14 @@ from distcron_app.forms.repeat.layout import Layout
 from distcron_app.forms.repeat.opening import stored_controls
 from distcron_app.forms.timing import TIMING_FIELDS, TimingForm, first_valid_zone
 from distcron_app.forms.values import SpaceSeparatedChoiceField
-from distcron_app.forms.widgets import (
-    ExplainedSelect,
-    JobSelect,
-    PillSelectMultiple,
-)
+from distcron_app.forms.widgets import ExplainedSelect, JobSelect, PillSelectMultiple
 from distcron_app.jobs import registry
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
 from distcron_app.jobs.commands.command_names import allowed_commands
 from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
 from distcron_app.lazy import deferred
 from distcron_app.locks.levels import level_names
-from distcron_app.models import DEFINED_FIELDS, POLICY_FIELDS, Notification, Schedule, one_off_skips
+from distcron_app.models import DEFINED_FIELDS, POLICY_FIELDS, Notification, Schedule, normalization
 from distcron_app.models.policies import ALERT_AFTER_ERRORS
 from distcron_app.operations.permissions import key_permissions
 
@@ -167,12 +163,12 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         # For a one-off schedule the two differ: only an explicit "skip" is stored as max_queued=0.
         given = {"overlap": self.cleaned_data.get("overlap")} if "overlap" in self.data else {}
         cleaned = super().clean()
-        if cleaned.keys() >= {*one_off_skips.FIELDS}:
+        if cleaned.keys() >= {*normalization.FIELDS}:
             stored = vars(self.source or self.instance)
             given["kind"] = cleaned["kind"]
             if cleaned["max_queued"] != stored["max_queued"]:
                 given["max_queued"] = cleaned["max_queued"]
-            cleaned |= one_off_skips.implied_limit(given, stored)
+            cleaned |= normalization.implied_limit(given, stored)
         if "key" not in self.fields and not self.instance.key:
             self.instance.key = self._generate_key("")
         try:

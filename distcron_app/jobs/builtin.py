@@ -33,7 +33,7 @@ from distcron_app.jobs.context import JobContext
 from distcron_app.jobs.execution import log_libraries
 from distcron_app.jobs.output import capture
 from distcron_app.jobs.output.descriptors import UNBUFFERED
-from distcron_app.jobs.output.process_note import DETACH_SECONDS, kill_note
+from distcron_app.jobs.output.notes import DETACH_SECONDS, kill_note
 from distcron_app.jobs.registry import declared_secrets, job
 from distcron_app.jobs.secrets.masking import masked_arguments
 from distcron_app.platforms import native

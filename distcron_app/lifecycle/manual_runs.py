@@ -22,10 +22,10 @@ from distcron_app.lifecycle.policies.overlap import (
     Scope,
     ScopeIndex,
     active_runs,
+    lock_scopes,
     open_runs,
     overlap_action,
 )
-from distcron_app.lifecycle.policies.scope_locks import lock_scopes
 from distcron_app.models import Attempt, Run, Schedule, ended_attempt
 from distcron_app.models.schedules import request_environment
 

@@ -26,7 +26,7 @@ from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.rowlocks import lock_available, locked_keys
 from distcron_app.db import atomic
 from distcron_app.jobs import registry
-from distcron_app.lifecycle.restarts import project_directory
+from distcron_app.lifecycle.node_controls import project_directory
 from distcron_app.lifecycle.unsynced import find_unsynced
 from distcron_app.locks import wakeup_pipes
 from distcron_app.models import Deployment, Node, Run, RunTotal

@@ -19,16 +19,14 @@ from distcron_app.models.calendars import Calendar, CalendarEntry, default_timez
 from distcron_app.models.chains import ChainGraph, ChainLink, ChainStart
 from distcron_app.models.dashboard import Dashboard
 from distcron_app.models.deletions import DeletedSchedule
-from distcron_app.models.idempotency import IdempotencyKey
 from distcron_app.models.incidents import Incident, ParallelIncident
 from distcron_app.models.isolation import IsolatedSchedule
 from distcron_app.models.maintenance import Maintenance
-from distcron_app.models.node_pauses import NodePause
+from distcron_app.models.node_controls import NodePause, NodeRestart
 from distcron_app.models.nodes import Deployment, Node
 from distcron_app.models.notifications import Notification, NotificationLook
 from distcron_app.models.origins import Origin
 from distcron_app.models.policies import POLICY_FIELDS, is_exclusive
-from distcron_app.models.restarts import NodeRestart
 from distcron_app.models.runs import Attempt, Run, RunDay, RunOutput, RunQuerySet, ended_attempt
 from distcron_app.models.schedule_fields import (
     DEFINED_FIELDS,
@@ -41,7 +39,7 @@ from distcron_app.models.schedules import Schedule
 from distcron_app.models.scopes import ScopeLock, scope_bucket
 from distcron_app.models.silences import FailureKey, FailureSilence, JobSilence
 from distcron_app.models.timetables import timetable_of
-from distcron_app.models.tokens import ApiToken
+from distcron_app.models.tokens import ApiToken, IdempotencyKey
 from distcron_app.models.totals import LAG_BUCKETS, RunTotal, ScheduleCounts
 
 __all__ = [

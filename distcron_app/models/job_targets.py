@@ -12,7 +12,7 @@ from django.db.models.fields.json import KT
 from django.db.models.functions import Cast, Coalesce, Concat, Left
 from django.db.models.lookups import Exact, Regex
 
-from distcron_app.database.exact_text import ExactText
+from distcron_app.database.text_matching import ExactText
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
 from distcron_app.jobs.commands.command_names import PREFIX, command_label
 from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK

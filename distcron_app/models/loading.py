@@ -13,10 +13,9 @@ from collections.abc import Iterator
 from typing import Any
 
 from django.db import connections, models
-from django.db.models import Max
+from django.db.models import Max, Model
 from django.db.models.functions import Cast
 
-from distcron_app.database.sequences import skip_ids
 from distcron_app.db import on_commit, other_alias
 from distcron_app.models.audit import AuditEntry
 from distcron_app.models.calendars import Calendar, CalendarEntry
@@ -78,7 +77,7 @@ class _Load:
         if Run in self.kinds:
             self.kinds.add(Schedule)
         for model in self.kinds - {CalendarEntry, Origin}:
-            skip_ids(model, self._highest_id(model), self.using)
+            _skip_ids(model, self._highest_id(model), self.using)
         Schedule.objects.using(self.using).wake_host_on_commit()
 
     def place_schedule(self, loaded: Schedule) -> None:
@@ -198,3 +197,23 @@ def _keys_to(model: type[models.Model]) -> Iterator[Any]:
     for each in model._meta.get_fields(include_hidden=True):
         if isinstance(each, models.ManyToOneRel):
             yield each.field
+
+
+def _skip_ids(model: type[Model], highest: int, using: str) -> None:
+    """Make new rows get ids above ``highest``. On MySQL, this ends an open transaction."""
+    connection, table = connections[using], model._meta.db_table
+    stored = model._base_manager.using(using).aggregate(id=Max("pk"))["id"] or 0
+    with connection.cursor() as cursor:
+        if connection.vendor == "postgresql":
+            sql = "SELECT setval(s, GREATEST(nextval(s), %s)) FROM pg_get_serial_sequence(%s, %s) s"
+            cursor.execute(sql, [max(highest, stored), table, "id"])
+        elif highest <= stored:
+            return  # MySQL and SQLite already continue after the highest stored id.
+        elif connection.vendor == "mysql":
+            cursor.execute(f"ALTER TABLE {table} AUTO_INCREMENT = {highest + 1:d}")
+        else:
+            update = "UPDATE sqlite_sequence SET seq = max(seq, %s) WHERE name = %s"
+            cursor.execute(update, [highest, table])
+            if not cursor.rowcount:
+                insert = "INSERT INTO sqlite_sequence (seq, name) VALUES (%s, %s)"
+                cursor.execute(insert, [highest, table])

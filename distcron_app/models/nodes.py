@@ -15,7 +15,7 @@ from distcron_app.database.instants import DatabaseNow, InstantField
 from distcron_app.language import gettext_lazy as _
 from distcron_app.lazy import deferred
 from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
-from distcron_app.models.node_pauses import NodePause
+from distcron_app.models.node_controls import NodePause
 
 if TYPE_CHECKING:
     from distcron_app.locks import wakeup_pipes

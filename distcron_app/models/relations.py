@@ -20,7 +20,6 @@ from django.db.models.deletion import Collector
 from django.db.models.signals import post_delete, pre_delete
 
 from distcron_app.database.bulk import batches
-from distcron_app.database.foreign_keys import refuses_deletion
 from distcron_app.db import db_alias
 
 Model = type[models.Model]
@@ -48,6 +47,25 @@ _EFFECTS: dict[object, _Effect] = {
 }
 _is_check_deferred = ContextVar("distcron_is_check_deferred", default=False)
 _ignores_receivers = ContextVar("distcron_ignores_receivers", default=False)
+# Query the catalogs directly, because Django's introspection reports a constraint's ON DELETE
+# action only from version 6.1.
+_REFUSING_SQL = {
+    "postgresql": """
+        SELECT 1 FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid AND attnum = conkey[1]
+        WHERE contype = 'f' AND confdeltype IN ('a', 'r')
+          AND conrelid = to_regclass(%s) AND attname = %s
+    """,
+    "mysql": """
+        SELECT 1 FROM information_schema.referential_constraints r
+        JOIN information_schema.key_column_usage k USING (constraint_schema, constraint_name)
+        WHERE r.delete_rule IN ('NO ACTION', 'RESTRICT') AND k.table_schema = DATABASE()
+          AND r.constraint_schema = DATABASE() AND k.table_name = %s AND k.column_name = %s
+    """,
+    "sqlite": """
+        SELECT 1 FROM pragma_foreign_key_list(%s)
+        WHERE on_delete IN ('NO ACTION', 'RESTRICT') AND "from" = %s
+    """,
+}
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -184,7 +202,7 @@ def _keys_to(model: Model, using: str) -> Iterator[Any]:
             is_relevant = (
                 bool(key.column)
                 and not _may_be_cleaned_up(model)
-                and refuses_deletion(using, table, key.column)
+                and _refuses_deletion(using, table, key.column)
             )
         else:
             # Ignore the key if its table is not in this database. The table may be in another
@@ -232,3 +250,12 @@ def _tried_effect(key: Any, rows: models.QuerySet[Any]) -> _Effect:
     if collector.data or collector.fast_deletes:
         return "delete"
     return "restrict" if collector.restricted_objects else "update"
+
+
+def _refuses_deletion(using: str, table: str, column: str) -> bool:
+    """Return whether a constraint forbids deleting the rows that the column refers to."""
+    connection = connections[using]
+    name = connection.ops.quote_name(table) if connection.vendor == "postgresql" else table
+    with connection.cursor() as cursor:
+        cursor.execute(_REFUSING_SQL[connection.vendor], [name, column])
+        return cursor.fetchone() is not None

@@ -28,7 +28,7 @@ from distcron_app.jobs.tasks.django_tasks import is_task_job
 from distcron_app.jobs.workloads import Workload, workload_of
 from distcron_app.language import gettext_lazy as _
 from distcron_app.lazy import deferred
-from distcron_app.models import one_off_skips, replanning, schedule_validation
+from distcron_app.models import normalization, replanning, schedule_validation
 from distcron_app.models.base import Choices
 from distcron_app.models.calendars import Calendar, default_timezone
 from distcron_app.models.deletions import DeletedSchedule
@@ -363,7 +363,7 @@ class Schedule(Policies):
 
     def __init__(self, *args: Any, **values: Any) -> None:
         if "overlap" in values:
-            values |= one_off_skips.implied_limit(values, None)
+            values |= normalization.implied_limit(values, None)
         super().__init__(*args, **values)
 
     def __str__(self) -> str:
@@ -807,9 +807,9 @@ class Schedule(Policies):
         fields = None if names is None else set(names)
         if fields and "max_queued" in fields:
             return fields
-        changed = [x for x in one_off_skips.FIELDS if getattr(self, x) != getattr(stored, x)]
-        given = {x: getattr(self, x) for x in one_off_skips.FIELDS if x in (fields or changed)}
-        implied = one_off_skips.implied_limit(given, vars(stored))
+        changed = [x for x in normalization.FIELDS if getattr(self, x) != getattr(stored, x)]
+        given = {x: getattr(self, x) for x in normalization.FIELDS if x in (fields or changed)}
+        implied = normalization.implied_limit(given, vars(stored))
         vars(self).update(implied)
         return fields and fields | implied.keys()
 

@@ -1,4 +1,4 @@
-"""API tokens, with which a client acts on behalf of a user."""
+"""API tokens, with which a client acts on behalf of a user, and requests' idempotency keys."""
 
 from __future__ import annotations
 
@@ -46,3 +46,17 @@ class ApiToken(PrimaryModel):
     def is_over(self, now: datetime) -> bool:
         """Return whether the token has expired at ``now``."""
         return self.expires_at is not None and self.expires_at <= now
+
+
+class IdempotencyKey(PrimaryModel):
+    """Hashes of a successful request's key and body. Like audit entries, they are never pruned."""
+
+    key = models.CharField(max_length=64, unique=True)
+    body_digest = models.CharField(max_length=64)
+    created_at = InstantField(default=utc_now)
+
+    class Meta:
+        default_permissions = ()
+
+    def __str__(self) -> str:
+        return self.key

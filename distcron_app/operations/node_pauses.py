@@ -5,9 +5,9 @@ from __future__ import annotations
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from distcron_app.lifecycle import audit, node_pauses
+from distcron_app.lifecycle import audit, node_controls
 from distcron_app.models import Node
-from distcron_app.models.node_pauses import NodePause
+from distcron_app.models.node_controls import NodePause
 from distcron_app.operations.actor import Actor, audit_key, check_until, idempotent, require_reason
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ def pause_node(
     key = audit_key(f"pause_node:{node.name}", 0, idempotency_key)
 
     def begin() -> bool:
-        pause = node_pauses.begin(node, until=until, reason=author.reason, by=author.name)
+        pause = node_controls.begin(node, until=until, reason=author.reason, by=author.name)
         after = {"environment": pause.environment, "until": audit.json_value(until)}
         author.record("pause_node", pause, after=after, idempotency_key=key)
         return True
@@ -58,7 +58,7 @@ def resume_node(
     key = audit_key(f"resume_node:{pause.name}", 0, idempotency_key)
 
     def end() -> bool:
-        if has_ended := node_pauses.end(pause):
+        if has_ended := node_controls.end(pause):
             after = {"environment": pause.environment}
             author.record("resume_node", pause, after=after, idempotency_key=key)
         return has_ended

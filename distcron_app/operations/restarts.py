@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from django.utils.translation import gettext as _
 
 from distcron_app.db import atomic
-from distcron_app.lifecycle import audit, restarts
+from distcron_app.lifecycle import audit, node_controls
 from distcron_app.models import Node, NodeRestart
 from distcron_app.models.wakeups import wake_nodes_on_commit
 from distcron_app.operations.actor import Actor, InvalidInput
@@ -33,7 +33,7 @@ def restart_node(
         raise InvalidInput("node", _("It runs without --hot-restart."))
     author = Actor(actor, user, via, reason)
     with atomic():
-        request = restarts.request_restart(node.parent_id, drain_seconds)
+        request = node_controls.request_restart(node.parent_id, drain_seconds)
         limit = {} if drain_seconds is None else {"drain_seconds": drain_seconds}
         author.record("restart_node", node, after={"node": node.name, **limit})
         wake_nodes_on_commit()
@@ -51,6 +51,6 @@ def restart_starting_nodes(
     """Request a hot restart of this environment's nodes that have not registered yet."""
     author = Actor(actor, user, via, reason)
     with atomic():
-        restarts.request_for_all(drain_seconds)
+        node_controls.request_for_all(drain_seconds)
         limit = {} if drain_seconds is None else {"drain_seconds": drain_seconds}
         author.record("restart_node", Node, after={"state": "starting", **limit})

@@ -25,10 +25,10 @@ from uuid import UUID
 from django.utils.translation import gettext as _
 
 from distcron_app.database.rejections import escaped
-from distcron_app.jobs.execution.process_errors import exception_line
+from distcron_app.jobs.execution.error_text import exception_line
 from distcron_app.jobs.output.capture import clean_text
 from distcron_app.jobs.secrets.masking import MASK
-from distcron_app.lifecycle import nodes, restarts
+from distcron_app.lifecycle import node_controls, nodes
 from distcron_app.models import Node
 from distcron_app.operations.restarts import restart_node
 from distcron_app.queries.cluster.retired_nodes import finishing_runs, name_runs
@@ -117,7 +117,7 @@ class RestartRelay:
         link = self._link
         if not self._has_begun:
             if link.restart_id is not None:
-                restarts.end_restarts(link.parent_id, link.restart_id)
+                node_controls.end_restarts(link.parent_id, link.restart_id)
             self._show_last_error()
             if self.is_candidate:
                 link.report(ready=True)
@@ -128,9 +128,9 @@ class RestartRelay:
             # A restart of all nodes creates no individual request for a node that is still loading
             # or was declared dead. After each registration, check whether this node has missed one.
             seconds = self._session.clock.monotonic() - link.started_at
-            restarts.take_missed_request(link.parent_id, age_seconds=seconds)
+            node_controls.take_missed_request(link.parent_id, age_seconds=seconds)
             self._checked_id = self._session.node_id
-        if not (pending := restarts.pending_restarts(link.parent_id)):
+        if not (pending := node_controls.pending_restarts(link.parent_id)):
             return
         limits = [each.drain_seconds for each in pending if each.drain_seconds is not None]
         # Refuse the restart if MAX_RETIRED_NODES old nodes are still finishing their runs. A
@@ -155,14 +155,14 @@ class RestartRelay:
 
     def _fail(self, restart_id: int, cause: str) -> None:
         error = clean_text(self._link.hide_secrets(cause))
-        restarts.end_restarts(self._link.parent_id, restart_id, error=error)
+        node_controls.end_restarts(self._link.parent_id, restart_id, error=error)
         self._show_last_error()
         self._link.report(failed_restart={"id": restart_id, "error": error})
         self._session.log("restart_failed", error=error)
         self.is_waiting = False
 
     def _show_last_error(self) -> None:
-        self._error = restarts.last_error(self._link.parent_id)
+        self._error = node_controls.last_error(self._link.parent_id)
         # Report the problem now, because the node may fall asleep before its next heartbeat.
         if self.problem:
             # Tell the loop first, or a heartbeat with its earlier status would erase the report.

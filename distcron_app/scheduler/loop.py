@@ -24,7 +24,7 @@ from distcron_app.database.failover import current_primary, follow_primary
 from distcron_app.database.limits import short_sqlite_waits
 from distcron_app.jobs.background_validation import validating_in_background
 from distcron_app.jobs.workloads import SCHEDULES, TASKS
-from distcron_app.lifecycle import Claimed, node_pauses
+from distcron_app.lifecycle import Claimed, node_controls
 from distcron_app.locks.wakeup import WakeupListener
 from distcron_app.locks.wakeup_pipes import PipeListener
 from distcron_app.models import Maintenance, Run
@@ -48,9 +48,8 @@ from distcron_app.scheduler.liveness.systemd import LivenessNotifier
 from distcron_app.scheduler.liveness.watchdog import EXIT_BROKEN, HANG_SECONDS, Watchdog
 from distcron_app.scheduler.logging.console import EventLog
 from distcron_app.scheduler.logging.event_fields import skip_fields
-from distcron_app.scheduler.runs.loading import SpawningSupervisor
 from distcron_app.scheduler.runs.outcome_writer import FLUSH_SECONDS
-from distcron_app.scheduler.runs.supervisor import RunSupervisor
+from distcron_app.scheduler.runs.supervisor import RunSupervisor, SpawningSupervisor
 from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.shutdown import Shutdown
 from distcron_app.scheduler.tasks.task_tracker import TaskTracker
@@ -431,7 +430,7 @@ class Scheduler:
             return False
         self._blocked_steps.call("copy", self._copy.sweep, None)
         self._apply_maintenance_mode(result.maintenance)
-        self._apply_pause(node_pauses.is_paused(session.node_id))
+        self._apply_pause(node_controls.is_paused(session.node_id))
         self._publisher.set_paused(self._is_on_hold)
         if result.is_draining and not self._shutdown.is_draining:
             self._log("drain_asked")

@@ -16,9 +16,9 @@ from distcron_app.formatting import field_error
 from distcron_app.jobs.checks import definition_problem
 from distcron_app.jobs.tasks.sent_tasks import is_allowed
 from distcron_app.models import Schedule
-from distcron_app.task_backend import registration
+from distcron_app.task_backend import registration, task_jobs
 from distcron_app.task_backend.options import Options, queue_problem
-from distcron_app.task_backend.registration import TaskJob
+from distcron_app.task_backend.task_jobs import TaskJob
 from distcron_app.transfer.task_schedules import task_schedule
 
 
@@ -32,7 +32,7 @@ def check_backend(alias: str) -> list[CheckMessage]:
     warnings = list(_unused_patterns(alias, options))
     # Validating lock levels needs valid settings. Another check reports the setting errors.
     if alias == next(iter(registration.backends)) and not conf.setting_errors():
-        for job in registration.jobs.values():
+        for job in task_jobs.jobs.values():
             errors += policy_problems(job)
         warnings += _late_tasks()
     return [*(definition_problem(text, id="distcron.E053") for text in errors), *warnings]
@@ -61,7 +61,7 @@ def _setting_problems(alias: str, options: Options) -> Iterator[str]:
 
 def _unused_patterns(alias: str, options: Options) -> Iterator[CheckMessage]:
     for pattern in options.policies:
-        if not any(is_allowed(path, [pattern]) for path in registration.jobs):
+        if not any(is_allowed(path, [pattern]) for path in task_jobs.jobs):
             message = _("TASKS[%(alias)r]: OPTIONS: POLICIES: %(pattern)r matches no task.")
             yield Warning(
                 message % {"alias": alias, "pattern": pattern},

@@ -24,10 +24,10 @@ from distcron_app.lazy import deferred
 from distcron_app.lifecycle import task_runs
 from distcron_app.models import Schedule
 from distcron_app.models.wakeups import announce_task_on_commit
-from distcron_app.task_backend import calls, registration, transactions
+from distcron_app.task_backend import calls, registration, task_jobs, transactions
 from distcron_app.task_backend.framework import has_receivers, invalid_task, signals_named
 from distcron_app.task_backend.options import queue_problem
-from distcron_app.task_backend.registration import TaskJob
+from distcron_app.task_backend.task_jobs import TaskJob
 
 if TYPE_CHECKING:
     from distcron_app.task_backend import checks
@@ -47,7 +47,7 @@ _checked: dict[str, TaskJob] = {}
 
 def enqueue(backend: Any, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
     """Queue a validated task, and return its result. Bad input raises before any write."""
-    job = registration.jobs.get(task.module_path)
+    job = task_jobs.jobs.get(task.module_path)
     if job is None or task.func.__name__ == "<lambda>":
         raise invalid_task(registration.late_problem(task.module_path))
     if problem := queue_problem(task.queue_name):

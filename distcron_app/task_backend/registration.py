@@ -5,13 +5,11 @@ A node therefore claims only the tasks that its code has, and imports nothing by
 
 from __future__ import annotations
 
-import dataclasses
 import hashlib
 import inspect
-import json
 import pkgutil
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from importlib import import_module
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
@@ -30,6 +28,7 @@ from distcron_app.jobs.tasks.sent_tasks import is_allowed
 from distcron_app.lazy import deferred
 from distcron_app.task_backend.framework import UnusableBackport
 from distcron_app.task_backend.options import Options, queue_problem, read_options
+from distcron_app.task_backend.task_jobs import TaskJob, jobs
 
 if TYPE_CHECKING:
     from distcron_app.lifecycle import task_runs
@@ -51,72 +50,13 @@ _CONTEXT = "distcron:context"
 # A path that can stand in a job's name and a key as it is, even if the database ignores case.
 _PLAIN_PATH = re.compile(r"[a-z0-9_.]{1,95}")
 _NOT_FOR_IMPORT = re.compile(r"__main__|conftest|tests?|test_.*")
-# A key in a stored call; see ``TaskJob.mark_call()``.
-_FITS_INNER = "fits_inner"
-_MAX_VERDICTS = 1000
 
-# The tasks that start-up has defined, and their jobs once ``load()`` has run, by dotted path.
+# The tasks that start-up has defined, by dotted path.
 _tasks: dict[str, Any] = {}
-jobs: dict[str, TaskJob] = {}
 # The paths of the tasks that were defined after start-up, so that a node may not have them.
 late_paths: set[str] = set()
 # The options of distcron's backends, by alias.
 backends: dict[str, Options] = {}
-
-
-@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class TaskJob(registry.Job):
-    """The job that executes ``task``. ``positional`` names the task's positional parameters."""
-
-    task: Any = dataclasses.field(hash=False)
-    positional: tuple[str, ...]
-    # The signature of the function that is called, and of the one that its decorators wrap.
-    outer: inspect.Signature = dataclasses.field(hash=False)
-    inner: inspect.Signature = dataclasses.field(hash=False)
-    # Binding is slow, and most calls of a task have the same argument names.
-    _verdicts: dict[tuple[bool, int, str], bool] = dataclasses.field(
-        default_factory=dict, compare=False
-    )
-
-    @property
-    def options(self) -> Mapping[str, Any]:
-        """The fields of the task's schedule."""
-        return self.schedules[0].columns
-
-    def check(self, arguments: object) -> dict[str, Any]:
-        """Return the arguments as they are. Django's tasks ignore annotations."""
-        return dict(arguments) if isinstance(arguments, Mapping) else {}
-
-    def mark_call(self, call: dict[str, Any]) -> None:
-        """Record in a new call of a decorated task whether it fits the wrapped function.
-
-        A decorator may add or take arguments. Only if the call fits here does a node that it does
-        not fit have other code.
-        """
-        if self.inner is not self.outer and self._fits(self.inner, call):
-            call[_FITS_INNER] = True
-
-    def refuses_call(self, arguments: Mapping[str, Any]) -> bool:
-        try:
-            call = arguments[django_tasks.CALL]
-            if _FITS_INNER in call and not self._fits(self.inner, call):
-                return True
-            return not self._fits(self.outer, call)
-        except (LookupError, TypeError, ValueError):
-            return False  # The worker reports a call that is missing or damaged.
-
-    def _fits(self, signature: inspect.Signature, call: Mapping[str, Any]) -> bool:
-        key = (signature is self.outer, call["positional"], call["names"])
-        if (fits := self._verdicts.get(key)) is None:
-            count = call["positional"]
-            keywords = dict.fromkeys(json.loads(call["names"])[count:])
-            try:
-                fits = bool(signature.bind(*range(count + self.task.takes_context), **keywords))
-            except TypeError:
-                fits = False
-            if len(self._verdicts) < _MAX_VERDICTS:
-                self._verdicts[key] = fits
-        return fits
 
 
 def note(task: Any) -> None:

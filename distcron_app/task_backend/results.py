@@ -13,7 +13,7 @@ from distcron_app.lifecycle.task_runs import with_result_id
 from distcron_app.models import Attempt, Run, RunOutput, RunQuerySet, ended_attempt
 from distcron_app.task_backend import calls
 from distcron_app.task_backend.framework import base, update
-from distcron_app.task_backend.registration import TaskJob
+from distcron_app.task_backend.task_jobs import TaskJob
 
 _STATUSES = {"queued": "READY", "claimed": "READY", "running": "RUNNING", "succeeded": "SUCCESSFUL"}
 # The exception class that stands for an attempt which has raised none, by its reason.

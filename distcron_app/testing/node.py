@@ -14,7 +14,7 @@ from distcron_app import lifecycle, schedules, signals
 from distcron_app.clock import Clock, utc_now
 from distcron_app.conf import get_config
 from distcron_app.jobs.execution.runner import Outcome
-from distcron_app.lifecycle import ClaimedRun, node_pauses, nodes
+from distcron_app.lifecycle import ClaimedRun, node_controls, nodes
 from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.lifecycle.sent_tasks import finish_sent
 from distcron_app.locks.base import new_owner_tokens
@@ -214,7 +214,7 @@ class _InlineNode:
                 self._run(run)
         # Stop if a job has drained or paused the node. Its claims are then refused, so the
         # schedules would stay due forever.
-        return bool(due) and not (nodes.is_draining(self.id) or node_pauses.is_paused(self.id))
+        return bool(due) and not (nodes.is_draining(self.id) or node_controls.is_paused(self.id))
 
     def _run(self, run: ClaimedRun) -> None:
         if len(self._attempts) >= MAX_ATTEMPTS:

@@ -35,18 +35,13 @@ from distcron_app.models import (
     OVERRIDABLE_FIELDS,
     Calendar,
     Schedule,
-    one_off_skips,
+    normalization,
 )
 from distcron_app.models.schedule_batches import ROWS_PER_TRANSACTION
 from distcron_app.models.schedule_validation import ONLY_ENQUEUED
 from distcron_app.operations.actor import Actor
 from distcron_app.operations.links import LinkChange
-from distcron_app.operations.saving import (
-    Write,
-    keep_arguments,
-    prepare_write,
-    save_with_audit,
-)
+from distcron_app.operations.saving import Write, keep_arguments, prepare_write, save_with_audit
 from distcron_app.queries.scheduling.consequences import (
     describe_replaced_events,
     describe_replaced_recipients,
@@ -455,7 +450,7 @@ def _fill(
     """Assign the entry's values to the schedule, and return the errors in reading them."""
     values, problems = _convert_values(entry, row)
     given = {"kind": COLUMNS["kind"].get_default(), **values} if entry.is_replacement else values
-    values |= one_off_skips.implied_limit(given, vars(stored) if stored else None)
+    values |= normalization.implied_limit(given, vars(stored) if stored else None)
     if entry.is_replacement:
         # Reset the omitted fields to their defaults, except a stored schedule's interval_anchor.
         # Resetting that would restart the interval.

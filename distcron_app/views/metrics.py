@@ -15,9 +15,8 @@ from django.views.decorators.http import require_safe
 from distcron_app.checks.doctor.redis import check_redis
 from distcron_app.clock import Clock
 from distcron_app.conf import Config, get_config
-from distcron_app.database.error_kinds import is_missing_migration, is_outage
+from distcron_app.database.error_kinds import is_missing_migration, is_outage, log_failure
 from distcron_app.database.pending_migration import migration_advice
-from distcron_app.database.reporting import log_failure
 from distcron_app.errors import ConfigurationError
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.findings import OK, Finding

@@ -22,7 +22,7 @@ from django.utils import timezone
 import distcron_app
 from distcron_app import cron, models, schedules
 from distcron_app.lifecycle.claims.queued_claims import claim_queued
-from distcron_app.lifecycle.restarts import request_for_all
+from distcron_app.lifecycle.node_controls import request_for_all
 from distcron_app.lifecycle.task_runs import with_result_id
 from distcron_app.locks.base import new_owner_token
 from distcron_app.models import Run, Schedule

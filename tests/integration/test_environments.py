@@ -39,8 +39,7 @@ from distcron_app.queries.monitoring.schedule_summary import summarize_failures,
 from distcron_app.queries.run_explanations.states import explain_run
 from distcron_app.queries.scheduling.schedules import schedules_matching
 from distcron_app.queries.time_explanations.explain import explain_time
-from distcron_app.scheduler.due.other_environments import RECHECK_SECONDS
-from distcron_app.scheduler.due.reader import DueReader
+from distcron_app.scheduler.due.reader import RECHECK_SECONDS, DueReader
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.testing import frozen_clock, run_due, run_until
 from distcron_app.views.cache import clear_caches

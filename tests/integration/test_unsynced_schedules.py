@@ -17,8 +17,7 @@ from distcron_app.notifications.incidents import check_incidents
 from distcron_app.notifications.outbox import deliver
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring.stalls import classify_schedules
-from distcron_app.scheduler.housekeeping.sweeper import Sweeper
-from distcron_app.scheduler.housekeeping.unsynced_watch import UnsyncedWatch
+from distcron_app.scheduler.housekeeping.sweeper import Sweeper, UnsyncedWatch
 from tests.clock import OffsetClock
 from tests.code import Code
 from tests.factories import make_node, make_run, make_schedule

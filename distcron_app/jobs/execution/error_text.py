@@ -1,4 +1,9 @@
-"""Describe a job's exception: its error line, traceback and fingerprint."""
+"""Describe the failure of a job or a process: its error line, traceback and fingerprint.
+
+Each frame of a traceback is formatted once per process, because Python parses a frame's source line
+to place its carets. In an outage, when many jobs fail in the same place, that would take most of a
+worker's time.
+"""
 
 from __future__ import annotations
 
@@ -7,12 +12,14 @@ import os
 import re
 import traceback
 from collections.abc import Callable, Iterator
+from traceback import FrameSummary, StackSummary, TracebackException
 from types import TracebackType
+from typing import Any
 
 from django.utils.translation import gettext as _
 
-from distcron_app.jobs.execution.stack_cache import use_cached_frames
 from distcron_app.jobs.output.capture import OutputBuffer, clean_text
+from distcron_app.jobs.secrets.masking import masked_data
 
 ERROR_LENGTH = 500
 FINGERPRINT_LENGTH = 100
@@ -49,6 +56,19 @@ _STALE_LOOP = re.compile(
 _USED_REACTOR = re.compile(r"^twisted\S*\.Reactor(NotRestartable|Already)", re.MULTILINE)
 
 logger = logging.getLogger("distcron.runner")
+_MAX_FRAMES = 1000
+_texts: dict[tuple[Any, ...], str] = {}
+_COLOUR = re.compile(r"\x1b\[[\d;]*m")
+# The margin that Python prints beside an ExceptionGroup's traceback. This matches only the
+# outermost group, so its members stay indented once the margin is removed.
+_GROUP_MARGIN = re.compile(r"^  [+|] ", re.MULTILINE)
+# The second alternative is for a syntax error in the main script, which is printed with a location
+# but without the "Traceback" heading.
+_EXCEPTION_LINE = re.compile(
+    r"Traceback \(most recent call last\):\n(?: .*\n)++([\w.<>]+(?::.*)?)$"
+    r"|^ .*\n((?:Syntax|Indentation|Tab)Error: .*)",
+    re.MULTILINE,
+)
 
 
 def with_hint(error: str, hint: str) -> str:
@@ -142,7 +162,7 @@ def traceback_text(error: BaseException, mask: Callable[[str], str]) -> str:
         formatted = traceback.TracebackException(
             type(error), error, job_frames, limit=-FRAME_LIMIT, compact=True
         )
-        use_cached_frames(formatted)
+        _use_cached_frames(formatted)
         for line in formatted.format():
             buffer.write(line)
     except Exception as problem:  # noqa: BLE001 - for example MemoryError
@@ -158,3 +178,42 @@ def _strip_runner_frames(top: TracebackType | None) -> TracebackType | None:
     ):
         current = current.tb_next
     return current
+
+
+class _CachedStack(StackSummary):
+    def format_frame_summary(self, frame_summary: FrameSummary, **options: Any) -> str:
+        frame = frame_summary
+        key = (*frame, frame.end_lineno, frame.colno, frame.end_colno)
+        text = _texts.get(key)
+        if text is None:
+            if len(_texts) >= _MAX_FRAMES:
+                _texts.clear()
+            text = _texts[key] = super().format_frame_summary(frame, **options)
+        return text
+
+
+def _use_cached_frames(error: TracebackException) -> None:
+    """Make ``error`` and the exceptions that led to it use the cache.
+
+    They must not have captured local variables, which the cache key ignores.
+    """
+    each: TracebackException | None = error
+    while each is not None:
+        each.stack = _CachedStack(each.stack)
+        each = each.__cause__ or each.__context__
+
+
+def hide_credentials(text: str) -> str:
+    """Mask the secrets in a process's error output, and remove colour codes.
+
+    Secrets are found with the same patterns as in job arguments. Each line is read separately, so
+    that an unclosed quote does not affect the next ones.
+    """
+    return "".join(masked_data(line, {}) for line in _COLOUR.sub("", text).splitlines(True))
+
+
+def exception_line(stderr: str) -> str:
+    """Return the unmasked type and first message line of the last traceback, or "" if none."""
+    text = _GROUP_MARGIN.sub("", _COLOUR.sub("", stderr).replace("\r\n", "\n"))
+    lines = _EXCEPTION_LINE.findall(text)
+    return "".join(lines[-1]) if lines else ""

@@ -27,9 +27,9 @@ from typing import Any, TextIO
 from distcron_app.database.exact_json import UNSTORABLE
 from distcron_app.errors import RunStopped
 from distcron_app.jobs.execution import inheritance
-from distcron_app.jobs.output import log_emails, log_streams
+from distcron_app.jobs.output import log_emails
 from distcron_app.jobs.output.descriptors import DescriptorCapture, detach_standard_streams
-from distcron_app.private_apis import MethodPatch
+from distcron_app.private_apis import MethodPatch, has_private
 
 # Characters encoded at a time, so that one huge write needs no huge copy.
 _SLICE_LENGTH = 65_536
@@ -58,6 +58,9 @@ _is_forked = False
 # process's output.
 _is_dedicated = False
 _process_buffer: OutputBuffer | None = None
+# Keeps the replaced streams alive. A wrapper that the project has put around a standard stream
+# would close that stream when it is finalized.
+_replaced: list[TextIO] = []
 
 
 def clean_text(text: str) -> str:
@@ -223,7 +226,7 @@ def dedicate_process() -> TextIO:
     """
     global _is_dedicated
     _is_dedicated = True
-    log_streams.separate()
+    separate()
     return sys.stderr
 
 
@@ -494,3 +497,33 @@ def _mask_record(buffer: OutputBuffer, record: logging.LogRecord) -> str:
     if not isinstance(record.msg, dict):
         record.msg, record.args = record.message, ()
     return text
+
+
+def separate() -> None:
+    """Give ``sys`` and the log handlers new streams, on copies of descriptors 1 and 2.
+
+    Streams that other code has bound at import stay on the descriptors, and are captured with them.
+    """
+    copies = {1: _copy(1, sys.__stdout__), 2: _copy(2, sys.__stderr__)}
+    for handler in _stream_handlers():
+        with contextlib.suppress(AttributeError, KeyError, OSError, ValueError):
+            handler.setStream(copies[handler.stream.fileno()])
+    for stream in (sys.__stdout__, sys.__stderr__, sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper):
+            with contextlib.suppress(OSError, ValueError):  # The stream may be closed or detached.
+                stream.reconfigure(encoding="utf-8", errors="replace", line_buffering=True)
+    _replaced.extend((sys.stdout, sys.stderr))
+    sys.stdout, sys.stderr = copies.values()
+
+
+def _copy(descriptor: int, original: TextIO | None) -> TextIO:
+    encoding = original.encoding if original else None
+    return open(os.dup(descriptor), "w", 1, encoding, "backslashreplace", closefd=False)
+
+
+def _stream_handlers() -> list[logging.StreamHandler[TextIO]]:
+    # Use logging's private list of all handlers, because those of a QueueListener are not attached
+    # to any logger.
+    references = vars(logging)["_handlerList"] if has_private(logging, "_handlerList") else ()
+    handlers = [reference() for reference in list(references)]
+    return [each for each in handlers if isinstance(each, logging.StreamHandler)]

@@ -28,21 +28,13 @@ from distcron_app.lifecycle.policies.overlap import (
     Scope,
     ScopeIndex,
     active_runs,
+    lock_scopes,
     open_runs,
     overlap_action,
     replace_runs,
 )
-from distcron_app.lifecycle.policies.scope_locks import lock_scopes
-from distcron_app.lifecycle.types import (
-    Claimed,
-    ClaimedRun,
-    SkippedRun,
-)
-from distcron_app.models import (
-    Backfill,
-    Run,
-    Schedule,
-)
+from distcron_app.lifecycle.types import Claimed, ClaimedRun, SkippedRun
+from distcron_app.models import Backfill, Run, Schedule
 from distcron_app.models.runs import holds_place, unindexed
 from distcron_app.models.schedule_fields import PAUSE_FIELDS
 

@@ -1,6 +1,9 @@
 """Overlap policies: start, queue or skip a run, depending on the other open runs.
 
 The runs that count are those in its scope: its schedule, or its concurrency key.
+
+Decisions for one concurrency key are serialized. Locking its schedules is not enough, since they
+are different rows. Each key maps to a ``ScopeLock`` row instead.
 """
 
 from __future__ import annotations
@@ -14,10 +17,11 @@ from django.db import models
 
 from distcron_app.database.bulk import inline_ids, update_instances
 from distcron_app.database.compiled import compiled
-from distcron_app.database.exact_text import ExactText
 from distcron_app.database.plans import Unindexed
+from distcron_app.database.text_matching import ExactText
+from distcron_app.db import connection
 from distcron_app.lifecycle.arrays import pk_in
-from distcron_app.models import Run, RunQuerySet, Schedule
+from distcron_app.models import Run, RunQuerySet, Schedule, ScopeLock, scope_bucket
 from distcron_app.models.policies import DEFAULT_MAX_QUEUED
 from distcron_app.models.runs import IS_TASK, unindexed
 
@@ -313,3 +317,30 @@ def replace_runs(
         active = Run.objects.filter(pk_in(stopping), _IS_STOPPABLE)
         active.update(cancel_requested_at=now, cancel_cause=REPLACE_CAUSE)
     return skipped
+
+
+def lock_scopes(keys: Collection[str], *, wait: bool = False) -> set[str]:
+    """Lock concurrency keys until the transaction ends, and return those that were locked.
+
+    Call this before locking any schedule. Keys that another transaction has locked are skipped
+    unless ``wait`` is set. Takes no query without keys, and one unless a row is missing or locked.
+    """
+    buckets = {key: scope_bucket(key) for key in keys if key}
+    if not buckets:
+        return set()
+    required = set(buckets.values())
+    locked = _lock(required, wait=wait)
+    if locked != required:
+        existing = set(ScopeLock.objects.filter(pk__in=required).values_list("pk", flat=True))
+        missing = sorted(required - existing)
+        ScopeLock.objects.bulk_create(map(ScopeLock, missing), ignore_conflicts=True)
+        # Lock the new rows too. If two transactions insert the same row, only the one that locks it
+        # proceeds.
+        locked |= _lock(missing, wait=wait)
+    return {key for key, bucket in buckets.items() if bucket in locked}
+
+
+def _lock(buckets: Collection[int], *, wait: bool) -> set[int]:
+    can_skip = connection.features.has_select_for_update_skip_locked
+    rows = ScopeLock.objects.select_for_update(skip_locked=can_skip and not wait)
+    return set(rows.filter(pk__in=buckets).order_by("pk").values_list("pk", flat=True))

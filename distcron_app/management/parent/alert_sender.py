@@ -32,7 +32,7 @@ from distcron_app.database.deadline import response_deadline
 from distcron_app.database.limits import limit_connections
 from distcron_app.db import database_name
 from distcron_app.errors import LockUnavailable
-from distcron_app.jobs.execution.process_errors import exception_line, hide_credentials
+from distcron_app.jobs.execution.error_text import exception_line, hide_credentials
 from distcron_app.jobs.secrets.masking import find_secrets, mask
 from distcron_app.lazy import deferred
 from distcron_app.management.parent import lifeline, posix
@@ -41,11 +41,11 @@ from distcron_app.management.parent.log import ParentLog
 from distcron_app.platforms.origin import Invocation, original_environment, python_command
 
 if TYPE_CHECKING:
-    from distcron_app.lifecycle import restarts
+    from distcron_app.lifecycle import node_controls
     from distcron_app.locks import lock_directory
     from distcron_app.notifications import http, node_alerts
 else:  # Deferred, because importing these requires configured settings.
-    restarts = deferred("distcron_app.lifecycle.restarts")
+    node_controls = deferred("distcron_app.lifecycle.node_controls")
     lock_directory = deferred("distcron_app.locks.lock_directory")
     http = deferred("distcron_app.notifications.http")
     node_alerts = deferred("distcron_app.notifications.node_alerts")
@@ -195,8 +195,10 @@ def _cause(request: dict[str, Any], config: Config, load_error: str) -> str:
 def _fail_restarts(request: dict[str, Any]) -> None:
     """Fail the pending restart requests, as when a sleeping node wakes to broken code."""
     parent_id = UUID(request["parent_id"])
-    for each in restarts.pending_restarts(parent_id):
-        restarts.end_restarts(parent_id, each.pk, error=_cause(request, get_valid_config(), ""))
+    for each in node_controls.pending_restarts(parent_id):
+        node_controls.end_restarts(
+            parent_id, each.pk, error=_cause(request, get_valid_config(), "")
+        )
 
 
 def _store(request: dict[str, Any], notified: dict[str, str]) -> None:

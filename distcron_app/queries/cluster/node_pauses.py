@@ -7,7 +7,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.conf import current_environment
 from distcron_app.models import Node, Run, Schedule
-from distcron_app.models.node_pauses import NodePause
+from distcron_app.models.node_controls import NodePause
 from distcron_app.models.nodes import merge_queues
 from distcron_app.queries.cluster.nodes import Membership
 

@@ -20,15 +20,8 @@ from distcron_app.conf.config import get_valid_config
 from distcron_app.database.instants import DatabaseNow, InstantField, database_now
 from distcron_app.jobs import registry
 from distcron_app.lifecycle.nodes import STATE_LABELS, computed_state, seen_since_last_trigger
-from distcron_app.models import (
-    AuditEntry,
-    Deployment,
-    Maintenance,
-    Node,
-    Run,
-    Schedule,
-)
-from distcron_app.models.node_pauses import NodePause
+from distcron_app.models import AuditEntry, Deployment, Maintenance, Node, Run, Schedule
+from distcron_app.models.node_controls import NodePause
 from distcron_app.models.nodes import merge_queues, registered_here, served_queues
 from distcron_app.models.wakeups import delayed_until
 from distcron_app.queries.history.run_search import PAGE_SIZE

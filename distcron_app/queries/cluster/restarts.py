@@ -10,7 +10,7 @@ from typing import Literal
 
 from django.utils.translation import gettext as _
 
-from distcron_app.lifecycle.restarts import project_directory
+from distcron_app.lifecycle.node_controls import project_directory
 from distcron_app.models import Node, NodeRestart
 from distcron_app.queries.cluster.old_code import is_foreign
 from distcron_app.queries.cluster.retired_nodes import FinishingRun, finishing_runs

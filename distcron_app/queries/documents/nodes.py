@@ -7,12 +7,8 @@ from typing import Any, NamedTuple
 
 from distcron_app.lifecycle.nodes import computed_state
 from distcron_app.models import Node
-from distcron_app.models.node_pauses import NodePause
-from distcron_app.queries.cluster.node_warnings import (
-    ZONE_DATA,
-    version_groups,
-    warning_texts,
-)
+from distcron_app.models.node_controls import NodePause
+from distcron_app.queries.cluster.node_warnings import ZONE_DATA, version_groups, warning_texts
 from distcron_app.queries.cluster.nodes import Membership
 from distcron_app.queries.cluster.old_code import OldCode, find_old_code
 from distcron_app.queries.cluster.retired_nodes import FinishingRun, finishing_runs

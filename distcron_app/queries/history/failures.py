@@ -11,16 +11,9 @@ from typing import Any
 from django.db.models import Count, Max, Min, Subquery
 from django.db.models.functions import Coalesce
 
-from distcron_app.database.exact_text import ExactText
 from distcron_app.database.instants import DatabaseNow
-from distcron_app.models import (
-    Deployment,
-    FailureKey,
-    FailureSilence,
-    JobSilence,
-    Run,
-    RunQuerySet,
-)
+from distcron_app.database.text_matching import ExactText
+from distcron_app.models import Deployment, FailureKey, FailureSilence, JobSilence, Run, RunQuerySet
 from distcron_app.models.job_targets import has_target, job_target
 from distcron_app.queries.history.run_search import with_schedule_and_node
 

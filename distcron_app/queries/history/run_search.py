@@ -21,7 +21,7 @@ from django.db.models.lookups import In
 
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.plans import Derived, IndexCondition, SortedExact, read_ids
-from distcron_app.database.text_search import contains
+from distcron_app.database.text_matching import contains
 from distcron_app.jobs import registry
 from distcron_app.jobs.tasks.call_privacy import conceals_calls
 from distcron_app.lifecycle.task_runs import with_result_id

@@ -11,7 +11,7 @@ from django.db.models.lookups import Exact
 
 from distcron_app.database.instants import SecondsBetween
 from distcron_app.database.plans import IndexCondition, SortedExact
-from distcron_app.jobs.output import trace_ids
+from distcron_app.jobs.output import notes
 from distcron_app.models import (
     Attempt,
     AuditEntry,
@@ -65,9 +65,9 @@ def read_run(
 
 
 def _with_trace_ids(queryset: QuerySet[Any]) -> list[Any]:
-    rows = list(queryset.annotate(output_start=Left("output", trace_ids.SEARCH_LENGTH)))
+    rows = list(queryset.annotate(output_start=Left("output", notes.SEARCH_LENGTH)))
     for row in rows:
-        row.trace_id = trace_ids.find_trace_id(row.output_start)
+        row.trace_id = notes.find_trace_id(row.output_start)
     return rows
 
 

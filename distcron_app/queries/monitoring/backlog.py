@@ -12,8 +12,7 @@ from django.db.models import Count, Min, Q
 from django.utils.translation import ngettext
 
 from distcron_app.database.bulk import inline_ids
-from distcron_app.database.jit import without_jit
-from distcron_app.database.plans import Derived
+from distcron_app.database.plans import Derived, without_jit
 from distcron_app.jobs.workloads import SCHEDULES, Workload, workload_of_trigger
 from distcron_app.lifecycle.task_runs import AWAITED_PRIORITY, PRIORITY_OFFSET
 from distcron_app.models import Backfill, Run, Schedule

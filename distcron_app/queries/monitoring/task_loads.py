@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from django.db.models import Count, Min, Q
 
-from distcron_app.database.jit import without_jit
+from distcron_app.database.plans import without_jit
 from distcron_app.models import Run, Schedule
 
 

@@ -12,7 +12,7 @@ from django.db.models.fields.json import KT
 from django.db.models.functions import Cast
 from django.db.models.lookups import Exact, IContains, IStartsWith
 
-from distcron_app.database.exact_text import ExactText
+from distcron_app.database.text_matching import ExactText
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.jobs.commands.command_names import is_command, split_args, without_prefix
 from distcron_app.jobs.secrets.masking import MASK, list_secrets

@@ -13,7 +13,7 @@ from django.db.models.functions import Concat
 from django.db.models.lookups import IContains
 from django.utils.text import smart_split, unescape_string_literal
 
-from distcron_app.database.text_search import contains
+from distcron_app.database.text_matching import contains
 from distcron_app.models import Schedule, ScheduleQuerySet
 from distcron_app.models.schedule_fields import SEARCHED_FIELDS
 from distcron_app.queries.scheduling.command_search import mentions_command

@@ -18,8 +18,8 @@ from django.utils.translation import gettext as _
 
 from distcron_app.clock import utc_now
 from distcron_app.conf import get_config
-from distcron_app.database.exact_text import ExactText
 from distcron_app.database.instants import database_now
+from distcron_app.database.text_matching import ExactText
 from distcron_app.errors import TimetableError
 from distcron_app.models import AuditEntry, ChainLink, Run, Schedule, ScheduleQuerySet
 from distcron_app.models.failing import latest_outcome, unacknowledged_failures

@@ -20,8 +20,8 @@ from distcron_app import lifecycle
 from distcron_app.clock import Clock, backoff_seconds
 from distcron_app.conf import Config
 from distcron_app.database.deadline import response_deadline
+from distcron_app.database.error_kinds import log_failure
 from distcron_app.database.failover import follow_primary
-from distcron_app.database.reporting import log_failure
 from distcron_app.db import connection
 from distcron_app.errors import BrokerAway
 from distcron_app.lifecycle import CeleryMessage, Claimed, ClaimedRun

@@ -1,19 +1,22 @@
 """Decide when one lane of a node polls for work, and claim as much as its slots allow.
 
 A node has a lane for its event loops, one for tasks, and one for all other work; see ``due.lanes``.
+
+Each run of a ``--fresh`` node needs a new process that loads the project. The node queues the runs
+that have to wait for that, its overflow, because they would otherwise count as missed.
 """
 
 from __future__ import annotations
 
 import dataclasses
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from distcron_app.clock import Clock
 from distcron_app.lifecycle import Claimed
+from distcron_app.models import Run
 from distcron_app.scheduler.claiming.dispatch import Dispatcher, Tick
 from distcron_app.scheduler.claiming.lane_failures import LaneFailures
-from distcron_app.scheduler.claiming.overflow import select_overflow
 from distcron_app.scheduler.claiming.slots import Slots
 from distcron_app.scheduler.due.types import DueSchedule
 from distcron_app.scheduler.runs.outcome_writer import FLUSH_SECONDS
@@ -27,6 +30,8 @@ IDLE_LANE_SHARE = 0.02
 SATURATED_POLL_SECONDS = 0.25
 # The share of its time that a node with short jobs may spend polling an empty queue.
 QUEUE_SHARE = 0.05
+# How long a due schedule is left to nodes that can start its run at once.
+_WAIT_SECONDS = 0.5
 
 
 class Claimer:
@@ -116,7 +121,7 @@ class Claimer:
             session.node_id,
             min(session.config.batch_size, self._slots.prefetch.max_claim_size),
             active_here=session.runs.ids,
-            select=select_overflow,
+            select=_select_overflow,
         )
         if tick.claimed.runs:
             self._supervisor.accept(tick.claimed.runs, self._slots)
@@ -242,3 +247,22 @@ class PollTimer:
         if self._is_queue_deferred:
             next_queued = max(0.0, self._queue_poll_at - self._clock.monotonic())
         return min(next_schedule, next_queued, self._poll_seconds)
+
+
+def _select_overflow(due: Sequence[DueSchedule]) -> list[DueSchedule]:
+    """Return the schedules that no node has taken, and whose previous run is not still queued.
+
+    Overlap policies do not count queued runs, so without the second condition the queue of an
+    overloaded node would grow without limit.
+    """
+    late = [row for row in due if row.late_seconds >= _WAIT_SECONDS]
+    if not late:
+        return []
+    queued = Run.objects.filter(
+        schedule__in=[row.pk for row in late],
+        state=Run.State.QUEUED,
+        trigger=Run.Trigger.TIMETABLE,
+        attempt=0,
+    )
+    behind = set(queued.order_by().values_list("schedule", flat=True))
+    return [row for row in late if row.pk not in behind]

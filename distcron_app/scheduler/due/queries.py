@@ -26,8 +26,8 @@ from django.db.models.lookups import Exact
 from distcron_app.conf import Environment
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.compiled import Compiled, Placeholder, compiled
-from distcron_app.database.exact_text import ExactText
 from distcron_app.database.instants import DatabaseNow, Microseconds
+from distcron_app.database.text_matching import ExactText
 from distcron_app.db import connection
 from distcron_app.jobs import registry
 from distcron_app.jobs.tasks.django_tasks import CALL
@@ -46,9 +46,7 @@ from distcron_app.models.runs import IS_JITTER_PENDING, next_backfill_runs, unin
 from distcron_app.models.schedule_queryset import synced_at
 from distcron_app.queries.monitoring.queue_lines import Line
 from distcron_app.scheduler.due.lanes import ALL_WORK, Lane
-from distcron_app.scheduler.due.types import (
-    QueuedRun,
-)
+from distcron_app.scheduler.due.types import QueuedRun
 
 _RENAMED_COLUMNS = {
     "lock_level": "schedule__lock_level",

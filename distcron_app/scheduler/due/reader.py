@@ -1,4 +1,9 @@
-"""Choose the queries for each poll, and preload schedules that are about to be due."""
+"""Choose the queries for each poll, and preload schedules that are about to be due.
+
+In a copied database, no node advances the schedules of other environments, so they collect at the
+start of the ``next_run_at`` index. While any exist, polls read only recent scheduled times, and a
+less frequent query checks the older ones.
+"""
 
 from __future__ import annotations
 
@@ -9,9 +14,11 @@ from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
+from django.db.models import QuerySet
+
 from distcron_app.clock import EPOCH, Clock
-from distcron_app.conf import Config, current_environment
-from distcron_app.database.compiled import Compiled, have_rows
+from distcron_app.conf import Config, Environment, current_environment
+from distcron_app.database.compiled import Compiled, compiled, have_rows
 from distcron_app.db import connection
 from distcron_app.jobs import registry
 from distcron_app.lifecycle.nodes import Shard
@@ -20,7 +27,6 @@ from distcron_app.models.calendar_changes import forget_changed_calendars
 from distcron_app.scheduler.due.cache import ScheduleCache
 from distcron_app.scheduler.due.lanes import ALL_WORK, Lane
 from distcron_app.scheduler.due.locked import LockedWork, locked_queued_runs, locked_schedules
-from distcron_app.scheduler.due.other_environments import Leftovers, first_elsewhere
 from distcron_app.scheduler.due.queries import (
     CallShape,
     RunFilter,
@@ -41,11 +47,7 @@ from distcron_app.scheduler.due.queries import (
     urgent_due,
 )
 from distcron_app.scheduler.due.queue import QueueReader
-from distcron_app.scheduler.due.types import (
-    DueSchedule,
-    QueuedRun,
-    from_microseconds,
-)
+from distcron_app.scheduler.due.types import DueSchedule, QueuedRun, from_microseconds
 
 # The number of schedules to read per free slot. Reading extra ones lets competing nodes find
 # different schedules to claim. READ_AHEAD_BUSY applies after a poll that filled all slots, as every
@@ -73,6 +75,11 @@ _MAX_ITERATION_SECONDS = 5
 # When many schedules become due together, each is left for this long to the node that has it in its
 # shard. After that, any node may claim it.
 HEAD_START = timedelta(milliseconds=250)
+# Polls leave out the schedules that have been due for longer than this.
+_RECENT_SECONDS = 300.0
+# The interval of the query for older schedules. An older schedule that this node should run, for
+# example after its restriction was lifted, is delayed by at most this long.
+RECHECK_SECONDS = 10.0
 
 
 class DueReader:
@@ -166,7 +173,7 @@ class DueReader:
         work = (first_due(soon), queued, first_backfill(soon.environment))
         if not soon.environment.name:
             return any(have_rows(*work))
-        self._leftovers.exist, *found = have_rows(first_elsewhere(soon.environment), *work)
+        self._leftovers.exist, *found = have_rows(_first_elsewhere(soon.environment), *work)
         return any(found)
 
     @property
@@ -386,3 +393,35 @@ def _is_full(rows: Sequence[DueSchedule], limit: int) -> bool:
 
 def _distinct(rows: Sequence[DueSchedule]) -> list[DueSchedule]:
     return list({row.pk: row for row in rows}.values())
+
+
+class Leftovers:
+    """Narrows a node's polls while schedules of other environments exist.
+
+    ``DueReader.may_have_work()`` sets ``exist`` from the ``first_elsewhere`` query.
+    """
+
+    def __init__(self, clock: Clock) -> None:
+        self.exist = False
+        self._clock = clock
+        self._recheck_at = 0.0
+        self._has_own = True
+
+    def skip(self, served: ScheduleFilter) -> ScheduleFilter:
+        """Return the poll's filter, limited to recent scheduled times if that is useful and safe.
+
+        The filter is unchanged if other environments have no schedules, or if one of this node's
+        own schedules has been due for longer than ``RECENT_SECONDS``.
+        """
+        if not self.exist:
+            return served
+        if self._clock.monotonic() >= self._recheck_at:
+            older = served._replace(within_seconds=-_RECENT_SECONDS, lane=ALL_WORK)
+            self._has_own = bool(first_due(older).rows(1))
+            self._recheck_at = self._clock.monotonic() + RECHECK_SECONDS
+        return served if self._has_own else served._replace(recent_seconds=_RECENT_SECONDS)
+
+
+@compiled
+def _first_elsewhere(environment: Environment) -> QuerySet[Any, Any]:
+    return Schedule.objects.elsewhere(environment).order_by().values_list("pk")

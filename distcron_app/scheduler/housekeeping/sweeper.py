@@ -1,4 +1,8 @@
-"""Periodic housekeeping, which every node performs every few seconds."""
+"""Periodic housekeeping, which every node performs every few seconds.
+
+It also keeps ``Node.unsynced`` current, because another release may sync at any time. That field
+lists the schedules whose definition in this node's code differs from the database.
+"""
 
 from __future__ import annotations
 
@@ -31,6 +35,7 @@ from distcron_app.lifecycle import Recovered, nodes
 from distcron_app.lifecycle.history import totals
 from distcron_app.lifecycle.repairs.recovery import cancel_orphans
 from distcron_app.lifecycle.repairs.unknown_jobs import UnknownJobRuns
+from distcron_app.lifecycle.unsynced import Entry, find_unsynced
 from distcron_app.models import Maintenance, Node, Run, Schedule, ScheduleQuerySet
 from distcron_app.models.calendar_changes import forget_changed_calendars
 from distcron_app.notifications import scanner
@@ -43,7 +48,6 @@ from distcron_app.scheduler.clocks import ClockRepair
 from distcron_app.scheduler.contention import BlockedRows
 from distcron_app.scheduler.housekeeping import replanning
 from distcron_app.scheduler.housekeeping.time_slice import BATCH, TimeSlices
-from distcron_app.scheduler.housekeeping.unsynced_watch import UnsyncedWatch
 from distcron_app.scheduler.liveness.partition_guard import RecoveryGate
 from distcron_app.scheduler.logging.console import EventLog
 from distcron_app.timetable.zones import tzdata_version
@@ -438,3 +442,26 @@ def _auto_pause_reason(count: int, newest: Run) -> str:
 
 def _jittered(seconds: float) -> float:
     return seconds * random.uniform(0.5, 1.5)  # noqa: S311
+
+
+class UnsyncedWatch:
+    """A sweep step that compares the schedules in this node's code with the database.
+
+    It does so once per misfire grace period, and stores the differences if they have changed.
+    """
+
+    def __init__(self, config: Config, clock: Clock) -> None:
+        self._seconds = config.misfire_grace_seconds
+        self._clock = clock
+        self._next_at = clock.monotonic() + self._seconds
+        # The last report, by node id, because a node that registers again has a new row.
+        self._stored: dict[UUID, dict[str, Entry]] = {}
+
+    def update(self, node_id: UUID) -> None:
+        if self._clock.monotonic() < self._next_at:
+            return
+        self._next_at = self._clock.monotonic() + self._seconds
+        stored = self._stored.get(node_id)
+        if (found := find_unsynced(stored)) != stored:
+            nodes.report_unsynced(node_id, found)
+            self._stored = {node_id: found}

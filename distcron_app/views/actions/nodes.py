@@ -10,7 +10,7 @@ from django.utils.translation import gettext as _
 from distcron_app.forms.actions import ActionForm
 from distcron_app.lifecycle.nodes import ALIVE, computed_state
 from distcron_app.models import Node
-from distcron_app.models.node_pauses import NodePause
+from distcron_app.models.node_controls import NodePause
 from distcron_app.operations import actions
 from distcron_app.queries.cluster import node_pauses
 from distcron_app.queries.cluster.drains import (

@@ -29,7 +29,7 @@ from distcron_app.db import atomic, connection
 from distcron_app.locks import lock
 from distcron_app.locks.base import named_lock_name
 from distcron_app.management.cli.registry import NAMES, load_subcommand
-from distcron_app.models.node_pauses import NodePause
+from distcron_app.models.node_controls import NodePause
 from distcron_app.operations.tokens import create_token
 from distcron_app.queries.monitoring import badges
 

@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from functools import partial
 
 from distcron_app import schedules
-from distcron_app.lifecycle import node_pauses
+from distcron_app.lifecycle import node_controls
 from distcron_app.models import AuditEntry, FailureKey, Schedule
 from distcron_app.operations import actions, silences
 from distcron_app.operations.backfills import BackfillRequest, backfill
@@ -171,7 +171,7 @@ def pausable_node(schedule):
 
 
 def paused_node(schedule):
-    return node_pauses.begin(pausable_node(schedule), until=None, reason="setup", by="setup")
+    return node_controls.begin(pausable_node(schedule), until=None, reason="setup", by="setup")
 
 
 def in_maintenance(schedule):

@@ -18,7 +18,7 @@ import distcron_app
 from distcron_app import models, schedules
 from distcron_app.db import atomic, connection
 from distcron_app.models import AuditEntry, Run, Schedule
-from distcron_app.models.node_pauses import NodePause
+from distcron_app.models.node_controls import NodePause
 from distcron_app.operations import actions
 from tests.factories import make_past_run, make_run, make_schedule, make_user
 from tests.integration.actions.cases import (

@@ -21,7 +21,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import Decision
-from distcron_app.models import AuditEntry, Run, Schedule, replanning_queryset, schedules
+from distcron_app.models import AuditEntry, Run, Schedule, schedule_queryset, schedules
 from distcron_app.operations import actor, pauses
 from distcron_app.operations.pauses import pause
 from distcron_app.operations.runs import run_now
@@ -43,7 +43,7 @@ def set_clock(monkeypatch: pytest.MonkeyPatch) -> SetClock:
 
     def set_to(text: str) -> None:
         instant = datetime.fromisoformat(text).replace(tzinfo=UTC)
-        for module in (schedules, replanning_queryset, sweeper, pauses, actor):
+        for module in (schedules, schedule_queryset, sweeper, pauses, actor):
             monkeypatch.setattr(module, "database_now", lambda using="default": instant)
 
     return set_to

@@ -10,8 +10,7 @@ from django.db import Error, connection
 from django.db.migrations.recorder import MigrationRecorder
 
 from distcron_app.checks.doctor.database import check_database
-from distcron_app.database.error_kinds import describe_failure
-from distcron_app.database.reporting import log_failure
+from distcron_app.database.error_kinds import describe_failure, log_failure
 from distcron_app.management.cli.exits import Exit, errors_as_exits
 from distcron_app.models import Schedule
 from distcron_app.operations.tokens import create_token

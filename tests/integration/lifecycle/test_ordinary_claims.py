@@ -10,7 +10,7 @@ from django.db import connection, models, transaction
 
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
-from distcron_app.lifecycle import node_pauses
+from distcron_app.lifecycle import node_controls
 from distcron_app.locks.base import new_owner_token
 from distcron_app.models import Node, Run, Schedule
 from tests.factories import make_node, make_run
@@ -162,8 +162,8 @@ def test_a_paused_node_claims_nothing_either_way(decision_of: Any) -> None:
 
     paused = make_node("web", environment="")
     for until in (None, database_now() + timedelta(hours=1)):
-        node_pauses.begin(paused, until=until, reason="kernel", by="siti")
+        node_controls.begin(paused, until=until, reason="kernel", by="siti")
         assert not claims(paused)
     assert claims(make_node("web", environment="staging"))
-    node_pauses.begin(paused, until=database_now() - timedelta(hours=1), reason="x", by="siti")
+    node_controls.begin(paused, until=database_now() - timedelta(hours=1), reason="x", by="siti")
     assert claims(paused)

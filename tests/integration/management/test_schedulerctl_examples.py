@@ -19,7 +19,7 @@ from django.db.models.signals import post_save
 from django.test import override_settings
 
 from distcron_app import job
-from distcron_app.lifecycle import nodes, restarts
+from distcron_app.lifecycle import node_controls, nodes
 from distcron_app.management.cli.registry import ALIASES, NAMES
 from distcron_app.management.cli.subcommands.schema import document_schemas
 from distcron_app.models import Node, NodeRestart, Schedule
@@ -59,7 +59,7 @@ def node_that_restarts():
     def replace(instance, **_):
         for old in Node.objects.filter(parent_id=instance.parent_id, retired_at=None):
             make_node(old.name, parent_id=old.parent_id, environment="")
-            restarts.end_restarts(old.parent_id, instance.pk)
+            node_controls.end_restarts(old.parent_id, instance.pk)
             nodes.retire(old.pk)
 
     make_node("web-1", parent_id=uuid.uuid4(), environment="")

@@ -9,7 +9,7 @@ from django.core.management import CommandError, call_command
 from django.db.models.signals import post_save
 from django.urls import reverse
 
-from distcron_app.lifecycle import nodes, restarts
+from distcron_app.lifecycle import node_controls, nodes
 from distcron_app.models import AuditEntry, Node, NodeRestart
 from distcron_app.queries.cluster.restarts import RestartProgress, update_progress
 from tests.factories import make_invoice_schedule, make_node, make_run, make_user
@@ -37,7 +37,7 @@ def restart(*words, answer=lambda request: None):
 def replacing(old, *, retires=True, **values):
     def answer(request):
         make_node(old.name, parent_id=old.parent_id, **values)
-        restarts.end_restarts(old.parent_id, request.pk)
+        node_controls.end_restarts(old.parent_id, request.pk)
         if retires:
             nodes.retire(old.pk)
 
@@ -78,7 +78,7 @@ def test_it_names_each_node_that_was_not_replaced_and_leaves_out_others():
     make_hot_node("leaving", state="draining")
     make_node("worker", is_celery=True)
     answer = restart(
-        answer=lambda each: restarts.end_restarts(broken.parent_id, each.pk, error="oh")
+        answer=lambda each: node_controls.end_restarts(broken.parent_id, each.pk, error="oh")
     )
     assert outcomes(answer) == {"broken": "failed", "slow": "timed_out", "plain": "unsupported"}
     assert (answer.code, NodeRestart.objects.count()) == (1, 3)  # One is for all parents.
@@ -114,7 +114,7 @@ def test_it_needs_a_node_and_the_permission():
 
 @pytest.mark.parametrize(("host", "code"), [(socket.gethostname(), 1), ("another", 0)])
 def test_a_node_that_stays_beside_the_callers_release_is_reported(host, code):
-    own = Path(restarts.project_directory())
+    own = Path(node_controls.project_directory())
     place = {"host": host, "directory": str(own.parent.with_name("previous") / own.name)}
     assert restart(answer=replacing(make_hot_node(**place), **place)).code == code
 

@@ -9,10 +9,10 @@ import pytest
 from distcron_app import lifecycle
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
-from distcron_app.lifecycle import node_pauses, nodes
+from distcron_app.lifecycle import node_controls, nodes
 from distcron_app.management.cli.exits import NOT_FOUND, TIMED_OUT
 from distcron_app.models import Node, Schedule
-from distcron_app.models.node_pauses import NodePause
+from distcron_app.models.node_controls import NodePause
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring.stalls import classify_schedules, may_have_stalls
 from tests.factories import make_node, make_run, make_schedule, make_user
@@ -39,7 +39,7 @@ def test_a_pause_follows_the_name_within_its_environment():
     assert set(read_membership().paused) == {first.pk, successor.pk}
     assert set(Node.objects.values_list("state", flat=True)) == {"active"}
     assert nodes.current_shard(other.pk).nodes == 2
-    assert not node_pauses.is_paused(staging.pk)
+    assert not node_controls.is_paused(staging.pk)
     assert not lifecycle.claim_queued(tokens, successor.pk).runs
     assert ctl("resume-node", "web-1", "--json").data["changed"]
     assert lifecycle.claim_queued(tokens, successor.pk).runs
@@ -51,7 +51,7 @@ def test_another_environments_node_is_selected_only_by_its_id():
     staging = node(environment="staging")
     assert pause().code == ctl("resume-node", "web-1").code == NOT_FOUND
     assert pause(name=str(staging.pk)).code == 0
-    assert node_pauses.is_paused(staging.pk)
+    assert node_controls.is_paused(staging.pk)
     assert ctl("resume-node", str(staging.pk)[:8], "--json").data["changed"]
 
 
@@ -62,16 +62,16 @@ def test_resuming_by_name_keeps_the_pause_of_another_environment():
 
     pause()
     assert ctl("resume-node", "web-1", "--json").data["changed"]
-    assert (node_pauses.is_paused(own.pk), node_pauses.is_paused(staging.pk)) == (False, True)
+    assert (node_controls.is_paused(own.pk), node_controls.is_paused(staging.pk)) == (False, True)
 
 
 def test_a_timed_pause_ends_and_a_second_pause_replaces_the_first(frozen_clock):
     paused = node()
     pause()
     pause("--until", "+1h")
-    assert node_pauses.is_paused(paused.pk)
+    assert node_controls.is_paused(paused.pk)
     frozen_clock.advance(3601)
-    assert not node_pauses.is_paused(paused.pk)
+    assert not node_controls.is_paused(paused.pk)
     assert read_membership().pauses == ()
 
 
@@ -144,7 +144,7 @@ def test_a_pause_without_a_node_is_shown_and_can_be_ended(admin_client):
 def test_a_stored_row_without_an_environment_pauses_its_name_here():
     node(environment=None, state="left")
     assert pause("--yes").code == 0
-    assert node_pauses.is_paused(node().pk)
+    assert node_controls.is_paused(node().pk)
 
 
 def test_waiting_includes_the_jobs_of_a_retired_predecessor():
@@ -161,7 +161,7 @@ def test_a_replayed_request_does_not_undo_a_later_one():
     send("POST nodes/web-1/pause", {"reason": "x"}, headers=key)
     assert send("POST nodes/web-1/resume")["changed"]
     send("POST nodes/web-1/pause", {"reason": "x"}, headers=key)
-    assert not node_pauses.is_paused(paused.pk)
+    assert not node_controls.is_paused(paused.pk)
 
 
 def test_a_node_reports_what_pauses_and_drains_rely_on(settings):

@@ -12,7 +12,7 @@ from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring.backlog import backlog
 from distcron_app.queries.monitoring.stalls import classify_schedules
 from distcron_app.queries.run_explanations.loading import read_explanation
-from distcron_app.scheduler.due.pending import pending_work
+from distcron_app.scheduler.once import pending_work
 from distcron_app.testing import run_due, run_until
 from tests.factories import make_node, make_run
 from tests.integration.lifecycle.fixtures import decide, report

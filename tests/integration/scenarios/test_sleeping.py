@@ -9,7 +9,7 @@ from django.test import override_settings
 
 from distcron_app import schedules
 from distcron_app.models import Schedule
-from distcron_app.scheduler import wake_time
+from distcron_app.scheduler import sleeping
 from distcron_app.scheduler.housekeeping.replanning import REJECTED
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.scenarios import driver as driver_module
@@ -135,7 +135,7 @@ STORIES = {
 
 
 def test_each_kind_of_work_has_a_story():
-    assert STORIES.keys() == wake_time.WORK.keys()
+    assert STORIES.keys() == sleeping.WORK.keys()
 
 
 def play_story(story, webhook):
@@ -146,16 +146,16 @@ def play_story(story, webhook):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.parametrize("kind", wake_time.WORK)
+@pytest.mark.parametrize("kind", sleeping.WORK)
 def test_the_node_sleeps_and_wakes_for_each_kind_of_work(db, webhook, kind):
     assert play_story(STORIES[kind], webhook)
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.parametrize("kind", wake_time.WORK)
+@pytest.mark.parametrize("kind", sleeping.WORK)
 def test_an_omitted_kind_of_work_is_noticed(db, webhook, monkeypatch, kind):
-    others = {name: find for name, find in wake_time.WORK.items() if name != kind}
-    monkeypatch.setattr(wake_time, "WORK", others)
+    others = {name: find for name, find in sleeping.WORK.items() if name != kind}
+    monkeypatch.setattr(sleeping, "WORK", others)
     with pytest.raises(Overslept):
         play_story(STORIES[kind], webhook)
 

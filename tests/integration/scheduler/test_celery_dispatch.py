@@ -36,8 +36,7 @@ from distcron_app.models import Node, Run, RunOutput, Schedule
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring.stalls import classify_schedules
 from distcron_app.scheduler.celery.broker import TASK_NAME, Broker
-from distcron_app.scheduler.celery.consumer import Consumer
-from distcron_app.scheduler.celery.delivery import Delivery
+from distcron_app.scheduler.celery.consumer import Consumer, Delivery
 from distcron_app.scheduler.celery.publisher import CeleryPublisher
 from distcron_app.scheduler.celery.sender import Sender
 from tests.celery_apps import forget_celery_apps

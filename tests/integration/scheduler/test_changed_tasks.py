@@ -15,7 +15,7 @@ from distcron_app.models import Node, Run, Schedule
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring.queue_lines import LONG_LINE
 from distcron_app.queries.monitoring.stalls import classify_schedules
-from distcron_app.scheduler.celery.delivery import Delivery
+from distcron_app.scheduler.celery.consumer import Delivery
 from distcron_app.scheduler.due.lanes import TASK_LANE
 from distcron_app.task_backend import registration
 from tests import sample_tasks

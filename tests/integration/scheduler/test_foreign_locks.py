@@ -25,9 +25,9 @@ from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.locks.report import held_locks
 from distcron_app.queries.monitoring.stalls import classify_schedules
 from distcron_app.scheduler.claiming.dispatch import Dispatcher
-from distcron_app.scheduler.due.pending import left_behind
 from distcron_app.scheduler.liveness.health import NodeHealth
 from distcron_app.scheduler.logging.console import TextConsole
+from distcron_app.scheduler.once import left_behind
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import due_schedule
 from tests.integration.scheduler.members import CONFIG, Member

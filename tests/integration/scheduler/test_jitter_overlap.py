@@ -6,7 +6,7 @@ import pytest
 from django.db.models import F
 
 from distcron_app import lifecycle, schedules
-from distcron_app.lifecycle import node_pauses
+from distcron_app.lifecycle import node_controls
 from distcron_app.locks.levels import Level
 from distcron_app.models import Node, Run
 from tests.integration.lifecycle.fixtures import due_schedule
@@ -102,7 +102,7 @@ def test_another_node_decides_the_overlaps_of_one_that_takes_no_runs(
     holder = Node.objects.filter(pk=member.row.pk)
     holder.update(name="holder", environment="", state="active" if is_paused else "draining")
     if is_paused:
-        node_pauses.begin(holder.get(), until=None, reason="disk", by="operator")
+        node_controls.begin(holder.get(), until=None, reason="disk", by="operator")
     else:
         # At the start of a drain, the run waits for the lock.
         deadline = F("heartbeat_at") + timedelta(seconds=3540)

@@ -16,7 +16,7 @@ from distcron_app.models import Run, Schedule
 from distcron_app.queries.monitoring.queue_lines import LONG_LINE, Line
 from distcron_app.scheduler.due.lanes import TASK_LANE
 from distcron_app.scheduler.due.line_search import KeySearch
-from distcron_app.scheduler.due.pending import pending_work
+from distcron_app.scheduler.once import pending_work
 from tests import sample_tasks as tasks
 from tests.integration.queries.sample_history import counting_reads
 from tests.integration.scheduler.members import CONFIG, Member

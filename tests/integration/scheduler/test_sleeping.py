@@ -17,10 +17,8 @@ from distcron_app.locks.levels import get_level
 from distcron_app.locks.wakeup_pipes import read_pipes, wake_host
 from distcron_app.models import Node
 from distcron_app.operations.maintenance import begin_maintenance
-from distcron_app.scheduler.handover import Handover
 from distcron_app.scheduler.logging.console import JsonConsole
-from distcron_app.scheduler.sleeping import SleepingScheduler
-from distcron_app.scheduler.wake_time import next_wake
+from distcron_app.scheduler.sleeping import Handover, SleepingScheduler, next_wake
 from tests.factories import make_node
 from tests.integration.scheduler.loops import Pool
 from tests.integration.sleepers import HOUR, held_pipe, make_sleeper

@@ -18,9 +18,9 @@ from distcron_app.models import Node, Run, Schedule
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring.health import read_health
 from distcron_app.queries.monitoring.metrics import gauge_families
-from distcron_app.scheduler.due.pending import has_upcoming_retry, pending_work
 from distcron_app.scheduler.housekeeping.pruner import Pruner
 from distcron_app.scheduler.logging.console import JsonConsole
+from distcron_app.scheduler.once import has_upcoming_retry, pending_work
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import due_schedule
 from tests.integration.scheduler.members import Member

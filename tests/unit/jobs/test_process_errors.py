@@ -2,7 +2,7 @@ import traceback
 
 import pytest
 
-from distcron_app.jobs.execution.process_errors import exception_line, hide_credentials
+from distcron_app.jobs.execution.error_text import exception_line, hide_credentials
 from distcron_app.jobs.secrets.masking import MASK
 
 HEADING = 'Traceback (most recent call last):\n  File "settings.py", line 1, in <module>\n'

@@ -6,7 +6,7 @@ from types import ModuleType
 
 import pytest
 
-from distcron_app.lifecycle import literal_dates
+from distcron_app.lifecycle import unsynced
 
 DEFINITION = "@job(schedule=every(7, start=START))\ndef work(): {}\n"
 USED = [
@@ -34,6 +34,6 @@ def test_a_date_counts_if_a_definition_uses_it(source, tmp_path, monkeypatch):
     module.__file__ = str(tmp_path / "jobs.py")
     (tmp_path / "jobs.py").write_text(source)
     monkeypatch.setitem(sys.modules, module.__name__, module)
-    literal_dates._literal_dates.cache_clear()
+    unsynced._literal_dates.cache_clear()
 
-    assert literal_dates.is_literal(date(2090, 1, 31), module.__name__) is (source in USED)
+    assert unsynced.is_literal(date(2090, 1, 31), module.__name__) is (source in USED)

@@ -36,16 +36,14 @@ from django.db import connections
 from distcron_app.clock import Clock
 from distcron_app.jobs.execution.error_text import is_library
 from distcron_app.private_apis import has_private, warn_missing
-from distcron_app.scheduler.workers.fork_safety.random_state import (
-    has_own_numpy_generator,
-    has_repeating_generator,
-    reseed_numpy,
-)
 from distcron_app.scheduler.workers.fork_safety.renewal import (
     IdleLoop,
     InputFile,
     find_idle_loops,
     find_input_files,
+    has_own_numpy_generator,
+    has_repeating_generator,
+    reseed_numpy,
 )
 from distcron_app.scheduler.workers.fork_safety.trial_fork import holds_in_fork, stays_in_process
 

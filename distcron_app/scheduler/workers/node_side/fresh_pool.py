@@ -9,8 +9,12 @@ from typing import Any
 from django.utils.translation import gettext as _
 
 from distcron_app.errors import JobError
-from distcron_app.jobs.execution.error_text import ERROR_LENGTH, exception_names
-from distcron_app.jobs.execution.process_errors import exception_line, hide_credentials
+from distcron_app.jobs.execution.error_text import (
+    ERROR_LENGTH,
+    exception_line,
+    exception_names,
+    hide_credentials,
+)
 from distcron_app.jobs.execution.runner import Assignment, Outcome
 from distcron_app.jobs.output.capture import clean_text
 from distcron_app.jobs.output.descriptors import UNBUFFERED

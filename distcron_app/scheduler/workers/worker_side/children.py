@@ -17,7 +17,7 @@ from distcron_app.clock import Clock
 from distcron_app.jobs.context import current_context
 from distcron_app.jobs.execution.runner import Outcome
 from distcron_app.jobs.output.capture import clean_text
-from distcron_app.jobs.output.process_note import DETACH_SECONDS, kill_note
+from distcron_app.jobs.output.notes import DETACH_SECONDS, kill_note
 from distcron_app.scheduler.workers.fork_server.detached_processes import SpareRequests
 from distcron_app.scheduler.workers.processes import (
     ProcessTable,

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from distcron_app.scheduler.workers.events import Growing
-from distcron_app.scheduler.workers.node_side import growth
+from distcron_app.scheduler.workers.node_side import handle
 
 
 @pytest.fixture
@@ -13,8 +13,8 @@ def play(monkeypatch):
     def play(ends, running=None):
         """Return the monitor and its events, given the job and the size at the end of each run."""
         sizes = iter([100, *(size for _job, size in ends)])
-        monkeypatch.setattr(growth, "resident_mb", lambda pid: next(sizes))
-        monitor = growth.GrowthMonitor(7)
+        monkeypatch.setattr(handle, "resident_mb", lambda pid: next(sizes))
+        monitor = handle.GrowthMonitor(7)
         steps = [monitor.note_end(end[0], running or {}, 60 * n) for n, end in enumerate(ends)]
         return monitor, [event for step in steps for event in step]
 

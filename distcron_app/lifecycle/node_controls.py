@@ -1,10 +1,15 @@
-"""Store the requests for hot restarts, and their results."""
+"""Store the pauses of nodes, and the requests for hot restarts with their results.
+
+The database refuses a paused node's claims as soon as the pause is committed. At its next sweep,
+the node stops polling and returns the runs that it has not started. Its stored state does not
+change.
+"""
 
 from __future__ import annotations
 
 import os
 import sys
-from datetime import timedelta
+from datetime import datetime, timedelta
 from uuid import NAMESPACE_OID, UUID, uuid5
 
 from django.conf import settings
@@ -12,9 +17,10 @@ from django.db.models import QuerySet
 
 from distcron_app.conf import current_environment
 from distcron_app.database.compiled import compiled
-from distcron_app.database.instants import DatabaseNow
+from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.database.rejections import escaped, rejection
-from distcron_app.models import NodeRestart
+from distcron_app.models import Node, NodeRestart
+from distcron_app.models.node_controls import NodePause
 
 _KEPT = timedelta(days=7)
 _DIRECTORY_LENGTH = 500
@@ -90,3 +96,27 @@ def project_directory() -> str:
     """Return the real path of the settings module's directory, for ``Node.directory``."""
     path = getattr(sys.modules.get(settings.SETTINGS_MODULE or ""), "__file__", None)
     return escaped(os.path.realpath(os.path.dirname(path)))[:_DIRECTORY_LENGTH] if path else ""
+
+
+def begin(node: Node, *, until: datetime | None, reason: str, by: str) -> NodePause:
+    """Pause all nodes with this node's name and environment, replacing any earlier pause."""
+    values = {"until": until, "reason": reason, "by": by, "at": database_now()}
+    pause, _created = NodePause.objects.update_or_create(
+        name=node.name, environment=node.environment_stamp, defaults=values
+    )
+    return pause
+
+
+def end(pause: NodePause) -> bool:
+    """End the pause. Return False if it was already over."""
+    count, _by_model = NodePause.objects.on().filter(pk=pause.pk).delete()
+    return count > 0
+
+
+def is_paused(node_id: UUID) -> bool:
+    return _paused(node_id).exists()
+
+
+@compiled
+def _paused(node_id: UUID) -> QuerySet[Node]:
+    return Node.objects.paused().filter(pk=node_id)

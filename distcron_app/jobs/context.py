@@ -3,6 +3,9 @@
 The job's thread shares the context with the thread that monitors its lease, so all methods are
 thread-safe. In a worker process, threads started by a job inherit ``current_context()``; see
 ``inheritance``.
+
+This package cannot import the models, so the app supplies the query for a schedule's history at
+start-up.
 """
 
 from __future__ import annotations
@@ -44,6 +47,7 @@ logger = logging.getLogger("distcron.context")
 _CLOCK = Clock()
 
 _current: AttemptVar[JobContext] = AttemptVar("distcron_job_context")
+_query: Callable[[JobContext], datetime | None]
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -417,3 +421,14 @@ class use_context(contextlib.AbstractContextManager[JobContext]):
 
     def __exit__(self, *_: object) -> None:
         _current.reset(self._token)
+
+
+def use_query(query: Callable[[JobContext], datetime | None]) -> None:
+    """Register the function that ``find_last_success()`` calls."""
+    global _query
+    _query = query
+
+
+def find_last_success(context: JobContext) -> datetime | None:
+    """Read the value of ``context.last_success_at`` from the database."""
+    return _query(context)

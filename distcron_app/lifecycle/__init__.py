@@ -31,11 +31,12 @@ from distcron_app.lifecycle.arrays import array_literal, pk_in
 from distcron_app.lifecycle.attempts.outcome import (
     FinishResult,
     finish,
+    finish_and_start,
     finish_in_transaction,
     has_succeeded,
     prepare_connection,
 )
-from distcron_app.lifecycle.attempts.progress import (
+from distcron_app.lifecycle.attempts.output import (
     record_lease_lost,
     record_timeout_exceeded,
     report_progress,
@@ -43,7 +44,6 @@ from distcron_app.lifecycle.attempts.progress import (
     store_live_output,
 )
 from distcron_app.lifecycle.attempts.starting import start
-from distcron_app.lifecycle.attempts.succession import finish_and_start
 from distcron_app.lifecycle.backfills import (
     cancel_backfill,
     finish_backfills,

@@ -19,7 +19,7 @@ from django.utils.translation import gettext as _
 from distcron_app.clock import Clock, utc_now
 from distcron_app.conf import Config, Environment, current_environment
 from distcron_app.database.compiled import compiled
-from distcron_app.database.deadline import response_deadline
+from distcron_app.database.limits import response_deadline
 from distcron_app.database.persistent_connection import KeptConnection
 from distcron_app.database.rejections import cause_of
 from distcron_app.db import connection

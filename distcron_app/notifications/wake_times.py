@@ -1,4 +1,4 @@
-"""When alerts and pings next need a node; see ``scheduler.wake_time``."""
+"""When alerts and pings next need a node; see ``scheduler.sleeping``."""
 
 from __future__ import annotations
 

@@ -149,7 +149,7 @@ class SleepingScheduler(Scheduler):
                 self._renew_pipe()
             if self._pipe.descriptor is None or self._shutdown.is_draining:
                 return timeout
-            # Look once for nodes on other hosts that a deploy may be replacing (see ``handover``).
+            # Look once for nodes on other hosts that a deploy may be replacing.
             # Later checks happen only while this node is idle, and it may be busy from the start.
             if not self._has_watched:
                 self._handover.watch(self._session.node_id, database_now())
@@ -385,7 +385,7 @@ def _rejected_schedules(_config: Config, now: datetime) -> datetime | None:
 def _dead_nodes(_config: Config, now: datetime) -> datetime | None:
     """Return now if a node's lease has expired, so that this node recovers its runs.
 
-    Nodes that are alive now but may stop later are watched by the ``handover`` module.
+    Nodes that are alive now but may stop later are watched by ``Handover``.
     """
     return now if Node.objects.expired().exists() else None
 

@@ -4,6 +4,9 @@ A traceback keeps the job's frames and all of their callers. If any of these fra
 exception of the attempt, as those of the runner and of many libraries do, they form a reference
 cycle. The job's open files and its memory would then be kept until the garbage collector finds that
 cycle. Clearing the frames breaks it, and leaves the traceback's lines for whoever has kept it.
+
+An exception that a job has caught, such as a database error, can keep the frames in a cycle too.
+Only the collector can find such an exception, so it runs if they still exist.
 """
 
 from __future__ import annotations
@@ -12,9 +15,21 @@ import gc
 import inspect
 import sys
 import traceback
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from types import FrameType, TracebackType
 from typing import Self
+
+from django.db import connections
+
+from distcron_app.clock import Clock
+
+# The largest share of a worker's time that the collections for one job may take.
+_COLLECTING_SHARE = 0.02
+
+_clock = Clock()
+# The jobs that have left frames since the last collection, and when each may cause the next one.
+_pending: set[str] = set()
+_allowed_at: dict[str, float] = {}
 
 
 class ExceptionInfo(tuple[type[BaseException], BaseException, TracebackType | None]):
@@ -73,3 +88,22 @@ def _clear(frame: FrameType) -> None:
     if sys.version_info < (3, 13) and frame.f_code.co_flags & inspect.CO_OPTIMIZED:
         # A log handler that has read the variables has left a copy of them in the frame.
         frame.f_locals.clear()
+
+
+def note(job: str, is_kept: Callable[[], bool]) -> None:
+    """Record if an attempt of the job, which ran in this thread, has left frames."""
+    for connection in connections.all(initialized_only=True):
+        connection.rollback_exc = None  # Django keeps the error of a failed save here.
+    if is_kept():
+        _pending.add(job)
+
+
+def is_collection_due(job: str) -> bool:
+    return job in _pending and _clock.monotonic() >= _allowed_at.get(job, 0.0)
+
+
+def collect(job: str) -> None:
+    started_at = _clock.monotonic()
+    _pending.clear()
+    gc.collect()
+    _allowed_at[job] = started_at + (_clock.monotonic() - started_at) / _COLLECTING_SHARE

@@ -14,7 +14,7 @@ from asgiref.sync import ThreadSensitiveContext, async_to_sync, sync_to_async
 from distcron_app.errors import RunStopped, UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.jobs.context import JobContext, use_context
-from distcron_app.jobs.execution import finished_threads, runner
+from distcron_app.jobs.execution import connections, runner
 from distcron_app.jobs.execution.caveats import Caveats
 from distcron_app.jobs.execution.connections import clean_up_connections, prepare_connections
 from distcron_app.jobs.execution.logged_errors import LoggedErrors
@@ -22,8 +22,7 @@ from distcron_app.jobs.execution.runner import Assignment, Outcome, OutcomeField
 from distcron_app.jobs.middleware import middleware_paths
 from distcron_app.jobs.output.capture import captured
 from distcron_app.jobs.shared_loop.scope import JobScope
-from distcron_app.jobs.shared_loop.sessions import SessionWatcher
-from distcron_app.jobs.shared_loop.threads import LoopThreads, RunExecutor
+from distcron_app.jobs.shared_loop.threads import LoopThreads, RunExecutor, SessionWatcher
 
 # How often a run that waits to enter the middleware checks whether it was cancelled.
 _CANCEL_POLL_SECONDS = 1.0
@@ -57,11 +56,11 @@ class LoopAttempt:
                 )(paths)
             else:
                 fields = await self._run_with_shared_threads()
-        if finished_threads.have_connections():
+        if connections.have_connections():
             # Close the connections left by threads that jobs have started, outside the event loop.
             # Use the middleware pool because it has no size limit, so this run does not wait for
             # the calls of other runs.
-            released = threads.middleware.submit(finished_threads.release_connections)
+            released = threads.middleware.submit(connections.release_connections)
             await asyncio.wrap_future(released)
         seconds = context.clock.monotonic() - started
         if runner.has_unlogged_failure(fields):

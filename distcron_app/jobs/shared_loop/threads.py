@@ -3,18 +3,33 @@
 from __future__ import annotations
 
 import collections
+import contextlib
 import functools
+import re
 import sys
 import threading
-from collections.abc import Callable
+import weakref
+from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from typing import Any, TypeVar
 
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
+from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.backends.signals import connection_created
+from django.dispatch import receiver
+
 from distcron_app.database import tenants
 from distcron_app.jobs.execution.connections import clean_up_connections, prepare_connections
-from distcron_app.jobs.shared_loop.sessions import SessionWatcher
 
 T = TypeVar("T")
+# Statements and functions that change the session's state. If these lists miss a change, it is lost
+# when the connection is reset, so it never reaches another run.
+_STATEFUL_COMMAND = re.compile(
+    r"\s*(SET\s+(?!LOCAL|TRANSACTION|CONSTRAINTS)|CREATE\s+TEMP|USE|LISTEN|PREPARE|DECLARE|LOCK)",
+    re.IGNORECASE,
+)
+_STATEFUL_FUNCTIONS = ("advisory_lock", "get_lock", "set_config")
 
 
 class CleanThreadPool(ThreadPoolExecutor):
@@ -109,3 +124,69 @@ def _resolve(future: Future[T], function: Callable[[], T]) -> None:
             future.set_exception(error)
             # The error's traceback keeps this frame, which must not refer back to the future.
             del future
+
+
+class SessionWatcher:
+    """Watches one thread's queries for signs that it still needs its database session."""
+
+    def __init__(self) -> None:
+        self._changed_aliases: set[str] = set()
+        self._cursors: weakref.WeakSet[Any] = weakref.WeakSet()
+
+    @contextlib.contextmanager
+    def watching(self) -> Iterator[None]:
+        with contextlib.ExitStack() as stack:
+            for connection in _available_connections():
+                # Add and remove the wrapper directly. execute_wrapper() removes the last wrapper,
+                # which may be one that a connection_created receiver has added since.
+                connection.execute_wrappers.append(self)
+                stack.callback(connection.execute_wrappers.remove, self)
+            yield
+
+    @property
+    def is_in_use(self) -> bool:
+        """Whether the thread must keep its database session.
+
+        That is so if the thread has changed the session's state, is in a transaction, or still has
+        a cursor, as ``aiterator()`` does.
+        """
+        if self._changed_aliases or self._cursors:
+            return True
+        return any(
+            each.connection is not None and each.autocommit != each.settings_dict["AUTOCOMMIT"]
+            for each in connections.all(initialized_only=True)
+        )
+
+    def forget(self, alias: str) -> None:
+        self._changed_aliases.discard(alias)
+
+    def __call__(
+        self, execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Any
+    ) -> Any:
+        result = execute(sql, params, many, context)
+        self._cursors.add(context["cursor"])
+        if _changes_session(sql):
+            self._changed_aliases.add(context["connection"].alias)
+        return result
+
+
+@receiver(connection_created)
+def _ignore_set_up(connection: BaseDatabaseWrapper, **_kwargs: Any) -> None:
+    """Ignore the state that the backend and the project's receivers give every connection."""
+    for wrapper in connection.execute_wrappers:
+        if isinstance(wrapper, SessionWatcher):
+            wrapper.forget(connection.alias)
+
+
+def _available_connections() -> Iterator[BaseDatabaseWrapper]:
+    for alias in connections:
+        # Skip a database whose driver is not installed, which is possible if no job uses it.
+        with contextlib.suppress(ImproperlyConfigured, ImportError):
+            yield connections[alias]
+
+
+def _changes_session(sql: object) -> bool:
+    if not isinstance(sql, str) or _STATEFUL_COMMAND.match(sql):
+        return True
+    lowered = sql.lower()
+    return any(name in lowered for name in _STATEFUL_FUNCTIONS)

@@ -11,7 +11,7 @@ from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
 from distcron_app.jobs.execution.placement import Placement
-from distcron_app.lifecycle.attempts.progress import Tokens, add_details
+from distcron_app.lifecycle.attempts.output import Tokens, add_details
 from distcron_app.models import Run, Schedule
 
 # Keys in the details of a run.

@@ -25,9 +25,8 @@ import distcron_app
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.conf.config import get_valid_config
-from distcron_app.database.deadline import response_deadline
 from distcron_app.database.error_kinds import describe_failure
-from distcron_app.database.limits import limit_connections
+from distcron_app.database.limits import limit_connections, response_deadline
 from distcron_app.db import connection, db_alias
 from distcron_app.errors import LockUnavailable
 from distcron_app.lazy import preload

@@ -28,8 +28,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.conf import Channel, Config
 from distcron_app.conf.config import get_valid_config
-from distcron_app.database.deadline import response_deadline
-from distcron_app.database.limits import limit_connections
+from distcron_app.database.limits import limit_connections, response_deadline
 from distcron_app.db import database_name
 from distcron_app.errors import LockUnavailable
 from distcron_app.jobs.execution.error_text import exception_line, hide_credentials

@@ -19,9 +19,9 @@ from django.db import DatabaseError, InterfaceError
 from distcron_app import lifecycle
 from distcron_app.clock import Clock, backoff_seconds
 from distcron_app.conf import Config
-from distcron_app.database.deadline import response_deadline
 from distcron_app.database.error_kinds import log_failure
 from distcron_app.database.failover import follow_primary
+from distcron_app.database.limits import response_deadline
 from distcron_app.db import connection
 from distcron_app.errors import BrokerAway
 from distcron_app.lifecycle import CeleryMessage, Claimed, ClaimedRun
@@ -29,7 +29,7 @@ from distcron_app.lifecycle.celery_dispatch import mark_not_resent
 from distcron_app.scheduler.celery.broker import Broker, MessagesRefused
 from distcron_app.scheduler.celery.sender import Sender
 from distcron_app.scheduler.claiming.dispatch import Dispatcher
-from distcron_app.scheduler.claiming.refused_locks import Sharing
+from distcron_app.scheduler.claiming.lock_gate import Sharing
 from distcron_app.scheduler.liveness.heartbeat import Heartbeat
 from distcron_app.scheduler.liveness.leases import FindLevel, LeaseRegistry
 from distcron_app.scheduler.logging.console import EventLog

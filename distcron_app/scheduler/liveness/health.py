@@ -20,7 +20,7 @@ from distcron_app.database.rejections import escaped
 from distcron_app.db import connection
 from distcron_app.errors import ConfigurationError
 from distcron_app.models import Node
-from distcron_app.scheduler.claiming.refused_locks import REMEMBER_SECONDS, Sharing
+from distcron_app.scheduler.claiming.lock_gate import REMEMBER_SECONDS, Sharing
 from distcron_app.scheduler.liveness.leases import FindLevel
 from distcron_app.scheduler.logging.console import EventLog
 from distcron_app.scheduler.logging.event_text import describe_lock_outage, describe_shared_locks

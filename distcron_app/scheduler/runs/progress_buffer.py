@@ -9,7 +9,7 @@ from typing import Any
 from distcron_app import lifecycle
 from distcron_app.clock import Clock
 from distcron_app.database.rejections import escaped, write_apart
-from distcron_app.lifecycle.attempts.progress import Tokens
+from distcron_app.lifecycle.attempts.output import Tokens
 from distcron_app.scheduler.contention import BlockedRows, locked_runs
 from distcron_app.scheduler.workers.events import Checkpointed, Printed, Progressed
 

@@ -24,9 +24,9 @@ from distcron_app import signals
 from distcron_app.clock import Clock
 from distcron_app.conf import Environment, current_environment
 from distcron_app.database.compiled import compiled
-from distcron_app.database.deadline import response_deadline
 from distcron_app.database.failover import close_if_outdated, follow_primary
 from distcron_app.database.instants import database_now
+from distcron_app.database.limits import response_deadline
 from distcron_app.database.rejections import write_apart
 from distcron_app.errors import JobError
 from distcron_app.jobs import registry

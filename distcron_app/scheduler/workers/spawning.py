@@ -21,7 +21,7 @@ from distcron_app.platforms.origin import (
     python_command,
 )
 from distcron_app.scheduler.workers.fork_server.server import SPAWN_VARIABLE, WorkerKind
-from distcron_app.scheduler.workers.worker_options import WorkerOptions
+from distcron_app.scheduler.workers.wire import WorkerOptions
 from distcron_app.scheduler.workers.worker_side.dedicated import DedicatedWorker
 from distcron_app.scheduler.workers.worker_side.fresh_worker import FreshWorker
 from distcron_app.scheduler.workers.worker_side.loop_worker import LoopWorker

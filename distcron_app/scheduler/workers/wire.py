@@ -1,4 +1,4 @@
-"""The format in which assignments and outcomes pass between a node and its workers.
+"""The format in which options, assignments and outcomes pass between a node and its workers.
 
 A spawned worker loads the code on disk, which is of another release than its node's during an
 upgrade in place. The fields that are sent by position are therefore listed here, and changing those
@@ -14,10 +14,11 @@ import functools
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from datetime import datetime
 from operator import attrgetter
-from typing import Any
+from typing import Any, NamedTuple
 
 from distcron_app.jobs.context import EarlierAttempt, ParentRun
-from distcron_app.jobs.execution.runner import Assignment, Outcome
+from distcron_app.jobs.execution.runner import Assignment, Outcome, Transact
+from distcron_app.lazy import deferred
 
 # Most runs need only the basic fields, so the optional ones are omitted if all have their defaults.
 _BASIC_ASSIGNMENT = (
@@ -33,7 +34,7 @@ _OPTIONAL_OUTCOME = (
     *("reason", "result", "error", "fingerprint", "output", "traceback", "committed"),
     *("exceptions", "retry_seconds", "is_logged", "needs_main_thread"),
 )
-# The fields that identify the protocol; see ``worker_options``.
+# The fields that identify the protocol; see ``WorkerOptions``.
 COMMON_FIELDS = (*_BASIC_ASSIGNMENT, *_OPTIONAL_ASSIGNMENT, *_BASIC_OUTCOME, *_OPTIONAL_OUTCOME)
 # An outcome that has any further field ends with these, and then with its named fields.
 _LOGGED_ERRORS = ("logged_error_count", "first_logged_error")
@@ -47,6 +48,12 @@ _PARENT = _ASSIGNMENT.index("parent")
 # These conversions are cached, because many runs share a scheduled time.
 _format_datetime = functools.lru_cache(256)(datetime.isoformat)
 _parse_datetime = functools.lru_cache(256)(datetime.fromisoformat)
+# A spawned worker loads the code on disk, which may be of another release than its node's. It
+# serves the node only if it knows the node's protocol.
+_PROTOCOL = " ".join(("3", *COMMON_FIELDS))
+# A node of 0.9.0 sends no "take_by" command, and recalls the runs that it sent ahead with "return".
+_SERVED_PROTOCOLS = (_PROTOCOL, " ".join(("2", *COMMON_FIELDS)))
+UPGRADED = "distcron was upgraded while this node was running. Restart the node."
 
 
 class _Format:
@@ -152,3 +159,30 @@ def decode_outcome(values: Sequence[Any]) -> Outcome:
     if "exceptions" in fields:
         fields["exceptions"] = tuple(fields["exceptions"])
     return Outcome(**fields)
+
+
+class WorkerOptions(NamedTuple):
+    """The settings that a node passes to its workers."""
+
+    threads: int
+    output_limit_bytes: int
+    transact: Transact | None
+    # Whether the node reads the workers' standard streams; see ``scheduler.logging.log_relay``.
+    relays_log: bool = False
+    is_fresh: bool = False
+
+    def to_json(self) -> list[Any]:
+        """Serialize the options for a spawned worker, which reads them by position."""
+        transact = self.transact and f"{self.transact.__module__}.{self.transact.__qualname__}"
+        options = (self.threads, self.output_limit_bytes, transact, self.relays_log, self.is_fresh)
+        return [_PROTOCOL, *options]
+
+    @classmethod
+    def from_json(cls, values: list[Any]) -> WorkerOptions:
+        """Read the result of ``to_json``; exit if the node runs an incompatible version."""
+        protocol, *options = values
+        if protocol not in _SERVED_PROTOCOLS:
+            raise SystemExit(UPGRADED)
+        threads, output_limit_bytes, path, relays_log, is_fresh, *_trailer = options
+        transact = deferred(":".join(path.rsplit(".", 1))) if path else None
+        return cls(threads, output_limit_bytes, transact, relays_log, is_fresh)

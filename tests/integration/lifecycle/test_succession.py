@@ -65,7 +65,7 @@ def test_followers_are_queued_before_the_next_start(monkeypatch):
     )
     reports = [report(parent), report(other)]
     with monkeypatch.context() as patch:
-        patch.setattr("distcron_app.lifecycle.attempts.succession.finish", None)
+        patch.setattr("distcron_app.lifecycle.attempts.outcome.finish", None)
         with pytest.raises(TypeError):
             lifecycle.finish_and_start(reports, [following], node.pk)
     assert states(parent, other, following) == ["running", "running", "claimed"]

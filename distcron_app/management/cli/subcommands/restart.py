@@ -14,7 +14,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.clock import Clock
-from distcron_app.database.deadline import response_deadline
+from distcron_app.database.limits import response_deadline
 from distcron_app.db import atomic, connection
 from distcron_app.management.cli.arguments import add_change_flags, add_user, seconds
 from distcron_app.management.cli.dry_run import rollback_if_dry_run

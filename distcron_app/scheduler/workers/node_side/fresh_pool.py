@@ -26,7 +26,7 @@ from distcron_app.scheduler.workers.node_side.handle import WorkerHandle
 from distcron_app.scheduler.workers.node_side.pool import ProcessPool
 from distcron_app.scheduler.workers.node_side.server_client import spawn_server
 from distcron_app.scheduler.workers.node_side.windows_launcher import WindowsLauncher
-from distcron_app.scheduler.workers.worker_options import UPGRADED
+from distcron_app.scheduler.workers.wire import UPGRADED
 
 
 class FreshPool(ProcessPool):

@@ -47,19 +47,17 @@ from distcron_app.scheduler.workers.node_side.handle import (
     StopRequest,
     WorkerHandle,
 )
-from distcron_app.scheduler.workers.node_side.loop_handle import LoopHandle
 from distcron_app.scheduler.workers.node_side.server_client import (
     Launcher,
     fork_server,
     spawn_server,
 )
-from distcron_app.scheduler.workers.node_side.shared_handle import SharedHandle
+from distcron_app.scheduler.workers.node_side.shared_handle import LoopHandle, SharedHandle
 from distcron_app.scheduler.workers.node_side.timeouts import FLUSH_SECONDS, TimeoutEnforcer
 from distcron_app.scheduler.workers.node_side.worker_list import WorkerList
 from distcron_app.scheduler.workers.processes import ProcessTable, kill_all
 from distcron_app.scheduler.workers.spawning import loading_limit, run_worker
-from distcron_app.scheduler.workers.wire import decode_outcome
-from distcron_app.scheduler.workers.worker_options import WorkerOptions
+from distcron_app.scheduler.workers.wire import WorkerOptions, decode_outcome
 
 # How many single-use processes are kept ready once one has been needed. A fork costs milliseconds,
 # and several runs may become due together.

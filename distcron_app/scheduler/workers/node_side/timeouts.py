@@ -15,7 +15,7 @@ from distcron_app.jobs.context import TIMEOUT
 from distcron_app.platforms import SIGKILL
 from distcron_app.scheduler.workers.events import OverLimit, Stuck, WorkerEvent
 from distcron_app.scheduler.workers.node_side.handle import StopRequest, WorkerHandle
-from distcron_app.scheduler.workers.node_side.loop_handle import LoopHandle
+from distcron_app.scheduler.workers.node_side.shared_handle import LoopHandle
 
 # The delay of a signal to a worker whose pid the fork server has not reported yet.
 _PID_WAIT_SECONDS = 0.05

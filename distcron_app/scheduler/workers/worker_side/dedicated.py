@@ -27,7 +27,7 @@ from distcron_app.jobs.output import capture
 from distcron_app.private_apis import has_private
 from distcron_app.scheduler.workers import worker_signals
 from distcron_app.scheduler.workers.fork_safety.forking import join_threads
-from distcron_app.scheduler.workers.worker_options import WorkerOptions
+from distcron_app.scheduler.workers.wire import WorkerOptions
 from distcron_app.scheduler.workers.worker_side.worker import Worker
 
 # Time for the main thread to handle SIGTERM before it is interrupted again.

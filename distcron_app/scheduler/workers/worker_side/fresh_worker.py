@@ -10,7 +10,7 @@ from distcron_app.jobs.output import capture
 from distcron_app.lazy import resolve
 from distcron_app.scheduler.workers.fork_safety import forking
 from distcron_app.scheduler.workers.fork_safety.forking import join_threads
-from distcron_app.scheduler.workers.worker_options import WorkerOptions
+from distcron_app.scheduler.workers.wire import WorkerOptions
 from distcron_app.scheduler.workers.worker_side.dedicated import DedicatedWorker
 
 

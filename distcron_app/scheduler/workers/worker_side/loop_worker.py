@@ -21,7 +21,7 @@ from distcron_app.jobs.shared_loop.attempt import LoopAttempt
 from distcron_app.jobs.shared_loop.scope import JobScope, interrupt_blocking_job, new_event_loop
 from distcron_app.jobs.shared_loop.threads import LoopThreads
 from distcron_app.scheduler.workers import worker_signals
-from distcron_app.scheduler.workers.worker_options import WorkerOptions
+from distcron_app.scheduler.workers.wire import WorkerOptions
 from distcron_app.scheduler.workers.worker_side.worker import Worker
 
 

@@ -15,7 +15,7 @@ from distcron_app.jobs.output import capture
 from distcron_app.lazy import resolve
 from distcron_app.platforms import windows
 from distcron_app.scheduler.workers.fork_safety.forking import join_threads
-from distcron_app.scheduler.workers.worker_options import WorkerOptions
+from distcron_app.scheduler.workers.wire import WorkerOptions
 from distcron_app.scheduler.workers.worker_side.fresh_worker import final_output
 from distcron_app.scheduler.workers.worker_side.worker import Worker
 

@@ -38,8 +38,7 @@ from distcron_app.scheduler.workers.events import describe_fault
 from distcron_app.scheduler.workers.fork_safety import forking
 from distcron_app.scheduler.workers.ipc import EventSender, FrameReader
 from distcron_app.scheduler.workers.progress import ProgressReporter
-from distcron_app.scheduler.workers.wire import AssignmentReader, encode_outcome
-from distcron_app.scheduler.workers.worker_options import WorkerOptions
+from distcron_app.scheduler.workers.wire import AssignmentReader, WorkerOptions, encode_outcome
 from distcron_app.scheduler.workers.worker_side.children import ChildTracker
 
 # The size of psycopg's pool unless configured otherwise.

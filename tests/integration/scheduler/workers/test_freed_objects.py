@@ -14,7 +14,7 @@ from django.utils.log import AdminEmailHandler
 
 from distcron_app.clock import Clock
 from distcron_app.jobs import registry
-from distcron_app.jobs.execution import kept_frames, tracebacks
+from distcron_app.jobs.execution import tracebacks
 from distcron_app.jobs.output import capture
 from distcron_app.scheduler.celery.jobs import CeleryJobs
 from tests.integration.scheduler.pools import limited_assignment, outcome_of
@@ -36,9 +36,9 @@ COLLECTED = {
 @pytest.fixture(autouse=True)
 def _jobs(monkeypatch):
     monkeypatch.setattr(registry, "_jobs", dict(registry._jobs))
-    monkeypatch.setattr(kept_frames, "_pending", set())
-    monkeypatch.setattr(kept_frames, "_allowed_at", {})
-    monkeypatch.setattr(kept_frames, "_COLLECTING_SHARE", 1)
+    monkeypatch.setattr(tracebacks, "_pending", set())
+    monkeypatch.setattr(tracebacks, "_allowed_at", {})
+    monkeypatch.setattr(tracebacks, "_COLLECTING_SHARE", 1)
     ending_jobs.register()
     yield
     gc.enable()
@@ -123,16 +123,16 @@ def test_a_celery_process_keeps_nothing(use_handler, middleware, job, delivery):
     use_handler(reader := VariableReader())
     for assignment in attempts(job, delivery=delivery):
         ending = assignment.arguments["ending"]
-        kept_frames._allowed_at.clear()
+        tracebacks._allowed_at.clear()
         on_celery(assignment)
-        has_collected = bool(kept_frames._allowed_at)
+        has_collected = bool(tracebacks._allowed_at)
         assert (survivors(), has_collected) == ([], ending in COLLECTED), ending
     assert "local" in reader.names
 
 
 def test_a_collection_that_was_put_off_precedes_a_later_run(use_handler, frozen_clock):
     use_handler(logging.NullHandler())
-    kept_frames._allowed_at[PREFIX + "sync"] = frozen_clock.monotonic() + 10
+    tracebacks._allowed_at[PREFIX + "sync"] = frozen_clock.monotonic() + 10
     on_celery(limited_assignment(1, PREFIX + "sync", ending="caught_integrity_error"))
     assert survivors() == ["caught_integrity_error"]
     frozen_clock.advance(10)

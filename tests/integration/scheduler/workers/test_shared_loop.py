@@ -19,7 +19,7 @@ from distcron_app.jobs.execution.runner import Assignment, Outcome
 from distcron_app.models import IsolatedSchedule, Run, Schedule
 from distcron_app.scheduler.due.lanes import Lane, loop_job_names
 from distcron_app.scheduler.workers.events import Died, OverLimit, Progressed, Stuck
-from distcron_app.scheduler.workers.node_side import loop_handle, timeouts
+from distcron_app.scheduler.workers.node_side import shared_handle, timeouts
 from distcron_app.scheduler.workers.node_side.pool import ProcessPool
 from tests.factories import make_run, make_schedule
 from tests.integration.scheduler.pools import collect, ended, limited_assignment, outcome_of
@@ -171,7 +171,7 @@ def test_a_run_stays_open_until_its_thread_has_stopped(start: Start) -> None:
 def test_an_unresponsive_loop_is_killed(
     start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(loop_handle, "UNRESPONSIVE_SECONDS", 0.1)
+    monkeypatch.setattr(shared_handle, "UNRESPONSIVE_SECONDS", 0.1)
     monkeypatch.setattr(timeouts, "_EVICT_SECONDS", 0.05)
     pool = start()
     start_job(pool, call(1, "hold", gate=str(tmp_path / "gate")))

@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from distcron_app.scheduler.workers.worker_options import WorkerOptions
+from distcron_app.scheduler.workers.wire import WorkerOptions
 
 CURRENT = WorkerOptions(threads=4, output_limit_bytes=1000, transact=None, relays_log=True)
 PROTOCOL = CURRENT.to_json()[0]

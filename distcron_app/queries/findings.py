@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterator, Sequence
+from typing import Self, TypedDict, Unpack
 
 from distcron_app.language import gettext_lazy
 
@@ -34,6 +35,13 @@ AREAS = {
 _SYSTEM_CHECKS = "distcron"
 
 
+class _Details(TypedDict, total=False):
+    subject: str
+    consequence: str
+    fix: str
+    is_outage: bool
+
+
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Finding:
     """One health check result. ``subject`` names a cache alias, node or schedule, if needed.
@@ -51,6 +59,22 @@ class Finding:
     fix: str = ""
     is_outage: bool = False
     is_advice: bool = False
+
+    @classmethod
+    def ok(cls, code: str, text: str, subject: str = "") -> Self:
+        return cls(code=code, level=OK, text=text, subject=subject)
+
+    @classmethod
+    def advice(cls, code: str, text: str, **fields: Unpack[_Details]) -> Self:
+        return cls(code=code, level=WARNING, text=text, is_advice=True, **fields)
+
+    @classmethod
+    def warning(cls, code: str, text: str, **fields: Unpack[_Details]) -> Self:
+        return cls(code=code, level=WARNING, text=text, **fields)
+
+    @classmethod
+    def problem(cls, code: str, text: str, **fields: Unpack[_Details]) -> Self:
+        return cls(code=code, level=PROBLEM, text=text, **fields)
 
     @property
     def area(self) -> str:
@@ -74,6 +98,4 @@ def merge_passed(findings: Sequence[Finding]) -> Iterator[Finding]:
         if finding.level != OK:
             yield finding
         elif texts := passed.pop((finding.area, finding.subject), None):
-            yield Finding(
-                code=finding.code, level=OK, subject=finding.subject, text=" · ".join(texts)
-            )
+            yield Finding.ok(finding.code, " · ".join(texts), subject=finding.subject)

@@ -8,7 +8,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.conf import Config
 from distcron_app.jobs.tasks import celery_app
-from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
+from distcron_app.queries.findings import PROBLEM, WARNING, Finding
 
 
 def check_celery(config: Config) -> list[Finding]:
@@ -30,23 +30,21 @@ def _check_app(config: Config) -> Iterator[Finding]:
         yield _no_app(WARNING, _("no Celery app was found"))
         return
     name, broker = celery_app.app_name(app), celery_app.broker_address(app)
-    yield Finding(code="celery.app", level=OK, text=_("app %s") % name)
+    yield Finding.ok("celery.app", _("app %s") % name)
     if broker:
-        yield Finding(code="celery.broker", level=OK, text=_("broker %s") % broker)
+        yield Finding.ok("celery.broker", _("broker %s") % broker)
     else:
-        yield Finding(
-            code="celery.broker",
-            level=WARNING,
-            text=_("the app %s has no broker URL") % name,
+        yield Finding.warning(
+            "celery.broker",
+            _("the app %s has no broker URL") % name,
             consequence=_("Tasks go to Celery's default broker, RabbitMQ on localhost."),
             fix=_("Set the app's broker_url, or name another app in DISTCRON['CELERY_APP']."),
         )
     if not config.celery_app and len(apps := celery_app.loaded_apps()) > 1:
         names = ", ".join(sorted(map(celery_app.app_name, apps)))
-        yield Finding(
-            code="celery.several",
-            level=WARNING,
-            text=_("there are several apps (%(all)s); using %(app)s") % {"all": names, "app": name},
+        yield Finding.warning(
+            "celery.several",
+            _("there are several apps (%(all)s); using %(app)s") % {"all": names, "app": name},
             consequence=_("Tasks may go to a broker that your workers do not read."),
             fix=_("Set DISTCRON['CELERY_APP'] to the value that you pass to celery -A."),
         )

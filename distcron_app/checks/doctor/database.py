@@ -1,12 +1,20 @@
-"""Collect the database's settings, migrations and indexes for the health checks."""
+"""Collect the database's settings, migrations, indexes and pooler for the health checks."""
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Callable
 from typing import Any
 
-from django.db import DatabaseError, InterfaceError, NotSupportedError, connections, models
+from django.db import (
+    DEFAULT_DB_ALIAS,  # noqa: TID251
+    DatabaseError,
+    InterfaceError,
+    NotSupportedError,
+    connections,
+    models,
+)
 from django.db.migrations.executor import MigrationExecutor
 from django.utils.translation import gettext as _
 
@@ -18,14 +26,19 @@ from distcron_app.checks.doctor.database_rules import (
     evaluate_response_time,
 )
 from distcron_app.clock import Clock
+from distcron_app.conf import get_config
 from distcron_app.database.error_kinds import (
     describe_failure,
     is_outage,
 )
+from distcron_app.database.pooler import is_direct, shares_sessions
 from distcron_app.db import atomic, db_alias
+from distcron_app.errors import LockUnavailable
+from distcron_app.locks.levels import adds_database_lock
+from distcron_app.locks.session import LockSession
 from distcron_app.models import ApiToken, Run, Schedule
 from distcron_app.models.users import other_user_alias
-from distcron_app.queries.findings import PROBLEM, Finding
+from distcron_app.queries.findings import Finding
 
 _LATENCY_SAMPLES = 5
 
@@ -133,10 +146,9 @@ def _was_migrated_without_router(alias: str) -> bool:
 
 
 def _wrong_tables(alias: str) -> Finding:
-    return Finding(
-        code="database.router",
-        level=PROBLEM,
-        text=_("the database %r was migrated before the router sent distcron to it") % alias,
+    return Finding.problem(
+        "database.router",
+        _("the database %r was migrated before the router sent distcron to it") % alias,
         consequence=_("distcron's tables are missing, or refer to the wrong users."),
         fix=_(
             "Dump any data that you need from it. Then replace it with an empty one, and migrate."
@@ -238,31 +250,88 @@ def _count_runs(alias: str) -> int:
 
 
 def _too_old(text: str) -> Finding:
-    return Finding(
-        code="database.version",
-        level=PROBLEM,
-        text=text,
+    return Finding.problem(
+        "database.version",
+        text,
         consequence=_("No jobs can run."),
         fix=_("Upgrade the database server."),
     )
 
 
 def _query_failed(error: Exception) -> Finding:
-    return Finding(
-        code="database.queries",
-        level=PROBLEM,
-        text=describe_failure(error),
+    return Finding.problem(
+        "database.queries",
+        describe_failure(error),
         consequence=_("Nodes may be unable to start jobs. Nodes and schedules were not checked."),
         fix=_("Check the server log, the user's privileges and any manual changes to the tables."),
     )
 
 
 def _unreachable(text: str) -> Finding:
-    return Finding(
-        code="database.answers",
-        level=PROBLEM,
-        text=_("unreachable: %s") % text.strip().partition("\n")[0],
+    return Finding.problem(
+        "database.answers",
+        _("unreachable: %s") % text.strip().partition("\n")[0],
         consequence=_("No jobs can run. Nodes, schedules and clocks were not checked."),
         fix=_("Start the database server, or fix DATABASES."),
         is_outage=True,
     )
+
+
+def check_sessions() -> list[Finding]:
+    """Return a finding for ``default`` and distcron's database, if they are behind a proxy.
+
+    A PostgreSQL pooler may let a job inherit the session of an earlier one.
+    """
+    aliases = sorted({DEFAULT_DB_ALIAS, db_alias()})
+    return [_check_proxy(alias) for alias in aliases if _is_behind_proxy(connections[alias])]
+
+
+def _check_proxy(alias: str) -> Finding:
+    try:
+        is_shared = _shares_sessions(alias)
+    except LockUnavailable:
+        return Finding.advice(
+            "database.sessions",
+            _("database %r is behind a pooler that did not give two more sessions") % alias,
+            consequence=_("Jobs may have to wait for a session, and the pooler was not checked."),
+            fix=_("Increase the size of the pooler's pool."),
+        )
+    if not is_shared:
+        text = _("database %r is behind a proxy that does not share sessions") % alias
+        return Finding.ok("database.sessions", text)
+    consequence = _(
+        "Sessions cannot be reset, so a job's settings, role and session locks can reach "
+        "later jobs and the site."
+    )
+    config = get_config()
+    if alias == config.lock_database and adds_database_lock(config):
+        consequence += " " + _("lock() and locked fail until LOCK_DATABASE is a direct alias.")
+    return Finding.advice(
+        "database.sessions",
+        _("database %r is behind a pooler that shares sessions") % alias,
+        consequence=consequence,
+        fix=_(
+            "Give the nodes a direct or session-mode endpoint, or use only SET LOCAL and "
+            "transaction-level locks in jobs."
+        ),
+    )
+
+
+def _is_behind_proxy(connection: Any) -> bool:
+    if connection.vendor != "postgresql":
+        return False
+    try:
+        connection.ensure_connection()
+        with connection.wrap_database_errors:
+            return not is_direct(connection.connection)
+    except (DatabaseError, InterfaceError):
+        return False
+
+
+def _shares_sessions(alias: str) -> bool:
+    """Unlike ``pooling_problem()``, this leaves no lock behind, so it can be repeated freely."""
+    with (
+        contextlib.closing(LockSession(alias, label="probe")) as first,
+        contextlib.closing(LockSession(alias, label="probe")) as second,
+    ):
+        return shares_sessions(first.query, second.query)

@@ -9,7 +9,7 @@ from django.utils import formats
 from django.utils.translation import gettext as _
 
 from distcron_app.db import database_option
-from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
+from distcron_app.queries.findings import Finding
 from distcron_app.timetable.text.phrases import group_digits
 
 SLOW_MS = 10.0
@@ -39,11 +39,10 @@ def evaluate_response_time(info: DatabaseInfo) -> Finding:
     params = {"name": info.label, "ms": formats.number_format(info.latency_ms, 2)}
     text = _("%(name)s, response time %(ms)s ms") % params
     if info.latency_ms <= SLOW_MS:
-        return Finding(code="database.answers", level=OK, text=text)
-    return Finding(
-        code="database.answers",
-        level=WARNING,
-        text=text,
+        return Finding.ok("database.answers", text)
+    return Finding.warning(
+        "database.answers",
+        text,
         consequence=_(
             "Each claim needs several round trips, so runs start late and nodes wait for each "
             "other."
@@ -55,11 +54,10 @@ def evaluate_response_time(info: DatabaseInfo) -> Finding:
 def evaluate_migrations(pending: Sequence[str]) -> Finding:
     if not pending:
         text = _("all migrations are applied")
-        return Finding(code="database.migrations", level=OK, text=text)
-    return Finding(
-        code="database.migrations",
-        level=PROBLEM,
-        text=_("unapplied migrations: %s") % ", ".join(pending),
+        return Finding.ok("database.migrations", text)
+    return Finding.problem(
+        "database.migrations",
+        _("unapplied migrations: %s") % ", ".join(pending),
         consequence=_("runscheduler will not start."),
         fix=_("Run: python manage.py migrate") + database_option(),
     )
@@ -68,11 +66,10 @@ def evaluate_migrations(pending: Sequence[str]) -> Finding:
 def evaluate_indexes(missing: Sequence[str], runs: int) -> Finding:
     if not missing:
         text = _("all indexes exist (about %s runs)") % group_digits(runs)
-        return Finding(code="database.indexes", level=OK, text=text)
-    return Finding(
-        code="database.indexes",
-        level=WARNING,
-        text=_("indexes are missing or unusable: %s") % ", ".join(missing),
+        return Finding.ok("database.indexes", text)
+    return Finding.warning(
+        "database.indexes",
+        _("indexes are missing or unusable: %s") % ", ".join(missing),
         consequence=_(
             "Claims and dashboard queries scan the whole history, and get slower as it grows."
         ),
@@ -86,7 +83,7 @@ def evaluate_database(info: DatabaseInfo) -> list[Finding]:
     findings = list(_DURABILITY[info.vendor](info))
     if not findings:
         text = _("commits are flushed to disk")
-        findings = [Finding(code="database.durability", level=OK, text=text)]
+        findings = [Finding.ok("database.durability", text)]
     return [*findings, *_isolation(info), *_read_only(info), *_replication(info), *_encoding(info)]
 
 
@@ -112,12 +109,11 @@ def evaluate_connections(
     }
     text = _("%(used)s of %(limit)s connections in use, nodes need up to %(wanted)s") % params
     if required <= limit and used < limit * _NEARLY_FULL:
-        return [Finding(code="database.connections", level=OK, text=text)]
+        return [Finding.ok("database.connections", text)]
     return [
-        Finding(
-            code="database.connections",
-            level=WARNING,
-            text=text,
+        Finding.warning(
+            "database.connections",
+            text,
             consequence=_("Nodes and jobs fail or wait when no connection is available."),
             fix=_("Increase max_connections, or decrease PROCESSES and THREADS."),
         )
@@ -128,15 +124,12 @@ def _postgres_durability(info: DatabaseInfo) -> Iterator[Finding]:
     for name in ("fsync", "full_page_writes"):
         if info.settings.get(name) == "off":
             yield _not_durable(
-                "database.durability",
-                _("%s is off") % name,
-                _("Set %s = on and reload the server.") % name,
+                _("%s is off") % name, _("Set %s = on and reload the server.") % name
             )
     if info.settings.get("synchronous_commit") == "off":
-        yield Finding(
-            code="database.durability",
-            level=WARNING,
-            text=_("synchronous_commit is off"),
+        yield Finding.warning(
+            "database.durability",
+            _("synchronous_commit is off"),
             consequence=_(
                 "A crash can lose recent changes made in the dashboard or CLI. Nodes "
                 "enable it for their own connections."
@@ -153,21 +146,17 @@ def _mariadb_durability(info: DatabaseInfo) -> Iterator[Finding]:
         if info.settings.get(name, value) != value:
             params = {"name": name, "value": value, "given": info.settings[name]}
             yield _not_durable(
-                "database.durability",
-                _("%(name)s is %(given)s") % params,
-                _("Set %(name)s = %(value)s.") % params,
+                _("%(name)s is %(given)s") % params, _("Set %(name)s = %(value)s.") % params
             )
     if info.settings.get("innodb_doublewrite", "ON").upper() in ("OFF", "0"):
         yield _not_durable(
-            "database.durability",
             _("innodb_doublewrite is off"),
             _("Enable it, unless the file system guarantees atomic page writes."),
         )
     if info.unsafe_tables:
-        yield Finding(
-            code="database.engine",
-            level=PROBLEM,
-            text=_("non-transactional tables: %s") % ", ".join(info.unsafe_tables),
+        yield Finding.problem(
+            "database.engine",
+            _("non-transactional tables: %s") % ", ".join(info.unsafe_tables),
             consequence=_("Two nodes could execute the same scheduled run."),
             fix=_("Run ALTER TABLE … ENGINE=InnoDB for each table."),
         )
@@ -177,16 +166,14 @@ def _sqlite_durability(info: DatabaseInfo) -> Iterator[Finding]:
     # In SQLite's "synchronous" setting, 2 is FULL and 3 is EXTRA.
     if info.number("synchronous") < 2:
         yield _not_durable(
-            "database.durability",
             _("synchronous is %s, less than FULL") % info.settings.get("synchronous"),
             _('Add "PRAGMA synchronous=FULL;" to init_command in OPTIONS.'),
         )
     mode = info.settings.get("journal_mode", "")
     if mode.lower() != "wal":
-        yield Finding(
-            code="database.journal",
-            level=WARNING,
-            text=_("journal_mode is %s") % mode,
+        yield Finding.warning(
+            "database.journal",
+            _("journal_mode is %s") % mode,
             consequence=_("Readers block writers, which delays nodes."),
             fix=_('Add "PRAGMA journal_mode=WAL;" to init_command in OPTIONS.'),
         )
@@ -199,66 +186,55 @@ _DURABILITY: dict[str, Callable[[DatabaseInfo], Iterator[Finding]]] = {
 }
 
 
-def _isolation(info: DatabaseInfo) -> list[Finding]:
+def _isolation(info: DatabaseInfo) -> Iterator[Finding]:
     name = info.settings.get("transaction_isolation") or info.settings.get("tx_isolation")
     if not name:
-        return []
+        return
     level = name.upper().replace("-", " ")
     text = _("isolation level is %s") % level
     if level == "READ COMMITTED":
-        return [Finding(code="database.isolation", level=OK, text=text)]
-    return [
-        Finding(
-            code="database.isolation",
-            level=PROBLEM,
-            text=text,
-            consequence=_("Concurrent claims fail with serialization errors.")
-            if info.vendor == "postgresql"
-            else _(
-                "A claim does not see a run that another node has just started, so two runs "
-                "of one schedule may overlap."
-            ),
-            fix=_("Remove isolation_level from OPTIONS, or set it to READ COMMITTED."),
-        )
-    ]
+        yield Finding.ok("database.isolation", text)
+        return
+    yield Finding.problem(
+        "database.isolation",
+        text,
+        consequence=_("Concurrent claims fail with serialization errors.")
+        if info.vendor == "postgresql"
+        else _(
+            "A claim does not see a run that another node has just started, so two runs "
+            "of one schedule may overlap."
+        ),
+        fix=_("Remove isolation_level from OPTIONS, or set it to READ COMMITTED."),
+    )
 
 
-def _read_only(info: DatabaseInfo) -> list[Finding]:
+def _read_only(info: DatabaseInfo) -> Iterator[Finding]:
     values = (info.settings.get("in_recovery", ""), info.settings.get("read_only", ""))
     if not {value.lower() for value in values} & {"true", "on", "1"}:
-        return []
-    return [
-        Finding(
-            code="database.read_only",
-            level=PROBLEM,
-            text=_("the database is read-only or a standby"),
-            consequence=_("No jobs can run."),
-            fix=_("Point DATABASES to the primary."),
-        )
-    ]
+        return
+    yield Finding.problem(
+        "database.read_only",
+        _("the database is read-only or a standby"),
+        consequence=_("No jobs can run."),
+        fix=_("Point DATABASES to the primary."),
+    )
 
 
-def _replication(info: DatabaseInfo) -> list[Finding]:
+def _replication(info: DatabaseInfo) -> Iterator[Finding]:
     if not info.number("standbys") or info.settings.get("synchronous_standby_names"):
-        return []
-    return [
-        Finding(
-            code="database.replication",
-            level=WARNING,
-            text=_("standbys: %d, none of them synchronous") % info.number("standbys"),
-            consequence=_(
-                "A failover can lose the latest claims, and those runs would execute again."
-            ),
-            fix=_("If failover is automatic, add a standby to synchronous_standby_names."),
-        )
-    ]
+        return
+    yield Finding.warning(
+        "database.replication",
+        _("standbys: %d, none of them synchronous") % info.number("standbys"),
+        consequence=_("A failover can lose the latest claims, and those runs would execute again."),
+        fix=_("If failover is automatic, add a standby to synchronous_standby_names."),
+    )
 
 
-def _not_durable(code: str, text: str, fix: str) -> Finding:
-    return Finding(
-        code=code,
-        level=PROBLEM,
-        text=text,
+def _not_durable(text: str, fix: str) -> Finding:
+    return Finding.problem(
+        "database.durability",
+        text,
         consequence=_("A power failure can lose a claim, and that run would execute twice."),
         fix=fix,
     )
@@ -272,10 +248,9 @@ def _encoding(info: DatabaseInfo) -> Iterator[Finding]:
     fix = _("Convert the tables to utf8mb4, and use that character set for the connection.")
     if info.vendor == "postgresql":
         fix = _("Restore the data into a database that was created with ENCODING 'UTF8'.")
-    yield Finding(
-        code="database.encoding",
-        level=WARNING,
-        text=_("the encoding %s cannot store all characters") % ", ".join(limited),
+    yield Finding.warning(
+        "database.encoding",
+        _("the encoding %s cannot store all characters") % ", ".join(limited),
         consequence=_(
             "Such characters are stored escaped in a run's output, error and result, and a "
             "schedule that contains one cannot be saved."

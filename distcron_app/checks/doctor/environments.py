@@ -7,10 +7,10 @@ from django.utils.translation import gettext as _
 
 from distcron_app.conf import current_environment
 from distcron_app.conf.environments import unnamed_fix, unnamed_problem
-from distcron_app.jobs import registry
+from distcron_app.jobs.workloads import TASKS
 from distcron_app.models import Run, Schedule
 from distcron_app.queries.cluster.nodes import Membership
-from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
+from distcron_app.queries.findings import Finding
 
 
 def check_environment() -> list[Finding]:
@@ -23,12 +23,11 @@ def check_environment() -> list[Finding]:
         return []
     text = _("schedules limited to other environments: %(count)d") % {"count": count}
     if name := current_environment().name:
-        return [Finding(code="schedules.environment", level=OK, subject=name, text=text)]
+        return [Finding.ok("schedules.environment", text, subject=name)]
     return [
-        Finding(
-            code="schedules.environment",
-            level=PROBLEM,
-            text=text,
+        Finding.problem(
+            "schedules.environment",
+            text,
             consequence=_("These schedules are not running."),
             fix=f"{unnamed_problem()} {unnamed_fix()}",
         )
@@ -37,18 +36,16 @@ def check_environment() -> list[Finding]:
 
 def check_stranded_tasks(members: Membership) -> list[Finding]:
     """Warn of queued tasks of another environment that has no node, for example after a rename."""
-    if not registry.has_tasks():
+    if not TASKS.is_used:
         return []
-    nodes = (*members.alive, *members.waiting)
-    served = {current_environment().name, *(node.environment or "" for node in nodes)}
-    queued = Run.objects.in_lines().tasks().filter(requested_in__isnull=False)
+    served = {current_environment().name, *(node.environment or "" for node in members.schedulers)}
+    queued = Run.objects.in_lines().of(TASKS).filter(requested_in__isnull=False)
     counts = queued.order_by("requested_in").values_list("requested_in").annotate(Count("pk"))
     return [
-        Finding(
-            code="schedules.stranded",
-            level=WARNING,
+        Finding.warning(
+            "schedules.stranded",
+            _("queued tasks of an environment that has no node: %(count)d") % {"count": count},
             subject=name,
-            text=_("queued tasks of an environment that has no node: %(count)d") % {"count": count},
             consequence=_("They do not run in this environment."),
             fix=_(
                 "If you renamed the environment, run a node with the old ENVIRONMENT until they "

@@ -14,7 +14,7 @@ from distcron_app.conf import Config
 from distcron_app.formatting import format_duration
 from distcron_app.locks.project_files import files_directory
 from distcron_app.platforms import IS_POSIX
-from distcron_app.queries.findings import OK, WARNING, Finding
+from distcron_app.queries.findings import Finding
 from distcron_app.timetable.text.phrases import group_digits
 
 _MIN_FREE_BYTES = 100 * 1024 * 1024
@@ -27,10 +27,9 @@ _FILES_PER_JOB = 8
 def check_open_files(config: Config) -> Finding:
     """Check this process's open file limit."""
     if not IS_POSIX:
-        return Finding(
-            code="host.platform",
-            level=WARNING,
-            text=_("this host runs Windows"),
+        return Finding.warning(
+            "host.platform",
+            _("this host runs Windows"),
             consequence=_(
                 "Memory limits, detached processes and the locked command are not available."
             ),
@@ -70,11 +69,10 @@ def evaluate_open_files(limit: int, needed: int) -> Finding:
     }
     text = _("open file limit: %(limit)s, a node needs up to %(needed)s") % params
     if limit < 0 or limit >= needed:
-        return Finding(code="host.open_files", level=OK, text=text)
-    return Finding(
-        code="host.open_files",
-        level=WARNING,
-        text=text,
+        return Finding.ok("host.open_files", text)
+    return Finding.warning(
+        "host.open_files",
+        text,
         consequence=_("Under load, connections and locks fail with “too many open files”."),
         fix=_(
             "Increase minfds in supervisord.conf, LimitNOFILE in the systemd unit, or "
@@ -92,7 +90,7 @@ def evaluate_start_method(
     reported as OK and does not change the exit code of ``--strict``.
     """
     if method == "fork" or (method == "auto" and not hazards):
-        return Finding(code="host.start_method", level=OK, text=_("workers are forked"))
+        return Finding.ok("host.start_method", _("workers are forked"))
     text = _(
         "workers are spawned (%(cause)s): each new one loads the project, which takes about "
         "%(time)s of CPU time and %(megabytes)d MB."
@@ -112,7 +110,7 @@ def evaluate_start_method(
             "To fork them, run the code that causes this on first use, not on import, or set "
             "WORKER_START_METHOD to 'fork' if no job needs it"
         )
-    return Finding(code="host.start_method", level=OK, text=f"{text} {remedy}")
+    return Finding.ok("host.start_method", f"{text} {remedy}")
 
 
 def evaluate_disk(path: str, free_bytes: int, free_files: int | None) -> Finding:
@@ -123,13 +121,12 @@ def evaluate_disk(path: str, free_bytes: int, free_files: int | None) -> Finding
         "megabytes": group_digits(megabytes),
     }
     if free_bytes >= _MIN_FREE_BYTES and free_files != 0:
-        return Finding(code="host.disk", level=OK, text=text)
+        return Finding.ok("host.disk", text)
     if free_files == 0:
         text = _("%s: no free inodes") % path
-    return Finding(
-        code="host.disk",
-        level=WARNING,
-        text=text,
+    return Finding.warning(
+        "host.disk",
+        text,
         consequence=_(
             "File locks fail when the disk is full, and nodes rely on the database alone."
         ),

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from django.db import DatabaseError, InterfaceError
 from django.utils.translation import gettext as _
 
-from distcron_app.queries.findings import WARNING, Finding
+from distcron_app.queries.findings import Finding
 from distcron_app.transfer.other_schedulers.scheduler_tables import (
     SchedulerSource,
     celery_beat,
@@ -28,11 +28,10 @@ def check_imports() -> Iterator[Finding]:
         except (DatabaseError, InterfaceError):
             raise  # The caller reports database errors, in the same way for every area.
         except Exception as error:  # noqa: BLE001 - importing the project's tasks can raise anything
-            yield Finding(
-                code="imports.readable",
-                level=WARNING,
+            yield Finding.warning(
+                "imports.readable",
+                _("could not be read: %s") % str(error).strip().partition("\n")[0],
                 subject=source.name,
-                text=_("could not be read: %s") % str(error).strip().partition("\n")[0],
                 consequence=_("These checks were skipped."),
                 fix=_("For details run: %s") % f"{command} --dry-run --traceback",
             )
@@ -70,11 +69,10 @@ def _findings(source: SchedulerSource, changes: SourceChanges, command: str) -> 
         ),
     ):
         if names:
-            yield Finding(
-                code=code,
-                level=WARNING,
+            yield Finding.warning(
+                code,
+                text % _listed(names),
                 subject=source.name,
-                text=text % _listed(names),
                 consequence=consequence,
                 fix=fix,
             )

@@ -1,26 +1,38 @@
-"""Health checks for nodes and their clocks."""
+"""Health checks for nodes: their readiness, clocks, locks and memory."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import contextlib
+import threading
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
+from django.db import DatabaseError, InterfaceError
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from distcron_app.conf import STANDARD, Config
+from distcron_app.clock import Clock
+from distcron_app.conf import STANDARD, Config, setting_errors
 from distcron_app.conf.constants import CLOCK_OFFSET_ALERT_MS
 from distcron_app.db import database_name
+from distcron_app.errors import ConfigurationError, LockUnavailable
 from distcron_app.lifecycle.nodes import computed_state
-from distcron_app.locks.levels import adds_database_lock
+from distcron_app.locks.base import LockBackend, LockInfo, is_run_lock
+from distcron_app.locks.levels import adds_database_lock, level_names, part_backends
 from distcron_app.locks.lock_directory import is_on_local_disk
-from distcron_app.locks.project_files import sqlite_file
+from distcron_app.locks.project_files import files_directory, sqlite_file
 from distcron_app.locks.wakeup_pipes import count_listeners
 from distcron_app.models import Node
 from distcron_app.queries.cluster import node_warnings
-from distcron_app.queries.cluster.nodes import Membership
-from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
+from distcron_app.queries.cluster.nodes import Membership, read_membership, unserved_queues
+from distcron_app.queries.cluster.old_code import find_old_code
+from distcron_app.queries.findings import PROBLEM, WARNING, Finding
+from distcron_app.queries.locks.foreign import CERTAIN_MS, foreign_locks, without_run
+from distcron_app.queries.locks.types import SESSION_BACKENDS
+from distcron_app.queries.monitoring.stalls import Lateness, classify_schedules
+from distcron_app.scheduler.workers.events import GROWTH_MARK
 
 CLOCK_WARNING_MS = 1000
+_POLL_SECONDS = 0.5
 
 
 def check_nodes(config: Config, members: Membership, *, vendor: str) -> list[Finding]:
@@ -50,11 +62,10 @@ def check_nodes(config: Config, members: Membership, *, vendor: str) -> list[Fin
 def evaluate_trigger(members: Membership, config: Config) -> Finding:
     """Report whether cron or the platform has recently started ``runscheduler --once``."""
     if members.has_scheduler:
-        return Finding(code="nodes.alive", level=OK, text=_("waiting for the next trigger"))
-    return Finding(
-        code="nodes.alive",
-        level=PROBLEM,
-        text=_("no node has run in the last %g s") % config.allowed_delay_seconds(),
+        return Finding.ok("nodes.alive", _("waiting for the next trigger"))
+    return Finding.problem(
+        "nodes.alive",
+        _("no node has run in the last %g s") % config.allowed_delay_seconds(),
         consequence=_("No jobs can run."),
         fix=_("Check the trigger that starts: python manage.py runscheduler --once"),
     )
@@ -102,7 +113,7 @@ def evaluate_nodes(alive: Sequence[Node], *, suspect: Sequence[str] = ()) -> lis
             )
         ]
     text = _("%d alive") % len(current)
-    findings = [Finding(code="nodes.alive", level=OK, text=text)]
+    findings = [Finding.ok("nodes.alive", text)]
     findings += [_late_heartbeat(name) for name in suspect]
     findings += [_alert(node) for node in alive if node.alert]
     return findings
@@ -121,7 +132,7 @@ def evaluate_clocks(offsets: Sequence[tuple[str, int]]) -> list[Finding]:
         len(within),
     )
     text = message % params
-    return [Finding(code="clocks.host", level=OK, text=text), *skewed]
+    return [Finding.ok("clocks.host", text), *skewed]
 
 
 def evaluate_one_machine(
@@ -156,11 +167,10 @@ def evaluate_one_machine(
     if lock_backend in ("file", "memory"):
         fix = _("Use Redis locks: set DISTCRON['REDIS_URL'] on every host.")
         findings.append(
-            Finding(
-                code="nodes.one_machine",
-                level=WARNING,
+            Finding.warning(
+                "nodes.one_machine",
+                text,
                 subject=lock_backend,
-                text=text,
                 consequence=_(
                     "These locks only work within one machine. The database still prevents "
                     "duplicate runs, but lock() has no such fallback."
@@ -172,11 +182,10 @@ def evaluate_one_machine(
 
 
 def _late_heartbeat(name: str) -> Finding:
-    return Finding(
-        code="nodes.suspect",
-        level=WARNING,
+    return Finding.warning(
+        "nodes.suspect",
+        _("heartbeat is late"),
         subject=name,
-        text=_("heartbeat is late"),
         consequence=_("If its lease expires, other nodes will recover its runs."),
         fix=_("Check the node's load, log and database connection."),
     )
@@ -207,3 +216,120 @@ def _clock_skew(name: str, offset_ms: int) -> Finding:
         ),
         fix=_("Run NTP on that host."),
     )
+
+
+def take_growth_warnings(alive: Iterable[Node]) -> list[Finding]:
+    """Return the nodes' memory growth reports as findings, and remove them from ``node.alert``.
+
+    The reports are only advice, whereas the rest of an alert fails ``--strict``. The nodes are
+    changed in memory only.
+    """
+    findings = []
+    for node in alive:
+        others, mark, text = node.alert.partition(GROWTH_MARK)
+        if mark:
+            node.alert = others.removesuffix("; ")
+            findings.append(
+                Finding.advice(
+                    "nodes.worker_memory",
+                    text,
+                    subject=node.name,
+                    consequence=_("The host may run out of memory."),
+                    fix=_(
+                        "Set DISTCRON['WORKER_MAX_MEMORY_MB'], or give the job's schedule "
+                        "isolation='own'."
+                    ),
+                )
+            )
+    return findings
+
+
+def check_shared_locks(config: Config, clock: Clock) -> Iterator[Finding]:
+    """Warn about each lock backend that holds run locks with no active run in this database.
+
+    Such locks suggest that the nodes of another database use the same backend and namespace. This
+    may block for two seconds per backend.
+    """
+    backends: dict[str, LockBackend] = {}
+    # Ignore a backend that is misconfigured or unavailable, because other checks report it.
+    for level in level_names(config):
+        with contextlib.suppress(ConfigurationError):
+            backends |= part_backends(level, config=config)
+    for part in sorted(backends.keys() - SESSION_BACKENDS):
+        with contextlib.suppress(LockUnavailable):
+            if found := _foreign_locks(backends[part], clock):
+                yield _locks_finding(part, found, config)
+
+
+def _foreign_locks(backend: LockBackend, clock: Clock) -> list[LockInfo]:
+    suspects = without_run(info for info in backend.held() if is_run_lock(info.name))
+    if not suspects:
+        return []
+    oldest_ms = max(info.age_ms or 0 for info in suspects.values())
+    clock.wait(threading.Event(), max(0, CERTAIN_MS + 10 - oldest_ms) / 1000)
+    return foreign_locks(backend, suspects)
+
+
+def _locks_finding(part: str, found: list[LockInfo], config: Config) -> Finding:
+    return Finding.warning(
+        "nodes.shared_locks",
+        _("locks are held without an active run in this database, by: %s")
+        % ", ".join(sorted({info.note or "?" for info in found})),
+        subject=files_directory(config) if part == "file" else part,
+        consequence=_(
+            "Either they have outlived their runs, as after a crash or failover, or another "
+            "database uses the same locks, including those of lock() and locked. Runs at a strict "
+            "lock level wait for them."
+        ),
+        fix=_("If this persists, give each database its own DISTCRON['NAMESPACE']."),
+    )
+
+
+def wait_for_nodes(seconds: float, clock: Clock, on_wait: Callable[[], None]) -> list[Finding]:
+    """Block until the nodes are ready, or for ``seconds``.
+
+    A process manager reports them as started while they load. ``on_wait`` is called once if they
+    are not ready at first. Return a finding only for the problem that a wait can show: all live
+    nodes are stopping, or belong to other environments. The other checks report everything else,
+    including invalid settings and database errors.
+    """
+    if setting_errors():
+        return []
+    deadline = clock.monotonic() + seconds
+    try:
+        if _has_settled(members := read_membership()):
+            return []
+        on_wait()
+        while (left := deadline - clock.monotonic()) > 0:
+            clock.wait(threading.Event(), min(left, _POLL_SECONDS))
+            if _has_settled(members := read_membership()):
+                return []
+    except (DatabaseError, InterfaceError):
+        return []
+    if _has_node(members) or all(node.retired_at for node in members.alive):
+        return []
+    return [
+        Finding.problem(
+            "nodes.ready",
+            _("no node of this environment has started within %g s") % seconds,
+            consequence=_("No jobs can run."),
+            fix=_("Check the node's log."),
+        )
+    ]
+
+
+def _has_node(members: Membership) -> bool:
+    active = (node for node in members.alive if node.takes_runs)
+    return any(node.is_here for node in (*active, *members.waiting))
+
+
+def _has_settled(members: Membership) -> bool:
+    # Count the queues of paused nodes as served. A paused node has already started, so waiting
+    # would not help.
+    if not _has_node(members) or unserved_queues(members.assigned):
+        return False
+    if find_old_code(members):
+        return False
+    verdicts = classify_schedules(members)
+    stalls = [verdicts.stalls[pk] for pk in verdicts.late_ids(Lateness.STALLED)]
+    return members.maintenance is not None or all(stall.paused_nodes for stall in stalls)

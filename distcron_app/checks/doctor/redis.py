@@ -15,11 +15,11 @@ from redis.cluster import RedisCluster
 from redis.connection import SSLConnection
 
 from distcron_app.checks.doctor.redis_rules import (
-    SERVER_RULES,
     RedisServer,
     evaluate_clock,
     evaluate_latency,
     evaluate_quorum,
+    evaluate_server,
     evaluate_stuck,
 )
 from distcron_app.checks.locks import caches_sharing_database
@@ -29,7 +29,7 @@ from distcron_app.errors import LockUnavailable
 from distcron_app.locks.base import new_owner_token
 from distcron_app.locks.redis import RedisLockBackend
 from distcron_app.locks.redis_clients import get_client, is_url, setting_name, take_connection
-from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
+from distcron_app.queries.findings import Finding
 
 # A callback for a long latency sample. It receives the server's label and the completed fraction.
 Progress = Callable[[str, float], None]
@@ -120,8 +120,7 @@ class _Prober:
     ) -> None:
         instance = _read_server(subject, client)
         self.reachable[source] = instance
-        for rule in SERVER_RULES:
-            findings.extend(rule(instance))
+        findings += evaluate_server(instance)
         findings.append(evaluate_latency(subject, self._latencies_ms(subject, client)))
         offset = self._clock_offset(client)
         if offset is not None:
@@ -176,7 +175,7 @@ class _Prober:
             return [_refused(source, error.cause)]
         text = _("a test lock was acquired and released")
         return [
-            Finding(code="redis.lock", level=OK, subject=_subject(source), text=text),
+            Finding.ok("redis.lock", text, subject=_subject(source)),
             evaluate_stuck(_subject(source), stuck),
         ]
 
@@ -269,11 +268,10 @@ def _is_loopback(host: str) -> bool:
 
 def _unreachable(source: str, error: Exception, *, is_needed: bool) -> Finding:
     cause = error.cause if isinstance(error, LockUnavailable) else str(error).rstrip(".")
-    return Finding(
-        code="redis.answers",
-        level=PROBLEM,
+    return Finding.problem(
+        "redis.answers",
+        _("unreachable: %s") % cause,
         subject=_subject(source),
-        text=_("unreachable: %s") % cause,
         consequence=_("Nodes continue without these locks and rely on the database alone.")
         if is_needed
         else _("The quorum has one vote fewer."),
@@ -283,22 +281,20 @@ def _unreachable(source: str, error: Exception, *, is_needed: bool) -> Finding:
 
 
 def _unusable(source: str, error: Exception) -> Finding:
-    return Finding(
-        code="redis.alias",
-        level=PROBLEM,
+    return Finding.problem(
+        "redis.alias",
+        _("cannot create a Redis client: %s") % error,
         subject=_subject(source),
-        text=_("cannot create a Redis client: %s") % error,
         consequence=_("Locks will not work."),
         fix=_("Correct the address and options in %s.") % setting_name(source),
     )
 
 
 def _refused(source: str, cause: str) -> Finding:
-    return Finding(
-        code="redis.lock",
-        level=PROBLEM,
+    return Finding.problem(
+        "redis.lock",
+        _("the test lock was rejected: %s") % cause,
         subject=_subject(source),
-        text=_("the test lock was rejected: %s") % cause,
         consequence=_("Nodes continue without these locks, and lock() fails."),
         fix=_(
             "Fix the Redis error above. An ACL must allow all commands that the lock scripts use."
@@ -308,11 +304,10 @@ def _refused(source: str, cause: str) -> Finding:
 
 def _shared_database(source: str) -> Iterator[Finding]:
     if aliases := caches_sharing_database(source):
-        yield Finding(
-            code="redis.shared",
-            level=WARNING,
+        yield Finding.warning(
+            "redis.shared",
+            _("locks share a Redis database with these caches: %s") % ", ".join(aliases),
             subject=_subject(source),
-            text=_("locks share a Redis database with these caches: %s") % ", ".join(aliases),
             consequence=_(
                 "cache.clear() releases all locks. No scheduled run executes twice, but "
                 "holders of lock() and runs at a strict lock level lose their lease."

@@ -5,13 +5,13 @@ from __future__ import annotations
 import dataclasses
 import math
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from django.utils import formats
 from django.utils.translation import gettext as _
 
-from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
+from distcron_app.queries.findings import PROBLEM, WARNING, Finding
 from distcron_app.timetable.text.phrases import group_digits
 
 LATENCY_LIMIT_MS = 2.0
@@ -64,7 +64,7 @@ class RedisServer:
         return None if self.config is None else self.config.get(key)
 
 
-def evaluate_readable(server: RedisServer) -> list[Finding]:
+def _readable(server: RedisServer) -> Finding | None:
     """Warn if INFO or CONFIG GET is not permitted."""
     refused = [
         command
@@ -72,139 +72,110 @@ def evaluate_readable(server: RedisServer) -> list[Finding]:
         if reply is None
     ]
     if not refused:
-        return []
-    return [
-        Finding(
-            code="redis.readable",
-            level=WARNING,
-            subject=server.subject,
-            text=_("%s is not permitted, so some checks were skipped") % " / ".join(refused),
-            consequence=_("The eviction, persistence and replication settings are unknown."),
-            fix=_(
-                "Grant +info and +config|get to this Redis user, or check those settings manually."
-            ),
-        )
-    ]
+        return None
+    return Finding.warning(
+        "redis.readable",
+        _("%s is not permitted, so some checks were skipped") % " / ".join(refused),
+        consequence=_("The eviction, persistence and replication settings are unknown."),
+        fix=_("Grant +info and +config|get to this Redis user, or check those settings manually."),
+    )
 
 
-def evaluate_version(server: RedisServer) -> list[Finding]:
+def _version(server: RedisServer) -> Finding | None:
     """Report the server version, and whether it is supported."""
     if server.info is None:
-        return []
+        return None
     name = _("Valkey") if server.text("valkey_version") else _("Redis")
     version = server.text("valkey_version") or server.text("redis_version")
     params = {"name": name, "version": version, "address": server.address}
     text = _("%(name)s %(version)s at %(address)s") % params
     if server.version >= _MIN_MAINTAINED_VERSION:
-        return [Finding(code="redis.version", level=OK, subject=server.subject, text=text)]
+        return Finding.ok("redis.version", text)
     is_supported = server.version >= _MIN_VERSION
-    return [
-        Finding(
-            code="redis.version",
-            level=WARNING if is_supported else PROBLEM,
-            subject=server.subject,
-            text=text,
-            consequence=_("This version no longer receives security fixes.")
-            if is_supported
-            else _("Locks require Redis 6.0 or later."),
-            fix=_("Upgrade to Redis 6.2 or later, or to Valkey."),
-        )
-    ]
+    return Finding(
+        code="redis.version",
+        level=WARNING if is_supported else PROBLEM,
+        text=text,
+        consequence=_("This version no longer receives security fixes.")
+        if is_supported
+        else _("Locks require Redis 6.0 or later."),
+        fix=_("Upgrade to Redis 6.2 or later, or to Valkey."),
+    )
 
 
-def evaluate_role(server: RedisServer) -> list[Finding]:
+def _role(server: RedisServer) -> Finding | None:
     """Report a replica, since locks must be written to the primary."""
     role = server.text("role")
     if not role:
-        return []
+        return None
     if role == "master":
-        return [
-            Finding(code="redis.role", level=OK, subject=server.subject, text=_("primary server"))
-        ]
+        return Finding.ok("redis.role", _("primary server"))
     params = {"host": server.text("master_host"), "port": server.text("master_port")}
-    return [
-        Finding(
-            code="redis.role",
-            level=PROBLEM,
-            subject=server.subject,
-            text=_("replica of %(host)s:%(port)s") % params,
-            consequence=_("Replicas are read-only, so no lock can be acquired."),
-            fix=_("Point LOCATION to the primary, or use Redis Sentinel."),
-        )
-    ]
+    return Finding.problem(
+        "redis.role",
+        _("replica of %(host)s:%(port)s") % params,
+        consequence=_("Replicas are read-only, so no lock can be acquired."),
+        fix=_("Point LOCATION to the primary, or use Redis Sentinel."),
+    )
 
 
-def evaluate_eviction(server: RedisServer) -> list[Finding]:
+def _eviction(server: RedisServer) -> Finding | None:
     """Report an eviction policy that can delete locks."""
     if server.info is None:
-        return []
+        return None
     limit, policy = server.number("maxmemory"), server.text("maxmemory_policy")
     if not limit:
-        text = _("maxmemory is not set, so nothing is evicted")
-        return [Finding(code="redis.eviction", level=OK, subject=server.subject, text=text)]
+        return Finding.ok("redis.eviction", _("maxmemory is not set, so nothing is evicted"))
     text = _("maxmemory-policy is %s") % policy
     if policy == "noeviction":
-        return [Finding(code="redis.eviction", level=OK, subject=server.subject, text=text)]
-    return [
-        Finding(
-            code="redis.eviction",
-            level=PROBLEM,
-            subject=server.subject,
-            text=text,
-            consequence=_("Redis can evict held locks when its memory is full."),
-            fix=_("Set maxmemory-policy to noeviction, in redis.conf and with CONFIG SET."),
-        )
-    ]
+        return Finding.ok("redis.eviction", text)
+    return Finding.problem(
+        "redis.eviction",
+        text,
+        consequence=_("Redis can evict held locks when its memory is full."),
+        fix=_("Set maxmemory-policy to noeviction, in redis.conf and with CONFIG SET."),
+    )
 
 
-def evaluate_memory(server: RedisServer) -> list[Finding]:
+def _memory(server: RedisServer) -> Finding | None:
     """Warn before the memory is full."""
     limit, used = server.number("maxmemory"), server.number("used_memory")
     if not limit:
-        return []
+        return None
     ratio = used / limit
     text = _("%(percent)d %% of maxmemory is used") % {"percent": math.floor(ratio * 100)}
     if ratio < _NEARLY_FULL:
-        return [Finding(code="redis.memory", level=OK, subject=server.subject, text=text)]
-    return [
-        Finding(
-            code="redis.memory",
-            level=WARNING,
-            subject=server.subject,
-            text=text,
-            consequence=_("Redis rejects new locks when its memory is full."),
-            fix=_("Increase maxmemory, or move the locks to a separate server."),
-        )
-    ]
+        return Finding.ok("redis.memory", text)
+    return Finding.warning(
+        "redis.memory",
+        text,
+        consequence=_("Redis rejects new locks when its memory is full."),
+        fix=_("Increase maxmemory, or move the locks to a separate server."),
+    )
 
 
-def evaluate_persistence(server: RedisServer) -> list[Finding]:
+def _persistence(server: RedisServer) -> Finding | None:
     """Warn if a restart would lose held locks."""
     if server.info is None:
-        return []
+        return None
     saves = server.setting("save")
     if server.number("aof_enabled"):
-        text = _("persistence: append-only file")
-        return [Finding(code="redis.persistence", level=OK, subject=server.subject, text=text)]
+        return Finding.ok("redis.persistence", _("persistence: append-only file"))
     text = _("no append-only file, snapshots only") if saves else _("persistence is disabled")
     if saves is None:
         text = _("no append-only file, snapshot settings unknown")
-    return [
-        Finding(
-            code="redis.persistence",
-            level=WARNING,
-            subject=server.subject,
-            text=text,
-            consequence=_(
-                "A restart loses held locks. The database still prevents duplicate runs, "
-                "but lock() has no such fallback."
-            ),
-            fix=_("Set appendonly yes and appendfsync everysec."),
-        )
-    ]
+    return Finding.warning(
+        "redis.persistence",
+        text,
+        consequence=_(
+            "A restart loses held locks. The database still prevents duplicate runs, "
+            "but lock() has no such fallback."
+        ),
+        fix=_("Set appendonly yes and appendfsync everysec."),
+    )
 
 
-def evaluate_saving(server: RedisServer) -> list[Finding]:
+def _saving(server: RedisServer) -> Finding | None:
     """Report failed saves, which make Redis reject locks or risk losing them."""
     failed = [
         key
@@ -212,132 +183,113 @@ def evaluate_saving(server: RedisServer) -> list[Finding]:
         if server.text(key) not in ("", "ok")
     ]
     if not failed:
-        return []
+        return None
     ignores_errors = server.setting("stop-writes-on-bgsave-error") == "no"
     rejects_writes = "aof_last_write_status" in failed or not ignores_errors
-    return [
-        Finding(
-            code="redis.saving",
-            level=PROBLEM if rejects_writes else WARNING,
-            subject=server.subject,
-            text=_("the last save to disk failed: %s") % ", ".join(failed),
-            consequence=_("Redis rejects all locks with MISCONF until a save succeeds.")
-            if rejects_writes
-            else _("A restart loses held locks."),
-            fix=_(
-                "Free disk space or fix the data directory's permissions. See the Redis log "
-                "for details."
-            ),
-        )
-    ]
+    return Finding(
+        code="redis.saving",
+        level=PROBLEM if rejects_writes else WARNING,
+        text=_("the last save to disk failed: %s") % ", ".join(failed),
+        consequence=_("Redis rejects all locks with MISCONF until a save succeeds.")
+        if rejects_writes
+        else _("A restart loses held locks."),
+        fix=_(
+            "Free disk space or fix the data directory's permissions. See the Redis log "
+            "for details."
+        ),
+    )
 
 
-def evaluate_replicas(server: RedisServer) -> list[Finding]:
+def _replicas(server: RedisServer) -> Finding | None:
     """Warn if a failover could silently lose recent locks."""
     count = server.number("connected_slaves")
     if not count or server.text("role") != "master":
-        return []
+        return None
     params = {"count": count, "least": server.setting("min-replicas-to-write") or "0"}
     text = _("replicas: %(count)d, min-replicas-to-write %(least)s") % params
     lagging = [key for key in map("slave{}".format, range(count)) if _is_lagging(server, key)]
     if lagging:
         text += ", " + _("lagging: %d") % len(lagging)
     if params["least"] != "0" and not lagging:
-        return [Finding(code="redis.replicas", level=OK, subject=server.subject, text=text)]
-    return [
-        Finding(
-            code="redis.replicas",
-            level=WARNING,
-            subject=server.subject,
-            text=text,
-            consequence=_(
-                "A failover can lose recent locks: an isolated primary keeps granting "
-                "locks that never reach its replicas."
-            ),
-            fix=_(
-                "Set min-replicas-to-write 1 and min-replicas-max-lag 10, and fix lagging replicas."
-            ),
-        )
-    ]
+        return Finding.ok("redis.replicas", text)
+    return Finding.warning(
+        "redis.replicas",
+        text,
+        consequence=_(
+            "A failover can lose recent locks: an isolated primary keeps granting "
+            "locks that never reach its replicas."
+        ),
+        fix=_("Set min-replicas-to-write 1 and min-replicas-max-lag 10, and fix lagging replicas."),
+    )
 
 
-def evaluate_access(server: RedisServer) -> list[Finding]:
+def _access(server: RedisServer) -> Finding | None:
     """Report a server that is open to the network without authentication."""
     if server.has_password is None:
-        return []
+        return None
     if server.has_password:
-        text = _("authentication is required")
-        return [Finding(code="redis.access", level=OK, subject=server.subject, text=text)]
+        return Finding.ok("redis.access", _("authentication is required"))
     if server.is_local and not _is_exposed(server):
-        text = _("no password, local access only")
-        return [Finding(code="redis.access", level=OK, subject=server.subject, text=text)]
-    return [
-        Finding(
-            code="redis.access",
-            level=PROBLEM,
-            subject=server.subject,
-            text=_("no password, and reachable over the network at %s") % server.address
-            if not server.is_local
-            else _("no password, protected-mode is off, and listening on %s")
-            % (server.setting("bind") or "*"),
-            consequence=_("Anyone who can reach the port can acquire, release or forge locks."),
-            fix=_("Set a password or ACL users, and restrict access with a firewall."),
-        )
-    ]
+        return Finding.ok("redis.access", _("no password, local access only"))
+    return Finding.problem(
+        "redis.access",
+        _("no password, and reachable over the network at %s") % server.address
+        if not server.is_local
+        else _("no password, protected-mode is off, and listening on %s")
+        % (server.setting("bind") or "*"),
+        consequence=_("Anyone who can reach the port can acquire, release or forge locks."),
+        fix=_("Set a password or ACL users, and restrict access with a firewall."),
+    )
 
 
-def evaluate_encryption(server: RedisServer) -> list[Finding]:
+def _encryption(server: RedisServer) -> Finding | None:
     """Warn about a remote connection without TLS."""
     if server.is_local:
-        return []
+        return None
     if server.is_encrypted:
-        text = _("the connection uses TLS")
-        return [Finding(code="redis.encryption", level=OK, subject=server.subject, text=text)]
-    return [
-        Finding(
-            code="redis.encryption",
-            level=WARNING,
-            subject=server.subject,
-            text=_("the connection to %s is not encrypted") % server.address,
-            consequence=_(
-                "Anyone who can intercept the traffic can read the password and control the locks."
-            ),
-            fix=_("Use rediss:// in LOCATION, or a private network."),
-        )
-    ]
+        return Finding.ok("redis.encryption", _("the connection uses TLS"))
+    return Finding.warning(
+        "redis.encryption",
+        _("the connection to %s is not encrypted") % server.address,
+        consequence=_(
+            "Anyone who can intercept the traffic can read the password and control the locks."
+        ),
+        fix=_("Use rediss:// in LOCATION, or a private network."),
+    )
 
 
-def evaluate_clients(server: RedisServer) -> list[Finding]:
+def _clients(server: RedisServer) -> Finding | None:
     """Warn if the server is close to its connection limit."""
     limit, used = server.number("maxclients"), server.number("connected_clients")
     if not limit or used < limit * _NEARLY_FULL:
-        return []
-    return [
-        Finding(
-            code="redis.clients",
-            level=WARNING,
-            subject=server.subject,
-            text=_("%(used)s of %(limit)s connections in use")
-            % {"used": group_digits(used), "limit": group_digits(limit)},
-            consequence=_("A node that cannot connect works without locks."),
-            fix=_("Increase maxclients, or decrease max_connections in CACHES."),
-        )
-    ]
+        return None
+    return Finding.warning(
+        "redis.clients",
+        _("%(used)s of %(limit)s connections in use")
+        % {"used": group_digits(used), "limit": group_digits(limit)},
+        consequence=_("A node that cannot connect works without locks."),
+        fix=_("Increase maxclients, or decrease max_connections in CACHES."),
+    )
 
 
-SERVER_RULES: tuple[Callable[[RedisServer], list[Finding]], ...] = (
-    evaluate_version,
-    evaluate_readable,
-    evaluate_role,
-    evaluate_eviction,
-    evaluate_memory,
-    evaluate_persistence,
-    evaluate_saving,
-    evaluate_replicas,
-    evaluate_access,
-    evaluate_encryption,
-    evaluate_clients,
+_SERVER_RULES = (
+    _version,
+    _readable,
+    _role,
+    _eviction,
+    _memory,
+    _persistence,
+    _saving,
+    _replicas,
+    _access,
+    _encryption,
+    _clients,
 )
+
+
+def evaluate_server(server: RedisServer) -> list[Finding]:
+    findings = filter(None, (rule(server) for rule in _SERVER_RULES))
+    return [dataclasses.replace(finding, subject=server.subject) for finding in findings]
 
 
 def evaluate_latency(subject: str, measured_ms: Sequence[float]) -> Finding:
@@ -351,12 +303,11 @@ def evaluate_latency(subject: str, measured_ms: Sequence[float]) -> Finding:
     }
     text = _("latency: median %(p50)s ms, p99 %(p99)s ms (pings: %(count)d)") % params
     if p99 <= LATENCY_LIMIT_MS:
-        return Finding(code="redis.latency", level=OK, subject=subject, text=text)
-    return Finding(
-        code="redis.latency",
-        level=WARNING,
+        return Finding.ok("redis.latency", text, subject=subject)
+    return Finding.warning(
+        "redis.latency",
+        text,
         subject=subject,
-        text=text,
         consequence=_("Redis latency adds to the start delay of every run."),
         fix=_(
             "Check for slow commands, swapping and background saves (redis-cli --latency), or "
@@ -369,12 +320,11 @@ def evaluate_clock(subject: str, offset_seconds: float) -> Finding:
     """Warn about clock skew between Redis and the database."""
     text = _("clock offset from the database: %+d ms") % round(offset_seconds * 1000)
     if abs(offset_seconds) <= CLOCK_LIMIT_SECONDS:
-        return Finding(code="redis.clock", level=OK, subject=subject, text=text)
-    return Finding(
-        code="redis.clock",
-        level=WARNING,
+        return Finding.ok("redis.clock", text, subject=subject)
+    return Finding.warning(
+        "redis.clock",
+        text,
         subject=subject,
-        text=text,
         consequence=_(
             "Locks expire by this clock, so a clock jump makes them expire early or late. "
             "The database still prevents duplicate runs."
@@ -387,13 +337,12 @@ def evaluate_stuck(subject: str, names: Sequence[str]) -> Finding:
     """Warn about locks that never expire."""
     if not names:
         text = _("every lock has a TTL")
-        return Finding(code="redis.stuck", level=OK, subject=subject, text=text)
-    return Finding(
-        code="redis.stuck",
-        level=WARNING,
-        subject=subject,
-        text=_("locks without a TTL: %(count)d (%(names)s)")
+        return Finding.ok("redis.stuck", text, subject=subject)
+    return Finding.warning(
+        "redis.stuck",
+        _("locks without a TTL: %(count)d (%(names)s)")
         % {"count": len(names), "names": ", ".join(names[:3])},
+        subject=subject,
         consequence=_("Affected schedules start late every time, and lock() never succeeds."),
         fix=_("Release them: python manage.py schedulerctl locks release NAME --reason TEXT"),
     )
@@ -417,7 +366,7 @@ def evaluate_quorum(
 def _reachability(count: int, total: int) -> Finding:
     text = _("%(count)d of %(total)d instances are reachable") % {"count": count, "total": total}
     if count == total:
-        return Finding(code="quorum.instances", level=OK, text=text)
+        return Finding.ok("quorum.instances", text)
     is_lost = count <= total // 2
     return Finding(
         code="quorum.instances",
@@ -439,12 +388,11 @@ def _independence(reachable: Mapping[str, RedisServer]) -> list[Finding]:
     shared = sorted(", ".join(aliases) for aliases in by_run_id.values() if len(aliases) > 1)
     if not shared:
         text = _("each alias uses a separate server")
-        return [Finding(code="quorum.independent", level=OK, text=text)] if by_run_id else []
+        return [Finding.ok("quorum.independent", text)] if by_run_id else []
     return [
-        Finding(
-            code="quorum.independent",
-            level=PROBLEM,
-            text=_("aliases that share a server: %s") % "; ".join(shared),
+        Finding.problem(
+            "quorum.independent",
+            _("aliases that share a server: %s") % "; ".join(shared),
             consequence=_(
                 "One server has several votes, so a single failure can break the quorum or "
                 "allow two holders."
@@ -454,25 +402,20 @@ def _independence(reachable: Mapping[str, RedisServer]) -> list[Finding]:
     ]
 
 
-def _recent_restarts(reachable: Mapping[str, RedisServer], ttl_seconds: float) -> list[Finding]:
+def _recent_restarts(reachable: Mapping[str, RedisServer], ttl_seconds: float) -> Iterator[Finding]:
     restarted = [
         alias
         for alias, server in reachable.items()
         if server.info is not None and server.number("uptime_in_seconds") <= ttl_seconds
     ]
     if not restarted:
-        return []
-    return [
-        Finding(
-            code="quorum.restarted",
-            level=WARNING,
-            text=_("restarted within the last TTL: %s") % ", ".join(restarted),
-            consequence=_(
-                "A restarted instance may have lost locks, so it does not vote for one TTL."
-            ),
-            fix=_("If the restart was unexpected, check the Redis log."),
-        )
-    ]
+        return
+    yield Finding.warning(
+        "quorum.restarted",
+        _("restarted within the last TTL: %s") % ", ".join(restarted),
+        consequence=_("A restarted instance may have lost locks, so it does not vote for one TTL."),
+        fix=_("If the restart was unexpected, check the Redis log."),
+    )
 
 
 def _is_lagging(server: RedisServer, key: str) -> bool:

@@ -7,34 +7,37 @@ from collections.abc import Callable, Iterable
 from django.db import DatabaseError, InterfaceError
 from django.utils.translation import gettext as _
 
-from distcron_app.checks.doctor.admin import check_admin
 from distcron_app.checks.doctor.celery import check_celery
-from distcron_app.checks.doctor.database import check_database
+from distcron_app.checks.doctor.database import check_database, check_sessions
 from distcron_app.checks.doctor.database_rules import DatabaseInfo, evaluate_connections
 from distcron_app.checks.doctor.host import check_disk, check_open_files
 from distcron_app.checks.doctor.imports import check_imports
-from distcron_app.checks.doctor.long_jobs import check_killed_drains, check_long_jobs
-from distcron_app.checks.doctor.nodes import check_nodes, evaluate_clocks
+from distcron_app.checks.doctor.nodes import (
+    check_nodes,
+    check_shared_locks,
+    evaluate_clocks,
+    take_growth_warnings,
+)
 from distcron_app.checks.doctor.notifications import check_alerting, check_notifications
 from distcron_app.checks.doctor.redis import Progress, check_redis
 from distcron_app.checks.doctor.schedules import check_schedules, count_in_separate_processes
-from distcron_app.checks.doctor.sessions import check_sessions
-from distcron_app.checks.doctor.shared_locks import check_shared_locks
-from distcron_app.checks.doctor.shutdown import check_shutdown
-from distcron_app.checks.doctor.system_checks import run_deployment_checks, run_system_checks
-from distcron_app.checks.doctor.timing import evaluate_timing
-from distcron_app.checks.doctor.trigger import check_trigger
-from distcron_app.checks.doctor.worker_memory import take_growth_warnings
+from distcron_app.checks.doctor.shutdown import check_killed_drains, check_long_jobs, check_shutdown
+from distcron_app.checks.doctor.system_checks import (
+    check_admin,
+    run_deployment_checks,
+    run_system_checks,
+)
+from distcron_app.checks.doctor.timing import check_trigger, evaluate_timing
 from distcron_app.clock import Clock
 from distcron_app.conf import Config, get_config
 from distcron_app.conf import setting_errors as setting_problems
 from distcron_app.database.instants import database_now
-from distcron_app.jobs.tasks.django_tasks import is_task_job
+from distcron_app.jobs.workloads import SCHEDULES, workload_of
 from distcron_app.models import Node
 from distcron_app.notifications.events import has_recipients
 from distcron_app.queries.cluster import node_warnings
 from distcron_app.queries.cluster.nodes import read_membership
-from distcron_app.queries.findings import WARNING, Finding
+from distcron_app.queries.findings import Finding
 
 
 def diagnose(
@@ -113,9 +116,9 @@ def _check_schedules_and_alerts(config: Config) -> list[Finding]:
 
 
 def _all_slots(node: Node) -> int:
-    """Return a node's slots, with those that it has in addition if its code has tasks."""
-    has_tasks = not node.is_celery and any(map(is_task_job, node.jobs or ()))
-    return node.slots * 2 if has_tasks else node.slots
+    """Return a node's slots, of which it has a set for each workload in its code."""
+    workloads = {SCHEDULES, *map(workload_of, () if node.is_celery else node.jobs or ())}
+    return int(node.slots * len(workloads))
 
 
 def _check_live_nodes(config: Config, info: DatabaseInfo, offset_ms: int) -> list[Finding]:
@@ -147,10 +150,9 @@ def _run_or_warn(area: str, check: Callable[[], Iterable[Finding]]) -> list[Find
         return list(check())
     except (DatabaseError, InterfaceError) as error:
         return [
-            Finding(
-                code=f"{area}.readable",
-                level=WARNING,
-                text=_("could not be read: %s") % str(error).strip().partition("\n")[0],
+            Finding.warning(
+                f"{area}.readable",
+                _("could not be read: %s") % str(error).strip().partition("\n")[0],
                 consequence=_("These checks were skipped."),
                 fix=_("Fix the database errors first."),
             )

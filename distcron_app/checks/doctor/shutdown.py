@@ -1,4 +1,4 @@
-"""Check that the process manager gives a node enough time to drain.
+"""Check that a node has enough time to drain, from its process manager and for its jobs.
 
 Supervisor and systemd kill a process that does not exit in time. Their configuration is checked if
 this user can read it. The Kubernetes grace period is not visible from inside a pod.
@@ -9,15 +9,20 @@ from __future__ import annotations
 import configparser
 import dataclasses
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from django.utils.translation import gettext as _
 
 from distcron_app.conf import Config
 from distcron_app.conf.constants import CANCEL_GRACE_SECONDS
+from distcron_app.formatting import format_duration
+from distcron_app.jobs import registry
+from distcron_app.models import Node, Schedule
 from distcron_app.parsing.durations import parse_duration
-from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
+from distcron_app.queries.cluster.versions import shorten_names
+from distcron_app.queries.findings import PROBLEM, WARNING, Finding
+from distcron_app.queries.history.durations import with_longest_recent
 
 _COMMAND = "runscheduler"
 _SUPERVISOR_PATHS = (
@@ -80,10 +85,9 @@ def check_shutdown(config: Config, supervisor_conf: str = "") -> list[Finding]:
     if supervisor_conf and not findings:
         text = _("%s: no program runs runscheduler") % supervisor_conf
         findings = [
-            Finding(
-                code="stopping.wait",
-                level=WARNING,
-                text=text,
+            Finding.warning(
+                "stopping.wait",
+                text,
                 consequence=_("Cannot verify that jobs have time to finish on shutdown."),
                 fix=_("Pass the file with the [program:…] section to --supervisor-conf."),
             )
@@ -101,11 +105,10 @@ def evaluate_service(service: Service, drain_seconds: float | None) -> Finding:
     if service.stop_signal not in _DRAINING_SIGNALS:
         return _wrong_signal(service)
     if service.stop_seconds is None:
-        return Finding(
-            code="stopping.wait",
-            level=WARNING,
+        return Finding.warning(
+            "stopping.wait",
+            _("%s is not a valid number of seconds") % service.setting,
             subject=service.name,
-            text=_("%s is not a valid number of seconds") % service.setting,
             consequence=_("Cannot verify that jobs have time to finish on shutdown."),
             fix=_("Make sure that it is more than %g s.") % advised,
         )
@@ -127,7 +130,7 @@ def evaluate_service(service: Service, drain_seconds: float | None) -> Finding:
             is_advice=True,
         )
     if service.stop_seconds > needed:
-        return Finding(code="stopping.wait", level=OK, subject=service.name, text=text)
+        return Finding.ok("stopping.wait", text, subject=service.name)
     # With the default drain period, only the jobs that outlast the stop timeout are at risk.
     is_enough_for_most = service.stop_seconds > config.short_drain_seconds + CANCEL_GRACE_SECONDS
     return Finding(
@@ -278,11 +281,62 @@ def _server_seconds(command: str) -> float:
 
 
 def _wrong_signal(service: Service) -> Finding:
-    return Finding(
-        code="stopping.signal",
-        level=PROBLEM,
+    return Finding.problem(
+        "stopping.signal",
+        _("the stop signal is %s") % service.stop_signal,
         subject=service.name,
-        text=_("the stop signal is %s") % service.stop_signal,
         consequence=_("The node does not drain, so its jobs are killed and marked as lost."),
         fix=_("Use TERM: set stopsignal in Supervisor or KillSignal in systemd."),
     )
+
+
+def check_long_jobs(config: Config, alive: Sequence[Node]) -> list[Finding]:
+    """Warn about jobs whose recent runs took longer than a node's drain period.
+
+    Nodes with ``--hot-restart`` are left out.
+    """
+    periods = {
+        node: node.drain_seconds
+        for node in alive
+        if node.is_here and node.takes_runs and not node.parent_id
+        if node.drain_seconds is not None
+    }
+    # Skip the check if cron or a platform starts the nodes periodically, because a deploy does not
+    # restart those.
+    if not periods or config.trigger_interval_seconds:
+        return []
+    tasks = [job.name for job in registry.all_jobs() if job.django_task]
+    active = Schedule.objects.here().filter(state=Schedule.State.ACTIVE)
+    on_nodes = active.exclude(queue__in=config.celery_queues).exclude(job__in=tasks)
+    rows = with_longest_recent(on_nodes).values_list("longest", "key", "job", "queue")
+    jobs: list[str] = []
+    labels: set[str] = set()
+    for seconds, key, job, queue in sorted(rows, reverse=True):
+        if short := [n for n in periods if periods[n] < seconds and n.may_run(job, queue)]:
+            jobs.append(f"{key} ({format_duration(seconds)})")
+            labels.update(f"{node.name} ({format_duration(periods[node])})" for node in short)
+    params = {"jobs": shorten_names(jobs), "nodes": shorten_names(sorted(labels))}
+    finding = Finding.advice(
+        "stopping.long_jobs",
+        _("recent runs of %(jobs)s took longer than the drain period of %(nodes)s") % params,
+        consequence=_("A deploy can stop these jobs before they have finished."),
+        fix=_(
+            "Start the nodes with --hot-restart and deploy with schedulerctl restart, or increase "
+            "the drain period (DRAIN_SECONDS) and the service's stop timeout."
+        ),
+    )
+    return [finding] if jobs else []
+
+
+def check_killed_drains() -> list[Finding]:
+    """Warn about nodes that were killed while draining. Their rows are kept for a day."""
+    killed = Node.objects.killed_while_draining().here().order_by("name")
+    names = list(killed.values_list("name", flat=True).distinct())
+    finding = Finding.advice(
+        "stopping.killed",
+        _("killed while draining"),
+        subject=shorten_names(names),
+        consequence=_("Its running jobs were interrupted."),
+        fix=_("Increase the stop timeout of the container or service, or lower --drain-seconds."),
+    )
+    return [finding] if names else []

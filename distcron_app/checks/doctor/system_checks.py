@@ -1,13 +1,16 @@
-"""Report Django system check messages as findings."""
+"""Health checks of the project's setup: Django's system checks, and the admin's registration."""
 
 from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterable, Iterator
 
+from django.apps import apps
+from django.conf import settings
 from django.core import checks
 from django.utils.translation import gettext as _
 
+from distcron_app.conf.routes import admin_url
 from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
 
 
@@ -40,11 +43,23 @@ def evaluate_messages(
         if message.level >= checks.WARNING and not message.is_silenced()
     ]
     if not shown:
-        yield Finding(code=code, level=OK, text=_("system checks passed"))
+        yield Finding.ok(code, _("system checks passed"))
     for message in shown:
         yield Finding(
             code=message.id or code,
             level=PROBLEM if message.level >= checks.ERROR else WARNING,
             text=str(message.msg),
             fix=str(message.hint or ""),
+        )
+
+
+def check_admin() -> Iterator[Finding]:
+    """Warn if the project uses the admin, but no site in its URLconf has any of the models."""
+    has_admin = apps.is_installed("django.contrib.admin") and hasattr(settings, "ROOT_URLCONF")
+    if has_admin and not admin_url("app_list", "distcron"):
+        yield Finding.warning(
+            "admin.registered",
+            _("no admin site in the URLconf has distcron's pages"),
+            consequence=_("Schedules cannot be added or edited in the browser."),
+            fix=_("Call distcron_app.admin.register(site) before you use site.urls."),
         )

@@ -23,7 +23,7 @@ from distcron_app.queries.cluster.versions import (
     shorten_names,
     version_warning,
 )
-from distcron_app.queries.findings import OK, WARNING, Finding
+from distcron_app.queries.findings import Finding
 from distcron_app.queries.run_explanations.upcoming import describe_unserved_queue
 
 VERSIONS = "nodes.versions"
@@ -55,12 +55,11 @@ def _mixed_versions(members: Membership) -> Iterator[Finding]:
     if len({node.version for node in members.live if not node.retired_at}) <= 1:
         # The schedulers all report the same version, so the difference is only among Celery
         # workers. That does not fail doctor --strict.
-        yield Finding(code=VERSIONS, level=OK, text=text)
+        yield Finding.ok(VERSIONS, text)
     else:
-        yield Finding(
-            code=VERSIONS,
-            level=WARNING,
-            text=text,
+        yield Finding.warning(
+            VERSIONS,
+            text,
             consequence=_("Jobs that older nodes do not have must wait for an upgraded node."),
             fix=_("Upgrade the remaining nodes."),
         )
@@ -74,10 +73,9 @@ def _mixed_zone_data(members: Membership) -> Iterator[Finding]:
     versions = {node.zone_data for node in members.live if node.zone_data and not node.retired_at}
     if len(versions) > 1:
         message = _("nodes use different time zone data: %s; update the tzdata package")
-        yield Finding(
-            code=ZONE_DATA,
-            level=WARNING,
-            text=message % ", ".join(sorted(versions, reverse=True)),
+        yield Finding.warning(
+            ZONE_DATA,
+            message % ", ".join(sorted(versions, reverse=True)),
             consequence=_(
                 "Nodes compute different run times for time zones whose rules have changed."
             ),
@@ -87,13 +85,11 @@ def _mixed_zone_data(members: Membership) -> Iterator[Finding]:
 
 def _old_code(members: Membership) -> Iterator[Finding]:
     for old in find_old_code(members):
-        yield Finding(
-            code=OLD_CODE,
-            level=WARNING,
-            text=old.text,
+        yield Finding.advice(
+            OLD_CODE,
+            old.text,
             consequence=_("Jobs may run without the changes of the last deploy."),
             fix=old.fix,
-            is_advice=True,
         )
 
 
@@ -111,26 +107,23 @@ def _other_settings(members: Membership) -> Iterator[Finding]:
         if differing and not is_foreign(node):
             names.setdefault(", ".join(differing), set()).add(node.name)
     for keys, group in sorted(names.items()):
-        yield Finding(
-            code=OTHER_SETTINGS,
-            level=WARNING,
+        yield Finding.advice(
+            OTHER_SETTINGS,
+            _("started with other settings than this process: %s") % keys,
             subject=shorten_names(sorted(group)),
-            text=_("started with other settings than this process: %s") % keys,
             consequence=_("The other checks may not apply to these nodes' locks and alerts."),
             fix=_(
                 "Give the nodes and this process the same settings module and environment "
                 "variables, and restart the runscheduler service."
             ),
-            is_advice=True,
         )
 
 
 def _unreachable_sleeper(members: Membership) -> Iterator[Finding]:
     if any(node.is_here for node in members.sleeping) and not can_wake_host():
-        yield Finding(
-            code=WAKEUP,
-            level=WARNING,
-            text=_("the sleeping node cannot be woken through %s") % get_valid_config().lock_path,
+        yield Finding.warning(
+            WAKEUP,
+            _("the sleeping node cannot be woken through %s") % get_valid_config().lock_path,
             consequence=_("Changes and manual runs from here wait for up to an hour."),
             fix=_(
                 "Check that its command is still running. Use the node's host and user, or set "
@@ -144,25 +137,22 @@ def _paused(members: Membership) -> Iterator[Finding]:
     """Warn about each paused node in this environment, which the other checks count as alive."""
     for pause in members.pauses:
         if pause.environment == current_environment().stamp:
-            yield Finding(
-                code=PAUSED,
-                level=WARNING,
+            yield Finding.advice(
+                PAUSED,
+                _("the node is paused") + f": “{pause.reason}”",
                 subject=pause.name,
-                text=_("the node is paused") + f": “{pause.reason}”",
                 consequence=_("Runs that no other node can take do not start."),
                 fix=_("To resume it, run: python manage.py schedulerctl resume-node %s")
                 % shlex.quote(pause.name),
-                is_advice=True,
             )
 
 
 def _unserved_queues(members: Membership) -> Iterator[Finding]:
     for queue, count in unserved_queues(members.assigned):
-        yield Finding(
-            code=UNSERVED_QUEUE,
-            level=WARNING,
+        yield Finding.warning(
+            UNSERVED_QUEUE,
+            describe_unserved_queue(queue, count),
             subject=queue,
-            text=describe_unserved_queue(queue, count),
             consequence=_("Runs in this queue will start late or be skipped as misfires."),
             fix=_("Start a node for this queue, or move the schedules to another queue."),
         )

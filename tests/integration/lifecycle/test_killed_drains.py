@@ -4,7 +4,7 @@ import pytest
 from django.core import mail
 
 from distcron_app import lifecycle
-from distcron_app.checks.doctor.long_jobs import check_killed_drains
+from distcron_app.checks.doctor.shutdown import check_killed_drains
 from distcron_app.conf import get_config
 from distcron_app.lifecycle import nodes
 from distcron_app.models import Attempt, Run

@@ -13,9 +13,9 @@ from django.urls import reverse
 from django.utils.html import strip_tags
 
 from distcron_app import every
-from distcron_app.checks.doctor.long_jobs import check_long_jobs
+from distcron_app.checks.doctor.nodes import wait_for_nodes
 from distcron_app.checks.doctor.runner import diagnose
-from distcron_app.checks.doctor.waiting import wait_for_nodes
+from distcron_app.checks.doctor.shutdown import check_long_jobs
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.conf.routes import page_url

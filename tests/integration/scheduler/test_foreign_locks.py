@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from distcron_app.checks.doctor.shared_locks import check_shared_locks
+from distcron_app.checks.doctor.nodes import check_shared_locks
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now

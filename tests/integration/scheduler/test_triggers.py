@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 from django.urls import reverse
 
-from distcron_app.checks.doctor.trigger import check_trigger
+from distcron_app.checks.doctor.timing import check_trigger
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now

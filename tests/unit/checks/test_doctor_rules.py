@@ -22,11 +22,11 @@ from distcron_app.checks.doctor.database_rules import (
 from distcron_app.checks.doctor.host import evaluate_disk, evaluate_open_files, needed_files
 from distcron_app.checks.doctor.nodes import evaluate_clocks, evaluate_nodes, evaluate_one_machine
 from distcron_app.checks.doctor.redis_rules import (
-    SERVER_RULES,
     RedisServer,
     evaluate_clock,
     evaluate_latency,
     evaluate_quorum,
+    evaluate_server,
     evaluate_stuck,
 )
 from distcron_app.checks.doctor.schedules import (
@@ -100,12 +100,8 @@ def instance(
     return RedisServer(**(values | facts))
 
 
-def evaluated(seen: RedisServer) -> list[Finding]:
-    return [finding for judge in SERVER_RULES for finding in judge(seen)]
-
-
 def test_healthy_local_redis_passes() -> None:
-    assert levels(evaluated(instance())) == {
+    assert levels(evaluate_server(instance())) == {
         "redis.version": OK,
         "redis.role": OK,
         "redis.eviction": OK,
@@ -153,13 +149,13 @@ def test_healthy_local_redis_passes() -> None:
     ],
 )
 def test_each_bad_redis_setting_gives_one_finding(seen: RedisServer, code: str, level: str) -> None:
-    assert not_ok(evaluated(seen)) == {code: level}
+    assert not_ok(evaluate_server(seen)) == {code: level}
 
 
 def test_a_redis_over_the_network_without_password_and_encryption() -> None:
     seen = instance(address="10.0.0.5:6379", is_local=False)
 
-    assert not_ok(evaluated(seen)) == {"redis.access": PROBLEM, "redis.encryption": WARNING}
+    assert not_ok(evaluate_server(seen)) == {"redis.access": PROBLEM, "redis.encryption": WARNING}
 
 
 def test_a_redis_over_the_network_with_password_and_encryption() -> None:
@@ -171,8 +167,8 @@ def test_a_redis_over_the_network_with_password_and_encryption() -> None:
         config={"bind": "10.0.0.5", "protected-mode": "no"},
     )
 
-    assert not_ok(evaluated(seen)) == {}
-    assert levels(evaluated(seen))["redis.encryption"] == OK
+    assert not_ok(evaluate_server(seen)) == {}
+    assert levels(evaluate_server(seen))["redis.encryption"] == OK
 
 
 @pytest.mark.parametrize(
@@ -186,7 +182,7 @@ def test_a_redis_over_the_network_with_password_and_encryption() -> None:
 def test_a_redis_without_password_is_fine_if_it_is_only_local(
     config: dict[str, str], level: str
 ) -> None:
-    assert levels(evaluated(instance(config=config)))["redis.access"] == level
+    assert levels(evaluate_server(instance(config=config)))["redis.access"] == level
 
 
 @pytest.mark.parametrize(
@@ -196,23 +192,23 @@ def test_a_redis_without_password_is_fine_if_it_is_only_local(
 def test_redis_6_has_other_rules_for_bind(mode: str, bind: str, level: str) -> None:
     seen = instance({"redis_version": "6.2.6"}, {"protected-mode": mode, "bind": bind})
 
-    assert levels(evaluated(seen))["redis.access"] == level
+    assert levels(evaluate_server(seen))["redis.access"] == level
 
 
 def test_required_replica_acknowledgement_passes() -> None:
     seen = instance({"connected_slaves": 1, "slave0": REPLICA}, {"min-replicas-to-write": "1"})
 
-    assert levels(evaluated(seen))["redis.replicas"] == OK
+    assert levels(evaluate_server(seen))["redis.replicas"] == OK
 
 
 def test_memory_that_is_not_nearly_full_is_fine() -> None:
-    assert levels(evaluated(instance({"maxmemory": 4_000_000})))["redis.memory"] == OK
+    assert levels(evaluate_server(instance({"maxmemory": 4_000_000})))["redis.memory"] == OK
 
 
 def test_valkey_reports_its_own_version() -> None:
     seen = instance({"redis_version": "7.2.4", "valkey_version": "9.1.2"})
 
-    (finding, *_others) = evaluated(seen)
+    (finding, *_others) = evaluate_server(seen)
 
     assert finding.text == "Valkey 9.1.2 at 127.0.0.1:6379"
 
@@ -221,7 +217,7 @@ def test_server_that_denies_inspection_gives_one_warning() -> None:
     seen = instance(info=None, config=None, has_password=None)
     seen = RedisServer(subject=seen.subject, address=seen.address)
 
-    (finding,) = evaluated(seen)
+    (finding,) = evaluate_server(seen)
 
     assert (finding.code, finding.level) == ("redis.readable", WARNING)
     assert finding.text.startswith("INFO / CONFIG GET ")
@@ -231,7 +227,7 @@ def test_info_is_evaluated_without_config_access() -> None:
     seen = instance({"aof_enabled": 0, "maxmemory": 9_000_000, "maxmemory_policy": "allkeys-lru"})
     seen = RedisServer(subject="distcron", info=seen.info, has_password=False)
 
-    assert not_ok(evaluated(seen)) == {
+    assert not_ok(evaluate_server(seen)) == {
         "redis.readable": WARNING,
         "redis.eviction": PROBLEM,
         "redis.persistence": WARNING,

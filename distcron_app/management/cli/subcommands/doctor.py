@@ -15,8 +15,8 @@ from django.utils.translation import gettext_lazy, ngettext
 
 import distcron_app
 from distcron_app.checks.doctor.host import evaluate_start_method
+from distcron_app.checks.doctor.nodes import wait_for_nodes
 from distcron_app.checks.doctor.runner import diagnose
-from distcron_app.checks.doctor.waiting import wait_for_nodes
 from distcron_app.clock import Clock, utc_now
 from distcron_app.conf import get_config, setting_errors
 from distcron_app.jobs.execution.memory import resident_mb

@@ -16,9 +16,12 @@ from datetime import datetime, timedelta
 from itertools import groupby
 from typing import Any
 
-from django.db.models import BooleanField, Case, Exists, F, OuterRef, Q, Subquery, When
+from django.db.models import Case, Exists, F, OuterRef, Q, Subquery, Value, When
+from django.db.models.functions import Coalesce, Greatest
+from django.db.models.lookups import GreaterThanOrEqual
 
-from distcron_app.database.instants import DatabaseNow, UtcDay
+from distcron_app.clock import EPOCH
+from distcron_app.database.instants import DatabaseNow, InstantField, UtcDay
 from distcron_app.database.plans import IndexCondition
 from distcron_app.jobs.tasks.django_tasks import JOB_PREFIX
 from distcron_app.jobs.workloads import TASKS
@@ -62,34 +65,33 @@ def latest_outcome(run_model: Any, schedule: OuterRef, *conditions: Q) -> Subque
     return latest
 
 
-def latest_task_failures(schedule_model: Any) -> Any:
-    """Return the failed and lost runs that are their task's latest outcome. Takes one query."""
-    run_model = schedule_model.runs.rel.related_model
-    own = run_model.objects.filter(schedule=OuterRef("pk"))
-    success = own.filter(state="succeeded").last_finished("finished_at")
-    columns = [
-        own.filter(state=state).last_finished(column)
-        for state in run_model.BROKEN_STATES
-        for column in ("finished_at", "pk")
-    ]
-    tasks, ids = schedule_model.objects.of(TASKS).order_by(), []
-    for succeeded_at, *row in tasks.values_list(success, *columns):
-        failures = [end for end in zip(row[::2], row[1::2], strict=True) if end[1] is not None]
-        if failures and (succeeded_at is None or max(failures)[0] >= succeeded_at):
-            ids.append(max(failures)[1])
-    return run_model.objects.filter(pk__in=ids)
+def latest_task_failure(run_model: Any, schedule: OuterRef) -> Case:
+    """Return an expression for the id of a task's latest outcome, or NULL if that is no failure."""
+
+    def last(state: str, column: str) -> Any:
+        return run_model.objects.filter(schedule=schedule, state=state).last_finished(column)
+
+    succeeded, failed, lost = (
+        Coalesce(last(state, "finished_at"), Value(EPOCH, InstantField()))
+        for state in ("succeeded", "failed", "lost")
+    )
+    return Case(
+        When(GreaterThanOrEqual(failed, Greatest(lost, succeeded)), then=last("failed", "pk")),
+        When(GreaterThanOrEqual(lost, succeeded), then=last("lost", "pk")),
+    )
 
 
 def is_failing(schedule_model: Any) -> Any:
     """Return a filter for a queryset of schedules that matches the failing ones."""
-    run_model = schedule_model.runs.rel.related_model
-    latest = run_model.objects.filter(pk=latest_outcome(run_model, OuterRef(OuterRef("pk"))))
-    has_failed = Exists(open_failures(latest))
+    run_model, schedule = schedule_model.runs.rel.related_model, OuterRef(OuterRef("pk"))
+
+    def is_open(latest: Any) -> Exists:
+        return Exists(open_failures(run_model.objects.filter(pk=latest(run_model, schedule))))
+
     if not TASKS.is_used:
-        return has_failed
-    tasks = open_failures(latest_task_failures(schedule_model)).values("schedule")
-    of_task = When(job__startswith=JOB_PREFIX, then=Q(pk__in=tasks))
-    return Case(of_task, default=has_failed, output_field=BooleanField())
+        return is_open(latest_outcome)
+    of_task = When(job__startswith=JOB_PREFIX, then=is_open(latest_task_failure))
+    return Case(of_task, default=is_open(latest_outcome))
 
 
 def open_failures(latest: Any) -> Any:

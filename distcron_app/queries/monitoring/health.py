@@ -20,7 +20,7 @@ from distcron_app.locks.levels import get_backend
 from distcron_app.models import Incident, Notification, Run, Schedule
 from distcron_app.models.failing import (
     latest_outcome,
-    latest_task_failures,
+    latest_task_failure,
     outcomes,
     unacknowledged_failures,
 )
@@ -166,9 +166,9 @@ def failing_outcomes() -> Any:
         return unacknowledged_failures(_latest_failures(Run.objects.all(), Schedule.objects.all()))
     of_schedules = _latest_failures(Run.objects.of(SCHEDULES), Schedule.objects.of(SCHEDULES))
     ids = [*of_schedules.filter(state__in=Run.BROKEN_STATES).values_list("pk", flat=True)]
-    return unacknowledged_failures(
-        latest_task_failures(Schedule) | Run.objects.filter(pk__in=inline_ids(ids))
-    )
+    tasks = Schedule.objects.of(TASKS).order_by()
+    ids += filter(None, tasks.values_list(latest_task_failure(Run, OuterRef("pk")), flat=True))
+    return unacknowledged_failures(Run.objects.filter(pk__in=inline_ids(ids)))
 
 
 def _latest_failures(runs: Any, schedules: Any) -> Any:

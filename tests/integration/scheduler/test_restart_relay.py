@@ -12,7 +12,7 @@ from tests.factories import make_node
 @pytest.mark.django_db
 def test_the_loop_learns_of_a_failed_restart_before_it_is_stored(monkeypatch):
     node, seen = make_node(), []
-    monkeypatch.setattr(hot_restart.restarts, "last_error", lambda parent_id: "no such module")
+    monkeypatch.setattr(hot_restart.node_controls, "last_error", lambda parent_id: "no such module")
 
     def publish_status():
         node.refresh_from_db()

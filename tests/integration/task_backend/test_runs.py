@@ -20,11 +20,10 @@ from distcron_app.lifecycle.repairs.unknown_jobs import UnknownJobRuns
 from distcron_app.locks import wakeup
 from distcron_app.locks.base import new_owner_token
 from distcron_app.models import ChainLink, Notification, NotificationLook, Run, Schedule
-from distcron_app.models.failing import latest_task_failures
 from distcron_app.notifications import scanner, wake_times
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring import queue_lines
-from distcron_app.queries.monitoring.health import failing_runs
+from distcron_app.queries.monitoring.health import failing_outcomes, failing_runs
 from distcron_app.queries.monitoring.stalls import classify_schedules
 from distcron_app.queries.monitoring.task_loads import read_task_loads
 from distcron_app.queries.waiting.excuses import moving_calls
@@ -606,7 +605,7 @@ def test_success_before_or_with_the_last_failure_is_no_recovery(scan, frozen_clo
         run_due()
     frozen_clock.advance(2 * 3600)
     assert [event for event, _key in scan()] == ["failed"]
-    assert Schedule.objects.failing().get() == latest_task_failures(Schedule).get().schedule
+    assert Schedule.objects.failing().get() == failing_outcomes().get().schedule
 
 
 def test_load_adds_up_new_calls_and_retries():

@@ -28,7 +28,7 @@ from distcron_app.scheduler.runs.active_runs import ActiveRuns
 from distcron_app.scheduler.runs.assignments import build_assignment, timed_out_before_start
 from distcron_app.scheduler.runs.outcome_writer import OutcomeWriter
 from distcron_app.scheduler.runs.progress_buffer import ProgressBuffer
-from distcron_app.scheduler.tasks import task_outcomes
+from distcron_app.scheduler.sent_tasks import outcomes
 from distcron_app.scheduler.workers.events import Checkpointed, Progressed
 from distcron_app.testing.clock import clock_at, resolve_time
 from distcron_app.testing.execution import commit_callbacks, execute, without_redis
@@ -176,7 +176,7 @@ class _InlineNode:
     def _finish_tasks(self) -> None:
         """Record the outcomes that Celery and Django tasks have reported, without waiting."""
         for run in Run.objects.awaiting_task().here().own().select_related("schedule"):
-            report = task_outcomes.check(run, utc_now(), self._config.task_result_seconds)
+            report = outcomes.check(run, utc_now(), self._config.task_result_seconds)
             if report is None or (result := finish_sent(report)) is None:
                 continue
             if run.pk not in result.retried and report.state != Run.State.LOST:

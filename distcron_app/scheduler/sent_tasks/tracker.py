@@ -38,8 +38,8 @@ from distcron_app.lifecycle.repairs.rejected import store_reduced
 from distcron_app.lifecycle.sent_tasks import finish_sent
 from distcron_app.models import Run, RunQuerySet
 from distcron_app.models.environments import is_own_run, starts_here, unless_label
+from distcron_app.scheduler.sent_tasks import outcomes
 from distcron_app.scheduler.session import NodeSession
-from distcron_app.scheduler.tasks import task_outcomes
 
 logger = logging.getLogger("distcron.tasks")
 
@@ -166,7 +166,7 @@ class TaskTracker:
 
     def _check_all(self, runs: dict[int, Run], now: datetime) -> None:
         revokers: dict[int, Callable[[], None]] = {}
-        readers = {pk: task_outcomes.reader(run) for pk, run in runs.items()}
+        readers = {pk: outcomes.reader(run) for pk, run in runs.items()}
         try:
             for pk, read in self._lookups.call_all(readers):
                 if self._stopping.is_set():
@@ -183,20 +183,20 @@ class TaskTracker:
         self,
         run: Run,
         now: datetime,
-        read: task_outcomes.Reader,
+        read: outcomes.Reader,
         revokers: dict[int, Callable[[], None]],
     ) -> None:
         delay = min((now - run.started_at).total_seconds() / 10, _MAX_POLL_SECONDS)
         if (deadline := timeout_at(run)) is not None:
             delay = min(delay, (deadline - now).total_seconds())
         self._poll_at[run.pk] = self._clock.monotonic() + delay
-        report = task_outcomes.check(run, now, self._session.config.task_result_seconds, read)
+        report = outcomes.check(run, now, self._session.config.task_result_seconds, read)
 
         def write(outcome: Finished) -> None:
             if result := finish_sent(outcome):
                 self._written.append(_Written(run, outcome, result))
                 self._observe(run, outcome)
-                if revoke := task_outcomes.revoker(run, outcome):
+                if revoke := outcomes.revoker(run, outcome):
                     revokers[run.pk] = revoke
 
         if report is not None:

@@ -23,12 +23,12 @@ from distcron_app.conf.recipients import resolve_events, resolve_recipients
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.compiled import Placeholder, compiled
 from distcron_app.database.instants import DatabaseNow, InstantField, SecondsBetween
-from distcron_app.jobs import registry
 from distcron_app.jobs.defined import all_definitions
+from distcron_app.jobs.workloads import TASKS, workload_of_trigger
 from distcron_app.models import DeletedSchedule, Notification, Run, RunQuerySet, Schedule
 from distcron_app.models.environments import is_own_run
 from distcron_app.models.failing import latest_outcome
-from distcron_app.models.runs import IS_AWAITED_TASK, unindexed
+from distcron_app.models.runs import IS_AWAITED_TASK, IS_TASK, unindexed
 from distcron_app.notifications import failed_calls
 from distcron_app.notifications.dropped_times import among_catch_ups, span_of
 from distcron_app.notifications.streaks import reportable_failures
@@ -96,6 +96,10 @@ class _Failure(NamedTuple):
     details: Any
 
     @property
+    def is_call(self) -> bool:
+        return workload_of_trigger(self.trigger).has_calls
+
+    @property
     def is_dropped(self) -> bool:
         return isinstance(self.details, dict) and Run.NEEDS_BACKFILL in self.details
 
@@ -122,7 +126,7 @@ def _own_recipients() -> QuerySet[Any]:
 
 def find_events(config: Config, since: datetime, now: datetime) -> list[DetectedEvent]:
     """Return the unreported events after ``since``. Read-only."""
-    if not _leads(config, current_environment(), registry.has_tasks()).rows(since=since):
+    if not _leads(config, current_environment(), TASKS.is_used).rows(since=since):
         return []
     stored = _Search(Schedule.objects.here(), config, since, now)
     events = [*stored.run_events(), *stored.pauses()]
@@ -174,7 +178,7 @@ def recovering_tasks(environment: Environment | None = None) -> QuerySet[Any]:
     They recover ``STABLE_AFTER`` after ``failed_at``, even if no run ends then.
     """
     alerted = Notification.objects.filter(ended_at=None).order_by().values("schedule")
-    tasks = Schedule.objects.here(environment).tasks().filter(pk__in=alerted).order_by()
+    tasks = Schedule.objects.here(environment).of(TASKS).filter(pk__in=alerted).order_by()
     success_at = _last_end(Run.State.SUCCEEDED, environment)
     return tasks.annotate(failed_at=_last_failure(environment)).filter(failed_at__lt=success_at)
 
@@ -318,7 +322,7 @@ class _Search:
         newest: dict[tuple[int, str], tuple[datetime, int]] = {}
         tasks = set()
         for run in _reportable(failures, audience):
-            if run.trigger == Run.Trigger.TASK:
+            if run.is_call:
                 tasks.add(run.schedule_id)
             else:
                 event = run.state if run.state in Run.BROKEN_STATES else Event.FAILED.value
@@ -498,8 +502,8 @@ class _Search:
             .values_list("pk", "success", "success_at", "failed_recently", "trigger")
             .filter(
                 # A task's calls start in any order, so compare the times of their ends.
-                Q(trigger=Run.Trigger.TASK, success_at__gt=_last_failure())
-                | Q(~Q(trigger=Run.Trigger.TASK), fails=False, success_at__gte=self._since)
+                Q(IS_TASK, success_at__gt=_last_failure())
+                | Q(~IS_TASK, fails=False, success_at__gte=self._since)
             )
         )
         recovered = [each for each in schedules if each[2] > spans[each[0]][1]]
@@ -509,7 +513,8 @@ class _Search:
         audience, history = self._audience(ids), self._history(ids)
         for pk, run_id, at, failed_recently, trigger in recovered:
             # The calls of a task are independent, so one success among failures is no recovery.
-            if failed_recently and (trigger == Run.Trigger.TASK or self._is_flapping(history[pk])):
+            has_calls = workload_of_trigger(trigger).has_calls
+            if failed_recently and (has_calls or self._is_flapping(history[pk])):
                 continue
             # Always resolve an open PagerDuty alert, even if the schedule does not notify on
             # recovery.
@@ -653,7 +658,7 @@ def _reportable(failures: Sequence[_Failure], audience: Mapping[int, _Audience])
     }
     first_runs = {counted[run_id]: run_id for run_id in sorted(counted, reverse=True)}
     limits = {pk: audience[pk].alert_after for pk in first_runs}
-    calls = [run for run in failures if run.pk in counted and run.trigger == Run.Trigger.TASK]
+    calls = [run for run in failures if run.pk in counted and run.is_call]
     calls.sort(key=lambda run: run.finished_at, reverse=True)
     task_starts = {run.schedule_id: run.finished_at for run in calls}
     held = counted.keys() - reportable_failures(first_runs, limits, task_starts)

@@ -20,7 +20,7 @@ from django.utils.translation import gettext_lazy, ngettext, ngettext_lazy
 
 from distcron_app.conf import Config
 from distcron_app.conf.routes import page_url
-from distcron_app.jobs.tasks.django_tasks import is_task_job
+from distcron_app.jobs.workloads import workload_of
 from distcron_app.language import in_own_language
 from distcron_app.models import Incident, Node, Notification, Run
 from distcron_app.models.zones import zone_or_default
@@ -214,7 +214,7 @@ class _EventFormatter:
         self.row = row
         self._data: dict[str, Any] = row.facts
         self._run: int | None = row.facts.get("run")
-        self.is_task = is_task_job(row.facts.get("job", ""))
+        self.workload = workload_of(row.facts.get("job", ""))
         page = ("run", self._run) if self._run else ("schedule", row.schedule_id)
         # An unsynced schedule has a negative id and no page, so link to the overview.
         has_page = self._run or (row.schedule_id or 0) >= 0
@@ -288,8 +288,7 @@ class _EventFormatter:
         data = self._data
         if "slots_taken_by" in data:
             yield _("Waiting"), self.name
-        label = _("Enqueued") if self.is_task else _("Scheduled time")
-        yield label, self._local_time(data.get("scheduled_at"))
+        yield str(self.workload.time_label), self._local_time(data.get("scheduled_at"))
         # Say "First alert" and not "First failure". With ``alert_after``, several runs fail before
         # the first alert.
         since = _("Detected") if self.row.problem else _("First alert")
@@ -416,8 +415,8 @@ def _subject(entries: Sequence[_Entry], events: Sequence[_EventFormatter], confi
         return _with_prefix(headlines, config)
     tasks, counts = Counter[str](), Counter[str]()
     for each in events:
-        is_task = each.is_task and each.event in _TASK_COUNTS
-        (tasks if is_task else counts)[each.event] += each.call_count or 1
+        counts_calls = each.workload.has_calls and each.event in _TASK_COUNTS
+        (tasks if counts_calls else counts)[each.event] += each.call_count or 1
     parts = [str(_COUNTS[event] % counts[event]) for event in _COUNTS if counts[event]]
     parts += [str(_TASK_COUNTS[event] % tasks[event]) for event in _TASK_COUNTS if tasks[event]]
     return _with_prefix(", ".join(parts), config)

@@ -24,6 +24,7 @@ from distcron_app.database.compiled import compiled
 from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.db import atomic, connection, db_alias
 from distcron_app.language import in_own_language
+from distcron_app.lifecycle.repairs.labels import remove_label
 from distcron_app.models import (
     DeletedSchedule,
     Incident,
@@ -44,7 +45,6 @@ from distcron_app.notifications.events import (
     find_events,
     has_recipients,
 )
-from distcron_app.notifications.handover import release_unused_labels
 from distcron_app.queries.chains.dropped_children import DROPPED_ADVICE
 
 logger = logging.getLogger("distcron.notifications")
@@ -61,6 +61,7 @@ _BATCH = 500
 # leaves its events to the next scan.
 _MAX_RACES = 5
 _CURSOR_COLUMNS = [field.attname for field in NotificationLook._meta.concrete_fields]
+_UNUSED_SECONDS = 3600
 
 
 @compiled
@@ -103,7 +104,8 @@ def scan(config: Config, *, interval: timedelta = _SCAN_INTERVAL) -> None:
         _advance(cursor, now)
         return
     new = [each for each in events if not (each.calls and each.calls.unsent)]
-    rows = _build_notifications(new, config, now)
+    with in_own_language(settings.LANGUAGE_CODE):
+        rows = _build_notifications(new, config, now)
     with atomic():
         if _advance(cursor, now) and all(map(_add_to_unsent, events)):
             _close_alerts(
@@ -178,7 +180,7 @@ def clean_up(config: Config) -> None:
         cursors.own_or_shared().scanning().filter(until__lt=limit).update(
             until=NotificationLook.OFF
         )
-    release_unused_labels(config)
+    _release_unused_labels(config)
     since = min(cursors.unscanned_since() or now, now - _MIN_REMEMBERED)
     runs = Run.objects.filter(schedule=OuterRef("pk"))
     reported = DeletedSchedule.objects.here().filter(
@@ -366,17 +368,46 @@ def _event_details(
     if detected.calls is not None:
         details |= detected.calls.facts()
     if detected.dropped is not None:
-        with in_own_language(settings.LANGUAGE_CODE):
-            details |= describe_dropped(schedule, detected.dropped)
+        details |= describe_dropped(schedule, detected.dropped)
     if detected.cause == Run.CATCHING_UP:
         # Store the advice as the error, because every format shows that field.
-        with in_own_language(settings.LANGUAGE_CODE):
-            details["error"] = _(
-                "A catch-up or backfill started several runs in a row, so this one overlapped and "
-                'was skipped. To run them all, set overlap="queue_all" and a large enough '
-                "max_queued."
-            )
+        details["error"] = _(
+            "A catch-up or backfill started several runs in a row, so this one overlapped and was "
+            'skipped. To run them all, set overlap="queue_all" and a large enough max_queued.'
+        )
     if detected.cause == DROPPED_CHILD:
-        with in_own_language(settings.LANGUAGE_CODE):
-            details["error"] = str(DROPPED_ADVICE)
+        details["error"] = str(DROPPED_ADVICE)
     return details
+
+
+def _release_unused_labels(config: Config) -> None:
+    """Clear abandoned ENVIRONMENT labels from runs and alerts.
+
+    Any environment can then handle them. A label is abandoned if no node has scanned for events
+    under it for about an hour. In a project that restricts no schedule, ENVIRONMENT may change with
+    a deploy, such as from "blue" to "green". Without this handover, the old nodes' unreported
+    events and open alerts would be lost.
+    """
+    limit = DatabaseNow(-timedelta(seconds=config.allowed_delay_seconds(_UNUSED_SECONDS)))
+    cursors = NotificationLook.objects.scanning()
+    others = cursors.exclude(environment__in=["", current_environment().stamp])
+    unused = list(others.filter(until__lt=limit))
+    if not unused or Schedule.objects.are_restricted():
+        return
+    for cursor in unused:
+        with atomic():
+            if cursors.filter(pk=cursor.pk, until=cursor.until).delete()[0]:
+                _release(cursor)
+
+
+def _release(cursor: NotificationLook) -> None:
+    name = cursor.environment
+    remove_label(name, cursor.until - NotificationLook.OVERLAP)
+    same = {field: OuterRef(field) for field in ("schedule", "event", "at", "recipient")}
+    rows = Notification.objects.filter(environment=name)
+    twins = rows.filter(Exists(Notification.objects.filter(environment="", **same)))
+    rows.filter(pk__in=list(twins.values_list("pk", flat=True))).delete()
+    rows.update(environment="")
+    Incident.objects.filter(environment=name).update(environment="")
+    ParallelIncident.objects.filter(environment=name).delete()
+    NotificationLook.objects.here().filter(until__gt=cursor.until).update(until=cursor.until)

@@ -1,4 +1,4 @@
-"""Send a message through Django's email backend or to a webhook.
+"""Send a message through Django's email backend, or to a webhook in the format that it expects.
 
 Webhook URLs are secrets and never appear in errors or logs.
 """
@@ -10,7 +10,7 @@ import hmac
 import json
 import re
 import smtplib
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any
 
 from django.conf import settings
@@ -21,15 +21,30 @@ from distcron_app.clock import utc_now
 from distcron_app.conf import Channel, Config
 from distcron_app.conf.email_backend import class_paths, create_mailer, sender
 from distcron_app.database.persistent_connection import connection_released
-from distcron_app.notifications import http
+from distcron_app.notifications import chat, http
 from distcron_app.notifications.messages import Message
-from distcron_app.notifications.payloads import payloads
 from distcron_app.notifications.tracebacks import tracebacks_for
 
 SIGNATURE_HEADER = "X-Distcron-Signature"
 # Django 5.2 ends a line at these characters when it looks for lines that are too long. SMTP does
 # not, so a line could exceed its limit of 998 bytes.
 _UNICODE_LINE_BREAK = re.compile("[\v\f\x1c-\x1e\x85\u2028\u2029]")
+_Payloads = Iterator[dict[str, Any]]
+
+_DISCORD_LIMIT = 2000
+_DISCORD_SUPPRESS_EMBEDS = 1 << 2
+_TELEGRAM_LIMIT = 4096
+# Keeps a card below Teams' 28 KB even at three bytes per character.
+_TEAMS_LIMIT = 6000
+_PAGERDUTY_SUMMARY_BYTES = 1024
+_RECOVERIES = (
+    "recovered",
+    "node_recovered",
+    "restart_recovered",
+    "worker_recovered",
+    "origin_recovered",
+)
+_PAGERDUTY_SEVERITIES = {"late": "warning", "test": "info"}
 
 
 class NotSent(Exception):
@@ -61,7 +76,7 @@ def send(recipient: str, message: Message, config: Config, *, skip: Collection[s
     if channel is None and "@" not in recipient:
         raise NotSent(_("Channel %r is not in NOTIFY_CHANNELS.") % recipient)
     if channel is not None and channel.webhook:
-        responses = [_post(channel, payload) for payload in payloads(channel, message)]
+        responses = [_post(channel, payload) for payload in _payloads(channel, message)]
         return responses[-1]
     addresses = dict.fromkeys(channel.addresses if channel else (recipient,))
     _mail([each for each in addresses if each not in skip], message)
@@ -187,3 +202,83 @@ def _describe_error(error: Exception) -> str:
 
 def _smtp_reply(code: int, text: bytes | str) -> str:
     return f"{code} {text.decode(errors='replace') if isinstance(text, bytes) else text}"
+
+
+def _payloads(channel: Channel, message: Message) -> _Payloads:
+    """Yield the body of each request that delivers ``message``, in order."""
+    return _FORMATS[channel.format](channel, message)
+
+
+def _generic(channel: Channel, message: Message) -> _Payloads:
+    yield {"id": message.id, "text": message.chat, "events": message.events}
+
+
+def _slack(channel: Channel, message: Message) -> _Payloads:
+    yield {"text": message.chat}
+
+
+def _discord(channel: Channel, message: Message) -> _Payloads:
+    yield {
+        "content": "\n".join(_digest(message, chat.as_markdown, _DISCORD_LIMIT)),
+        "allowed_mentions": {"parse": []},
+        "flags": _DISCORD_SUPPRESS_EMBEDS,
+    }
+
+
+def _telegram(channel: Channel, message: Message) -> _Payloads:
+    yield {
+        "chat_id": channel.chat_id,
+        "text": "\n".join(_digest(message, chat.as_html, _TELEGRAM_LIMIT)),
+        "parse_mode": "HTML",
+        "link_preview_options": {"is_disabled": True},
+    }
+
+
+def _teams(channel: Channel, message: Message) -> _Payloads:
+    card: dict[str, Any] = {
+        "$schema": "http://adaptivecards.io/schemas/adaptive-card.json",
+        "type": "AdaptiveCard",
+        "version": "1.2",
+        # Use TextRun elements, which unlike a TextBlock are not rendered as Markdown.
+        "body": [
+            {"type": "RichTextBlock", "inlines": [{"type": "TextRun", "text": text}]}
+            for text in _digest(message, chat.as_text, _TEAMS_LIMIT)
+        ],
+    }
+    if url := message.lines[0].url if len(message.lines) == 1 else message.more_url:
+        card["actions"] = [{"type": "Action.OpenUrl", "title": "distcron", "url": url}]
+    attachment = {"contentType": "application/vnd.microsoft.card.adaptive", "contentUrl": None}
+    yield {"type": "message", "attachments": [{**attachment, "content": card}]}
+
+
+def _pagerduty(channel: Channel, message: Message) -> _Payloads:
+    """Yield Events API v2 requests. A test message opens an alert and resolves it at once."""
+    for event, line in zip(message.events, message.lines, strict=True):
+        alert = {"routing_key": channel.routing_key, "dedup_key": event.get("alert", message.id)}
+        if event["event"] not in _RECOVERIES:
+            summary = f"[{message.source}] {chat.as_text(line)}".encode(errors="replace")
+            details = {
+                "summary": summary[:_PAGERDUTY_SUMMARY_BYTES].decode(errors="ignore"),
+                "source": message.source,
+                "severity": _PAGERDUTY_SEVERITIES.get(event["event"], "error"),
+                "class": event["event"],
+                "custom_details": event,
+            }
+            links = [{"href": url} for url in (line.url, event.get("runbook")) if url]
+            yield {**alert, "event_action": "trigger", "payload": details, "links": links}
+        if event["event"] in (*_RECOVERIES, "test"):
+            yield {**alert, "event_action": "resolve"}
+
+
+def _digest(message: Message, render: Callable[[chat.ChatLine], str], limit: int) -> list[str]:
+    return chat.digest(message.lines, render, limit=limit, more_url=message.more_url)
+
+
+_FORMATS = {
+    "facts": _generic,
+    "chat": _slack,
+    "discord": _discord,
+    "telegram": _telegram,
+    "teams": _teams,
+    "pagerduty": _pagerduty,
+}

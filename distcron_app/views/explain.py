@@ -16,7 +16,7 @@ from distcron_app.queries.history.run_search import with_schedule_and_node
 from distcron_app.queries.history.runs import recent_runs
 from distcron_app.queries.scheduling.schedule_search import search_schedules
 from distcron_app.queries.time_explanations.explain import explain_time
-from distcron_app.queries.time_explanations.types import TimeExplanation
+from distcron_app.queries.time_explanations.inquiry import TimeExplanation
 from distcron_app.views.lookups import schedule_or_404
 from distcron_app.views.page import Page
 

@@ -1,6 +1,6 @@
 """Release the runs of an ENVIRONMENT name that is no longer in use.
 
-See ``notifications.handover``.
+See ``notifications.scanner``.
 """
 
 from __future__ import annotations

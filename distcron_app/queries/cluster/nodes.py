@@ -18,7 +18,7 @@ from django.utils.translation import ngettext
 from distcron_app.conf import Config
 from distcron_app.conf.config import get_valid_config
 from distcron_app.database.instants import DatabaseNow, InstantField, database_now
-from distcron_app.jobs import registry
+from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle.nodes import STATE_LABELS, computed_state, seen_since_last_trigger
 from distcron_app.models import AuditEntry, Deployment, Maintenance, Node, Run, Schedule
 from distcron_app.models.node_controls import NodePause
@@ -284,10 +284,10 @@ def running_tasks() -> Counter[UUID]:
 
     A project without tasks needs no query.
     """
-    if not registry.has_tasks():
+    if not TASKS.is_used:
         return Counter()
     # Count in Python, because a GROUP BY could make the database read each node's history.
-    active = Run.objects.tasks().filter(state__in=Run.ACTIVE_STATES).order_by()
+    active = Run.objects.of(TASKS).filter(state__in=Run.ACTIVE_STATES).order_by()
     # A Celery worker has no separate slots, so its ``running`` includes its tasks.
     active = active.exclude(queue__in=get_valid_config().celery_queues)
     return Counter(active.values_list("node", flat=True))

@@ -130,7 +130,7 @@ def serialize_run_details(details: RunDetails, *, with_traceback: bool = True) -
 
 
 def _has_call(run: Run) -> bool:
-    return run.is_task and CALL in run.arguments
+    return run.workload.has_calls and CALL in run.arguments
 
 
 def _node_name(run: Run) -> str | None:

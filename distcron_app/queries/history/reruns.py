@@ -67,7 +67,7 @@ def find_rerun(run: Run) -> Run | None:
     """
     if not (run.state in Run.RETRYABLE_STATES or run.is_skipped_child) or run.schedule_id is None:
         return None
-    if run.is_task:
+    if run.workload.has_calls:
         return None  # Calls that were enqueued at the same time are separate work.
     others = _runs_for(run, run.scheduled_time, "state", "due_at", "job", "arguments")
     ended_at = run.finished_at or run.due_at

@@ -22,8 +22,8 @@ from django.db.models.lookups import In
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.plans import Derived, IndexCondition, SortedExact, read_ids
 from distcron_app.database.text_matching import contains
-from distcron_app.jobs import registry
 from distcron_app.jobs.tasks.call_privacy import conceals_calls
+from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle.task_runs import with_result_id
 from distcron_app.models import Run, RunQuerySet, Schedule
 from distcron_app.models.job_targets import has_target
@@ -208,7 +208,7 @@ class RunSearch:
 
     def _behind_tasks(self, runs: QuerySet[Run], count: int) -> list[int]:
         """Return the ids of the runs that are within the scan limit if routine tasks are hidden."""
-        if not registry.has_tasks():
+        if not TASKS.is_used:
             return []
         search = dataclasses.replace(self, task_states=Run.BROKEN_STATES)
         scanned: Any = runs.filter(id__gte=search._last_scanned() or 0).order_by("-id")
@@ -271,7 +271,7 @@ class RunSearch:
         if self.schedule_id or self.backfill_id or self.since or self.until:
             return False
         is_implied = _are_indexed(self.states) or self._has_other_trigger
-        return self.task_states is not None or (is_implied and registry.has_tasks())
+        return self.task_states is not None or (is_implied and TASKS.is_used)
 
     @property
     def _has_other_trigger(self) -> bool:

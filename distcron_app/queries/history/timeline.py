@@ -16,6 +16,7 @@ from django.db.models import Count, Q
 
 from distcron_app.clock import EPOCH
 from distcron_app.database.instants import Microseconds, PeriodNumber
+from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.models import Node, Run, RunQuerySet, RunTotal, Schedule
 from distcron_app.timetable.kinds import MICROSECOND
 
@@ -120,7 +121,7 @@ class Timeline:
 def node_timeline(time_range: TimeRange) -> Timeline:
     """Return the timeline by node, in three or four queries. Nodes with one name share a row."""
     due = Q(due_at__gte=time_range.start - _LOOKBACK, due_at__lt=time_range.end)
-    bars = _bars(Run.objects.without_tasks().filter(due).order_by("-due_at"), time_range)
+    bars = _bars(Run.objects.of(SCHEDULES).filter(due).order_by("-due_at"), time_range)
     if bars is None:
         return _counted_nodes(time_range)
     names = _nodes({bar.node_id for bar in bars if bar.node_id is not None})
@@ -138,9 +139,7 @@ def node_timeline(time_range: TimeRange) -> Timeline:
 def schedule_timeline(time_range: TimeRange, page: int = 1) -> Timeline:
     """Return one page of the timeline by schedule, in three queries."""
     first = (page - 1) * SCHEDULES_PER_PAGE
-    listed = (
-        Schedule.objects.without_tasks().order_by("name", "id").values_list("pk", "key", "name")
-    )
+    listed = Schedule.objects.of(SCHEDULES).order_by("name", "id").values_list("pk", "key", "name")
     schedules = list(listed[first : first + SCHEDULES_PER_PAGE + 1])
     has_more, schedules = len(schedules) > SCHEDULES_PER_PAGE, schedules[:SCHEDULES_PER_PAGE]
     runs = Run.objects.filter(schedule_id__in=[pk for pk, _key, _name in schedules]).order_by()
@@ -172,7 +171,7 @@ def _bars(runs: RunQuerySet, time_range: TimeRange) -> list[Bar] | None:
         # There are too many runs to draw as bars. Checking that first costs a tenth as much as
         # reading the rows.
         return None
-    active = Run.objects.filter(state__in=Run.ACTIVE_STATES).without_tasks().order_by()
+    active = Run.objects.filter(state__in=Run.ACTIVE_STATES).of(SCHEDULES).order_by()
     bars: list[Bar] = []
     for queryset in (active, ended):
         rows = queryset.filter(started_at__lt=time_range.end).values_list(

@@ -9,10 +9,10 @@ from typing import Protocol
 
 from django.utils.translation import gettext as _
 
-from distcron_app.jobs import registry
 from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.jobs.secrets.masking import MASK
 from distcron_app.jobs.tasks.call_privacy import conceals_calls
+from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle.nodes import ALIVE
 from distcron_app.locks.base import LockInfo, named_lock_name
 from distcron_app.models import Node, Run, Schedule
@@ -96,7 +96,7 @@ class HeldLock:
     @property
     def is_concealed(self) -> bool:
         """Return whether a task may have built the name from data that the reader may not see."""
-        return self.name.startswith(NAMED_LOCK_PREFIX) and conceals_calls() and registry.has_tasks()
+        return self.name.startswith(NAMED_LOCK_PREFIX) and conceals_calls() and TASKS.is_used
 
     @property
     def shown_name(self) -> str:

@@ -34,7 +34,7 @@ from distcron_app.queries.monitoring.run_counts import (
     OutcomeCounts,
     count_outcomes,
 )
-from distcron_app.queries.monitoring.task_loads import TaskLoad, read_task_loads
+from distcron_app.queries.monitoring.tasks import TaskLoad, read_task_loads
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 # The label for schedules without their own series. It cannot clash with a schedule key.

@@ -19,7 +19,7 @@ from distcron_app.database.compiled import compiled, first_rows
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.plans import ByIndex, Opaque
 from distcron_app.db import connection
-from distcron_app.jobs import registry
+from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.models import Run, Schedule
 from distcron_app.models.runs import QUEUE_INDEX, unindexed
 
@@ -97,7 +97,7 @@ def long_lines(lines: Iterable[Line], *, known_count: int) -> list[Line]:
     ``lines`` has one item for each sampled run outside the long lines that are already known. Their
     number, ``known_count``, counts towards ``MAX_LONG_LINES``.
     """
-    most = MAX_LONG_LINES + (_MAX_TASK_LINES if registry.has_tasks() else 0)
+    most = MAX_LONG_LINES + (_MAX_TASK_LINES if TASKS.is_used else 0)
     counts = Counter(lines).most_common(most - known_count)
     return [line for line, count in counts if count >= LONG_LINE]
 
@@ -113,7 +113,7 @@ def leading_run_ids(late: datetime | None = None) -> list[int] | None:
     while len(sample.others) >= SAMPLE_SIZE:
         found = long_lines((entry.line for entry in sample.others), known_count=len(sizes))
         has_tasks = any(line.trigger == Run.Trigger.TASK for line in found)
-        if late and (has_tasks or (not found and registry.has_tasks())):
+        if late and (has_tasks or (not found and TASKS.is_used)):
             return _beside_tasks(late)
         if not found:
             return None
@@ -134,10 +134,10 @@ def _beside_tasks(late: datetime) -> list[int]:
     queued = Run.objects.in_lines()
     # MySQL might read a range of due times once for each task.
     where: Any = unindexed if connection.vendor == "mysql" else Q
-    overdue = queued.tasks().filter(where(Q(due_at__lt=late)))
+    overdue = queued.of(TASKS).filter(where(Q(due_at__lt=late)))
     line = overdue.filter(attempt=0, schedule=OuterRef("pk")).values("pk")
     first, last = (ByIndex(each[:1], QUEUE_INDEX) for each in (line, line.reverse()))
-    ends = list(Schedule.objects.tasks().order_by().values_list(first, last))
+    ends = list(Schedule.objects.of(TASKS).order_by().values_list(first, last))
     retries = overdue.filter(attempt__gt=0)
     # Look for one retry first, because PostgreSQL may start parallel workers for the aggregate.
     if retries.values("pk")[:1]:
@@ -145,7 +145,7 @@ def _beside_tasks(late: datetime) -> list[int]:
         ends += lines.annotate(first=Min("pk"), last=Max("pk")).values_list("first", "last")
     ids = [pk for pair in ends for pk in pair if pk is not None]
     for gap in _gaps(("attempt", "trigger"), [(0, Run.Trigger.TASK)]):
-        others = queued.filter(gap).without_tasks().values_list("pk", *Line._fields)
+        others = queued.filter(gap).of(SCHEDULES).values_list("pk", *Line._fields)
         for _line, rows in itertools.groupby(others, key=lambda row: row[1:]):
             ids += (row[0] for row in itertools.islice(rows, LEADING_COUNT))
     ids += Run.objects.filter(state__in=Run.ACTIVE_STATES).order_by().values_list("pk", flat=True)

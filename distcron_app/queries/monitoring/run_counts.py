@@ -24,7 +24,7 @@ from django.db.models import Case, Count, Max, Q, Sum, Value, When
 from distcron_app.database.instants import DatabaseNow, SecondsBetween, database_now
 from distcron_app.database.plans import rarely
 from distcron_app.db import atomic
-from distcron_app.jobs import registry
+from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.models import Run, RunQuerySet, Schedule, ScheduleCounts, ScheduleQuerySet
 from distcron_app.models.runs import unindexed
 
@@ -117,8 +117,8 @@ def _accumulate(row: ScheduleCounts, until: datetime, totals: Counts, limit: int
     # Only the first ``limit`` schedules have their own metric series. Also count those that had one
     # at the last count (``known``) one last time, because a schedule that drops out may have just
     # failed.
-    tasks = dict(_ranked(Schedule.objects.tasks(), limit)) if registry.has_tasks() else {}
-    keys = [*dict(_ranked(Schedule.objects.without_tasks(), limit)), *tasks]
+    tasks = dict(_ranked(Schedule.objects.of(TASKS), limit)) if TASKS.is_used else {}
+    keys = [*dict(_ranked(Schedule.objects.of(SCHEDULES), limit)), *tasks]
     names = dict(Schedule.objects.filter(key__in={*keys, *known}).values_list("pk", "key"))
     runs = Run.objects.filter(schedule__in=list(names)).order_by()
     # Read the highest id and the active runs first, and leave active and newer runs to the next

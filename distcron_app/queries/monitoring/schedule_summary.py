@@ -12,7 +12,7 @@ from django.db.models import Count, Exists, Max, Min, OuterRef, Q
 
 from distcron_app.conf import get_config
 from distcron_app.errors import TimetableError
-from distcron_app.jobs import registry
+from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.models import ChainLink, FailureKey, Run, RunQuerySet, Schedule, ScheduleQuerySet
 from distcron_app.models.calendars import exclusions_of
 from distcron_app.models.environments import runs_here
@@ -141,14 +141,14 @@ def recent_success_ids(schedule_count: int, limit: int) -> list[int]:
     schedules, only the schedules of the newest runs are searched.
     """
     if schedule_count > _MAX_SEARCHED_SCHEDULES:
-        search = RunSearch(task_states=() if registry.has_tasks() else None)
+        search = RunSearch(task_states=() if TASKS.is_used else None)
         searched = set(search.newest(_MAX_SEARCHED_SCHEDULES).values_list("schedule", flat=True))
     else:
         searched = set(Schedule.objects.order_by().values_list("pk", flat=True))
     own = Run.objects.filter(schedule=OuterRef("pk"))
     states = (Run.State.SUCCEEDED, *Run.BROKEN_STATES)
     latest = [own.filter(state=state).last_finished("pk") for state in states]
-    schedules = Schedule.objects.without_tasks().filter(runs_here(), pk__in=searched).order_by()
+    schedules = Schedule.objects.of(SCHEDULES).filter(runs_here(), pk__in=searched).order_by()
     ids = []
     for success, *failures in schedules.values_list(*latest):
         if success and success > max(filter(None, failures), default=0):

@@ -1,26 +1,63 @@
-"""The state of Django's tasks: a row for each on the Tasks page, and the overview's totals."""
+"""The state of Django's tasks: their open runs, the Tasks page's rows and the overview's totals."""
 
 from __future__ import annotations
 
 import dataclasses
 from collections.abc import Collection
 from datetime import datetime
-from typing import Any
+from typing import Any, NamedTuple
 
-from django.db.models import Count, QuerySet
+from django.db.models import Count, Min, Q, QuerySet
 
-from distcron_app.database.plans import count_rows, read_rows
+from distcron_app.database.plans import count_rows, read_rows, without_jit
 from distcron_app.jobs import registry
+from distcron_app.jobs.workloads import TASKS
 from distcron_app.models import Run, RunQuerySet, Schedule
 from distcron_app.models.runs import IS_TASK, unindexed
 from distcron_app.queries.history.durations import recent_medians
 from distcron_app.queries.history.statistics import RECENT_PERIOD
-from distcron_app.queries.monitoring.task_loads import TaskLoad, read_task_loads
 
 # The overview counts queued and successful tasks only up to this number.
 MAX_COUNT = 10_000
 # MySQL may otherwise choose an index by the state alone, and read the runs of any age.
 _ENDED_INDEX = "distcron_run_ended"
+
+
+class TaskLoad(NamedTuple):
+    """One task's open runs.
+
+    ``waiting`` runs are due, the first since ``oldest_at``. ``deferred`` runs wait for their
+    ``run_after`` or their next attempt.
+    """
+
+    waiting: int = 0
+    deferred: int = 0
+    oldest_at: datetime | None = None
+    running: int = 0
+
+
+@without_jit()
+def read_task_loads(now: datetime) -> dict[int, TaskLoad]:
+    """Return the load of each task with open runs, by schedule id. No finished run is read."""
+    # Filter by environment only if necessary, because the queue's index lacks that column.
+    runs = Run.objects.here() if Schedule.objects.are_restricted() else Run.objects.all()
+    runs, is_due = runs.of(TASKS), Q(due_at__lte=now)
+    # Group in the order of the queue's index. By schedule alone, SQLite would read the history.
+    queued = runs.in_lines().order_by().values_list("attempt", "trigger", "schedule")
+    rows = queued.annotate(
+        waiting=Count("pk", filter=is_due),
+        deferred=Count("pk", filter=~is_due),
+        oldest_at=Min("due_at", filter=is_due),
+    )
+    loads: dict[int, TaskLoad] = {}
+    for _attempt, _trigger, pk, waiting, deferred, oldest_at in rows:
+        load = loads.get(pk, TaskLoad())
+        oldest_at = min(filter(None, (oldest_at, load.oldest_at)), default=None)
+        loads[pk] = TaskLoad(load.waiting + waiting, load.deferred + deferred, oldest_at)
+    active = runs.filter(state__in=Run.ACTIVE_STATES).order_by().values_list("schedule")
+    for pk, count in active.annotate(Count("pk")):
+        loads[pk] = loads.get(pk, TaskLoad())._replace(running=count)
+    return loads
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,7 +100,7 @@ def task_rows(now: datetime) -> list[TaskRow]:
     A task that has left the code is included only while it has open runs or recent failures.
     """
     jobs = {job.name for job in registry.task_jobs()}
-    schedules = list(Schedule.objects.tasks().order_by("name", "pk"))
+    schedules = list(Schedule.objects.of(TASKS).order_by("name", "pk"))
     ids, since = [each.pk for each in schedules], now - RECENT_PERIOD
     broken = Run.objects.filter(schedule__in=ids, state__in=Run.BROKEN_STATES)
     loads, medians = read_task_loads(now), recent_medians(ids)

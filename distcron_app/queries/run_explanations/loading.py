@@ -7,9 +7,9 @@ from datetime import datetime
 
 from distcron_app.lifecycle.copies import CONFIRM_ADVICE, HELD_IN_COPY
 from distcron_app.models import Attempt, Run
-from distcron_app.queries.cluster.maintenance import maintenance_behind
 from distcron_app.queries.cluster.nodes import Membership, read_membership
 from distcron_app.queries.history.runs import blocking_schedule
+from distcron_app.queries.run_explanations.maintenance import maintenance_behind
 from distcron_app.queries.run_explanations.states import Explanation, explain_run
 from distcron_app.queries.waiting.obstacles import Obstacle, why_not_started
 

@@ -133,7 +133,7 @@ def _describe_concurrency_block(run: Run, schedule: str) -> str:
         message = _(
             "Waiting for a run of “%(schedule)s” with the same concurrency key (%(key)s) to finish."
         )
-    elif isinstance(run.details, dict) and run.details.get("replaced"):
+    elif _details(run).get("replaced"):
         message = _(
             "Skipped: replaced by a newer run with the same concurrency key (%(key)s) "
             "while waiting for a run of “%(schedule)s”."
@@ -195,23 +195,17 @@ def _explain_task(run: Run) -> Explanation | None:
 
 
 def _lock_warning(run: Run) -> str:
-    details = run.details if isinstance(run.details, dict) else {}
-    cause = details.get("lease_lost")
+    cause = _details(run).get("lease_lost")
     if not isinstance(cause, str) or not cause:
         return ""
-    params = {"cause": escape_control_characters(cause)}
-    if run.state in Run.ACTIVE_STATES:
-        return (
-            _(
-                "The lock was lost: %(cause)s. The job will stop when it next checks for "
-                "cancellation."
-            )
-            % params
-        )
-    return (
-        _("The lock was lost during the run: %(cause)s. The outcome is as reported by the job.")
-        % params
+    message = _(
+        "The lock was lost during the run: %(cause)s. The outcome is as reported by the job."
     )
+    if run.state in Run.ACTIVE_STATES:
+        message = _(
+            "The lock was lost: %(cause)s. The job will stop when it next checks for cancellation."
+        )
+    return message % {"cause": escape_control_characters(cause)}
 
 
 def describe_chain_parent(start: ChainStart) -> str:
@@ -283,73 +277,56 @@ def describe_trigger(run: Run) -> str:
 
 
 def _explain_skipped(run: Run) -> Explanation:
-    details = run.details if isinstance(run.details, dict) else {}
     if run.reason == Run.Reason.OVERLAP:
-        return _explain_overlap(run, details)
-    stretch = _coalesced_range(details)
-    if run.reason == Run.Reason.COALESCED:
-        return Explanation(
-            why=_("Skipped: coalesced into a later run that was also due."),
-            stretch=stretch,
-        )
-    if run.needs_backfill:
-        return Explanation(
-            why=_("Missed: no node picked up the run within the default catch-up window."),
-            advice=_(
+        return _explain_overlap(run, _details(run))
+    why, advice = _describe_skip(run)
+    return Explanation(why=why, advice=advice, stretch=coalesced_range(run))
+
+
+def _describe_skip(run: Run) -> tuple[str, str]:
+    """Return the reason and the advice."""
+    too_old = _("Missed: no node picked up the run within the default catch-up window.")
+    match run.reason:
+        case Run.Reason.COALESCED:
+            return _("Skipped: coalesced into a later run that was also due."), ""
+        case _ if run.needs_backfill:
+            return too_old, _(
                 "Backfill these times if the work is still needed. To catch up after longer "
                 "outages, increase the catch-up window (catchup_window_seconds)."
-            ),
-            stretch=stretch,
-        )
-    if run.is_missed:
-        return Explanation(
-            why=_("Missed: no node picked up the run within the default catch-up window."),
-            advice=_(
+            )
+        case _ if run.is_missed:
+            return too_old, _(
                 "Run the schedule manually if the work is still needed. To catch up after longer "
                 "outages, increase its catch-up window (catchup_window_seconds)."
-            ),
-            stretch=stretch,
-        )
-    if run.reason == Run.Reason.MISFIRE:
-        return Explanation(
-            why=_("Missed: no node picked up the run within the misfire grace period."),
-            advice=_(
+            )
+        case Run.Reason.MISFIRE:
+            why = _("Missed: no node picked up the run within the misfire grace period.")
+            return why, _(
                 "This usually means that no node was running at the time. Check the Nodes page."
-            ),
-            stretch=stretch,
-        )
-    if run.reason == Run.Reason.EXPIRED:
-        return Explanation(
-            why=_("Skipped: the run could not start before its start deadline."),
-            advice=_("All slots were busy, or an earlier run took too long."),
-        )
-    if run.reason == Run.Reason.CALENDAR:
-        return _explain_holiday(details, stretch)
-    if run.reason == Run.Reason.INVALID:
-        return Explanation(
-            why=_("Skipped: the schedule is invalid."),
-            advice=_("Fix and save the schedule to resume it."),
-        )
-    if run.reason == Run.Reason.ENVIRONMENT:
-        return Explanation(
-            why=_("Skipped: the schedule is limited to other environments."),
-            advice=_("Run the schedule manually if the work is still needed."),
-        )
-    if run.reason == Run.Reason.CHAIN_DEPTH:
-        return Explanation(
-            why=_("Skipped: the maximum chain depth was exceeded."),
-            advice=_("The chain has a cycle or is too long. Remove one of its links."),
-        )
-    if run.reason == Run.Reason.PAUSED:
-        return Explanation(
-            why=_("Skipped: the schedule was paused when the run was due."),
-            advice=_(
+            )
+        case Run.Reason.EXPIRED:
+            why = _("Skipped: the run could not start before its start deadline.")
+            return why, _("All slots were busy, or an earlier run took too long.")
+        case Run.Reason.CALENDAR:
+            why = _("Skipped: the date is excluded by the holiday calendar.")
+            if (holiday := _details(run).get("why")) and isinstance(holiday, str):
+                why = _("Skipped: %s.") % escape_control_characters(holiday)
+            return why, _("The schedule's holiday calendar excludes this date.")
+        case Run.Reason.INVALID:
+            why = _("Skipped: the schedule is invalid.")
+            return why, _("Fix and save the schedule to resume it.")
+        case Run.Reason.ENVIRONMENT:
+            why = _("Skipped: the schedule is limited to other environments.")
+            return why, _("Run the schedule manually if the work is still needed.")
+        case Run.Reason.CHAIN_DEPTH:
+            why = _("Skipped: the maximum chain depth was exceeded.")
+            return why, _("The chain has a cycle or is too long. Remove one of its links.")
+        case Run.Reason.PAUSED:
+            return _("Skipped: the schedule was paused when the run was due."), _(
                 "Run the schedule manually if the work is still needed. To catch up "
                 "automatically, change how it handles runs missed while paused."
-            ),
-            stretch=stretch,
-        )
-    return Explanation(why=_("Skipped: %s.") % run.get_reason_display(), stretch=stretch)
+            )
+    return _("Skipped: %s.") % run.get_reason_display(), ""
 
 
 def _explain_overlap(run: Run, details: dict[str, Any]) -> Explanation:
@@ -381,22 +358,6 @@ def _explain_overlap(run: Run, details: dict[str, Any]) -> Explanation:
     else:
         why = _("Skipped: the previous run was still active.")
     return Explanation(why=why, advice=advice, blocked_by=blocked_by)
-
-
-def _explain_holiday(details: dict[str, Any], stretch: CoalescedRange | None) -> Explanation:
-    advice = _("The schedule's holiday calendar excludes this date.")
-    reason = details.get("why")
-    if not isinstance(reason, str) or not reason:
-        return Explanation(
-            why=_("Skipped: the date is excluded by the holiday calendar."),
-            advice=advice,
-            stretch=stretch,
-        )
-    return Explanation(
-        why=_("Skipped: %s.") % escape_control_characters(reason),
-        advice=advice,
-        stretch=stretch,
-    )
 
 
 def _explain_lost(run: Run) -> Explanation:
@@ -526,7 +487,8 @@ def _explain_queued(run: Run, now: datetime, attempts: Sequence[Attempt]) -> Exp
                 "rolled back. Waiting to run again."
             )
         )
-    if run.reason == Run.Reason.RECOVERY and _was_released(attempts):
+    is_released = attempts and attempts[-1].reason == Run.Reason.RELEASED
+    if run.reason == Run.Reason.RECOVERY and is_released:
         return Explanation(
             why=_(
                 "The lock was released manually during the run. Waiting to run again (“at "
@@ -549,18 +511,13 @@ def _explain_queued(run: Run, now: datetime, attempts: Sequence[Attempt]) -> Exp
     if run.waits_in_backfill:
         return Explanation(why=_("Waiting in line in backfill %d.") % (run.backfill_id or 0))
     if run.reason == Run.Reason.OVERLAP:
-        details = run.details if isinstance(run.details, dict) else {}
         return Explanation(
             why=_("Waiting for an earlier run of this schedule to finish."),
-            blocked_by=_as_int(details.get("blocked_by")),
+            blocked_by=_as_int(_details(run).get("blocked_by")),
         )
     if run.is_jitter_pending and run.due_at > now:
         return Explanation(why=_("Waiting: the start is delayed by start jitter."))
     return Explanation(why=_("Waiting for a node."))
-
-
-def _was_released(attempts: Sequence[Attempt]) -> bool:
-    return bool(attempts) and attempts[-1].reason == Run.Reason.RELEASED
 
 
 def _explain_finished(run: Run) -> Explanation:
@@ -576,28 +533,24 @@ def _explain_finished(run: Run) -> Explanation:
 
 
 def _explain_failed(run: Run) -> Explanation:
-    if run.reason == Run.Reason.SHUTDOWN:
-        why = _("Failed: %s.") % run.get_reason_display()
-        return Explanation(why=why, advice=shutdown_advice(run))
-    if run.logged_error_count and run.error.startswith("LoggedError: "):
-        return Explanation(why=_("The job logged an error."))
-    has_other_job = run.schedule is not None and run.schedule.job != run.job
-    advice_by_reason = {
-        Run.Reason.JOB_NOT_FOUND: _("Run the schedule manually if the work is still needed.")
-        if has_other_job
-        else _("Deploy the code that registers the job on every node."),
-        Run.Reason.INVALID_ARGUMENTS: _("Fix the schedule's arguments."),
-        Run.Reason.TIMEOUT: _("Find out why the job was slow, or increase its timeout."),
-        Run.Reason.WORKER_DIED: _(
-            "A common cause is running out of memory. Check the host's system log."
-        ),
-    }
-    return Explanation(
-        why=_("Failed: %s.") % run.get_reason_display(),
-        advice=advice_by_reason.get(Run.Reason(run.reason), "")
-        if run.reason in Run.Reason.values
-        else "",
-    )
+    match run.reason:
+        case Run.Reason.SHUTDOWN:
+            advice = shutdown_advice(run)
+        case _ if run.logged_error_count and run.error.startswith("LoggedError: "):
+            return Explanation(why=_("The job logged an error."))
+        case Run.Reason.JOB_NOT_FOUND if run.schedule and run.schedule.job != run.job:
+            advice = _("Run the schedule manually if the work is still needed.")
+        case Run.Reason.JOB_NOT_FOUND:
+            advice = _("Deploy the code that registers the job on every node.")
+        case Run.Reason.INVALID_ARGUMENTS:
+            advice = _("Fix the schedule's arguments.")
+        case Run.Reason.TIMEOUT:
+            advice = _("Find out why the job was slow, or increase its timeout.")
+        case Run.Reason.WORKER_DIED:
+            advice = _("A common cause is running out of memory. Check the host's system log.")
+        case _:
+            advice = ""
+    return Explanation(why=_("Failed: %s.") % run.get_reason_display(), advice=advice)
 
 
 def _explain_cancelled(run: Run) -> Explanation:
@@ -627,12 +580,18 @@ def _translate_cause(cause: str) -> str:
     return _("replaced by a newer run") if cause == _REPLACED else escape_control_characters(cause)
 
 
-def _coalesced_range(details: dict[str, Any]) -> CoalescedRange | None:
+def coalesced_range(run: Run) -> CoalescedRange | None:
+    """Return the times that a skipped run stands for, if there are several."""
+    details = _details(run)
     first, last = (_as_datetime(details.get(name)) for name in ("first_at", "last_at"))
     count = _as_int(details.get("count"))
     if first is None or last is None or count is None or count < 2:
         return None
     return CoalescedRange(first=first, last=last, count=count)
+
+
+def _details(run: Run) -> dict[str, Any]:
+    return run.details if isinstance(run.details, dict) else {}
 
 
 def _as_datetime(value: Any) -> datetime | None:

@@ -47,7 +47,7 @@ def describe_pause(schedule: Schedule) -> str:
 
 def describe_pause_policy(schedule: Schedule) -> str:
     """Describe what happens to the runs that are missed while the schedule is paused."""
-    if schedule.is_task:
+    if not schedule.workload.has_times:
         return _("The task can still be enqueued during a pause.")
     if schedule.on_resume == Schedule.OnResume.MISFIRE:
         message = _("Runs missed while paused follow the misfire policy on resume: %s.")

@@ -14,6 +14,7 @@ from django.db.models.lookups import IContains
 from django.utils.text import smart_split, unescape_string_literal
 
 from distcron_app.database.text_matching import contains
+from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.models import Schedule, ScheduleQuerySet
 from distcron_app.models.schedule_fields import SEARCHED_FIELDS
 from distcron_app.queries.scheduling.command_search import mentions_command
@@ -38,14 +39,14 @@ def relevance(text: str) -> Case:
 
 def search_schedules(text: str) -> ScheduleQuerySet:
     """Return the schedules that match ``text``, the most relevant first."""
-    matches = Schedule.objects.without_tasks().filter(search_condition(text))
+    matches = Schedule.objects.of(SCHEDULES).filter(search_condition(text))
     return matches.order_by(relevance(text), "name", "pk")
 
 
 def searched_tag(text: str, among: Any = Schedule.objects) -> str:
     """Return ``text`` if it is the tag of a schedule in the queryset ``among``, otherwise ""."""
     words = text.split()
-    return words[0] if len(words) == 1 and among.without_tasks().tagged(words[0]).exists() else ""
+    return words[0] if len(words) == 1 and among.of(SCHEDULES).tagged(words[0]).exists() else ""
 
 
 def _words(text: str) -> list[str]:

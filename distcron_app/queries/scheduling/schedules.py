@@ -21,6 +21,7 @@ from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.database.text_matching import ExactText
 from distcron_app.errors import TimetableError
+from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.models import AuditEntry, ChainLink, Run, Schedule, ScheduleQuerySet
 from distcron_app.models.failing import latest_outcome, unacknowledged_failures
 from distcron_app.models.predictions import Prediction
@@ -71,7 +72,7 @@ def schedules_matching(
     ``never``. ``job`` is a part of the job's name.
     ``schedule_key``, ``key_prefix`` and the whole ``pause_reason`` are case-sensitive.
     """
-    schedules = Schedule.objects.without_tasks() if among is None else among
+    schedules = Schedule.objects.of(SCHEDULES) if among is None else among
     if text:
         columns = ("name", "key", "job", "owner", "tags")
         conditions = (Q(**{f"{column}__icontains": text}) for column in columns)

@@ -2,23 +2,22 @@
 
 from __future__ import annotations
 
-import dataclasses
-from collections.abc import Iterable
 from datetime import datetime
 
 from django.utils.translation import gettext as _
 
 from distcron_app.errors import TimetableError
-from distcron_app.models import (
-    Schedule,
+from distcron_app.models import Schedule
+from distcron_app.queries.time_explanations.inquiry import (
+    Inquiry,
+    TimeExplanation,
+    resolve_time,
 )
-from distcron_app.queries.time_explanations.inquiry import Inquiry, resolve_time
 from distcron_app.queries.time_explanations.recorded import (
     explain_recorded_run,
     explain_unclaimed,
     find_run,
 )
-from distcron_app.queries.time_explanations.types import Detail, TimeExplanation
 from distcron_app.queries.time_explanations.unrecorded import (
     explain_before_creation,
     explain_before_edit,
@@ -26,8 +25,8 @@ from distcron_app.queries.time_explanations.unrecorded import (
     explain_future,
     explain_past,
     explain_pause,
+    explain_unscheduled,
 )
-from distcron_app.queries.time_explanations.unscheduled import explain_unscheduled
 from distcron_app.timetable.kinds import Timetable, Union
 
 
@@ -49,8 +48,7 @@ def explain_time(
         problem=problem,
         with_audit=with_audit,
     )
-    explanation = _explain(inquiry)
-    return dataclasses.replace(explanation, facts=(*_common_details(inquiry), *explanation.facts))
+    return _explain(inquiry)
 
 
 def _load_rule(schedule: Schedule) -> tuple[Timetable, str]:
@@ -67,7 +65,7 @@ def _explain(inquiry: Inquiry) -> TimeExplanation:
         return explain_recorded_run(inquiry, run)
     if inquiry.problem:
         why = _("The schedule's timing is invalid, so it has no scheduled times: %s")
-        return TimeExplanation(at=inquiry.at, code="invalid", sentence=why % inquiry.problem)
+        return inquiry.answer("invalid", why % inquiry.problem)
     if inquiry.at > inquiry.now:
         return (
             explain_unscheduled(inquiry) or explain_environment(inquiry) or explain_future(inquiry)
@@ -84,9 +82,3 @@ def _explain(inquiry: Inquiry) -> TimeExplanation:
         or explain_unclaimed(inquiry)
         or explain_past(inquiry)
     )
-
-
-def _common_details(inquiry: Inquiry) -> Iterable[Detail]:
-    if inquiry.time.note:
-        yield Detail(code="wall_time", label=_("local time"), value=inquiry.time.note)
-    yield Detail(code="rule", label=_("current schedule"), value=inquiry.schedule.in_words())

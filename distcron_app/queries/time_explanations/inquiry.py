@@ -1,11 +1,12 @@
-"""Resolve the requested time, including DST cases, and load the related records."""
+"""The question of ``explain_time()`` with its records, and the form of the answer."""
 
 from __future__ import annotations
 
 import dataclasses
 import functools
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta
+from typing import NamedTuple
 
 from django.db.models import Q, Subquery
 from django.utils.translation import gettext as _
@@ -20,11 +21,11 @@ from distcron_app.models import (
 )
 from distcron_app.models.runs import unindexed
 from distcron_app.models.zones import zone_or_default
+from distcron_app.queries.run_explanations.maintenance import MaintenancePeriod
 from distcron_app.timetable.calendars import Excluding
-from distcron_app.timetable.kinds import Timetable, WallTimetable, parts
+from distcron_app.timetable.kinds import MICROSECOND, Timetable, WallTimetable, parts
 from distcron_app.timetable.rules import clock_change
 
-MICROSECOND = timedelta(microseconds=1)
 SECOND = timedelta(seconds=1)
 # The maximum number of scheduled times to search around a DST gap. A gap is shorter than three
 # hours, so this is enough to find the times that were moved out of it.
@@ -32,6 +33,66 @@ _MAX_GAP_TIMES = 400
 _RULE_FIELDS = frozenset(
     {*TIMETABLE_FIELDS, "starts_at", "ends_at", "max_runs", "calendar", "calendar_action"}
 )
+# The schedule field that controls each skip reason.
+FIELD_BY_SKIP_REASON = {
+    Run.Reason.OVERLAP: "overlap",
+    Run.Reason.MISFIRE: "misfire",
+    Run.Reason.COALESCED: "misfire",
+    Run.Reason.EXPIRED: "start_deadline_seconds",
+    Run.Reason.CALENDAR: "calendar",
+    Run.Reason.ENVIRONMENT: "environments",
+}
+# The schedule field behind each explanation code.
+_FIELD_BY_CODE = {
+    f"skipped_{reason.value}": name for reason, name in FIELD_BY_SKIP_REASON.items()
+} | {
+    "not_in_rule": "cron",
+    "no_timetable": "kind",
+    "before_start": "starts_at",
+    "after_end": "ends_at",
+    "calendar": "calendar",
+    "calendar_moved": "calendar_action",
+    "clock_gap": "gap",
+    "clock_fold": "fold",
+    "beyond_max_runs": "max_runs",
+    "environment": "environments",
+}
+
+
+class Detail(NamedTuple):
+    """One piece of supporting evidence. ``code`` is stable, and ``label`` is translated."""
+
+    code: str
+    label: str
+    # ``Inquiry.answer()`` leaves out a detail whose value is None.
+    value: datetime | str | int | None
+
+    @property
+    def is_instant(self) -> bool:
+        """Return True if the value is a datetime, to be shown in the user's time zone."""
+        return isinstance(self.value, datetime)
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class TimeExplanation:
+    """The explanation for the time ``at``: a stable ``code``, a sentence and the evidence."""
+
+    at: datetime
+    code: str
+    sentence: str
+    facts: tuple[Detail, ...] = ()
+    run: Run | None = None
+
+    @property
+    def field(self) -> str:
+        """Return the schedule field that caused this outcome, or ""."""
+        return _FIELD_BY_CODE.get(self.code, "")
+
+
+def maintenance_details(period: MaintenancePeriod | None) -> Iterator[Detail]:
+    if period is not None:
+        yield Detail("maintenance_from", _("maintenance from"), period.since)
+        yield Detail("maintenance_until", _("maintenance until"), period.until)
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -62,6 +123,19 @@ class Inquiry:
     @property
     def at(self) -> datetime:
         return self.time.at
+
+    def answer(
+        self, code: str, sentence: str, *details: Detail, run: Run | None = None
+    ) -> TimeExplanation:
+        """Return the explanation, with the details that every one has before ``details``."""
+        local_time = Detail("wall_time", _("local time"), self.time.note or None)
+        rule = Detail("rule", _("current schedule"), self._in_words)
+        facts = tuple(each for each in (local_time, rule, *details) if each.value is not None)
+        return TimeExplanation(at=self.at, code=code, sentence=sentence, facts=facts, run=run)
+
+    @functools.cached_property
+    def _in_words(self) -> str:
+        return self.schedule.in_words()
 
     @functools.cached_property
     def runs(self) -> Sequence[Run]:

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from datetime import datetime, timedelta
+from datetime import timedelta
 
-from django.utils.dateparse import parse_datetime
 from django.utils.translation import gettext as _
 
 from distcron_app.models import (
@@ -17,17 +16,20 @@ from distcron_app.queries.history.runs import read_chain_start
 from distcron_app.queries.run_explanations.loading import read_explanation
 from distcron_app.queries.run_explanations.output import escape_control_characters
 from distcron_app.queries.run_explanations.states import (
+    CoalescedRange,
+    coalesced_range,
     describe_chain_parent,
     describe_trigger,
     node_name,
 )
-from distcron_app.queries.time_explanations.inquiry import MICROSECOND, Inquiry
-from distcron_app.queries.time_explanations.types import (
+from distcron_app.queries.time_explanations.inquiry import (
     FIELD_BY_SKIP_REASON,
     Detail,
+    Inquiry,
     TimeExplanation,
     maintenance_details,
 )
+from distcron_app.timetable.kinds import MICROSECOND
 
 # The skipped run that covers a scheduled time is normally the nearest earlier one. Several are
 # searched, because runs from an older timing may lie in between.
@@ -76,25 +78,13 @@ def _covers(run: Run, inquiry: Inquiry) -> bool:
     then counts only if the current timing gives the same number of times in that range as the run
     has recorded.
     """
-    last, own = _range_end(run), run.scheduled_time
-    if inquiry.at > last:
+    stretch = coalesced_range(run)
+    if stretch is None or inquiry.at > stretch.last:
         return False
     decided_at, planned_from = run.finished_at, inquiry.schedule.planned_from
     if planned_from is None or (decided_at is not None and planned_from <= decided_at):
         return True
-    details = run.details if isinstance(run.details, dict) else {}
-    return inquiry.rule.count(own - MICROSECOND, last) == details.get("count")
-
-
-def _range_end(run: Run) -> datetime:
-    """Return the last scheduled time that the run covers."""
-    own = run.scheduled_time
-    details = run.details if isinstance(run.details, dict) else {}
-    try:
-        last = parse_datetime(str(details.get("last_at", "")))
-    except ValueError:
-        return own
-    return own if last is None or last.tzinfo is None else last
+    return inquiry.rule.count(run.scheduled_time - MICROSECOND, stretch.last) == stretch.count
 
 
 def explain_recorded_run(inquiry: Inquiry, run: Run) -> TimeExplanation:
@@ -108,45 +98,31 @@ def explain_recorded_run(inquiry: Inquiry, run: Run) -> TimeExplanation:
     gap = _node_gap(inquiry) if run.reason in (Run.Reason.MISFIRE, Run.Reason.COALESCED) else ()
     if gap and run.reason == Run.Reason.MISFIRE and maintenance is None:
         sentence = _("Missed: no node was running until after the misfire grace period.")
-    trigger = describe_trigger(run)
-    if trigger:
-        sentence = f"{sentence} {trigger}"
-    details: list[Detail] = [Detail(code="run", label=_("run"), value=run.pk)]
-    start = read_chain_start(run)
-    if start is not None:
-        details.append(Detail(code="parent", label=_("triggered by run"), value=start.parent_id))
-        details.append(
-            Detail(
-                code="started_by",
-                label=_("trigger"),
-                value=escape_control_characters(describe_chain_parent(start)),
-            )
-        )
-    if run.backfill_id is not None:
-        details.append(Detail(code="backfill", label=_("backfill"), value=run.backfill_id))
-    details += _other_runs(inquiry, run)
-    details += _run_details(run)
-    if explanation.blocked_by is not None:
-        details.append(
-            Detail(code="blocked_by", label=_("blocked by run"), value=explanation.blocked_by)
-        )
-    if other:
-        details.append(
-            Detail(code="blocked_by_schedule", label=_("blocking schedule"), value=other)
-        )
-    if explanation.stretch is not None:
-        details += _range_details(
-            explanation.stretch.first, explanation.stretch.last, explanation.stretch.count
-        )
-    details += [*gap, *maintenance_details(maintenance), *_policy_details(inquiry.schedule, run)]
-    details += _message_details(
-        error=escape_control_characters(run.shown_error),
-        advice=explanation.advice,
-        warning=explanation.warning,
+    details = (
+        Detail("run", _("run"), run.pk),
+        *_parent_details(run),
+        Detail("backfill", _("backfill"), run.backfill_id),
+        *_other_runs(inquiry, run),
+        *_run_details(run),
+        Detail("blocked_by", _("blocked by run"), explanation.blocked_by),
+        Detail("blocked_by_schedule", _("blocking schedule"), other or None),
+        *_range_details(explanation.stretch),
+        *gap,
+        *maintenance_details(maintenance),
+        *_policy_details(inquiry.schedule, run),
+        Detail("error", _("error"), escape_control_characters(run.shown_error) or None),
+        Detail("advice", _("advice"), explanation.advice or None),
+        Detail("warning", _("warning"), explanation.warning or None),
     )
-    return TimeExplanation(
-        at=inquiry.at, code=code, sentence=sentence, facts=tuple(details), run=run
-    )
+    sentence = " ".join(filter(None, (sentence, describe_trigger(run))))
+    return inquiry.answer(code, sentence, *details, run=run)
+
+
+def _parent_details(run: Run) -> Iterator[Detail]:
+    if start := read_chain_start(run):
+        yield Detail("parent", _("triggered by run"), start.parent_id)
+        text = escape_control_characters(describe_chain_parent(start))
+        yield Detail("started_by", _("trigger"), text)
 
 
 def _other_runs(inquiry: Inquiry, run: Run) -> Iterator[Detail]:
@@ -155,12 +131,12 @@ def _other_runs(inquiry: Inquiry, run: Run) -> Iterator[Detail]:
         other.nominal_at is not None and other.pk != run.pk for other in inquiry.runs
     )
     if manual_count:
-        yield Detail(code="on_request", label=_("other manual runs"), value=manual_count)
+        yield Detail("on_request", _("other manual runs"), manual_count)
     own = inquiry.planned
     if run.scheduled_at is None and own is not None:
         state = own.get_state_display()
         why = f"{state}: {own.get_reason_display()}" if own.reason else str(state)
-        yield Detail(code="timetable", label=_("scheduled run"), value=why)
+        yield Detail("timetable", _("scheduled run"), why)
 
 
 def _run_code(run: Run) -> str:
@@ -172,23 +148,20 @@ def _run_code(run: Run) -> str:
 def _run_details(run: Run) -> Iterator[Detail]:
     node = node_name(run)
     if node:
-        yield Detail(code="node", label=_("node"), value=node)
-        yield Detail(code="node_id", label=_("node ID"), value=str(run.node_id))
+        yield Detail("node", _("node"), node)
+        yield Detail("node_id", _("node ID"), str(run.node_id))
     if run.state == Run.State.QUEUED:
-        yield Detail(code="due_at", label=_("starts at"), value=run.due_at)
-    for code, label, value in (
-        ("decided_at", _("claimed at"), run.claimed_at),
-        ("started_at", _("started at"), run.started_at),
-        ("finished_at", _("finished at"), run.finished_at),
-    ):
-        if value is not None:
-            yield Detail(code=code, label=label, value=value)
+        yield Detail("due_at", _("starts at"), run.due_at)
+    yield Detail("decided_at", _("claimed at"), run.claimed_at)
+    yield Detail("started_at", _("started at"), run.started_at)
+    yield Detail("finished_at", _("finished at"), run.finished_at)
 
 
-def _range_details(first: datetime, last: datetime, count: int) -> Iterator[Detail]:
-    yield Detail(code="occurrences", label=_("scheduled times covered"), value=count)
-    yield Detail(code="first_at", label=_("first scheduled time"), value=first)
-    yield Detail(code="last_at", label=_("last scheduled time"), value=last)
+def _range_details(stretch: CoalescedRange | None) -> Iterator[Detail]:
+    if stretch is not None:
+        yield Detail("occurrences", _("scheduled times covered"), stretch.count)
+        yield Detail("first_at", _("first scheduled time"), stretch.first)
+        yield Detail("last_at", _("last scheduled time"), stretch.last)
 
 
 def _policy_details(schedule: Schedule, run: Run) -> Iterator[Detail]:
@@ -201,22 +174,12 @@ def _policy_details(schedule: Schedule, run: Run) -> Iterator[Detail]:
         return
     label = str(Schedule._meta.get_field(name).verbose_name)  # type: ignore[union-attr]
     params = {"field": label, "value": value}
-    yield Detail(code="policy", label=_("current policy"), value=f"{name} = {value}")
+    yield Detail("policy", _("current policy"), f"{name} = {value}")
     yield Detail(
-        code="change",
-        label=_("to change it"),
-        value=_("edit the schedule's “%(field)s” (currently %(value)s)") % params,
+        "change",
+        _("to change it"),
+        _("edit the schedule's “%(field)s” (currently %(value)s)") % params,
     )
-
-
-def _message_details(*, error: str, advice: str, warning: str) -> Iterator[Detail]:
-    for code, label, text in (
-        ("error", _("error"), error),
-        ("advice", _("advice"), advice),
-        ("warning", _("warning"), warning),
-    ):
-        if text:
-            yield Detail(code=code, label=label, value=text)
 
 
 def _node_gap(inquiry: Inquiry) -> tuple[Detail, ...]:
@@ -230,9 +193,7 @@ def _node_gap(inquiry: Inquiry) -> tuple[Detail, ...]:
     begun = [started for started, _expires in nodes if started > inquiry.at]
     if not begun:
         return ()
-    details = [Detail(code="no_node_until", label=_("no node alive until"), value=min(begun))]
-    if ended:
-        details.insert(
-            0, Detail(code="no_node_from", label=_("no node alive from"), value=max(ended))
-        )
-    return tuple(details)
+    return (
+        Detail("no_node_from", _("no node alive from"), max(ended, default=None)),
+        Detail("no_node_until", _("no node alive until"), min(begun)),
+    )

@@ -1,8 +1,9 @@
-"""Explain a scheduled time without a run: paused, pruned, still due or in the future."""
+"""Explain a time without a run: not scheduled, paused, pruned, still due or in the future."""
 
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Sequence
 from datetime import datetime
 
 from django.db.models import Max, Min
@@ -19,42 +20,42 @@ from distcron_app.models import (
     Schedule,
 )
 from distcron_app.models.predictions import Prediction
-from distcron_app.queries.cluster.maintenance import current_period
 from distcron_app.queries.cluster.nodes import Membership, read_membership
+from distcron_app.queries.run_explanations.maintenance import current_period
 from distcron_app.queries.run_explanations.output import escape_control_characters
 from distcron_app.queries.scheduling.reasons import translate_reason
-from distcron_app.queries.time_explanations.inquiry import Inquiry
-from distcron_app.queries.time_explanations.types import (
+from distcron_app.queries.time_explanations.inquiry import (
     Detail,
+    Inquiry,
     TimeExplanation,
     maintenance_details,
+    matches_local_time,
+    without_calendar,
 )
-from distcron_app.queries.time_explanations.unscheduled import reschedule_details
 from distcron_app.queries.waiting.causes import ForeignLock
 from distcron_app.queries.waiting.obstacles import Obstacle, why_not_started
+from distcron_app.timetable.kinds import parts
 from distcron_app.timetable.rules import runs_left
 
 
 def explain_before_creation(inquiry: Inquiry) -> TimeExplanation:
-    detail = Detail(code="created_at", label=_("created at"), value=inquiry.schedule.created_at)
+    detail = Detail("created_at", _("created at"), inquiry.schedule.created_at)
     why = _("Not scheduled: the schedule was created later.")
-    return TimeExplanation(at=inquiry.at, code="before_creation", sentence=why, facts=(detail,))
+    return inquiry.answer("before_creation", why, detail)
 
 
 def explain_before_edit(inquiry: Inquiry, entry: AuditEntry) -> TimeExplanation:
     details = (
-        Detail(code="edited_at", label=_("changed at"), value=entry.at),
-        Detail(code="edited_by", label=_("changed by"), value=entry.actor),
+        Detail("edited_at", _("changed at"), entry.at),
+        Detail("edited_by", _("changed by"), entry.actor),
         Detail(
-            code="edit",
-            label=_("change"),
-            value=escape_control_characters(audit.format_changes(entry.before, entry.after)),
+            "edit",
+            _("change"),
+            escape_control_characters(audit.format_changes(entry.before, entry.after)),
         ),
     )
     why = _("No run is recorded, and the schedule's timing has changed since then.")
-    return TimeExplanation(
-        at=inquiry.at, code="before_edit", sentence=why, facts=details if inquiry.with_audit else ()
-    )
+    return inquiry.answer("before_edit", why, *(details if inquiry.with_audit else ()))
 
 
 def explain_pause(inquiry: Inquiry) -> TimeExplanation | None:
@@ -78,9 +79,7 @@ def explain_pause(inquiry: Inquiry) -> TimeExplanation | None:
             return None
     if not inquiry.with_audit:
         why = _("Not scheduled: the schedule was paused.")
-        return _explain_current_pause(inquiry) or TimeExplanation(
-            at=inquiry.at, code="paused", sentence=why
-        )
+        return _explain_current_pause(inquiry) or inquiry.answer("paused", why)
     reason = entry.reason or str((entry.after or {}).get("state_reason", ""))
     return _paused(inquiry, since=entry.at, by=entry.actor, reason=reason, until=until)
 
@@ -99,15 +98,16 @@ def _explain_current_pause(inquiry: Inquiry) -> TimeExplanation | None:
 def _paused(
     inquiry: Inquiry, *, since: datetime, by: str, reason: str, until: datetime | None
 ) -> TimeExplanation:
-    details = [Detail(code="paused_from", label=_("paused from"), value=since)]
-    if until is not None:
-        details.append(Detail(code="paused_until", label=_("paused until"), value=until))
+    details = (
+        Detail("paused_from", _("paused from"), since),
+        Detail("paused_until", _("paused until"), until),
+    )
     params = {
         "by": escape_control_characters(by) or _("an unknown user"),
         "reason": escape_control_characters(reason) or _("no reason given"),
     }
     why = _("Not scheduled: %(by)s had paused the schedule (%(reason)s).") % params
-    return TimeExplanation(at=inquiry.at, code="paused", sentence=why, facts=tuple(details))
+    return inquiry.answer("paused", why, *details)
 
 
 def explain_environment(inquiry: Inquiry) -> TimeExplanation | None:
@@ -115,7 +115,7 @@ def explain_environment(inquiry: Inquiry) -> TimeExplanation | None:
     schedule = inquiry.schedule
     if schedule.runs_here or inquiry.at < (schedule.next_run_at or inquiry.now):
         return None
-    return TimeExplanation(at=inquiry.at, code="environment", sentence=schedule.environment_note())
+    return inquiry.answer("environment", schedule.environment_note())
 
 
 def explain_past(inquiry: Inquiry) -> TimeExplanation:
@@ -139,9 +139,7 @@ def explain_past(inquiry: Inquiry) -> TimeExplanation:
             "No run is recorded: the schedule was rescheduled later, which does not affect "
             "earlier times."
         )
-        return TimeExplanation(
-            at=at, code="before_edit", sentence=why, facts=reschedule_details(schedule)
-        )
+        return inquiry.answer("before_edit", why, _rescheduled(schedule))
     return _unknown(inquiry)
 
 
@@ -156,39 +154,39 @@ def _history_bounds(schedule: Schedule) -> tuple[datetime | None, datetime | Non
 
 
 def _pruned(inquiry: Inquiry, missing: int, oldest: datetime | None) -> TimeExplanation:
-    details = [Detail(code="missing", label=_("runs deleted"), value=missing)]
-    if oldest is not None:
-        details.append(Detail(code="oldest_at", label=_("oldest run kept"), value=oldest))
+    details = (
+        Detail("missing", _("runs deleted"), missing),
+        Detail("oldest_at", _("oldest run kept"), oldest),
+    )
     why = _("Unknown: the history for that time was deleted.")
-    return TimeExplanation(at=inquiry.at, code="pruned", sentence=why, facts=tuple(details))
+    return inquiry.answer("pruned", why, *details)
 
 
 def _beyond_limit(inquiry: Inquiry) -> TimeExplanation:
     schedule = inquiry.schedule
     details = (
-        Detail(code="max_runs", label=_("maximum runs"), value=schedule.max_runs or 0),
-        Detail(code="runs_planned", label=_("runs so far"), value=schedule.runs_planned),
+        Detail("max_runs", _("maximum runs"), schedule.max_runs or 0),
+        Detail("runs_planned", _("runs so far"), schedule.runs_planned),
     )
     why = _("Not scheduled: the schedule had reached its maximum number of runs.")
-    return TimeExplanation(at=inquiry.at, code="beyond_max_runs", sentence=why, facts=details)
+    return inquiry.answer("beyond_max_runs", why, *details)
 
 
 def _invalid(inquiry: Inquiry) -> TimeExplanation:
     reason = escape_control_characters(translate_reason(inquiry.schedule.state_reason))
     why = _("No run is recorded, and the schedule is currently invalid: %s") % reason
-    return TimeExplanation(at=inquiry.at, code="invalid", sentence=why)
+    return inquiry.answer("invalid", why)
 
 
 def _unknown(inquiry: Inquiry) -> TimeExplanation:
     schedule = inquiry.schedule
-    details = [
-        Detail(code="state", label=_("current state"), value=str(schedule.get_state_display()))
-    ]
-    if schedule.next_run_at is not None:
-        details.append(Detail(code="next_run_at", label=_("next run"), value=schedule.next_run_at))
-    details += reschedule_details(schedule)
-    why = _("Unknown: the time matches the current schedule, but no run is recorded.")
-    return TimeExplanation(at=inquiry.at, code="unknown", sentence=why, facts=tuple(details))
+    return inquiry.answer(
+        "unknown",
+        _("Unknown: the time matches the current schedule, but no run is recorded."),
+        Detail("state", _("current state"), str(schedule.get_state_display())),
+        Detail("next_run_at", _("next run"), schedule.next_run_at),
+        _rescheduled(schedule),
+    )
 
 
 def _explain_due(inquiry: Inquiry) -> TimeExplanation:
@@ -197,20 +195,16 @@ def _explain_due(inquiry: Inquiry) -> TimeExplanation:
     code, why = _describe_due(inquiry.schedule, obstacle, members)
     late = (inquiry.now - inquiry.at).total_seconds()
     grace = get_config().allowed_delay_seconds(inquiry.schedule.misfire_grace_seconds)
-    details = [
-        Detail(code="late_seconds", label=_("seconds late"), value=int(late)),
-        Detail(
-            code="misfire_grace_seconds",
-            label=_("misfire grace period (seconds)"),
-            value=int(grace),
-        ),
-        Detail(code="nodes_alive", label=_("nodes alive"), value=len(members.alive)),
+    active = Run.objects.filter(schedule=inquiry.schedule.pk).active().order_by("id")
+    return inquiry.answer(
+        code,
+        why,
+        Detail("late_seconds", _("seconds late"), int(late)),
+        Detail("misfire_grace_seconds", _("misfire grace period (seconds)"), int(grace)),
+        Detail("nodes_alive", _("nodes alive"), len(members.alive)),
         *maintenance_details(current_period(members.maintenance)),
-    ]
-    active = Run.objects.filter(schedule=inquiry.schedule.pk).active().order_by("id").first()
-    if active is not None:
-        details.append(Detail(code="active_run", label=_("active run"), value=active.pk))
-    return TimeExplanation(at=inquiry.at, code=code, sentence=why, facts=tuple(details))
+        Detail("active_run", _("active run"), active.values_list("pk", flat=True).first()),
+    )
 
 
 def _describe_due(schedule: Schedule, obstacle: Obstacle, members: Membership) -> tuple[str, str]:
@@ -253,10 +247,10 @@ def explain_future(inquiry: Inquiry) -> TimeExplanation:
             "reason": reason or _("no reason given"),
         }
         why = _("Will not run unless resumed: %(by)s has paused the schedule (%(reason)s).")
-        return TimeExplanation(at=at, code="paused", sentence=why % params)
+        return inquiry.answer("paused", why % params)
     if schedule.state == Schedule.State.INVALID:
         why = _("Will not run because the schedule is invalid: %s") % reason
-        return TimeExplanation(at=at, code="invalid", sentence=why)
+        return inquiry.answer("invalid", why)
     if schedule.state != Schedule.State.EXHAUSTED and predicted.is_beyond_limit(at):
         why = _(
             "Will run only if an earlier run is skipped. Otherwise the maximum number of runs "
@@ -265,13 +259,99 @@ def explain_future(inquiry: Inquiry) -> TimeExplanation:
         return dataclasses.replace(_beyond_limit(inquiry), sentence=why)
     if schedule.state == Schedule.State.EXHAUSTED:
         why = _("Will not run: the schedule is finished. %s") % reason
-        return TimeExplanation(at=at, code="exhausted", sentence=why)
+        return inquiry.answer("exhausted", why)
     if schedule.next_run_at is not None and schedule.next_run_at > at:
         return _unknown(inquiry)
-    detail = Detail(code="due_at", label=_("starts at"), value=predicted.due_at(at))
+    detail = Detail("due_at", _("starts at"), predicted.due_at(at))
     why = _("Scheduled, and not due yet.")
     period = current_period(Maintenance.objects.on().exclude(until__lte=at).first())
     if period is not None:
         why = period.describe(f"{why} " + _("It cannot start while maintenance mode is on."))
-    details = (detail, *maintenance_details(period))
-    return TimeExplanation(at=at, code="future", sentence=why, facts=details)
+    return inquiry.answer("future", why, detail, *maintenance_details(period))
+
+
+def explain_unscheduled(inquiry: Inquiry) -> TimeExplanation | None:
+    """Explain why the current rule, bounds or calendar exclude the time, or return None."""
+    schedule, at = inquiry.schedule, inquiry.at
+    if inquiry.time.skipped or not inquiry.rule.matches(at):
+        return _explain_mismatch(inquiry)
+    if schedule.starts_at is not None and at < schedule.starts_at:
+        detail = Detail("starts_at", _("schedule start"), schedule.starts_at)
+        why = _("the time is before the schedule's start")
+        return _not_scheduled(inquiry, "before_start", why, (detail,))
+    if schedule.ends_at is not None and at > schedule.ends_at:
+        detail = Detail("ends_at", _("schedule end"), schedule.ends_at)
+        why = _("the time is after the schedule's end")
+        return _not_scheduled(inquiry, "after_end", why, (detail,))
+    excluded = schedule.excluded(at)
+    if excluded:
+        return _not_scheduled(
+            inquiry, "calendar", escape_control_characters(excluded), _calendar_details(schedule)
+        )
+    return None
+
+
+def _explain_mismatch(inquiry: Inquiry) -> TimeExplanation:
+    inner, resolved = without_calendar(inquiry.rule), inquiry.time
+    if not inquiry.schedule.has_timetable:
+        why = str(inquiry.schedule.workload.without_timetable)
+        return _not_scheduled(inquiry, "no_timetable", why, ())
+    if not resolved.skipped and inner.matches(resolved.at):
+        why = _("the holiday calendar moves this date's runs to another day")
+        evidence = (*_calendar_details(inquiry.schedule), *_nearest_times(inquiry))
+        return _not_scheduled(inquiry, "calendar_moved", why, evidence)
+    if any(matches_local_time(part, resolved.wall) for part in parts(inner)):
+        field = "gap" if resolved.skipped else "fold"
+        value = f"{field} = {getattr(inquiry.schedule, field)}"
+        policy = Detail("policy", _("current policy"), value)
+        return _not_scheduled(
+            inquiry, f"clock_{field}", _dst_reason(field), (policy, *_nearest_times(inquiry))
+        )
+    params = {"rule": inquiry.schedule.in_words(), "zone": inquiry.schedule.timezone}
+    why = _("the time does not match “%(rule)s” (%(zone)s)") % params
+    return _not_scheduled(inquiry, "not_in_rule", why, _nearest_times(inquiry))
+
+
+def _dst_reason(field: str) -> str:
+    if field == "gap":
+        return _("DST skips this time, and the schedule does not run skipped times")
+    return _("DST repeats this time, and the schedule runs at the other one")
+
+
+def _not_scheduled(
+    inquiry: Inquiry, code: str, why: str, details: Sequence[Detail]
+) -> TimeExplanation:
+    """Return the explanation that the time is not scheduled, because of ``why``.
+
+    If the schedule was rescheduled since, the sentence speaks only of the current settings.
+    """
+    if inquiry.at > inquiry.now:
+        sentence = _("Will not run: %s.")
+    elif inquiry.was_replanned:
+        sentence = _("No run is recorded. With the current settings, %s.")
+        details = (*details, _rescheduled(inquiry.schedule))
+    elif code == "calendar":
+        sentence = _("Skipped: %s.")
+    else:
+        sentence = _("Not scheduled: %s.")
+    return inquiry.answer(code, sentence % why, *details)
+
+
+def _rescheduled(schedule: Schedule) -> Detail:
+    return Detail("planned_from", _("rescheduled from"), schedule.planned_from)
+
+
+def _calendar_details(schedule: Schedule) -> tuple[Detail, ...]:
+    action = f"calendar_action = {schedule.calendar_action}"
+    return (
+        Detail("calendar", _("calendar"), str(schedule.calendar)),
+        Detail("policy", _("current policy"), action),
+    )
+
+
+def _nearest_times(inquiry: Inquiry) -> tuple[Detail, ...]:
+    """Return the previous and next scheduled times under the current rule."""
+    return (
+        Detail("before", _("previous scheduled time"), inquiry.rule.previous_before(inquiry.at)),
+        Detail("after", _("next scheduled time"), inquiry.rule.next_after(inquiry.at)),
+    )

@@ -14,7 +14,7 @@ from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import AuditEntry, Calendar, CalendarEntry, Schedule
 from distcron_app.operations.pauses import pause
 from distcron_app.queries.time_explanations.explain import explain_time
-from distcron_app.queries.time_explanations.types import TimeExplanation
+from distcron_app.queries.time_explanations.inquiry import TimeExplanation
 from tests.factories import make_invoice_schedule, make_node, make_past_run, make_user
 from tests.integration.lifecycle.fixtures import due_schedule
 from tests.integration.scheduler.members import Member

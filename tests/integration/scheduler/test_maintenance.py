@@ -14,7 +14,7 @@ from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.models import AuditEntry, Maintenance
 from distcron_app.operations.maintenance import begin_maintenance, end_maintenance
-from distcron_app.queries.cluster.maintenance import _period_within
+from distcron_app.queries.run_explanations.maintenance import _period_within
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests.factories import make_user
 from tests.integration.schedulerctl import ctl

@@ -25,7 +25,7 @@ from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring import queue_lines
 from distcron_app.queries.monitoring.health import failing_outcomes, failing_runs
 from distcron_app.queries.monitoring.stalls import classify_schedules
-from distcron_app.queries.monitoring.task_loads import read_task_loads
+from distcron_app.queries.monitoring.tasks import read_task_loads
 from distcron_app.queries.waiting.excuses import moving_calls
 from distcron_app.scheduler.due.queue import _within_limits
 from distcron_app.scheduler.due.types import QueuedRun

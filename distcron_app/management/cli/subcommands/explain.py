@@ -28,7 +28,7 @@ from distcron_app.queries.json_schema import (
     record,
 )
 from distcron_app.queries.time_explanations.explain import explain_time
-from distcron_app.queries.time_explanations.types import Detail
+from distcron_app.queries.time_explanations.inquiry import Detail
 from distcron_app.timetable.rules import latest
 
 HELP = gettext_lazy("Explain why a schedule did or did not run at a given time.")

@@ -34,7 +34,7 @@ from distcron_app.queries.documents.schedules import (
     read_schedule_statuses,
 )
 from distcron_app.queries.json_schema import Schemas, array, record
-from distcron_app.queries.monitoring.task_loads import TaskLoad, read_task_loads
+from distcron_app.queries.monitoring.tasks import TaskLoad, read_task_loads
 from distcron_app.queries.scheduling.reasons import translate_reason
 
 HELP = gettext_lazy("List schedules with their state, last result and next run.")

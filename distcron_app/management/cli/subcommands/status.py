@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import dataclasses
 from collections import Counter
 from collections.abc import Iterator
-from datetime import datetime
 from typing import Any
 
 from django.core.management.base import CommandParser
@@ -19,6 +17,7 @@ from distcron_app.clock import Clock
 from distcron_app.database.instants import database_now
 from distcron_app.db import connection
 from distcron_app.formatting import LATENESS_LABELS
+from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.lifecycle.nodes import ALIVE, computed_state
 from distcron_app.lifecycle.unsynced import find_unsynced
 from distcron_app.locks.levels import get_backend
@@ -28,7 +27,7 @@ from distcron_app.management.cli.output import states
 from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.management.cli.output.watch import watch
 from distcron_app.management.cli.standstill import warn_of_nodes
-from distcron_app.models import Incident, Maintenance, Node, Run, Schedule
+from distcron_app.models import Incident, Node, Run, Schedule
 from distcron_app.queries.cluster import node_warnings
 from distcron_app.queries.cluster.nodes import Membership, read_membership
 from distcron_app.queries.cluster.versions import shorten_names
@@ -105,40 +104,43 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     )
 
 
-@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class _Status:
     """A status snapshot. ``locks_ms`` is None if the lock backend is unavailable."""
 
-    now: datetime
-    database: str
-    database_ms: float
-    locks: str
-    locks_ms: float | None
-    locks_problem: str
-    retired: int
-    nodes: dict[str, int]
-    zone_data: list[str]
-    unserved: list[str]
-    members: Membership
-    is_waiting: bool
-    schedules: dict[str, int]
-    health: Health
-    scheduler_health: Health
-    running: int
-    over_limit: int
-    queued: int
-    lost: int
-    failed: int
-    maintenance: Maintenance | None
-
-    @property
-    def alive(self) -> int:
-        return sum(self.nodes.get(state, 0) for state in ALIVE)
+    def __init__(self) -> None:
+        clock = Clock()
+        started_at = clock.monotonic()
+        self.now = database_now()
+        self.database_ms = round((clock.monotonic() - started_at) * 1000, 1)
+        self.database = _database_label()
+        self.locks = get_backend().name
+        nodes = [(node, computed_state(node, self.now)) for node in Node.objects.scheduling()]
+        self.retired = sum(bool(node.retired_at) for node, state in nodes if state in ALIVE)
+        self.nodes = Counter(state for node, state in nodes if not node.retired_at)
+        self.alive = sum(self.nodes[state] for state in ALIVE)
+        self.locks_ms, problem = ping_locks()
+        self.members = members = read_membership()
+        self.locks_problem = problem or next((node.alert for node in members.without_locks), "")
+        self.zone_data = node_warnings.warning_texts(members, node_warnings.ZONE_DATA)
+        self.unserved = node_warnings.warning_texts(members, node_warnings.UNSERVED_QUEUE)
+        counts = (
+            Schedule.objects.of(SCHEDULES).order_by().values_list("state").annotate(Count("pk"))
+        )
+        self.schedules = dict.fromkeys(Schedule.State.values, 0) | dict(counts)
+        failures = count_recent_failures()
+        self.lost, self.failed = failures[Run.State.LOST], failures[Run.State.FAILED]
+        self.health = read_health(members)
+        self.scheduler_health = read_scheduler_health(
+            self.health, locks_answer=self.locks_ms is not None, lost=self.lost
+        )
+        self.running = Run.objects.filter(state__in=Run.ACTIVE_STATES).count()
+        self.over_limit = Run.objects.over_limit().count()
+        self.queued = Run.objects.here().filter(state=Run.State.QUEUED).count()
 
 
 def _show(console: Console, *, scheduler_only: bool) -> None:
     """Print the status. Raise Exit if it is unhealthy."""
-    status = _read()
+    status = _Status()
     if console.options.as_json:
         console.json("status", **_serialize(status))
     else:
@@ -151,53 +153,9 @@ def _show(console: Console, *, scheduler_only: bool) -> None:
         raise Exit(code, _("unhealthy: %s") % "; ".join(health.problems))
 
 
-def _read() -> _Status:
-    clock = Clock()
-    started_at = clock.monotonic()
-    now = database_now()
-    database_ms = (clock.monotonic() - started_at) * 1000
-    backend = get_backend()
-    nodes = [(node, computed_state(node, now)) for node in Node.objects.scheduling()]
-    alive = [node for node, state in nodes if state in ALIVE]
-    locks_ms, locks_problem = ping_locks()
-    run_counts, members = count_recent_failures(), read_membership()
-    health = read_health(members)
-    return _Status(
-        now=now,
-        database=_database_label(),
-        database_ms=round(database_ms, 1),
-        locks=backend.name,
-        locks_ms=locks_ms,
-        locks_problem=locks_problem or next((node.alert for node in members.without_locks), ""),
-        retired=sum(bool(node.retired_at) for node in alive),
-        nodes=Counter(state for node, state in nodes if not node.retired_at),
-        zone_data=node_warnings.warning_texts(members, node_warnings.ZONE_DATA),
-        unserved=node_warnings.warning_texts(members, node_warnings.UNSERVED_QUEUE),
-        members=members,
-        is_waiting=bool(members.waiting),
-        schedules=_schedule_states(),
-        health=health,
-        scheduler_health=read_scheduler_health(
-            health, locks_answer=locks_ms is not None, lost=run_counts[Run.State.LOST]
-        ),
-        running=Run.objects.filter(state__in=Run.ACTIVE_STATES).count(),
-        over_limit=Run.objects.over_limit().count(),
-        queued=Run.objects.here().filter(state=Run.State.QUEUED).count(),
-        lost=run_counts[Run.State.LOST],
-        failed=run_counts[Run.State.FAILED],
-        maintenance=Maintenance.objects.on().first(),
-    )
-
-
 def _database_label() -> str:
     version = ".".join(map(str, connection.get_database_version()))
     return f"{connection.display_name} {version}"
-
-
-def _schedule_states() -> dict[str, int]:
-    schedules = Schedule.objects.without_tasks().order_by()
-    counts = schedules.values_list("state").annotate(count=Count("pk"))
-    return {state: 0 for state in Schedule.State.values} | dict(counts)
 
 
 def _rows(status: _Status) -> list[list[Cell | str]]:
@@ -220,8 +178,8 @@ def _rows(status: _Status) -> list[list[Cell | str]]:
     rare = (("stuck_locks", _("stuck locks")), ("undelivered", _("unreachable recipients")))
     warnings: list[list[Cell | str]] = []
     mark = states.cell("warn", _("warning"))
-    if status.maintenance is not None:
-        reason = _("no runs will start: %s") % status.maintenance.reason
+    if status.members.maintenance is not None:
+        reason = _("no runs will start: %s") % status.members.maintenance.reason
         warnings.append([mark, _("maintenance"), reason])
     warnings += [[mark, _("time zone data"), text] for text in status.zone_data]
     warnings += [[mark, _("queues"), text] for text in status.unserved]
@@ -305,12 +263,12 @@ def _row(is_ok: bool, label: str, text: str) -> list[Cell | str]:
 
 
 def _node_summary(status: _Status) -> str:
-    if status.is_waiting and not status.alive:
+    if status.members.waiting and not status.alive:
         return _("waiting for the next trigger")
     text = _("%d alive") % status.alive
-    if sleeping := status.nodes.get("sleeping"):
+    if sleeping := status.nodes["sleeping"]:
         text += ", " + _("%d of them sleeping") % sleeping
-    if status.nodes.get("suspect"):
+    if status.nodes["suspect"]:
         text += ", " + _("%d of them suspect") % status.nodes["suspect"]
     if status.retired:
         text += ", " + _("%d retired") % status.retired
@@ -360,7 +318,7 @@ def _serialize(status: _Status) -> dict[str, Any]:
             "ping_ms": status.locks_ms,
             "problem": status.locks_problem,
         },
-        "nodes": {"alive": status.alive, "suspect": status.nodes.get("suspect", 0)},
+        "nodes": {"alive": status.alive, "suspect": status.nodes["suspect"]},
         "schedules": status.schedules,
         "overdue": status.health.checks["overdue"],
         "running": status.running,
@@ -368,5 +326,5 @@ def _serialize(status: _Status) -> dict[str, Any]:
         "queued": status.queued,
         "lost_24h": status.lost,
         "failed_24h": status.failed,
-        "maintenance": status.maintenance is not None,
+        "maintenance": status.members.maintenance is not None,
     }

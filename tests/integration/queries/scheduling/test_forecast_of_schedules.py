@@ -13,7 +13,7 @@ import pytest
 
 from distcron_app.models import Calendar, Schedule
 from distcron_app.queries.scheduling import forecast
-from distcron_app.queries.scheduling.agenda import Agenda
+from distcron_app.queries.scheduling.forecast import Agenda
 from distcron_app.testing import frozen_clock
 from tests.cost import at_most_calls
 from tests.factories import make_schedule

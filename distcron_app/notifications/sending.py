@@ -76,7 +76,8 @@ def send(recipient: str, message: Message, config: Config, *, skip: Collection[s
     if channel is None and "@" not in recipient:
         raise NotSent(_("Channel %r is not in NOTIFY_CHANNELS.") % recipient)
     if channel is not None and channel.webhook:
-        responses = [_post(channel, payload) for payload in _payloads(channel, message)]
+        payloads = _FORMATS[channel.format](channel, message)
+        responses = [_post(channel, payload) for payload in payloads]
         return responses[-1]
     addresses = dict.fromkeys(channel.addresses if channel else (recipient,))
     _mail([each for each in addresses if each not in skip], message)
@@ -204,11 +205,6 @@ def _smtp_reply(code: int, text: bytes | str) -> str:
     return f"{code} {text.decode(errors='replace') if isinstance(text, bytes) else text}"
 
 
-def _payloads(channel: Channel, message: Message) -> _Payloads:
-    """Yield the body of each request that delivers ``message``, in order."""
-    return _FORMATS[channel.format](channel, message)
-
-
 def _generic(channel: Channel, message: Message) -> _Payloads:
     yield {"id": message.id, "text": message.chat, "events": message.events}
 
@@ -274,6 +270,7 @@ def _digest(message: Message, render: Callable[[chat.ChatLine], str], limit: int
     return chat.digest(message.lines, render, limit=limit, more_url=message.more_url)
 
 
+# Each yields the body of every request that delivers a message, in order.
 _FORMATS = {
     "facts": _generic,
     "chat": _slack,

@@ -26,6 +26,7 @@ from distcron_app.models import Calendar, Incident, Maintenance, Run, RunQuerySe
 from distcron_app.queries.cluster import node_warnings
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.findings import PROBLEM, WARNING, Finding
+from distcron_app.queries.history.statistics import RECENT_PERIOD
 from distcron_app.queries.monitoring.health import failing_runs, task_ids
 from distcron_app.queries.monitoring.stalls import Verdicts, classify_schedules
 from distcron_app.queries.scheduling.duplicates import all_duplicates
@@ -35,7 +36,6 @@ from distcron_app.transfer.from_code.deploy_problems import find_problems, sync_
 # At most this many schedules with unlimited retention are checked, as each costs an index scan.
 _MAX_RETENTION_CHECKS = 200
 _MAX_LISTED = 5  # The findings listed per code; the rest are only counted.
-_RECENT = timedelta(hours=24)
 # The search for lost runs covers only this many of the latest runs, to bound its cost.
 _RECENT_RUNS = 500_000
 _MAX_CELERY_WAIT = timedelta(minutes=5)
@@ -228,7 +228,7 @@ def _lost_names(runs: RunQuerySet) -> list[str]:
         pk__gt=newest - _RECENT_RUNS,
         state=Run.State.LOST,
         delivery=Schedule.Delivery.AT_MOST_ONCE,
-        finished_at__gte=DatabaseNow(-_RECENT),
+        finished_at__gte=DatabaseNow(-RECENT_PERIOD),
     )
     return list(lost.order_by("schedule_name").values_list("schedule_name", flat=True))
 

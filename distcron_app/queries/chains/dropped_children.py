@@ -8,7 +8,6 @@ runs are recognized by their stored fields, whichever step skipped them.
 from __future__ import annotations
 
 from collections.abc import Collection
-from datetime import timedelta
 
 from django.db.models import Exists, OuterRef, Q
 from django.db.models.functions import Coalesce
@@ -20,6 +19,7 @@ from distcron_app.lifecycle.policies.overlap import BY_POLICY
 from distcron_app.models import ChainLink, Run, Schedule
 from distcron_app.models.runs import unindexed
 from distcron_app.queries.history.reruns import TAKEN_STATES
+from distcron_app.queries.history.statistics import RECENT_PERIOD
 
 # A run counts as dropped if it was skipped for overlap (IS_OVERLAPPED_CHILD), and its schedule's
 # overlap policy is not one that discards runs on purpose (WANTS_EVERY_CHILD). The schedule must be
@@ -34,8 +34,6 @@ DROPPED_ADVICE = gettext_lazy(
     "Chained runs were dropped because the schedule was busy. To keep up with its parent, raise "
     "its max_active or max_queued."
 )
-# A dropped run is shown for the same period in which the overview counts failures.
-_SHOWN_FOR = timedelta(hours=24)
 
 
 def find_dropped(schedule_ids: Collection[int] | None = None) -> dict[int, int]:
@@ -51,7 +49,7 @@ def find_dropped(schedule_ids: Collection[int] | None = None) -> dict[int, int]:
         schedule=OuterRef("schedule"),
         nominal_at=OuterRef("effective_at"),
     )
-    since = DatabaseNow(-_SHOWN_FOR)
+    since = DatabaseNow(-RECENT_PERIOD)
     dropped = Run.objects.own().filter(
         IS_OVERLAPPED_CHILD,
         ~Exists(making_up),

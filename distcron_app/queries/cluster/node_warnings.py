@@ -17,12 +17,7 @@ from distcron_app.conf.digests import settings_digests
 from distcron_app.locks.wakeup_pipes import can_wake_host
 from distcron_app.queries.cluster.nodes import Membership, unserved_queues
 from distcron_app.queries.cluster.old_code import find_old_code, is_foreign
-from distcron_app.queries.cluster.versions import (
-    VersionGroup,
-    group_by_version,
-    shorten_names,
-    version_warning,
-)
+from distcron_app.queries.cluster.versions import names_by_version, shorten_names
 from distcron_app.queries.findings import Finding
 from distcron_app.queries.run_explanations.upcoming import describe_unserved_queue
 
@@ -44,14 +39,11 @@ def warning_texts(members: Membership, *codes: str) -> list[str]:
     return [finding.text for finding in node_findings(members, *codes)]
 
 
-def version_groups(members: Membership) -> list[VersionGroup]:
-    return group_by_version([*members.live, *members.live_celery])
-
-
 def _mixed_versions(members: Membership) -> Iterator[Finding]:
-    text = version_warning(version_groups(members))
-    if not text:
+    if len(names := names_by_version(members)) <= 1:
         return
+    listed = ", ".join(f"{version} ({shorten_names(each)})" for version, each in names.items())
+    text = _("nodes run different versions: %s") % listed
     if len({node.version for node in members.live if not node.retired_at}) <= 1:
         # The schedulers all report the same version, so the difference is only among Celery
         # workers. That does not fail doctor --strict.

@@ -2,53 +2,22 @@
 
 from __future__ import annotations
 
-import dataclasses
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
-from django.utils.translation import gettext as _
-
-from distcron_app.models import Node
+from distcron_app.queries.cluster.nodes import Membership
 
 _MAX_NAMES = 3
 
 
-@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class VersionGroup:
-    """The names of the nodes that run one release of distcron."""
-
-    version: str
-    names: tuple[str, ...]
-
-
-def group_by_version(alive: Iterable[Node]) -> list[VersionGroup]:
-    """Group live nodes by their release of distcron, oldest first. Retired ones are left out."""
+def names_by_version(members: Membership) -> dict[str, list[str]]:
+    """Return the names of the live nodes by release, oldest first. Retired ones are left out."""
     names: dict[str, set[str]] = {}
-    for node in alive:
+    for node in (*members.live, *members.live_celery):
         if not node.retired_at:
             names.setdefault(node.version, set()).add(node.name)
-    return [
-        VersionGroup(version=version, names=tuple(sorted(names[version])))
-        for version in sorted(names, key=_version_numbers)
-    ]
-
-
-def _version_numbers(version: str) -> list[int]:
-    """Return the parts of a version, for comparisons."""
-    return [int(part) for part in re.findall(r"\d+", version)]
-
-
-def is_mixed(groups: Sequence[VersionGroup]) -> bool:
-    """Return whether the nodes run more than one release."""
-    return len(groups) > 1
-
-
-def version_warning(groups: Sequence[VersionGroup]) -> str:
-    """Return a warning that names each version's nodes, or "" if the versions are not mixed."""
-    if not is_mixed(groups):
-        return ""
-    listed = ", ".join(f"{group.version} ({shorten_names(group.names)})" for group in groups)
-    return _("nodes run different versions: %s") % listed
+    versions = sorted(names, key=lambda text: [int(part) for part in re.findall(r"\d+", text)])
+    return {version: sorted(names[version]) for version in versions}
 
 
 def shorten_names(names: Sequence[str]) -> str:

@@ -8,11 +8,11 @@ from typing import Any, NamedTuple
 from distcron_app.lifecycle.nodes import computed_state
 from distcron_app.models import Node
 from distcron_app.models.node_controls import NodePause
-from distcron_app.queries.cluster.node_warnings import ZONE_DATA, version_groups, warning_texts
+from distcron_app.queries.cluster.node_warnings import ZONE_DATA, warning_texts
 from distcron_app.queries.cluster.nodes import Membership
 from distcron_app.queries.cluster.old_code import OldCode, find_old_code
 from distcron_app.queries.cluster.retired_nodes import FinishingRun, finishing_runs
-from distcron_app.queries.cluster.versions import VersionGroup, is_mixed
+from distcron_app.queries.cluster.versions import names_by_version
 from distcron_app.queries.json_schema import (
     BOOLEAN,
     COUNT,
@@ -85,18 +85,18 @@ _OLD_CODE = Document[OldCode](
     text=(STRING, lambda old: old.text),
     fix=(STRING, lambda old: old.fix),
 )
-_VERSION = Document[VersionGroup](
-    version=(STRING, lambda group: group.version),
+_VERSION = Document[tuple[str, list[str]]](
+    version=(STRING, lambda group: group[0]),
     # Always false. The key is part of the published schema.
     first_release=(BOOLEAN, lambda _group: False),
-    nodes=(array(STRING), lambda group: list(group.names)),
+    nodes=(array(STRING), lambda group: group[1]),
 )
 NODE_WARNINGS = Document[Membership](
     pauses=(array(_PAUSE), lambda members: _PAUSE.serialize_all(members.pauses)),
     warnings=(array(STRING), lambda members: warning_texts(members, ZONE_DATA)),
     old_code=(array(_OLD_CODE), lambda members: _OLD_CODE.serialize_all(find_old_code(members))),
-    mixed_versions=(BOOLEAN, lambda members: is_mixed(version_groups(members))),
-    versions=(array(_VERSION), lambda members: _VERSION.serialize_all(version_groups(members))),
+    mixed_versions=(BOOLEAN, lambda members: len(names_by_version(members)) > 1),
+    versions=(array(_VERSION), lambda it: _VERSION.serialize_all(names_by_version(it).items())),
 )
 NODE_LIST = record({"nodes": array(NODE)} | NODE_WARNINGS["properties"])
 NODE_PAUSED = record(

@@ -12,7 +12,7 @@ import operator
 import re
 from collections.abc import Collection, Iterator, Sequence
 from datetime import datetime
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 from django.db import connections
 from django.db.models import F, Q, QuerySet, Subquery
@@ -74,6 +74,36 @@ class RunListPage:
     scan_limit: int | None = None
 
 
+class Cursor(NamedTuple):
+    """Where a page begins: just older than the id ``before``, or just newer than ``after``.
+
+    ``top`` hides runs newer than that id, which keeps a polled page stable. ``is_last`` selects
+    the oldest page.
+    """
+
+    before: int | None = None
+    after: int | None = None
+    top: int | None = None
+    is_last: bool = False
+
+    @property
+    def is_upward(self) -> bool:
+        return self.after is not None or self.is_last
+
+    def beyond(self, runs: RunQuerySet) -> RunQuerySet:
+        """Return the runs beyond the cursor, nearest first."""
+        if self.after is not None:
+            return runs.filter(_position(runs, "gt", self.after)).reverse()
+        if self.is_last:
+            return runs.reverse()
+        if self.before is not None:
+            runs = runs.filter(_position(runs, "lt", self.before))
+        return runs if self.top is None else runs.filter(_position(runs, "lte", self.top))
+
+
+_NEWEST = Cursor()
+
+
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class RunSearch:
     """Conditions that a run must all meet. Empty ones are ignored.
@@ -106,10 +136,10 @@ class RunSearch:
 
     def all_pages(self) -> Iterator[Sequence[Run]]:
         """Yield the matching runs page by page, newest first and without a scan limit."""
-        page = self._read(self._unbounded())
+        page = self._read(self._unbounded(), _NEWEST)
         yield page.rows
         while page.older is not None:
-            page = self._read(self._unbounded(), before=page.older)
+            page = self._read(self._unbounded(), Cursor(before=page.older))
             yield page.rows
 
     def _unbounded(self) -> RunQuerySet:
@@ -139,23 +169,15 @@ class RunSearch:
             return runs.filter(id=run_id)
         return runs.filter(_text_condition(self.text)) if self.text else runs
 
-    def page(
-        self,
-        *,
-        before: int | None = None,
-        after: int | None = None,
-        top: int | None = None,
-        is_last: bool = False,
-        size: int | None = None,
-    ) -> RunListPage:
-        """Return one page within the scan limit. See ``run_page()`` for the arguments."""
-        cursor: dict[str, Any] = {"before": before, "after": after, "top": top, "is_last": is_last}
-        runs, last_scanned = self._unbounded(), self._last_scanned(**cursor)
+    def page(self, *, size: int | None = None, **position: Any) -> RunListPage:
+        """Return one page within the scan limit. ``position`` has the fields of ``Cursor``."""
+        cursor = Cursor(**position)
+        runs, last_scanned = self._unbounded(), self._last_scanned(cursor)
         if last_scanned is None:
-            return self._read(runs, size=size, **cursor)
-        is_upward = after is not None or is_last
+            return self._read(runs, cursor, size)
+        is_upward = cursor.is_upward
         scanned = _position(runs, "lte" if is_upward else "gte", last_scanned)
-        page = self._read(runs.filter(scanned), size=size, **cursor)
+        page = self._read(runs.filter(scanned), cursor, size)
         if page.newer if is_upward else page.older:
             return page
         return RunListPage(
@@ -177,8 +199,9 @@ class RunSearch:
         # every run counts as newer, and each poll would otherwise scan the whole table.
         if last_scanned := self._last_scanned():
             runs = runs.filter(_position(runs, "gte", last_scanned))
-        runs = self._in_period(runs, PAGE_SIZE + 1, after=top)
-        return len(_from_cursor(runs, after=top).values_list("id")[: PAGE_SIZE + 1])
+        cursor = Cursor(after=top)
+        runs = self._in_period(runs, PAGE_SIZE + 1, cursor)
+        return len(cursor.beyond(runs).values_list("id")[: PAGE_SIZE + 1])
 
     def narrow(self, runs: QuerySet[Run], limit: int) -> tuple[QuerySet[Run], bool]:
         """Search ``runs`` for the text. Return the matches and whether older runs were left out.
@@ -214,9 +237,9 @@ class RunSearch:
         scanned: Any = runs.filter(id__gte=search._last_scanned() or 0).order_by("-id")
         return [pk for part in search._parts(scanned, slice(count)) for pk in part]
 
-    def _read(self, runs: RunQuerySet, size: int | None = None, **cursor: Any) -> RunListPage:
+    def _read(self, runs: RunQuerySet, cursor: Cursor, size: int | None = None) -> RunListPage:
         count = (size or PAGE_SIZE) + 1
-        return run_page(self._in_period(runs, count, **cursor), size=size, **cursor)
+        return run_page(self._in_period(runs, count, cursor), cursor, size)
 
     def _periods(self) -> list[Q]:
         """Return the ways in which a run can be between ``since`` and ``until``, as Q objects.
@@ -237,7 +260,7 @@ class RunSearch:
             periods.append(within("scheduled_at") & is_delayed)
         return periods
 
-    def _in_period(self, runs: RunQuerySet, count: int, **cursor: Any) -> RunQuerySet:
+    def _in_period(self, runs: RunQuerySet, count: int, cursor: Cursor = _NEWEST) -> RunQuerySet:
         """Filter ``runs`` to those between ``since`` and ``until``, for one page.
 
         The result includes at least the first ``count`` matches beyond the cursor. Each condition
@@ -245,19 +268,19 @@ class RunSearch:
         every newer run.
         """
         if self._skips_tasks:
-            ids = [pk for part in self._parts(runs, slice(count), **cursor) for pk in part]
+            ids = [pk for part in self._parts(runs, slice(count), cursor) for pk in part]
             return Run.objects.filter(pk__in=inline_ids(ids))
         is_due, *others = self._periods()
         ids = [
             pk
             for condition in others
-            for pk in _from_cursor(runs.filter(condition), **cursor)
+            for pk in cursor.beyond(runs.filter(condition))
             .order_by(*_BY_DUE_UNINDEXED)
             .values_list("pk", flat=True)[:count]
         ]
         if not ids:
             return runs.filter(is_due)
-        ids += _from_cursor(runs.filter(is_due), **cursor).values_list("pk", flat=True)[:count]
+        ids += cursor.beyond(runs.filter(is_due)).values_list("pk", flat=True)[:count]
         return runs.filter(pk__in=inline_ids(ids))
 
     @property
@@ -277,7 +300,7 @@ class RunSearch:
     def _has_other_trigger(self) -> bool:
         return bool(self.trigger) and self.trigger != Run.Trigger.TASK
 
-    def _parts(self, runs: RunQuerySet, rows: slice, **cursor: Any) -> list[list[int]]:
+    def _parts(self, runs: RunQuerySet, rows: slice, cursor: Cursor = _NEWEST) -> list[list[int]]:
         """Return a slice of the ids beyond the cursor, for each index range with listed runs.
 
         There is a range for each trigger but that of tasks, and one for the listed tasks.
@@ -293,9 +316,7 @@ class RunSearch:
             if _are_indexed(task_states):
                 own = own.filter(IndexCondition(F("state"), _INDEXED_STATES))
             parts.append((own, QUEUE_INDEX))
-        return [
-            read_ids(_from_cursor(own, **cursor).values("pk")[rows], index) for own, index in parts
-        ]
+        return [read_ids(cursor.beyond(own).values("pk")[rows], index) for own, index in parts]
 
     def _in_scope(self) -> RunQuerySet:
         """Apply the conditions, other than the period, that an index supports on every database."""
@@ -318,7 +339,7 @@ class RunSearch:
         is_scan = any(unindexed) or self.of_schedules is not None
         return MAX_SCANNED_RUNS if is_scan or Run.State.SKIPPED in self.states else None
 
-    def _last_scanned(self, **cursor: Any) -> int | None:
+    def _last_scanned(self, cursor: Cursor = _NEWEST) -> int | None:
         """Return the id of the run at the scan limit, or None if there is no run beyond it."""
         limit = self._scan_limit()
         if limit is None:
@@ -326,17 +347,17 @@ class RunSearch:
         runs = self._in_scope().filter(self._periods()[0])
         has_state_index = connections[runs.db].vendor == "postgresql" and _are_indexed(self.states)
         if self._hides_tasks and not has_state_index:
-            parts = self._parts(Run.objects.all(), slice(limit - 1, limit + 1), **cursor)
-            nearest = min if cursor.get("after") is not None or cursor.get("is_last") else max
+            parts = self._parts(Run.objects.all(), slice(limit - 1, limit + 1), cursor)
+            nearest = min if cursor.is_upward else max
             return nearest((ids[0] for ids in parts if len(ids) == 2), default=None)
         if has_state_index:
             runs = runs.filter(state__in=self.states)
-        ids = _from_cursor(runs, **cursor).values_list("id", flat=True)
+        ids = cursor.beyond(runs).values_list("id", flat=True)
         if self.text:
             beyond = ids[limit - 1 :]
         # A text search ends after ``limit`` rows. Other searches end after a range of ``limit`` ids
         # instead, because counting the rows would cost as much as applying their filters.
-        elif cursor.get("after") is not None or cursor.get("is_last"):
+        elif cursor.is_upward:
             beyond = ids.filter(id__gte=(ids.first() or 0) + (limit - 1))
         else:
             beyond = ids.filter(id__lte=(ids.first() or 0) - (limit - 1))
@@ -349,32 +370,20 @@ def runs_matching(**conditions: Any) -> RunQuerySet:
     return RunSearch(**conditions).matching()
 
 
-def run_page(
-    runs: RunQuerySet,
-    *,
-    before: int | None = None,
-    after: int | None = None,
-    top: int | None = None,
-    is_last: bool = False,
-    size: int | None = None,
-) -> RunListPage:
-    """Return the page of runs just older than the id ``before``, or just newer than ``after``.
-
-    ``top`` hides runs newer than that id, which keeps a polled page stable. ``is_last`` selects
-    the oldest page.
-    """
+def run_page(runs: RunQuerySet, cursor: Cursor = _NEWEST, size: int | None = None) -> RunListPage:
     size = size or PAGE_SIZE
-    ordered = _from_cursor(runs, before=before, after=after, top=top, is_last=is_last)
+    ordered = cursor.beyond(runs)
     # Select the ids in a subquery, because MySQL would join and sort all runs before the limit.
     listed = Run.objects.filter(pk__in=Derived(ordered.values("pk")[: size + 1]))
     listed = listed.order_by(*runs.query.order_by or ["-id"])
-    is_upward = after is not None or is_last
-    rows = list(with_schedule_and_node(listed.reverse() if is_upward else listed))
+    rows = list(with_schedule_and_node(listed.reverse() if cursor.is_upward else listed))
     onward = rows[size - 1].pk if len(rows) > size else None
     back = rows[0].pk if rows else None
-    if is_upward:
-        return RunListPage(rows=rows[:size][::-1], older=None if is_last else back, newer=onward)
-    return RunListPage(rows=rows[:size], older=onward, newer=None if before is None else back)
+    if cursor.is_upward:
+        older = None if cursor.is_last else back
+        return RunListPage(rows=rows[:size][::-1], older=older, newer=onward)
+    newer = None if cursor.before is None else back
+    return RunListPage(rows=rows[:size], older=onward, newer=newer)
 
 
 def with_schedule_and_node(runs: RunQuerySet) -> RunQuerySet:
@@ -387,24 +396,6 @@ def with_schedule_and_node(runs: RunQuerySet) -> RunQuerySet:
     return joined.defer(
         "checkpoint", "chain_start__result", "chain_start__exact_result", *_DEFERRED_FIELDS
     )
-
-
-def _from_cursor(
-    runs: RunQuerySet,
-    *,
-    before: int | None = None,
-    after: int | None = None,
-    top: int | None = None,
-    is_last: bool = False,
-) -> RunQuerySet:
-    """Return the runs beyond the cursor, nearest first."""
-    if after is not None:
-        return runs.filter(_position(runs, "gt", after)).reverse()
-    if is_last:
-        return runs.reverse()
-    if before is not None:
-        runs = runs.filter(_position(runs, "lt", before))
-    return runs if top is None else runs.filter(_position(runs, "lte", top))
 
 
 def _position(runs: RunQuerySet, lookup: Literal["lt", "lte", "gt", "gte"], pk: int) -> Q:

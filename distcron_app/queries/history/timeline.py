@@ -45,7 +45,7 @@ class TimeRange:
         return min(1.0, max(0.0, (at - self.start) / (self.end - self.start)))
 
 
-@dataclasses.dataclass(slots=True, kw_only=True)
+@dataclasses.dataclass(slots=True)
 class Bar:
     """A run's last attempt, drawn as a bar. ``ended_at`` is None while it is running.
 
@@ -177,7 +177,7 @@ def _bars(runs: RunQuerySet, time_range: TimeRange) -> list[Bar] | None:
         rows = queryset.filter(started_at__lt=time_range.end).values_list(
             *_COLUMNS, Microseconds("started_at"), Microseconds("finished_at")
         )
-        bars += (_bar(*row) for row in rows[: MAX_BARS + 1 - len(bars)])
+        bars += map(_bar, rows[: MAX_BARS + 1 - len(bars)])
         if len(bars) > MAX_BARS:
             return None
     bars.sort(key=lambda bar: (bar.started_at, bar.run_id))
@@ -185,25 +185,11 @@ def _bars(runs: RunQuerySet, time_range: TimeRange) -> list[Bar] | None:
     return bars
 
 
-def _bar(
-    run_id: int,
-    schedule_id: int | None,
-    name: str,
-    node_id: Any,
-    state: str,
-    started_at: int,
-    finished_at: int | None,
-) -> Bar:
-    has_ended = state not in Run.ACTIVE_STATES and finished_at is not None
-    return Bar(
-        run_id=run_id,
-        schedule_id=schedule_id,
-        schedule_name=name,
-        node_id=node_id,
-        state=state,
-        started_at=EPOCH + MICROSECOND * started_at,
-        ended_at=EPOCH + MICROSECOND * (finished_at or 0) if has_ended else None,
-    )
+def _bar(row: Sequence[Any]) -> Bar:
+    run_id, schedule_id, name, node_id, state, started, finished = row
+    has_ended = state not in Run.ACTIVE_STATES and finished is not None
+    ended_at = EPOCH + MICROSECOND * finished if has_ended else None
+    return Bar(run_id, schedule_id, name, node_id, state, EPOCH + MICROSECOND * started, ended_at)
 
 
 def _mark_overlaps(bars: Iterable[Bar], now: datetime) -> None:

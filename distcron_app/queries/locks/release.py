@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Iterator
 
 from django.utils.translation import gettext as _
@@ -12,45 +11,26 @@ from distcron_app.models import Run
 from distcron_app.queries.locks.types import HeldLock
 
 
-@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class ReleaseEffects:
-    """Descriptions of how a forced release affects the holder, run and fencing token."""
-
-    holder: str
-    run: str = ""
-    fencing: str = ""
-    session: str = ""
-
-    def __iter__(self) -> Iterator[str]:
-        texts = (self.holder, self.run, self.fencing, self.session)
-        return iter(text for text in texts if text)
-
-
-def release_effects(lock: HeldLock) -> ReleaseEffects:
-    """Describe the effects of force-releasing ``lock`` now."""
-    session = ""
+def release_effects(lock: HeldLock) -> Iterator[str]:
+    """Yield how force-releasing ``lock`` now affects its holder, run, token and session."""
+    if lock.schedule is not None:
+        token = lock.schedule.fencing_token + 1
+        yield _holder_text(lock, token)
+        if run := lock.run:
+            yield _run_text(run)
+        yield _("The fencing token becomes %d.") % token
+    elif lock.info is not None and lock.info.ttl_ms is None:
+        yield _("The lock will be available immediately.")
+    else:
+        yield _(
+            "The holder will notice at its next renewal, within a third of the TTL. Until then, "
+            "two processes may hold the lock."
+        )
     if lock.in_session:
-        session = _(
+        yield _(
             "The holder's database session will be terminated, which releases its other session "
             "locks too. It retakes only those of lock() and locked at the default level."
         )
-    if lock.schedule is None and lock.info is not None and lock.info.ttl_ms is None:
-        return ReleaseEffects(session=session, holder=_("The lock will be available immediately."))
-    if lock.schedule is None:
-        return ReleaseEffects(
-            session=session,
-            holder=_(
-                "The holder will notice at its next renewal, within a third of the TTL. "
-                "Until then, two processes may hold the lock."
-            ),
-        )
-    token = lock.schedule.fencing_token + 1
-    return ReleaseEffects(
-        holder=_holder_text(lock, token),
-        run=_run_text(lock.run),
-        fencing=_("The fencing token becomes %d.") % token,
-        session=session,
-    )
 
 
 def _holder_text(lock: HeldLock, token: int) -> str:
@@ -58,21 +38,17 @@ def _holder_text(lock: HeldLock, token: int) -> str:
     if lock.run is None:
         return _("No active run holds this lock.")
     if lock.holder_is_alive:
-        return (
-            _(
-                "Node %(node)s is alive and will lose the lock. Its job will be asked to "
-                "stop, and updates with a fencing token below %(token)d will be rejected."
-            )
-            % params
+        message = _(
+            "Node %(node)s is alive and will lose the lock. Its job will be asked to stop, and "
+            "updates with a fencing token below %(token)d will be rejected."
         )
+        return message % params
     if lock.node is not None:
         return _("Node %(node)s is dead.") % params
     return _("It is unknown whether the holder is alive.")
 
 
-def _run_text(run: Run | None) -> str:
-    if run is None:
-        return ""
+def _run_text(run: Run) -> str:
     if can_recover(run, run.schedule.max_recoveries if run.schedule else 0):
         return _("Run %d will be queued again.") % run.pk
     return _("Run %d will be marked as lost and will not be restarted.") % run.pk

@@ -255,12 +255,11 @@ def test_release_effects_are_previewed(
     run = make_past_run(schedule, state, owner_token=TOKEN, node=make_node("web-1"), **fields)
     name = held_by(schedule, namespace)
 
-    following = release_effects(locks_by_name()[name])
+    holder, outcome, fencing = release_effects(locks_by_name()[name])
 
-    assert has_terms(following.run, (f"Run {run.pk} ", next_state))
-    assert "4713" in following.fencing
-    assert "web-1 is alive" in following.holder
-    assert following.session == ""
+    assert has_terms(outcome, (f"Run {run.pk} ", next_state))
+    assert "4713" in fencing
+    assert "web-1 is alive" in holder
 
 
 def test_lock_is_found_by_any_of_its_names(namespace: str) -> None:
@@ -289,8 +288,7 @@ def test_a_name_that_means_two_locks_finds_both(namespace: str) -> None:
 @pytest.fixture
 def in_session(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Treat the memory backend as one with session-level database locks."""
-    for module in (locks.report, locks.owners):
-        monkeypatch.setattr(module, "SESSION_BACKENDS", frozenset({"memory"}))
+    monkeypatch.setattr(locks.report, "SESSION_BACKENDS", frozenset({"memory"}))
     with override_settings(DISTCRON={"LOCK_BACKEND": "memory", "NODE_NAME": "web-3"}):
         yield
 
@@ -316,4 +314,4 @@ def test_a_session_lock_of_a_dead_node_is_stuck(in_session: None) -> None:
 
     assert (lock.verdict, lock.in_session) == ("stuck", True)
     assert "web-3 is dead" in lock.why and "session" in lock.why
-    assert "terminated" in release_effects(lock).session
+    assert "terminated" in list(release_effects(lock))[-1]

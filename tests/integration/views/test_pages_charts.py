@@ -15,7 +15,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.lifecycle.history import totals
 from distcron_app.models import AuditEntry, Run, RunTotal, Schedule
 from distcron_app.queries.history import timeline
-from distcron_app.queries.history.run_search import RunSearch, run_page, runs_matching
+from distcron_app.queries.history.run_search import Cursor, RunSearch, run_page, runs_matching
 from distcron_app.queries.history.timeline import TimeRange
 from distcron_app.queries.scheduling import forecast
 from distcron_app.views import cache
@@ -72,8 +72,8 @@ def test_a_page_back_is_the_page_before() -> None:
         make_past_run(schedule, due_at=utc("2026-03-05 12:00") - minutes * MINUTE)
     runs = runs_matching(since=utc("2026-03-05 00:00"))
     first = run_page(runs)
-    second = run_page(runs, before=first.older)
-    assert run_page(runs, after=second.newer) == first
+    second = run_page(runs, Cursor(before=first.older))
+    assert run_page(runs, Cursor(after=second.newer)) == first
     assert RunSearch(since=utc("2026-03-05 00:00")).count_newer(second.rows[0].pk) == len(
         first.rows
     )

@@ -23,6 +23,7 @@ from distcron_app.database.bulk import batches, lock_rows
 from distcron_app.database.instants import database_now
 from distcron_app.database.rowlocks import lock_numbers
 from distcron_app.db import reserve_write
+from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.lazy import deferred
 from distcron_app.models import ChainGraph, Schedule
 from distcron_app.models.replanning import may_have_expired
@@ -281,7 +282,7 @@ def _duplicates(keys: Sequence[str]) -> dict[str, ValidationError]:
 def _with_prefix(prefix: str | None) -> list[Schedule]:
     if prefix is None:
         return []
-    rows = Schedule.objects.without_tasks().filter(key__startswith=prefix).order_by()
+    rows = Schedule.objects.of(SCHEDULES).filter(key__startswith=prefix).order_by()
     return [
         row
         for row in rows.only("key", "job", "defined_in", "left_code_at", "imported_from")

@@ -191,7 +191,7 @@ def reason(text: str) -> str:
     raise argparse.ArgumentTypeError(message % {"length": len(text), "limit": limit})
 
 
-def named_value(text: str) -> tuple[str, str]:
+def _named_value(text: str) -> tuple[str, str]:
     name, separator, value = text.partition("=")
     if separator and name.strip():
         return name.strip(), value
@@ -266,7 +266,6 @@ def add_selection(parser: CommandParser) -> None:
     add_exact_job(parser)
     parser.add_argument("--queue", type=filter_text, metavar="NAME", help=_("Filter by queue."))
     add_shared_filters(parser)
-    add_user(parser)
 
 
 def add_if_missing(parser: CommandParser) -> None:
@@ -277,7 +276,9 @@ def add_if_missing(parser: CommandParser) -> None:
     )
 
 
-def add_change_flags(parser: CommandParser, *, requires_reason: bool = False) -> None:
+def add_change_flags(
+    parser: CommandParser, *, requires_reason: bool = False, has_user: bool = True
+) -> None:
     """Add the flags of every subcommand that changes something, whether or not it prompts."""
     parser.add_argument("--yes", action="store_true", help=_("Do not prompt for confirmation."))
     parser.add_argument(
@@ -293,6 +294,8 @@ def add_change_flags(parser: CommandParser, *, requires_reason: bool = False) ->
         metavar="TEXT",
         help=_("Reason to record in the audit log."),
     )
+    if has_user:
+        add_user(parser)
 
 
 def add_until(parser: CommandParser) -> None:
@@ -337,3 +340,39 @@ def add_level(parser: CommandParser, *, default: object) -> None:
     parser.add_argument(
         "--level", default=default, metavar="LEVEL", help=_("Filter by lock level.")
     )
+
+
+def add_count(
+    parser: CommandParser, help_text: str = "", *, default: int = 20, least: int = 1
+) -> None:
+    parser.add_argument(
+        "-n",
+        "--count",
+        type=integer_between(least, MAX_COUNT),
+        default=default,
+        help=help_text or _("Number of results, 1 to 1000 (default: 20)."),
+    )
+
+
+def add_wait(parser: CommandParser, wait_help: str, timeout_help: str) -> None:
+    parser.add_argument("--wait", action="store_true", help=wait_help)
+    parser.add_argument("--timeout", type=seconds, metavar="SECONDS", help=timeout_help)
+
+
+def add_pairs(
+    parser: CommandParser, flag: str, help_text: str, metavar: str = "NAME=VALUE"
+) -> None:
+    """Add a repeatable flag whose value is a list of (name, value) pairs."""
+    parser.add_argument(
+        flag, action="append", type=_named_value, default=[], metavar=metavar, help=help_text
+    )
+
+
+def add_actions(parser: CommandParser, **descriptions: str) -> list[CommandParser]:
+    """Add the actions of a subcommand, as in ``locks release``, and return their parsers."""
+    group = parser.add_subparsers(dest="action", metavar="ACTION", title=_("actions"))
+    for name, text in descriptions.items():
+        action = group.add_parser(name, help=text, description=text, formatter_class=HelpFormatter)
+        add_output_flags(action, default=argparse.SUPPRESS)
+        add_django_flags(action)
+    return list(group.choices.values())

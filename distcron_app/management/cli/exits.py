@@ -117,3 +117,12 @@ _EXITS: dict[type[Exception], tuple[int, Callable[[Any], str]]] = {
     ConfigurationError: (FAILED, str),
     LockUnavailable: (DEPENDENCY_DOWN, str),
 }
+
+
+@contextmanager
+def usage_errors(prefix: str = "") -> Iterator[None]:
+    """Report a value that the block cannot parse as invalid usage. ``prefix`` names its flag."""
+    try:
+        yield
+    except (ValueError, OverflowError) as error:
+        raise Exit(USAGE, f"{prefix} {error}".lstrip()) from None

@@ -17,8 +17,7 @@ from django.utils.translation import ngettext
 from distcron_app.management.cli.arguments import (
     add_change_flags,
     add_if_missing,
-    add_user,
-    named_value,
+    add_pairs,
 )
 from distcron_app.management.cli.exits import INTERRUPTED, NOT_FOUND, PARTIAL, USAGE, Exit, Notice
 from distcron_app.management.cli.lookup import actor_kwargs, actor_name, permitted_user
@@ -151,8 +150,7 @@ def review_plan(
         return True
     if not options["yes"] and not console.options.as_json:
         show_report(console, source, plan, dry_run=True)
-    hint = _("Not confirmed. Add --yes, or --dry-run to preview.")
-    console.confirm(question, hint, confirmed=options["yes"])
+    console.confirm(question, confirmed=options["yes"])
     return True
 
 
@@ -186,13 +184,8 @@ def exit_if_skipped(entries: Sequence[ImportResult]) -> None:
 
 
 def add_scheduler_flags(parser: CommandParser) -> None:
-    parser.add_argument(
-        "--job",
-        action="append",
-        default=[],
-        type=named_value,
-        metavar="NAME=JOB",
-        help=_("Map a source task or function to a job; may be repeated."),
+    add_pairs(
+        parser, "--job", _("Map a source task or function to a job; may be repeated."), "NAME=JOB"
     )
     add_source_flags(parser)
     add_import_flags(parser)
@@ -215,7 +208,6 @@ def add_source_flags(parser: CommandParser) -> None:
 def add_import_flags(parser: CommandParser) -> None:
     add_if_missing(parser)
     add_change_flags(parser)
-    add_user(parser)
 
 
 def _disable_at_source(

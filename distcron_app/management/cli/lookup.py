@@ -16,8 +16,9 @@ from django.db.models import OuterRef
 from django.utils.translation import gettext as _
 
 from distcron_app.database.instants import database_now
+from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.management.cli.arguments import object_id
-from distcron_app.management.cli.exits import NOT_FOUND, USAGE, Exit
+from distcron_app.management.cli.exits import NOT_FOUND, USAGE, Exit, usage_errors
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.times import parse_since
 from distcron_app.models import Run, Schedule, ScheduleQuerySet
@@ -47,7 +48,7 @@ def find_schedules(keys: Sequence[str]) -> list[Schedule]:
         for schedule in Schedule.objects.select_related("calendar").filter(key__in=keys)
     }
     if paths := set(keys).difference(by_key):
-        by_key |= {task.name: task for task in Schedule.objects.tasks().filter(name__in=paths)}
+        by_key |= {task.name: task for task in Schedule.objects.of(TASKS).filter(name__in=paths)}
     for key in keys:
         if key not in by_key:
             raise Exit(NOT_FOUND, _not_found_text(key))
@@ -63,7 +64,7 @@ def run_argument(text: str) -> int:
         # A failed lookup must not hide the usage error.
         with contextlib.suppress(DatabaseError, ValueError):
             newest = Run.objects.begun_or_due().of_schedule(OuterRef("pk")).newest()
-            named = Schedule.objects.filter(key=text) | Schedule.objects.tasks().filter(name=text)
+            named = Schedule.objects.filter(key=text) | Schedule.objects.of(TASKS).filter(name=text)
             latest = named.values_list(newest, flat=True).first()
         if latest is None:
             raise
@@ -94,10 +95,8 @@ def since_option(text: str | None, zone_name: str, flag: str = "--since") -> dat
     """Parse a past time such as ``--since``, returning None if it was not given."""
     if text is None:
         return None
-    try:
+    with usage_errors(f"{flag}:"):
         return parse_since(text, zone_name, database_now())
-    except ValueError as error:
-        raise Exit(USAGE, f"{flag}: {error}") from None
 
 
 def filter_schedules(
@@ -108,9 +107,12 @@ def filter_schedules(
     return schedules_matching(among, **filters).select_related("calendar").order_by("key")
 
 
-def actor_kwargs(user: AbstractBaseUser | None) -> dict[str, Any]:
-    """Return the audit keyword arguments that every operation takes."""
-    return {"actor": actor_name(user), "user": user, "via": "cli"}
+def actor_kwargs(
+    user: AbstractBaseUser | None, options: dict[str, Any] | None = None
+) -> dict[str, Any]:
+    """Return the audit keyword arguments of an operation, with the ``--reason`` of ``options``."""
+    reason = {"reason": options["reason"]} if options else {}
+    return {"actor": actor_name(user), "user": user, "via": "cli", **reason}
 
 
 def actor_name(user: AbstractBaseUser | None = None) -> str:
@@ -166,10 +168,8 @@ def permitted_user(username: str | None, *permissions: str | None) -> AbstractBa
 def until_option(text: str, zone_name: str) -> datetime:
     """Parse ``--until``, which must be in the future."""
     now = database_now()
-    try:
+    with usage_errors("--until:"):
         until = times.parse_until(text, zone_name, now)
-    except ValueError as error:
-        raise Exit(USAGE, f"--until: {error}") from None
     if until <= now:
         message = _("--until: %s is in the past. Enter a time in the future.")
         raise Exit(USAGE, message % iso(until))
@@ -177,9 +177,9 @@ def until_option(text: str, zone_name: str) -> datetime:
 
 
 def _not_found_text(key: str) -> str:
-    if ("." in key or key.startswith("task-")) and Schedule.objects.tasks().exists():
+    if ("." in key or key.startswith("task-")) and Schedule.objects.of(TASKS).exists():
         return _("task %r: not found. See: python manage.py schedulerctl list --tasks") % key
-    keys = list(Schedule.objects.without_tasks().order_by("key").values_list("key", flat=True))
+    keys = list(Schedule.objects.of(SCHEDULES).order_by("key").values_list("key", flat=True))
     suggestions = difflib.get_close_matches(key, keys, n=_MAX_SUGGESTIONS, cutoff=0.5)
     suggestions = (
         suggestions or [known for known in keys if key and key in known][:_MAX_SUGGESTIONS]

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import dataclasses
-import threading
 from collections.abc import Sequence
 
 from django.utils.translation import gettext as _
 
-from distcron_app.clock import Clock
 from distcron_app.management.cli.output.console import Console
+from distcron_app.management.cli.output.progress import polls
 from distcron_app.models import Maintenance, Node, Run, RunQuerySet
 
 # Every node notices maintenance mode within this time. A node keeps claiming runs until its next
@@ -31,27 +30,24 @@ class WaitResult:
 
 def wait_until_idle(console: Console, timeout_seconds: float | None) -> WaitResult:
     """Block until no run is active or can start, the mode ends, or the timeout passes."""
-    clock, never_set = Clock(), threading.Event()
-    started_at = clock.monotonic()
     # Only nodes that are active now need time to notice. A node that starts or wakes later reads
     # the mode before its first claim.
     may_claim = Node.objects.scheduling().filter(state=Node.State.ACTIVE).exists()
     notice_seconds = NOTICE_SECONDS if may_claim else 0.0
     shown: Sequence[tuple[int, str]] = ()
-    while True:
-        seconds = clock.monotonic() - started_at
+    for elapsed in polls(_POLL_SECONDS, timeout_seconds):
         runs = _list_active(_executing())
         # Read the mode after the runs, so that it is known to have been on when they were read.
         is_on = Maintenance.objects.on().exists()
-        is_noticed = seconds >= notice_seconds
+        is_noticed = elapsed >= notice_seconds
         is_idle = is_on and is_noticed and not runs
-        if is_idle or not is_on or (timeout_seconds is not None and seconds >= timeout_seconds):
-            _warn_of_dead_nodes(console)
-            return WaitResult(is_on=is_on, is_idle=is_idle, runs=runs)
+        if is_idle or not is_on:
+            break
         if is_noticed and runs != shown:
             shown = runs
             console.info(_("Waiting for these runs: %s") % name_runs(runs))
-        clock.wait(never_set, _POLL_SECONDS)
+    _warn_of_dead_nodes(console)
+    return WaitResult(is_on=is_on, is_idle=is_idle, runs=runs)
 
 
 def name_runs(runs: Sequence[tuple[int, str]]) -> str:

@@ -163,9 +163,8 @@ def change_all(
         if at:
             console.info(f"{flag}: {times.format_datetime(at, zone_name)}")
     if batch.ids and not options["dry_run"]:
-        hint = _("Not confirmed. Add --yes, or --dry-run to preview.")
-        console.confirm(with_count(action.question, batch.total), hint, confirmed=options["yes"])
-        action_options = {"reason": options["reason"], **actor_kwargs(user)}
+        console.confirm(with_count(action.question, batch.total), confirmed=options["yes"])
+        action_options = actor_kwargs(user, options)
         try:
             work_through(
                 console, batch, lambda: selections.change(action, batch, action_options, 0)

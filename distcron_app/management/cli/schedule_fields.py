@@ -17,7 +17,7 @@ from django.utils.translation import gettext as _
 from distcron_app.database.instants import InstantField, database_now
 from distcron_app.errors import TimetableError
 from distcron_app.formatting import format_relative
-from distcron_app.management.cli.arguments import named_value
+from distcron_app.management.cli.arguments import add_pairs
 from distcron_app.management.cli.exits import USAGE, Exit
 from distcron_app.management.cli.lookup import actor_name, permitted_user
 from distcron_app.management.cli.output import times
@@ -44,14 +44,7 @@ _MAX_DUPLICATES = 20
 
 def add_set_flag(parser: CommandParser) -> None:
     """Add ``--set``, and list the fields that it accepts in the help."""
-    parser.add_argument(
-        "--set",
-        action="append",
-        default=[],
-        type=named_value,
-        metavar="NAME=VALUE",
-        help=_("Set one of the fields listed below; may be repeated."),
-    )
+    add_pairs(parser, "--set", _("Set one of the fields listed below; may be repeated."))
     parser.add_argument_group(_("fields"), _field_help())
 
 
@@ -75,33 +68,26 @@ def describe_timing(schedule: Schedule) -> str:
     return description if is_complete else f"{description} {suffix}"
 
 
-def warn_about_cron(console: Console, result: ImportResult) -> None:
-    """Print warnings about the cron expression, if the user supplied one."""
-    expression = result.wanted.columns.get("cron")
-    if result.after and result.after.kind == Schedule.Kind.CRON and isinstance(expression, str):
-        for warning in cron_warnings(expression):
-            console.info(f"⚠ {warning}", "yellow")
-
-
-def warn_about_job(console: Console, result: ImportResult) -> None:
-    """Print a warning if a newly typed job name has shell syntax."""
-    if warning := result.job_warning:
-        console.info(f"⚠ {warning}", "yellow")
-
-
-def warn_about_alerts(console: Console, result: ImportResult) -> None:
-    """Print a warning if new alert options leave out default recipients or events."""
-    for note in result.alert_notes:
-        console.info(f"⚠ {note}", "yellow")
+def warn_about_change(console: Console, result: ImportResult, *, dry_run: bool) -> None:
+    """Warn about everything that may surprise the user in a new or edited schedule."""
+    assert result.after is not None  # noqa: S101
+    schedule, expression = copy.copy(result.after), result.wanted.columns.get("cron")
+    if dry_run:
+        schedule.prepare_insert(database_now())  # This computes the next run time, without saving.
+    console.cautions(result.job_warning)
+    if schedule.kind == Schedule.Kind.CRON and isinstance(expression, str):
+        console.cautions(*cron_warnings(expression))
+    warn_about_zones(console, result)
+    console.cautions(no_run_warning(schedule, is_new=result.before is None), *result.alert_notes)
+    warn_about_duplicates(console, [result.possible_duplicate])
 
 
 def warn_about_duplicates(console: Console, schedules: Iterable[Schedule | Outline | None]) -> None:
     """Print a warning for each of the schedules that repeats another one."""
     duplicates = find_duplicates(filter(None, schedules))
-    for each in duplicates[:_MAX_DUPLICATES]:
-        console.info(f"⚠ {each}", "yellow")
+    console.cautions(*duplicates[:_MAX_DUPLICATES])
     if more := len(duplicates[_MAX_DUPLICATES:]):
-        console.info(f"⚠ {_('%d more') % more}", "yellow")
+        console.cautions(_("%d more") % more)
 
 
 def warn_about_zones(console: Console, result: ImportResult) -> None:
@@ -115,7 +101,7 @@ def warn_about_zones(console: Console, result: ImportResult) -> None:
         return
     is_retimed = result.before is None or {"interval_seconds", "timezone"} & {*result.changed}
     if is_retimed and (warning := interval_warning(schedule)):
-        console.info(f"⚠ {schedule.key}: {warning}", "yellow")
+        console.cautions(f"{schedule.key}: {warning}")
     message = _(
         "%(key)s: %(field)s is read in the schedule's time zone as %(time)s, not in the "
         "project's (%(project)s). Add an offset to hide this warning."
@@ -129,18 +115,7 @@ def warn_about_zones(console: Console, result: ImportResult) -> None:
                 ):
                     time = times.format_datetime(at, schedule.timezone)
                     values = {"key": schedule.key, "field": name, "time": time, "project": project}
-                    console.info(f"⚠ {message % values}", "yellow")
-
-
-def warn_without_runs(console: Console, result: ImportResult, *, dry_run: bool) -> None:
-    """Print a warning if the schedule has no upcoming run."""
-    if result.after is None:
-        return
-    schedule = copy.copy(result.after)
-    if dry_run:
-        schedule.prepare_insert(database_now())  # This computes the next run time, without saving.
-    if warning := no_run_warning(schedule, is_new=result.before is None):
-        console.info(f"⚠ {warning}", "yellow")
+                    console.cautions(message % values)
 
 
 def permitted_actor(options: dict[str, Any], permission: str) -> Actor:

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from django.conf import settings
 from django.utils.translation import gettext as _
 
 from distcron_app.lazy import deferred
@@ -97,7 +96,7 @@ def _warn_of_pauses(console: Console, members: nodes.Membership) -> None:
         name = f"{pause.name} ({pause.environment})" if pause.environment else pause.name
         line = _("Node %(name)s is paused.") % {"name": name} + f" “{pause.reason}” · {pause.by}"
         if pause.until:
-            at = times.format_datetime(pause.until, console.options.zone or settings.TIME_ZONE)
+            at = times.format_datetime(pause.until, console.zone)
             line += " · " + _("until") + f" {at}"
         console.info(line, "yellow")
 
@@ -119,6 +118,6 @@ def _warn_of_delay(console: Console, until: datetime, *, has_queued_run: bool = 
         )
     else:
         message = str(wakeups.OUT_OF_REACH)
-    at = times.format_datetime(until, console.options.zone or settings.TIME_ZONE)
+    at = times.format_datetime(until, console.zone)
     console.info(f"{message} {at}", "yellow")
     console.has_warned_of_nodes = True

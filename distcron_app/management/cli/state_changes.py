@@ -12,7 +12,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from distcron_app.database.instants import database_now
-from distcron_app.jobs import registry
+from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.management.cli.exits import INTERRUPTED, PARTIAL, USAGE, Exit
 from distcron_app.management.cli.lookup import (
     SCHEDULE_FILTERS,
@@ -82,8 +82,7 @@ def change_state(
         changed = {schedule.pk for schedule in eligible}
     elif options["all"]:
         _show_reasons(console, reasons)
-        hint = _("Not confirmed. Add --yes, or --dry-run to preview.")
-        console.confirm(with_count(action.question, len(eligible)), hint, confirmed=options["yes"])
+        console.confirm(with_count(action.question, len(eligible)), confirmed=options["yes"])
         changed, is_interrupted = _change_all(console, options, action, eligible, action_options)
     else:
         # Explicit keys need no confirmation.
@@ -105,13 +104,11 @@ def change_state(
         console.info(text % group_digits(count))
     else:
         _show(console, after, changed, _("changed"))
-        text = ngettext("%d schedule changed.", "%d schedules changed.", count)
-        if selected and all(each.is_task for each in selected):
-            text = ngettext("%d task changed.", "%d tasks changed.", count)
-        console.info(text % count)
+        workloads = {each.workload for each in selected}
+        console.info((workloads.pop() if len(workloads) == 1 else SCHEDULES).changed % count)
     if action is actions.PAUSE:
         _explain_pause(console, selected, changed, action_options["until"])
-        if options["all"] and registry.has_tasks():
+        if options["all"] and TASKS.is_used:
             console.info(_("Tasks keep running. To pause a task, give its dotted path."))
     if action is actions.RESUME:
         planned = {"state": Schedule.State.ACTIVE} if dry_run else {}

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 import contextlib
 import os
 import signal
@@ -13,14 +12,13 @@ from collections.abc import Iterator, Sequence
 from types import FrameType
 from typing import Any
 
-from django.core.management.base import BaseCommand, CommandParser, DjangoHelpFormatter
+from django.core.management.base import BaseCommand, CommandParser
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
 from distcron_app.errors import LockNotAcquired
 from distcron_app.locks import Held, lock
-from distcron_app.locks.named import NamedLock
-from distcron_app.management.cli.arguments import duration
+from distcron_app.management.cli.arguments import HelpFormatter, duration, integer_between
 from distcron_app.management.cli.exits import (
     DEPENDENCY_DOWN,
     FAILED,
@@ -45,10 +43,6 @@ _EXAMPLES = (
 )
 
 
-class _HelpFormatter(DjangoHelpFormatter, argparse.RawDescriptionHelpFormatter):
-    """Preserves line breaks in the examples."""
-
-
 class Command(BaseCommand):
     """Acquire the lock, run the command, forward signals to it and exit with its exit code."""
 
@@ -70,7 +64,7 @@ class Command(BaseCommand):
     def add_arguments(self, parser: CommandParser) -> None:
         parser.description = _("Run any command under a lock, without a shell.")
         parser.epilog = _epilog()
-        parser.formatter_class = _HelpFormatter
+        parser.formatter_class = HelpFormatter
         parser.add_argument("name", metavar="NAME", help=_("Name of the lock."))
         parser.add_argument(
             "--ttl",
@@ -103,7 +97,7 @@ class Command(BaseCommand):
         )
         parser.add_argument(
             "--busy-exit-code",
-            type=_exit_code,
+            type=integer_between(0, 255),
             default=0,
             metavar="N",
             help=_("Exit code if the lock is busy, 0 to 255 (default: 0)."),
@@ -136,7 +130,14 @@ class Command(BaseCommand):
             )
         argv = self._command_argv or options["command"]
         try:
-            with _lock_from_options(options, os.path.basename(argv[0])) as held:
+            with lock(
+                options["name"],
+                options["ttl"],
+                wait=options["wait"],
+                level=options["level"],
+                program=os.path.basename(argv[0]),
+                hold_at_least=options["hold_at_least"],
+            ) as held:
                 return self._run_locked(held, argv, stop_on_loss=options["on_lost"] == "stop")
         except LockNotAcquired as error:
             if options["verbosity"]:
@@ -286,17 +287,6 @@ class _ChildProcess:
         return False
 
 
-def _lock_from_options(options: dict[str, Any], program: str) -> NamedLock:
-    return lock(
-        options["name"],
-        options["ttl"],
-        wait=options["wait"],
-        level=options["level"],
-        program=program,
-        hold_at_least=options["hold_at_least"],
-    )
-
-
 def _busy_message(error: LockNotAcquired) -> str:
     params = {
         "name": error.name,
@@ -318,13 +308,6 @@ def _seconds(text: str) -> float:
         return float(text)  # float() also accepts "inf", which means to wait without a limit.
     except ValueError:
         return duration(text)
-
-
-def _exit_code(text: str) -> int:
-    if text.isascii() and text.isdigit() and int(text[:9]) <= 255:
-        return int(text)
-    message = _("must be between %(low)d and %(high)d, got %(text)r")
-    raise argparse.ArgumentTypeError(message % {"text": text, "low": 0, "high": 255})
 
 
 def _epilog() -> str:

@@ -105,10 +105,9 @@ class Command(BaseCommand):
             action="store_true",
             help=_("for one host: exit between runs, and leave a small process that waits"),
         )
-        parser.add_argument("--processes", type=_count, help=_("number of worker processes"))
-        parser.add_argument(
-            "--threads", type=_count, help=_("number of threads per worker process")
-        )
+        count = arguments.integer_between(1, 256)
+        parser.add_argument("--processes", type=count, help=_("number of worker processes"))
+        parser.add_argument("--threads", type=count, help=_("number of threads per worker process"))
         parser.add_argument(
             "--queues",
             type=_queues,
@@ -294,14 +293,6 @@ class Command(BaseCommand):
             else:
                 relay.close(is_exiting=False)
                 self.stderr, self._relay = stderr, None
-
-
-def _count(text: str) -> int:
-    value = int(text)
-    if not 1 <= value <= 256:
-        message = _("must be between %(low)d and %(high)d, got %(text)r")
-        raise argparse.ArgumentTypeError(message % {"text": value, "low": 1, "high": 256})
-    return value
 
 
 def _queues(text: str) -> tuple[str, ...]:

@@ -23,6 +23,7 @@ from distcron_app.db import connection, database_option
 from distcron_app.errors import LockUnavailable
 from distcron_app.formatting import format_relative
 from distcron_app.jobs import registry
+from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.locks.base import LockBackend
 from distcron_app.management.cli.exits import DEPENDENCY_DOWN, database_exit_code
 from distcron_app.management.cli.output import times
@@ -53,7 +54,7 @@ def print_banner(
         connection.ensure_connection()
         connect_ms = (clock.monotonic() - before) * 1000
         require_migrations()
-        schedules = Schedule.objects.without_tasks()
+        schedules = Schedule.objects.of(SCHEDULES)
         counts = {state: schedules.filter(state=state).count() for state in Schedule.State}
         advice = _find_advice(config)
     except (DatabaseError, InterfaceError) as error:

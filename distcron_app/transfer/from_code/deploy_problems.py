@@ -17,6 +17,7 @@ from django.utils.translation import gettext as _
 from distcron_app.errors import UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.jobs.defined import defined_keys
+from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.models import Calendar, Node, Schedule, ScheduleQuerySet
 from distcron_app.operations.link_plans import LinkRequest, plan_links
 from distcron_app.queries.cluster.old_code import is_foreign
@@ -180,7 +181,7 @@ def _unknown_jobs(schedules: ScheduleQuerySet, nodes: Sequence[Node]) -> Iterato
     A job counts as registered if this process has it, or one of ``nodes`` that serves its queue.
     """
     # A task that has left the code matters only while runs wait for it, which is a stall.
-    unknown = schedules.without_tasks().exclude(job__in=registry.names()).order_by("job", "queue")
+    unknown = schedules.of(SCHEDULES).exclude(job__in=registry.names()).order_by("job", "queue")
     for job, queue, count in unknown.values_list("job", "queue").annotate(Count("pk")):
         if any(node.may_run(job, queue) for node in nodes):
             continue

@@ -8,6 +8,7 @@ from collections import defaultdict
 from collections.abc import Hashable, Mapping, Sequence
 from typing import Any
 
+from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.models import AuditEntry, Schedule
 from distcron_app.transfer.other_schedulers.calls import Draft
 
@@ -56,7 +57,7 @@ def match_rows(drafts: Sequence[Draft], source: str) -> dict[int, Schedule]:
     """Return the stored schedule of each row that was imported before, by the row's id."""
     free = {
         row: _row_traits(row)
-        for row in Schedule.objects.without_tasks().filter(defined_in="").order_by("-pk")
+        for row in Schedule.objects.of(SCHEDULES).filter(defined_in="").order_by("-pk")
         if not row.imported_from or row.imported_from.get("source") == source
     }
     unmatched = {draft.pk: _draft_traits(draft, source) for draft in drafts}

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import codecs
+import contextlib
 import dataclasses
 import json
 import os
 import shutil
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+from django.conf import settings
 from django.core.management.base import OutputWrapper
 from django.utils.translation import gettext as _
 
+from distcron_app.db import atomic, connection
 from distcron_app.formatting import escape_json_controls
 from distcron_app.management.cli.exits import REFUSED, Exit
 from distcron_app.management.cli.output.width import (
@@ -85,6 +88,11 @@ class Stream:
         text = (self.line_start if end else "") + encodable(line, self.encoding) + end
         self._file.write(text, style_func=str, ending="")
 
+    def overwrite(self, text: str = "") -> None:
+        """Replace the terminal's current line, as a progress display does."""
+        self.write(f"\r\x1b[K{self.escape(text)}", end="")
+        self.flush()
+
     def flush(self) -> None:
         self._file.flush()
 
@@ -112,6 +120,11 @@ class Console:
         self.options = options
         self.has_warned_of_nodes = False
 
+    @property
+    def zone(self) -> str:
+        """Return the time zone in which to show times that belong to no schedule."""
+        return self.options.zone or settings.TIME_ZONE
+
     def info(self, text: str, colour: str = "") -> None:
         """Write a message to stderr, unless ``--quiet`` is set."""
         if not self.options.is_quiet:
@@ -121,8 +134,27 @@ class Console:
         """Write a warning to stderr, even with ``--quiet``."""
         self.err.write(self.err.colourize(self.err.escape(_("warning: %s") % text), "yellow"))
 
+    def cautions(self, *texts: object) -> None:
+        """Write each text that is not empty as a marked message."""
+        for text in filter(None, texts):
+            self.info(f"⚠ {text}", "yellow")
+
     def dry_run_notice(self) -> None:
         self.info(_("Nothing was changed (dry run)."), "yellow")
+
+    @contextlib.contextmanager
+    def rollback_if_dry_run(self, dry_run: bool) -> Iterator[None]:
+        """In a dry run, execute the block in a transaction and roll it back.
+
+        The dry run therefore fails whenever the real run would.
+        """
+        if not dry_run:
+            yield
+            return
+        with atomic():
+            yield
+            connection.set_rollback(True)
+        self.dry_run_notice()
 
     def error(self, text: str, hint: str = "") -> None:
         """Write an error to stderr. ``hint`` is shown only on a terminal."""
@@ -151,15 +183,16 @@ class Console:
         # Flush now, because a program that reads the output may be waiting for the line.
         self.out.flush()
 
-    def confirm(self, question: str, otherwise: str, *, confirmed: bool) -> None:
+    def confirm(self, question: str, *, confirmed: bool) -> None:
         """Prompt for confirmation and raise Exit unless the answer is yes.
 
-        Without a terminal, fail with ``otherwise``, which names the flag that skips the prompt.
+        Without a terminal, fail with a message that names the flag that skips the prompt.
         """
         if confirmed:
             return
         if not (sys.stdin.isatty() and self.err.is_tty):
-            raise Exit(REFUSED, f"{question} {otherwise}")
+            hint = _("Not confirmed. Add --yes, or --dry-run to preview.")
+            raise Exit(REFUSED, f"{question} {hint}")
         choices = _("[y/N]")
         self.err.write(f"{self.err.escape(question)} {choices} ", end="")
         self.err.flush()
@@ -183,7 +216,10 @@ class Console:
         cells = [[self._cell(row[index]) for index in visible] for row in rows]
         if has_header and self.options.has_header:
             cells.insert(0, [self._cell(Cell(str(column.title), "bold")) for column in shown])
-        widths = self._widths(shown, cells)
+        widths = [
+            max((display_width(row[index].text) for row in cells), default=0)
+            for index in range(len(shown))
+        ]
         for index in self._columns_to_drop(shown, widths):
             del shown[index], widths[index]
             for row in cells:
@@ -213,13 +249,6 @@ class Console:
     def _cell(self, value: Cell | str) -> Cell:
         cell = value if isinstance(value, Cell) else Cell(value)
         return Cell(self.out.escape(cell.text), cell.colour)
-
-    def _widths(self, columns: Sequence[Column], rows: Sequence[Sequence[Cell]]) -> list[int]:
-        widths = [
-            max((display_width(row[index].text) for row in rows), default=0)
-            for index in range(len(columns))
-        ]
-        return widths
 
     def _columns_to_drop(self, columns: Sequence[Column], widths: Sequence[int]) -> list[int]:
         """Return the indexes of optional columns that do not fit, in descending order."""

@@ -131,3 +131,14 @@ def defer_interrupt() -> Iterator[threading.Event]:
         requests.wait_for_repeats()
     finally:
         signal.signal(signal.SIGINT, previous_handler)
+
+
+def polls(every: float, timeout: float | None = None) -> Iterator[float]:
+    """Yield the seconds elapsed: at once, then at an interval, and last at the timeout."""
+    clock = Clock()
+    started_at = clock.monotonic()
+    while True:
+        yield (elapsed := clock.monotonic() - started_at)
+        if timeout is not None and elapsed >= timeout:
+            return
+        clock.wait(threading.Event(), every if timeout is None else min(every, timeout - elapsed))

@@ -19,11 +19,10 @@ from distcron_app.jobs.commands.command_names import (
 from distcron_app.management.cli.arguments import (
     add_change_flags,
     add_if_missing,
+    add_pairs,
     add_timezone,
-    add_user,
-    named_value,
 )
-from distcron_app.management.cli.exits import REFUSED, USAGE, Exit
+from distcron_app.management.cli.exits import REFUSED, USAGE, Exit, usage_errors
 from distcron_app.management.cli.job_arguments import merge_arguments
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.schedule_fields import (
@@ -35,16 +34,11 @@ from distcron_app.management.cli.schedule_fields import (
     parse_assignments,
     permitted_actor,
     validate_cron_lines,
-    warn_about_alerts,
-    warn_about_cron,
-    warn_about_duplicates,
-    warn_about_job,
-    warn_about_zones,
-    warn_without_runs,
+    warn_about_change,
 )
 from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import Schedule, default_timezone
-from distcron_app.models.schedule_validation import refuse_tasks
+from distcron_app.models.schedule_validation import require_action
 from distcron_app.operations.permissions import ADD_SCHEDULES
 from distcron_app.parsing.durations import parse_seconds
 from distcron_app.queries.chains.parents import load_parents
@@ -96,26 +90,18 @@ def add_arguments(parser: CommandParser) -> None:
         metavar="CRON",
         help=_('One or more cron expressions such as "30 2 * * *".'),
     )
-    parser.add_argument(
-        "--arg",
-        action="append",
-        type=named_value,
-        default=[],
-        metavar="NAME=VALUE",
-        help=_("Set a job argument; may be repeated."),
-    )
+    add_pairs(parser, "--arg", _("Set a job argument; may be repeated."))
     add_timezone(parser)
     add_set_flag(parser)
     add_if_missing(parser)
     add_change_flags(parser)
-    add_user(parser)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
     actor = permitted_actor(options, ADD_SCHEDULES)
     key, dry_run = options["key"], options["dry_run"]
     if not options["if_missing"] and (stored := Schedule.objects.filter(key=key).first()):
-        refuse_tasks(stored)
+        require_action("edit", stored)
         hint = _("To edit it: python manage.py schedulerctl edit %s") % key
         raise Exit(REFUSED, _("schedule %r: already exists.") % key, hint=hint)
     (result,) = import_schedules([_import_entry(key, options)], actor, dry_run=dry_run)
@@ -125,12 +111,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     for change in result.links:
         console.info(str(change))
     if created:
-        warn_about_job(console, result)
-        warn_about_cron(console, result)
-        warn_about_zones(console, result)
-        warn_without_runs(console, result, dry_run=dry_run)
-        warn_about_alerts(console, result)
-        warn_about_duplicates(console, [result.possible_duplicate])
+        warn_about_change(console, result, dry_run=dry_run)
         warn_of_standstill(console)
     schedule = result.after
     load_parents([schedule])
@@ -213,7 +194,5 @@ def _target(job: str, timezone: str) -> Schedule:
     """Return an unsaved schedule with the job and time zone, for parsing ``--arg``."""
     if not is_command(job):
         return Schedule(job=job, timezone=timezone)
-    try:
+    with usage_errors("job:"):
         return Schedule(job=stored_job(job), arguments=command_arguments(job), timezone=timezone)
-    except ValueError as error:
-        raise Exit(USAGE, f"job: {error}") from None

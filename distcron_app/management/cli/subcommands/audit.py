@@ -5,14 +5,13 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Any
 
-from django.conf import settings
 from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import audit
-from distcron_app.management.cli.arguments import MAX_COUNT, add_since, integer_between
+from distcron_app.management.cli.arguments import add_count, add_since
 from distcron_app.management.cli.lookup import find_schedule, since_option
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.console import Cell, Column, Console
@@ -47,17 +46,11 @@ def add_arguments(parser: CommandParser) -> None:
         help=_("Filter by action, e.g. pause."),
     )
     add_since(parser, _("Start of the period, e.g. 2h, 08:00 or 2027-03-12."))
-    parser.add_argument(
-        "-n",
-        "--count",
-        type=integer_between(1, MAX_COUNT),
-        default=20,
-        help=_("Number of results, 1 to 1000 (default: 20)."),
-    )
+    add_count(parser)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
-    zone_name = console.options.zone or settings.TIME_ZONE
+    zone_name = console.zone
     since = since_option(options["since"], zone_name)
     entries = AuditEntry.objects.order_by("-id")
     if options["key"]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import datetime
 from typing import Any
 
 from django.core.management.base import CommandParser
@@ -13,10 +12,9 @@ from distcron_app.formatting import format_approximate
 from distcron_app.jobs import registry
 from distcron_app.management.cli.arguments import (
     add_change_flags,
-    add_user,
     integer_between,
 )
-from distcron_app.management.cli.exits import USAGE, Exit
+from distcron_app.management.cli.exits import usage_errors
 from distcron_app.management.cli.lookup import (
     actor_kwargs,
     authorize,
@@ -102,7 +100,6 @@ def add_arguments(parser: CommandParser) -> None:
         "--arguments", metavar="JSON", help=_("Replace all job arguments with this JSON object.")
     )
     add_change_flags(parser)
-    add_user(parser)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
@@ -119,13 +116,11 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     if not console.options.as_json:
         _show_plan(console, schedule, plan)
     question = ngettext("Queue %d run?", "Queue %d runs?", plan.count) % plan.count
-    hint = _("Not confirmed. Add --yes, or --dry-run to preview.")
-    console.confirm(question, hint, confirmed=options["yes"])
+    console.confirm(question, confirmed=options["yes"])
     backfill = actions.BACKFILL.perform(
         schedule,
         request,
-        reason=options["reason"],
-        **actor_kwargs(user),
+        **actor_kwargs(user, options),
         expected=plan.count,
     )
     _show_result(console, schedule, plan, backfill, dry_run=False)
@@ -134,8 +129,10 @@ def handle(console: Console, options: dict[str, Any]) -> None:
 
 def _request(schedule: Schedule, options: dict[str, Any]) -> BackfillRequest:
     tz = zone(schedule.timezone)
-    first_at = _parse_bound("--from", options["start"], read_instant, tz)
-    last_at = _parse_bound("--to", options["end"], read_end, tz)
+    with usage_errors("--from:"):
+        first_at = read_instant(options["start"], tz)
+    with usage_errors("--to:"):
+        last_at = read_end(options["end"], tz)
     text, job = options["arguments"], registry.get(schedule.job)
     return BackfillRequest(
         first_at=first_at,
@@ -146,14 +143,6 @@ def _request(schedule: Schedule, options: dict[str, Any]) -> BackfillRequest:
         per_minute=options["per_minute"],
         repeat=options["repeat"],
     )
-
-
-def _parse_bound(flag: str, text: str, read: Any, tz: Any) -> datetime:
-    try:
-        at: datetime = read(text, tz)
-    except (ValueError, OverflowError) as error:
-        raise Exit(USAGE, f"{flag}: {error}") from None
-    return at
 
 
 def _show_result(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Any
@@ -14,14 +13,10 @@ from django.utils.translation import gettext_lazy, ngettext
 from distcron_app.database.instants import database_now
 from distcron_app.formatting import format_approximate
 from distcron_app.management.cli.arguments import (
-    HelpFormatter,
+    add_actions,
     add_change_flags,
-    add_django_flags,
-    add_output_flags,
-    add_user,
     object_id,
 )
-from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.exits import NOT_FOUND, Exit
 from distcron_app.management.cli.lookup import (
     actor_kwargs,
@@ -64,23 +59,15 @@ _COLUMNS = (
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("--all", action="store_true", help=_("Include finished backfills."))
     parser.add_argument("--schedule", metavar="KEY", help=_("Filter by schedule key."))
-    actions = parser.add_subparsers(dest="action", metavar="ACTION", title=_("actions"))
-    for name, text in (
-        ("show", _("Show the progress of a backfill.")),
-        ("cancel", _("Cancel queued runs and ask running ones to stop.")),
-    ):
-        action = actions.add_parser(
-            name, help=text, description=text, formatter_class=HelpFormatter
-        )
+    show, cancel = add_actions(
+        parser,
+        show=_("Show the progress of a backfill."),
+        cancel=_("Cancel queued runs and ask running ones to stop."),
+    )
+    for action in (show, cancel):
         action.add_argument("backfill", type=object_id, metavar="ID", help=_("Backfill ID."))
-        if name == "cancel":
-            add_change_flags(action, requires_reason=True)
-            action.add_argument(
-                "--let-run", action="store_true", help=_("Let running jobs finish.")
-            )
-            add_user(action)
-        add_output_flags(action, default=argparse.SUPPRESS)
-        add_django_flags(action)
+    add_change_flags(cancel, requires_reason=True)
+    cancel.add_argument("--let-run", action="store_true", help=_("Let running jobs finish."))
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
@@ -218,14 +205,10 @@ def _cancel(console: Console, options: dict[str, Any]) -> None:
     count = backfill.progress().open
     dry_run = options["dry_run"]
     question = ngettext("Cancel %d unfinished run?", "Cancel %d unfinished runs?", count)
-    hint = _("Not confirmed. Add --yes.")
-    console.confirm(question % count, hint, confirmed=options["yes"] or dry_run)
-    with rollback_if_dry_run(console, dry_run):
+    console.confirm(question % count, confirmed=options["yes"] or dry_run)
+    with console.rollback_if_dry_run(dry_run):
         result = actions.CANCEL_BACKFILL.perform(
-            backfill,
-            reason=options["reason"],
-            is_stopping=not options["let_run"],
-            **actor_kwargs(user),
+            backfill, is_stopping=not options["let_run"], **actor_kwargs(user, options)
         )
         counts = {"cancelled": result.cancelled, "asked": result.asked}
         preview = (

@@ -108,14 +108,6 @@ def _poll_due() -> None:
     list(Schedule.objects.due(within_seconds=1.0).values_list("pk")[:_BATCH])
 
 
-def _lock_once() -> None:
-    _lock(1)
-
-
-def _lock_many() -> None:
-    _lock(_BATCH)
-
-
 def _lock(count: int) -> None:
     backend = get_backend()
     # Unique names keep concurrent benchmarks from contending.
@@ -133,7 +125,7 @@ def _plan() -> None:
 _BENCHMARKS: tuple[tuple[str, Any, Callable[[], object]], ...] = (
     ("database", gettext_lazy("database round trip"), database_now),
     ("due", gettext_lazy("poll for due schedules"), _poll_due),
-    ("lock", gettext_lazy("acquire and release a lock"), _lock_once),
-    ("locks", gettext_lazy("acquire and release 50 locks"), _lock_many),
+    ("lock", gettext_lazy("acquire and release a lock"), lambda: _lock(1)),
+    ("locks", gettext_lazy("acquire and release 50 locks"), lambda: _lock(_BATCH)),
     ("plan", gettext_lazy("compute the next scheduled time"), _plan),
 )

@@ -8,8 +8,7 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.management.cli.arguments import add_change_flags, add_user
-from distcron_app.management.cli.dry_run import rollback_if_dry_run
+from distcron_app.management.cli.arguments import add_change_flags
 from distcron_app.management.cli.exits import USAGE, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize, find_run
 from distcron_app.management.cli.output.console import Console
@@ -49,7 +48,6 @@ def add_arguments(parser: CommandParser) -> None:
         help=_("Kill the worker of a cancelled run that has outlasted its grace period."),
     )
     add_change_flags(parser, requires_reason=True)
-    add_user(parser)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
@@ -65,12 +63,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     is_stopping = run.state == Run.State.RUNNING and run.cancel_requested_at is not None
     action = actions.FORCE_STOP if force and is_stopping else actions.CANCEL_RUN
     dry_run = options["dry_run"]
-    with rollback_if_dry_run(console, dry_run):
-        result = action.perform(
-            run,
-            reason=options["reason"],
-            **actor_kwargs(user),
-        )
+    with console.rollback_if_dry_run(dry_run):
+        result = action.perform(run, **actor_kwargs(user, options))
         previews = {
             "cancelled": _("Run %d would be cancelled."),
             "asked": _("Run %d would be asked to stop."),

@@ -8,8 +8,7 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.management.cli.arguments import add_change_flags, add_user
-from distcron_app.management.cli.dry_run import rollback_if_dry_run
+from distcron_app.management.cli.arguments import add_change_flags
 from distcron_app.management.cli.lookup import actor_kwargs, authorize
 from distcron_app.management.cli.output.console import Console
 from distcron_app.operations import actions
@@ -23,7 +22,6 @@ SCHEMAS: Schemas = {"confirm-database": [record(dry_run=BOOLEAN, changed=BOOLEAN
 
 def add_arguments(parser: CommandParser) -> None:
     add_change_flags(parser)
-    add_user(parser)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
@@ -32,9 +30,9 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         "Run this database's schedules and queued runs here? If the original database is still in "
         "use, they will run twice."
     )
-    console.confirm(question, _("Not confirmed. Add --yes."), confirmed=options["yes"] or dry_run)
-    with rollback_if_dry_run(console, dry_run):
-        changed = actions.CONFIRM_DATABASE.perform(reason=options["reason"], **actor_kwargs(user))
+    console.confirm(question, confirmed=options["yes"] or dry_run)
+    with console.rollback_if_dry_run(dry_run):
+        changed = actions.CONFIRM_DATABASE.perform(**actor_kwargs(user, options))
         message = (
             _("The held work would be released.") if dry_run else _("The held work is released.")
         )

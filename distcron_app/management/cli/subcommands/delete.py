@@ -10,7 +10,6 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.management.cli.arguments import (
     add_change_flags,
-    add_user,
 )
 from distcron_app.management.cli.exits import PARTIAL, REFUSED, Exit
 from distcron_app.management.cli.lookup import (
@@ -38,7 +37,6 @@ SCHEMAS: Schemas = {"delete": [record(_RESULT), record(_RESULT, **_DETAILS)]}
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("keys", nargs="+", metavar="KEY", help=_("One or more schedule keys."))
     add_change_flags(parser, requires_reason=True)
-    add_user(parser)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
@@ -50,12 +48,11 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     user = authorize(options, actions.DELETE, schedules)
     for schedule in schedules:
         if not actions.DELETE.applies_to(schedule):
-            message = _("schedule %(key)r: defined in code (%(place)s). Remove it there first.")
-            key = schedule.key
-            if schedule.is_task:
-                message = _("task %(key)r: defined in code (%(place)s). Remove it there first.")
-                key = schedule.name
-            raise Exit(REFUSED, message % {"key": key, "place": schedule.place_in_code})
+            key = schedule.name if schedule.workload.has_calls else schedule.key
+            raise Exit(
+                REFUSED,
+                schedule.workload.delete_in_code % {"key": key, "place": schedule.place_in_code},
+            )
     refusals, dry_run = protections(schedules), options["dry_run"]
     protected = {each.key: refusals[each.pk] for each in schedules if each.pk in refusals}
     schedules = [each for each in schedules if each.pk not in refusals]
@@ -63,15 +60,12 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     related = describe_rows(deleted_with(schedule.pk for schedule in schedules))
     also = _("These related objects are also deleted: %s.") % "; ".join(related) if related else ""
     followers = follower_keys([schedule.pk for schedule in schedules])
-    also = f"{also} {followers_warning(followers)}".strip()
-    if any(schedule.is_task for schedule in schedules):
-        note = _("Deleting a task cancels its waiting runs.")
-        also = f"{also} {note}".strip()
+    notes = {str(schedule.workload.deletion_note) for schedule in schedules}
+    also = " ".join(filter(None, [also, followers_warning(followers), *notes]))
     if keys and not dry_run:
         question = _("Delete %s? This cannot be undone.") % ", ".join(keys)
-        hint = _("Not confirmed. Add --yes, or --dry-run to preview.")
-        console.confirm(f"{also} {question}".lstrip(), hint, confirmed=options["yes"])
-        result = actions.DELETE.perform(schedules, reason=options["reason"], **actor_kwargs(user))
+        console.confirm(f"{also} {question}".lstrip(), confirmed=options["yes"])
+        result = actions.DELETE.perform(schedules, **actor_kwargs(user, options))
         keys = [schedule.key for schedule in result.changed]
         protected |= {schedule.key: message for schedule, message in result.protected}
     if console.options.as_json:

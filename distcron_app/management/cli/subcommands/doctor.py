@@ -37,7 +37,6 @@ EXAMPLES = ("", "--deploy --wait", "--redis-latency 1 --json")
 SCHEMAS: Schemas = {"doctor": [DIAGNOSIS]}
 
 _WAIT_SECONDS = 60.0
-_CLEAR_LINE = "\r\x1b[K"
 _GAP = "  "
 # Text is never wrapped to fewer cells than this.
 _MIN_WIDTH = 20
@@ -97,7 +96,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     finally:
         progress.clear()
     findings += start_method + not_ready
-    counts = {level: _count(findings, level) for level in _LEVEL_STYLES}
+    counts = {level: sum(each.level == level for each in findings) for level in _LEVEL_STYLES}
     has_warnings = any(each.level == WARNING and not each.is_advice for each in findings)
     healthy = not counts[PROBLEM] and not (options["strict"] and has_warnings)
     if console.options.as_json:
@@ -136,10 +135,6 @@ def _check_start_method() -> list[Finding]:
     method = get_config().worker_start_method
     hazards, cpu_seconds = find_hazards(method), used.user + used.system
     return [evaluate_start_method(method, hazards, load_seconds=cpu_seconds, megabytes=megabytes)]
-
-
-def _count(findings: Sequence[Finding], level: str) -> int:
-    return sum(finding.level == level for finding in findings)
 
 
 def _summarize(
@@ -185,10 +180,7 @@ def _show_table(console: Console, findings: Sequence[Finding]) -> None:
     indent = mark_width + area_width + 2 * len(_GAP)
     for finding in merge_passed(findings):
         mark = marks[finding.level]
-        shown = console.out.escape(mark.text)
-        head = console.out.colourize(shown, mark.colour) + pad(
-            "", mark_width - display_width(shown)
-        )
+        head = console.out.colourize(pad(console.out.escape(mark.text), mark_width), mark.colour)
         area = pad(finding.area_name, area_width)
         for line in _paragraphs(console, finding, indent):
             console.out.write(f"{head}{_GAP}{area}{_GAP}{line}")
@@ -222,9 +214,8 @@ class _Progress:
         self._percent = percent
         params = {"subject": subject, "percent": percent}
         text = _("measuring %(subject)s: %(percent)d %%") % params
-        err.write(f"{_CLEAR_LINE}{err.escape(text)}", end="")
-        err.flush()
+        err.overwrite(text)
 
     def clear(self) -> None:
         if self._percent >= 0:
-            self._console.err.write(_CLEAR_LINE, end="")
+            self._console.err.overwrite()

@@ -2,24 +2,21 @@
 
 from __future__ import annotations
 
-import threading
 from typing import Any
 
 from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
-from distcron_app.clock import Clock
 from distcron_app.management.cli.arguments import (
     add_change_flags,
-    add_user,
-    seconds,
+    add_wait,
 )
-from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.exits import TIMED_OUT, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize
 from distcron_app.management.cli.node_lookup import find_node
 from distcron_app.management.cli.output.console import Console
+from distcron_app.management.cli.output.progress import polls
 from distcron_app.management.cli.standstill import warn_of_sleep
 from distcron_app.models import Node
 from distcron_app.operations import actions
@@ -55,14 +52,11 @@ _POLL_SECONDS = 0.5
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("node", metavar="NODE", help=_("Node name or ID prefix."))
     add_change_flags(parser, requires_reason=True)
-    parser.add_argument("--wait", action="store_true", help=_("Wait for the node to stop."))
-    parser.add_argument(
-        "--timeout",
-        type=seconds,
-        metavar="SECONDS",
-        help=_("With --wait: exit 7 after this time. The node keeps draining."),
+    add_wait(
+        parser,
+        _("Wait for the node to stop."),
+        _("With --wait: exit 7 after this time. The node keeps draining."),
     )
-    add_user(parser)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
@@ -80,19 +74,18 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         warn_of_sleep(console, read_membership())
     if node.state != Node.State.DRAINING:
         _describe_effects(console, node)
-    console.confirm(question, _("Not confirmed. Add --yes."), confirmed=options["yes"] or dry_run)
-    with rollback_if_dry_run(console, dry_run):
-        result = actions.DRAIN_NODE.perform(
-            node,
-            reason=options["reason"],
-            **actor_kwargs(user),
-        )
+    console.confirm(question, confirmed=options["yes"] or dry_run)
+    with console.rollback_if_dry_run(dry_run):
+        result = actions.DRAIN_NODE.perform(node, **actor_kwargs(user, options))
         preview = _("Node %s would drain and stop.") % node.name
         console.info(preview if dry_run and result.outcome == "asked" else result.in_words())
         if result.outcome == "asked":
             console.info(_("Its process manager may start it again."))
     is_waiting = options["wait"] and not dry_run
-    has_ended = is_waiting and _wait(node, options["timeout"])
+    alive = Node.objects.alive().filter(pk=node.pk)
+    has_ended = is_waiting and any(
+        not alive.exists() for _elapsed in polls(_POLL_SECONDS, options["timeout"])
+    )
     node.refresh_from_db()
     if console.options.as_json:
         data = {"node": node.name, "id": str(node.pk), "state": node.state}
@@ -121,14 +114,3 @@ def _describe_effects(console: Console, node: Node) -> None:
             "to load new code (requires runscheduler --hot-restart)."
         )
     )
-
-
-def _wait(node: Node, timeout: float | None) -> bool:
-    """Block until the node is stopped or dead. Return False on timeout."""
-    clock, never_set = Clock(), threading.Event()
-    started_at = clock.monotonic()
-    while Node.objects.alive().filter(pk=node.pk).exists():
-        if timeout is not None and clock.monotonic() - started_at >= timeout:
-            return False
-        clock.wait(never_set, _POLL_SECONDS)
-    return True

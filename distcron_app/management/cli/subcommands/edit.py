@@ -18,7 +18,6 @@ from distcron_app.lifecycle import audit
 from distcron_app.management.cli.arguments import (
     add_change_flags,
     add_timezone,
-    add_user,
 )
 from distcron_app.management.cli.exits import FAILED, NOT_FOUND, REFUSED, USAGE, Exit
 from distcron_app.management.cli.importing import file_errors_as_exits
@@ -31,16 +30,11 @@ from distcron_app.management.cli.schedule_fields import (
     next_run_time,
     parse_assignments,
     permitted_actor,
-    warn_about_alerts,
-    warn_about_cron,
-    warn_about_duplicates,
-    warn_about_job,
-    warn_about_zones,
-    warn_without_runs,
+    warn_about_change,
 )
 from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import OVERRIDABLE_FIELDS, Schedule
-from distcron_app.models.schedule_validation import refuse_tasks
+from distcron_app.models.schedule_validation import require_action
 from distcron_app.operations.actor import Actor
 from distcron_app.operations.permissions import MANAGE_SCHEDULES
 from distcron_app.parsing.text import decode_text
@@ -85,13 +79,12 @@ def add_arguments(parser: CommandParser) -> None:
     add_timezone(parser, _("Change the time zone in which the schedule runs."))
     add_set_flag(parser)
     add_change_flags(parser)
-    add_user(parser)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
     actor = permitted_actor(options, MANAGE_SCHEDULES)
     schedule = find_schedule(options["key"])
-    refuse_tasks(schedule)
+    require_action("edit", schedule)
     pairs = assignments(options)
     if schedule.is_in_code and {name for name, _text in pairs} - {*OVERRIDABLE_FIELDS}:
         message = _(
@@ -112,12 +105,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         # text never lists such links.
         if change.outcome != "kept" or change.link.parent == schedule.key:
             console.info(str(change))
-    warn_about_job(console, result)
-    warn_about_cron(console, result)
-    warn_about_zones(console, result)
-    warn_without_runs(console, result, dry_run=options["dry_run"])
-    warn_about_alerts(console, result)
-    warn_about_duplicates(console, [result.possible_duplicate])
+    warn_about_change(console, result, dry_run=options["dry_run"])
     if result.after and {*result.changed} & {*(result.after.overridden or ())}:
         message = _("A changed value overrides the code, even after a deploy, until you reset it.")
         console.info(message, "yellow")
@@ -159,7 +147,7 @@ def _edit_interactively(
         except (ValueError, Exit) as error:
             console.error(str(error))
             console.info(_("Your edits are saved in %s.") % path)
-            console.confirm(_("Reopen the editor?"), "", confirmed=False)
+            console.confirm(_("Reopen the editor?"), confirmed=False)
         else:
             path.unlink()
             return result

@@ -8,8 +8,7 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.management.cli.arguments import add_change_flags, add_user
-from distcron_app.management.cli.dry_run import rollback_if_dry_run
+from distcron_app.management.cli.arguments import add_change_flags
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.subcommands.silence import add_failure_arguments, find_failure
 from distcron_app.operations import actions
@@ -31,14 +30,13 @@ SCHEMAS: Schemas = {
 def add_arguments(parser: CommandParser) -> None:
     add_failure_arguments(parser)
     add_change_flags(parser)
-    add_user(parser)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
     by_job, dry_run = options["by_job"], options["dry_run"]
     action: actions.Action[..., bool] = actions.END_JOB_SILENCE if by_job else actions.END_SILENCE
     failure = find_failure(options, action)
-    with rollback_if_dry_run(console, dry_run):
+    with console.rollback_if_dry_run(dry_run):
         is_changed = action.perform(*failure.arguments, **failure.actor)
     if console.options.as_json:
         console.json("end-silence", dry_run=dry_run, **failure.as_json(), changed=is_changed)

@@ -9,10 +9,11 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
+from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.management.cli.lookup import find_schedules
 from distcron_app.management.cli.output.console import Console
 from distcron_app.models import Schedule
-from distcron_app.models.schedule_validation import refuse_tasks
+from distcron_app.models.schedule_validation import require_action
 from distcron_app.queries.json_schema import OBJECT, Schemas, array, record
 from distcron_app.transfer.documents import VERSION, export_document, to_yaml
 
@@ -58,6 +59,6 @@ def handle(console: Console, options: dict[str, Any]) -> None:
 def schedules_to_export(keys: Sequence[str]) -> list[Schedule]:
     if keys:
         named = find_schedules(keys)
-        refuse_tasks(*named)
+        require_action("edit", *named)
         return named
-    return list(Schedule.objects.without_tasks().select_related("calendar").order_by("key"))
+    return list(Schedule.objects.of(SCHEDULES).select_related("calendar").order_by("key"))

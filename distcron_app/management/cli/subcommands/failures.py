@@ -5,7 +5,6 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Any
 
-from django.conf import settings
 from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
@@ -67,7 +66,7 @@ def add_arguments(parser: CommandParser) -> None:
 def handle(console: Console, options: dict[str, Any]) -> None:
     """List failure groups, most recent first and silenced ones last."""
     now = database_now()
-    zone_name = console.options.zone or settings.TIME_ZONE
+    zone_name = console.zone
     start = since_option(options["since"], zone_name) or now - timedelta(days=1)
     schedule = find_schedule(options["key"]) if options["key"] else None
     by_job = options["by_job"]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from django.conf import settings
 from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
@@ -57,7 +56,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 def handle(console: Console, options: dict[str, Any]) -> None:
     result = forecast.build_forecast(database_now(), options["hours"])
-    zone = console.options.zone or settings.TIME_ZONE
+    zone = console.zone
     warn_of_standstill(console)
     if console.options.as_json:
         console.json("forecast", **_serialize(result, zone, options["hours"]))

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from django.conf import settings
 from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
@@ -72,7 +71,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 def handle(console: Console, options: dict[str, Any]) -> None:
     name = options["file"]
-    timezone = options["timezone"] or console.options.zone or settings.TIME_ZONE
+    timezone = options["timezone"] or console.zone
     with file_errors_as_exits(name):
         if options["disable_source"]:
             _check_writable(name)

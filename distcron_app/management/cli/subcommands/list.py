@@ -16,8 +16,8 @@ from distcron_app.formatting import (
     format_relative,
     zone_to_name,
 )
-from distcron_app.jobs import registry
 from distcron_app.jobs.commands.command_names import shown_name
+from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.management.cli.arguments import (
     add_exact_job,
     add_shared_filters,
@@ -89,7 +89,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
-    listed = Schedule.objects.tasks() if options["tasks"] else Schedule.objects.without_tasks()
+    listed = Schedule.objects.of(TASKS if options["tasks"] else SCHEDULES)
     statuses = read_schedule_statuses(filter_schedules(options, listed))
     if options["failing"]:
         statuses = [status for status in statuses if status.is_failing]
@@ -102,7 +102,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         elif statuses:
             console.table(_COLUMNS, [_row(status, console.options.zone) for status in statuses])
         _print_summary(console, options, [status.schedule.key for status in statuses], listed)
-        if not options["tasks"] and registry.has_tasks():
+        if not options["tasks"] and TASKS.is_used:
             console.info(_("To list tasks instead, add --tasks."))
     if statuses:
         warn_of_standstill(console)

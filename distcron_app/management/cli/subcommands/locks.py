@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import math
 import shlex
-from datetime import datetime
 from typing import Any
 
 from django.core.management.base import CommandParser
@@ -18,12 +17,9 @@ from distcron_app.formatting import format_approximate, format_duration
 from distcron_app.locks.base import named_lock_name
 from distcron_app.locks.levels import level_problem
 from distcron_app.management.cli.arguments import (
-    HelpFormatter,
+    add_actions,
     add_change_flags,
-    add_django_flags,
     add_level,
-    add_output_flags,
-    add_user,
     add_watch,
 )
 from distcron_app.management.cli.exits import DEPENDENCY_DOWN, NOT_FOUND, USAGE, Exit
@@ -100,25 +96,19 @@ _COLUMNS = (
 def add_arguments(parser: CommandParser) -> None:
     add_watch(parser)
     add_level(parser, default=None)
-    actions = parser.add_subparsers(dest="action", metavar="ACTION", title=_("actions"))
-    for name, text in (
-        ("ttl", _("Show a lock's holder, node and remaining TTL.")),
-        ("release", _("Force-release a lock and revoke its run from the node.")),
-    ):
-        action = actions.add_parser(
-            name, help=text, description=text, formatter_class=HelpFormatter
-        )
+    ttl, release = add_actions(
+        parser,
+        ttl=_("Show a lock's holder, node and remaining TTL."),
+        release=_("Force-release a lock and revoke its run from the node."),
+    )
+    add_change_flags(release, requires_reason=True)
+    for action in (ttl, release):
         action.add_argument(
             "name",
             metavar="NAME",
             help=_("Schedule key, full lock name, or the name passed to lock()."),
         )
-        if name == "release":
-            add_change_flags(action, requires_reason=True)
-            add_user(action)
         add_level(action, default=argparse.SUPPRESS)
-        add_output_flags(action, default=argparse.SUPPRESS)
-        add_django_flags(action)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
@@ -129,29 +119,18 @@ def handle(console: Console, options: dict[str, Any]) -> None:
 
 def _list(console: Console, options: dict[str, Any]) -> None:
     def show() -> None:
-        _show_all(console, options, _held(options, database_now()))
+        held = held_locks(database_now(), level=options["level"] or "")
+        if level := options["level"]:
+            held = LockReport(
+                levels=tuple(item for item in held.levels if item.name == level),
+                locks=tuple(lock for lock in held.locks if lock.level == level),
+            )
+        if any(item.answers for item in held.levels):
+            _show(console, held)
+        if held.unknown:
+            raise Exit(DEPENDENCY_DOWN, _unavailable_text(held))
 
     watch(console, options["watch"], show)
-
-
-def _show_all(console: Console, options: dict[str, Any], held: LockReport) -> None:
-    if options["level"]:
-        held = _at_level(held, options["level"])
-    if any(level.answers for level in held.levels):
-        _show(console, held)
-    if held.unknown:
-        raise Exit(DEPENDENCY_DOWN, _unavailable_text(held))
-
-
-def _held(options: dict[str, Any], now: datetime) -> LockReport:
-    return held_locks(now, level=options["level"] or "")
-
-
-def _at_level(held: LockReport, level: str) -> LockReport:
-    return LockReport(
-        levels=tuple(item for item in held.levels if item.name == level),
-        locks=tuple(lock for lock in held.locks if lock.level == level),
-    )
 
 
 def _show(console: Console, held: LockReport) -> None:
@@ -200,10 +179,7 @@ def _release(console: Console, options: dict[str, Any]) -> None:
         console.dry_run_notice()
         return
     result = actions.RELEASE_LOCK.perform(
-        lock.name,
-        level=lock.level,
-        reason=options["reason"],
-        **actor_kwargs(user),
+        lock.name, level=lock.level, **actor_kwargs(user, options)
     )
     if console.options.as_json:
         console.json("locks", released=_serialize_release(lock, result))
@@ -216,7 +192,7 @@ def _release(console: Console, options: dict[str, Any]) -> None:
 def _find_lock(options: dict[str, Any]) -> HeldLock:
     """Find a lock that is held or belongs to an active run. Raise Exit unless one matches."""
     name, level = options["name"], options["level"] or ""
-    held = _held(options, database_now())
+    held = held_locks(database_now(), level=level)
     locks = matching_locks(held, name, level) or _expected_locks(name, held)
     if len(locks) == 1:
         return locks[0]
@@ -266,7 +242,7 @@ def _confirm(console: Console, lock: HeldLock, *, confirmed: bool) -> None:
         for text in release_effects(lock):
             console.info(text, "yellow")
     question = _("Release the lock %r?") % lock.handle
-    console.confirm(question, _("Not confirmed. Add --yes."), confirmed=confirmed)
+    console.confirm(question, confirmed=confirmed)
 
 
 def _row(lock: HeldLock) -> list[Cell | str]:

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-import threading
 from typing import Any
 
 from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.clock import Clock
 from distcron_app.jobs.output.redraws import apply_redraws
 from distcron_app.management.cli.arguments import integer_between
 from distcron_app.management.cli.exits import FAILED, NOT_FOUND, Exit
 from distcron_app.management.cli.lookup import find_run, run_argument
 from distcron_app.management.cli.output.console import Console
+from distcron_app.management.cli.output.progress import polls
 from distcron_app.management.cli.output.run_display import appended_text, outcome_message
 from distcron_app.management.cli.output.width import display_width
 from distcron_app.models import Run, RunOutput
@@ -51,15 +50,19 @@ def add_arguments(parser: CommandParser) -> None:
 def handle(console: Console, options: dict[str, Any]) -> None:
     run = _load_run(options["run"])
     follow = options["follow"]
+    if follow:
+        follower = _Follower(console, run.attempt)
+        for _elapsed in polls(_POLL_SECONDS):
+            run = _load_run(run.pk)
+            if not console.options.as_json:
+                follower.print_new_output(run)
+            if run.is_final:
+                break
     if console.options.as_json:
-        if follow:
-            run = _Follower(console, run, is_silent=True).wait_until_finished()
         console.json(
             options["verb"], run=RUN.serialize(run), output=_selected_text(run, options["attempt"])
         )
-    elif follow:
-        run = _Follower(console, run).wait_until_finished()
-    else:
+    elif not follow:
         text = _selected_text(run, options["attempt"])
         _print(console, _readable(_with_final_newline(text)))
         if not text:
@@ -72,29 +75,15 @@ def handle(console: Console, options: dict[str, Any]) -> None:
 class _Follower:
     """Prints a run's output as it arrives."""
 
-    def __init__(self, console: Console, run: Run, *, is_silent: bool = False) -> None:
+    def __init__(self, console: Console, attempt: int) -> None:
         self._console = console
-        self._run = run
-        self._is_silent = is_silent
-        self._clock = Clock()
-        self._attempt = run.attempt
+        self._attempt = attempt
         self._printed = ""
         # _line is the unfinished last line as the job wrote it, and _shown is what has been printed
         # of it.
         self._line = self._shown = ""
 
-    def wait_until_finished(self) -> Run:
-        never_set = threading.Event()
-        while True:
-            run = _load_run(self._run.pk)
-            if not self._is_silent:
-                self._print_new_output(run)
-            if run.is_final:
-                self._end_line()
-                return run
-            self._clock.wait(never_set, _POLL_SECONDS)
-
-    def _print_new_output(self, run: Run) -> None:
+    def print_new_output(self, run: Run) -> None:
         if run.attempt != self._attempt:
             self._end_line()
             self._console.info(_("attempt %d") % run.attempt)
@@ -107,6 +96,8 @@ class _Follower:
             new = text
         self._printed = text
         self._append(new)
+        if run.is_final:
+            self._end_line()
 
     def _end_line(self) -> None:
         if self._line:

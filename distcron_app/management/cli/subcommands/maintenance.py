@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from django.conf import settings
 from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
@@ -12,10 +11,8 @@ from django.utils.translation import gettext_lazy
 from distcron_app.management.cli.arguments import (
     add_change_flags,
     add_until,
-    add_user,
-    seconds,
+    add_wait,
 )
-from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.exits import FAILED, TIMED_OUT, USAGE, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize, until_option
 from distcron_app.management.cli.maintenance_wait import WaitResult, name_runs, wait_until_idle
@@ -66,16 +63,13 @@ def add_arguments(parser: CommandParser) -> None:
         action="store_true",
         help=_("Also end or shorten maintenance that was started earlier or by someone else."),
     )
-    parser.add_argument("--wait", action="store_true", help=_("Wait until no job is running."))
-    parser.add_argument(
-        "--timeout",
-        type=seconds,
-        metavar="SECONDS",
-        help=_("With --wait: exit 7 after this time. Maintenance mode stays on."),
+    add_wait(
+        parser,
+        _("Wait until no job is running."),
+        _("With --wait: exit 7 after this time. Maintenance mode stays on."),
     )
     add_change_flags(parser)
     add_until(parser)
-    add_user(parser)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
@@ -87,11 +81,11 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     if options["timeout"] and not options["wait"]:
         raise Exit(USAGE, _("--timeout requires --wait."))
     user = authorize(options, actions.BEGIN_MAINTENANCE if is_on else actions.END_MAINTENANCE)
-    actor = {"reason": options["reason"], "force": options["force"], **actor_kwargs(user)}
-    zone_name = console.options.zone or settings.TIME_ZONE
+    actor = {"force": options["force"], **actor_kwargs(user, options)}
+    zone_name = console.zone
     dry_run = options["dry_run"]
     until = until_option(options["until"], zone_name) if options["until"] else None
-    with rollback_if_dry_run(console, dry_run):
+    with console.rollback_if_dry_run(dry_run):
         if is_on:
             changed: Maintenance | None = actions.BEGIN_MAINTENANCE.perform(until=until, **actor)
         else:

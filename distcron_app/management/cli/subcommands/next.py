@@ -16,8 +16,11 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.clock import Clock
 from distcron_app.formatting import format_relative
-from distcron_app.management.cli.arguments import MAX_COUNT, add_timezone, integer_between
-from distcron_app.management.cli.exits import USAGE, Exit
+from distcron_app.management.cli.arguments import (
+    add_count,
+    add_timezone,
+)
+from distcron_app.management.cli.exits import USAGE, Exit, usage_errors
 from distcron_app.management.cli.lookup import find_schedule
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.console import Cell, Column, Console
@@ -100,13 +103,7 @@ def add_arguments(parser: CommandParser) -> None:
         metavar="TIME",
         help=_("Start time (inclusive) in the schedule's time zone, e.g. 2027-03-12T06:00."),
     )
-    parser.add_argument(
-        "-n",
-        "--count",
-        type=integer_between(1, MAX_COUNT),
-        default=5,
-        help=_("Number of times to show, 1 to 1000 (default: 5)."),
-    )
+    add_count(parser, _("Number of times to show, 1 to 1000 (default: 5)."), default=5)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
@@ -139,10 +136,6 @@ class _Preview:
     rule: str
     is_stored: bool
     marks: Sequence[TimetableWarning]
-
-    @property
-    def words(self) -> str:
-        return self.schedule.in_words()
 
 
 def _preview(options: dict[str, Any], now: datetime) -> _Preview:
@@ -180,18 +173,12 @@ def _scheduled_times(schedule: Schedule, start: str | None, now: datetime) -> It
     if start is not None:
         # Start just before --from, which is inclusive. Pass runs=None, because the number of runs
         # before that time is unknown.
-        after = _start(start, schedule.timezone) - timedelta(microseconds=1)
+        with usage_errors("--from"):
+            after = times.parse_from(start, schedule.timezone) - timedelta(microseconds=1)
         return times_from(schedule, schedule.first_after(after), runs=None)
     # Start from the schedule's stored next run time if it has one, even if that run is due and not
     # yet claimed.
     return Prediction(schedule, now, from_now=not schedule.upcoming(1))
-
-
-def _start(text: str, timezone: str) -> datetime:
-    try:
-        return times.parse_from(text, timezone)
-    except ValueError as error:
-        raise Exit(USAGE, f"--from {error}") from None
 
 
 def _show_table(
@@ -226,11 +213,8 @@ def _start_text(occurrence: UpcomingRun, zone: str) -> str:
 def _note_cell(occurrence: UpcomingRun) -> Cell | str:
     if occurrence.excluded:
         return Cell(_("⤼ skipped: %s") % occurrence.excluded, "yellow")
-    return Cell(f"⚠ {_note(occurrence)}", "yellow") if occurrence.marks else ""
-
-
-def _note(occurrence: UpcomingRun) -> str:
-    return " ".join(warning.text for warning in occurrence.marks)
+    note = " ".join(warning.text for warning in occurrence.marks)
+    return Cell(f"⚠ {note}", "yellow") if note else ""
 
 
 def _notes(preview: _Preview) -> Iterator[str]:
@@ -261,7 +245,7 @@ def _serialize_preview(preview: _Preview) -> dict[str, Any]:
         "key": schedule.key if preview.is_stored else None,
         "rule": preview.rule,
         "timezone": schedule.timezone,
-        "words": preview.words,
+        "words": schedule.in_words(),
         "state": schedule.state if preview.is_stored else None,
         "spread_seconds": schedule.spread_seconds,
         "runs_planned": schedule.runs_planned,

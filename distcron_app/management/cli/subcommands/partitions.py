@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
 from typing import Any, Literal, NamedTuple
@@ -14,11 +13,8 @@ from django.utils.translation import gettext_lazy, ngettext
 from distcron_app import lifecycle
 from distcron_app.lifecycle import PARTITIONS_AHEAD, PERIODS, Partition
 from distcron_app.management.cli.arguments import (
-    HelpFormatter,
+    add_actions,
     add_change_flags,
-    add_django_flags,
-    add_output_flags,
-    add_user,
     integer_between,
 )
 from distcron_app.management.cli.exits import INTERRUPTED, Exit
@@ -32,6 +28,7 @@ from distcron_app.queries.json_schema import (
     DATETIME,
     INTEGER,
     STRING,
+    Document,
     Schemas,
     array,
     iso,
@@ -43,15 +40,14 @@ from distcron_app.timetable.text.phrases import data_size, group_digits
 HELP = gettext_lazy("Manage partitions of the runs table.")
 EXAMPLES = ("", "--json")
 
-_PARTITIONS = array(
-    record(
-        name=STRING,
-        start=nullable(DATETIME),
-        end=nullable(DATETIME),
-        runs=INTEGER,
-        size_bytes=COUNT,
-    )
+_PARTITION = Document[Partition](
+    name=(STRING, lambda partition: partition.name),
+    start=(nullable(DATETIME), lambda partition: iso(partition.start)),
+    end=(nullable(DATETIME), lambda partition: iso(partition.end)),
+    runs=(INTEGER, lambda partition: partition.rows),
+    size_bytes=(COUNT, lambda partition: partition.size_bytes),
 )
+_PARTITIONS = array(_PARTITION)
 SCHEMAS: Schemas = {
     "partitions": [record(partitions=nullable(_PARTITIONS))],
     "partitions enable": [record(dry_run=BOOLEAN, made=_PARTITIONS)],
@@ -70,57 +66,41 @@ _COLUMNS = (
 
 
 def add_arguments(parser: CommandParser) -> None:
-    actions = parser.add_subparsers(dest="action", metavar="ACTION", title=_("actions"))
-    for name, text in (
-        ("enable", _("Store future runs in partitions. Existing runs are not moved.")),
-        ("extend", _("Create upcoming partitions. Nodes also do this automatically.")),
-        ("prune", _("Drop partitions past retention. Nodes also do this automatically.")),
-        ("disable", _("Merge the partitions into one table. This blocks all nodes.")),
-    ):
-        action = actions.add_parser(
-            name, help=text, description=text, formatter_class=HelpFormatter
-        )
-        if name == "enable":
-            action.add_argument(
-                "--by",
-                choices=PERIODS,
-                default="month",
-                help=_("Period per partition (default: month)."),
-            )
-        if name == "extend":
-            action.add_argument(
-                "--by",
-                choices=PERIODS,
-                help=_("Period per partition (default: same as the latest partition)."),
-            )
-            action.add_argument(
-                "--ahead",
-                type=integer_between(1, 100),
-                default=PARTITIONS_AHEAD,
-                metavar="N",
-                help=_("Number of upcoming partitions (default: 3)."),
-            )
+    enable, extend, *others = add_actions(
+        parser,
+        enable=_("Store future runs in partitions. Existing runs are not moved."),
+        extend=_("Create upcoming partitions. Nodes also do this automatically."),
+        prune=_("Drop partitions past retention. Nodes also do this automatically."),
+        disable=_("Merge the partitions into one table. This blocks all nodes."),
+    )
+    enable.add_argument(
+        "--by", choices=PERIODS, default="month", help=_("Period per partition (default: month).")
+    )
+    extend.add_argument(
+        "--by",
+        choices=PERIODS,
+        help=_("Period per partition (default: same as the latest partition)."),
+    )
+    extend.add_argument(
+        "--ahead",
+        type=integer_between(1, 100),
+        default=PARTITIONS_AHEAD,
+        metavar="N",
+        help=_("Number of upcoming partitions (default: 3)."),
+    )
+    for action in (enable, extend, *others):
         add_change_flags(action)
-        add_user(action)
-        add_output_flags(action, default=argparse.SUPPRESS)
-        add_django_flags(action)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
-    actions: dict[str | None, Callable[[Console, dict[str, Any]], None]] = {
-        None: _list,
-        "enable": _enable,
-        "extend": _extend,
-        "prune": _prune,
-        "disable": _disable,
-    }
-    actions[options["action"]](console, options)
+    changes = {"enable": _enable, "extend": _extend, "prune": _prune, "disable": _disable}
+    changes.get(options["action"], _list)(console, options)
 
 
-def _list(console: Console, _options: dict[str, Any]) -> None:
+def _list(console: Console, options: dict[str, Any]) -> None:
     partitions = lifecycle.partitions()
     if console.options.as_json:
-        rows = None if partitions is None else [_serialize(partition) for partition in partitions]
+        rows = None if partitions is None else _PARTITION.serialize_all(partitions)
         console.json("partitions", partitions=rows)
     elif partitions is None:
         console.line(_("The runs table is not partitioned."))
@@ -198,16 +178,12 @@ def _change(
     changed = change.planned
     if not dry_run:
         if change.planned and change.question:
-            hint = _("Not confirmed. Add --yes, or --dry-run to preview.")
-            console.confirm(change.question, hint, confirmed=options["yes"])
+            console.confirm(change.question, confirmed=options["yes"])
         changed = actions.CHANGE_PARTITIONS.perform(
-            change.verb,
-            operation,
-            reason=options["reason"],
-            **actor_kwargs(user),
+            change.verb, operation, **actor_kwargs(user, options)
         )
     if console.options.as_json:
-        rows = [_serialize(partition) for partition in changed]
+        rows = _PARTITION.serialize_all(changed)
         console.json(f"partitions {options['action']}", dry_run=dry_run, **{change.verb: rows})
         return
     if changed:
@@ -238,13 +214,3 @@ def _names(partitions: Iterable[Partition]) -> set[str]:
 
 def _day(at: datetime) -> str:
     return f"{at:%Y-%m-%d}"
-
-
-def _serialize(partition: Partition) -> dict[str, Any]:
-    return {
-        "name": partition.name,
-        "start": iso(partition.start),
-        "end": iso(partition.end),
-        "runs": partition.rows,
-        "size_bytes": partition.size_bytes,
-    }

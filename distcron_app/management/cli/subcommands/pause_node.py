@@ -2,27 +2,22 @@
 
 from __future__ import annotations
 
-import threading
 from typing import Any
 
-from django.conf import settings
 from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.clock import Clock
 from distcron_app.management.cli.arguments import (
     add_change_flags,
     add_until,
-    add_user,
-    seconds,
+    add_wait,
 )
-from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.exits import NOT_FOUND, TIMED_OUT, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize, until_option
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.console import Console
-from distcron_app.models import Node
+from distcron_app.management.cli.output.progress import polls
 from distcron_app.operations import actions
 from distcron_app.queries.cluster import node_pauses
 from distcron_app.queries.cluster.nodes import read_membership
@@ -41,16 +36,11 @@ def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("node", metavar="NODE", help=_("Node name or ID prefix."))
     add_change_flags(parser, requires_reason=True)
     add_until(parser)
-    parser.add_argument(
-        "--wait", action="store_true", help=_("Wait for the node's jobs to finish.")
+    add_wait(
+        parser,
+        _("Wait for the node's jobs to finish."),
+        _("With --wait: exit 7 after this time. The node stays paused."),
     )
-    parser.add_argument(
-        "--timeout",
-        type=seconds,
-        metavar="SECONDS",
-        help=_("With --wait: exit 7 after this time. The node stays paused."),
-    )
-    add_user(parser)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
@@ -58,22 +48,22 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     node = node_pauses.find_named(options["node"])
     if node is None:
         raise Exit(NOT_FOUND, node_pauses.describe_unknown(options["node"]))
-    dry_run, zone_name = options["dry_run"], console.options.zone or settings.TIME_ZONE
+    dry_run, zone_name = options["dry_run"], console.zone
     until = until_option(options["until"], zone_name) if options["until"] else None
     if unserved := node_pauses.queues_left_unserved(node, read_membership()):
         console.info(node_pauses.describe_unserved(unserved), "yellow")
-        question, refusal = _("Pause node %s?") % node.name, _("Not confirmed. Add --yes.")
-        console.confirm(question, refusal, confirmed=options["yes"] or dry_run)
-    with rollback_if_dry_run(console, dry_run):
-        actions.PAUSE_NODE.perform(
-            node, reason=options["reason"], until=until, **actor_kwargs(user)
-        )
+        question = _("Pause node %s?") % node.name
+        console.confirm(question, confirmed=options["yes"] or dry_run)
+    with console.rollback_if_dry_run(dry_run):
+        actions.PAUSE_NODE.perform(node, until=until, **actor_kwargs(user, options))
         done = _("Node %s is paused. Its running jobs will finish.")
         console.info((_("Node %s would be paused.") if dry_run else done) % node.name)
         if until:
             console.info(_("The pause ends at %s.") % times.format_datetime(until, zone_name))
     is_waiting = options["wait"] and not dry_run
-    active = _wait(node, options["timeout"] if is_waiting else 0)
+    for _elapsed in polls(_POLL_SECONDS, options["timeout"] if is_waiting else 0):
+        if not (active := node_pauses.active_runs(node).count()):
+            break
     if console.options.as_json:
         data = {"node": node.name, "until": iso(until), "unserved_queues": unserved}
         console.json("pause-node", dry_run=dry_run, active_runs=active, **data)
@@ -81,14 +71,3 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         raise Exit(TIMED_OUT, _("Node %s still has active runs.") % node.name)
     if is_waiting:
         console.info(_("The node has no running jobs."))
-
-
-def _wait(node: Node, timeout: float | None) -> int:
-    """Block until the node has no active runs, or until the timeout. Return their number."""
-    clock, never_set = Clock(), threading.Event()
-    started_at = clock.monotonic()
-    while count := node_pauses.active_runs(node).count():
-        if timeout is not None and clock.monotonic() - started_at >= timeout:
-            break
-        clock.wait(never_set, _POLL_SECONDS)
-    return count

@@ -15,7 +15,6 @@ from distcron_app.lifecycle.history.one_offs import expired_one_offs
 from distcron_app.lifecycle.history.pruning import count_prunable_and_protected
 from distcron_app.management.cli.arguments import (
     add_change_flags,
-    add_user,
     integer_between,
 )
 from distcron_app.management.cli.exits import INTERRUPTED, Exit
@@ -87,7 +86,6 @@ def add_arguments(parser: CommandParser) -> None:
         help=_("Runs per transaction, 1 to 10000 (default: 1000)."),
     )
     add_change_flags(parser)
-    add_user(parser)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
@@ -103,8 +101,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     if options["dry_run"] or not (counts.prunable or counts.prunable_one_offs):
         _show_result(console, options, counts)
         return
-    hint = _("Not confirmed. Add --yes, or --dry-run to preview.")
-    console.confirm(_question(counts), hint, confirmed=options["yes"])
+    console.confirm(_question(counts), confirmed=options["yes"])
     progress = Progress(console, counts.prunable, _("%(count)s of %(goal)s runs deleted"))
     with defer_interrupt() as stopped:
 
@@ -115,8 +112,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         try:
             counts.deleted = actions.PRUNE.perform(
                 limits,
-                reason=options["reason"],
-                **actor_kwargs(user),
+                **actor_kwargs(user, options),
                 batch=options["batch"],
                 should_continue=should_continue,
             )
@@ -124,8 +120,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
             progress.end()
         counts.deleted_one_offs = actions.PRUNE_ONE_OFFS.perform(
             limits.schedule_id,
-            reason=options["reason"],
-            **actor_kwargs(user),
+            **actor_kwargs(user, options),
             should_continue=lambda _count: not stopped.is_set(),
         )
     _show_result(console, options, counts)

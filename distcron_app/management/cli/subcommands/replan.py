@@ -8,8 +8,7 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
-from distcron_app.management.cli.arguments import add_change_flags, add_user
-from distcron_app.management.cli.dry_run import rollback_if_dry_run
+from distcron_app.management.cli.arguments import add_change_flags
 from distcron_app.management.cli.lookup import (
     actor_kwargs,
     authorize,
@@ -30,15 +29,14 @@ SCHEMAS: Schemas = {"replan": [STATE_CHANGE]}
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("keys", nargs="+", metavar="KEY", help=_("One or more schedule keys."))
     add_change_flags(parser)
-    add_user(parser)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
     """Replan the schedules whose stored next run is later than it should be."""
     schedules = find_schedules(options["keys"])
     user = authorize(options, actions.REPLAN, schedules)
-    with rollback_if_dry_run(console, options["dry_run"]):
-        result = actions.REPLAN.perform(schedules, reason=options["reason"], **actor_kwargs(user))
+    with console.rollback_if_dry_run(options["dry_run"]):
+        result = actions.REPLAN.perform(schedules, **actor_kwargs(user, options))
         count = len(result.changed)
         console.info(ngettext("%d schedule changed.", "%d schedules changed.", count) % count)
     if console.options.as_json:

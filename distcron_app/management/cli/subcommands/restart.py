@@ -16,8 +16,7 @@ from django.utils.translation import gettext_lazy
 from distcron_app.clock import Clock
 from distcron_app.database.limits import response_deadline
 from distcron_app.db import atomic, connection
-from distcron_app.management.cli.arguments import add_change_flags, add_user, seconds
-from distcron_app.management.cli.dry_run import rollback_if_dry_run
+from distcron_app.management.cli.arguments import add_change_flags, seconds
 from distcron_app.management.cli.exits import FAILED, TIMED_OUT, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize
 from distcron_app.management.cli.node_lookup import find_nodes
@@ -77,7 +76,6 @@ def add_arguments(parser: CommandParser) -> None:
         help=_("Exit 7 if a node has not been replaced after this time. Default: 5m."),
     )
     add_change_flags(parser)
-    add_user(parser)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
@@ -89,7 +87,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     # registers in between is not missed.
     if not options["nodes"]:
         restart_starting_nodes(
-            drain_seconds=options["drain_seconds"], reason=options["reason"], **actor_kwargs(user)
+            drain_seconds=options["drain_seconds"], **actor_kwargs(user, options)
         )
     nodes = _select_nodes(console, options["nodes"])
     with atomic():
@@ -110,7 +108,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
 
 
 def _preview(console: Console, options: dict[str, Any], user: Any) -> None:
-    with rollback_if_dry_run(console, True):
+    with console.rollback_if_dry_run(True):
         nodes = _select_nodes(console, options["nodes"])
         restarts = [_request(node, options, user) for node in nodes]
     _warn_of_unsynced(console)
@@ -201,7 +199,7 @@ def _request(node: Node, options: dict[str, Any], user: Any) -> RestartProgress:
         error = _("It runs without --hot-restart. Restart it through its process manager.")
         return RestartProgress(node=node, outcome="unsupported", error=error)
     request = actions.RESTART_NODE.perform(
-        node, drain_seconds=options["drain_seconds"], reason=options["reason"], **actor_kwargs(user)
+        node, drain_seconds=options["drain_seconds"], **actor_kwargs(user, options)
     )
     return RestartProgress(node=node, request_id=request.pk)
 

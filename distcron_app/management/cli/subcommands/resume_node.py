@@ -10,9 +10,7 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.management.cli.arguments import (
     add_change_flags,
-    add_user,
 )
-from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.exits import NOT_FOUND, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize
 from distcron_app.management.cli.output.console import Console
@@ -30,7 +28,6 @@ SCHEMAS: Schemas = {"resume-node": [record(NODE_RESUMED["properties"], dry_run=B
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("node", metavar="NODE", help=_("Node name or ID prefix."))
     add_change_flags(parser)
-    add_user(parser)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
@@ -39,8 +36,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     if pause is None:
         raise Exit(NOT_FOUND, node_pauses.describe_unknown(options["node"]))
     dry_run = options["dry_run"]
-    with rollback_if_dry_run(console, dry_run):
-        changed = actions.RESUME_NODE.perform(pause, reason=options["reason"], **actor_kwargs(user))
+    with console.rollback_if_dry_run(dry_run):
+        changed = actions.RESUME_NODE.perform(pause, **actor_kwargs(user, options))
         message = _("Node %s would be resumed.") if dry_run else _("Node %s was resumed.")
         console.info(message % pause.name if changed else _("The node is not paused."))
     if console.options.as_json:

@@ -10,10 +10,8 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.management.cli.arguments import (
     add_change_flags,
-    add_user,
     filter_text,
 )
-from distcron_app.management.cli.dry_run import rollback_if_dry_run
 from distcron_app.management.cli.lookup import actor_kwargs, authorize, find_run
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.output.run_display import show_run
@@ -48,7 +46,6 @@ def add_arguments(parser: CommandParser) -> None:
         help=_("Leave out runs that ended after this time."),
     )
     add_change_flags(parser)
-    add_user(parser)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
@@ -59,12 +56,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     run = find_run(options["run"])
     user = authorize(options, actions.RETRY_RUN, run)
     dry_run = options["dry_run"]
-    with rollback_if_dry_run(console, dry_run):
-        queued = actions.RETRY_RUN.perform(
-            run,
-            reason=options["reason"],
-            **actor_kwargs(user),
-        )
+    with console.rollback_if_dry_run(dry_run):
+        queued = actions.RETRY_RUN.perform(run, **actor_kwargs(user, options))
         text = (
             _("Run %d would be queued for a retry.")
             if dry_run

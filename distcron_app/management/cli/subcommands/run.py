@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import threading
 from datetime import datetime
 from typing import Any
 
@@ -16,12 +15,17 @@ from distcron_app.errors import ScheduleBusy
 from distcron_app.formatting import format_approximate
 from distcron_app.management.cli.arguments import (
     add_change_flags,
-    add_user,
-    named_value,
-    seconds,
+    add_pairs,
+    add_wait,
 )
-from distcron_app.management.cli.dry_run import rollback_if_dry_run
-from distcron_app.management.cli.exits import FAILED, REFUSED, TIMED_OUT, USAGE, Exit, busy_message
+from distcron_app.management.cli.exits import (
+    FAILED,
+    REFUSED,
+    TIMED_OUT,
+    Exit,
+    busy_message,
+    usage_errors,
+)
 from distcron_app.management.cli.job_arguments import merge_arguments
 from distcron_app.management.cli.lookup import (
     actor_kwargs,
@@ -30,7 +34,7 @@ from distcron_app.management.cli.lookup import (
 )
 from distcron_app.management.cli.output import states, times
 from distcron_app.management.cli.output.console import Console
-from distcron_app.management.cli.output.progress import bar
+from distcron_app.management.cli.output.progress import bar, polls
 from distcron_app.management.cli.output.run_display import outcome_message, show_run
 from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import Run, Schedule
@@ -51,19 +55,11 @@ SCHEMAS: Schemas = {"run": [record(dry_run=BOOLEAN, run=RUN)]}
 _POLL_SECONDS = 0.25
 _PROGRESS_SECONDS = 10.0  # The interval of progress lines if stderr is not a terminal.
 _BAR_CELLS = 10
-_CLEAR_LINE = "\r\x1b[K"
 
 
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("key", metavar="KEY", help=_("Schedule key."))
-    parser.add_argument(
-        "--arg",
-        action="append",
-        type=named_value,
-        default=[],
-        metavar="NAME=VALUE",
-        help=_("Override one job argument for this run; may be repeated."),
-    )
+    add_pairs(parser, "--arg", _("Override one job argument for this run; may be repeated."))
     parser.add_argument(
         "--arguments", metavar="JSON", help=_("Replace all job arguments with this JSON object.")
     )
@@ -72,16 +68,10 @@ def add_arguments(parser: CommandParser) -> None:
         metavar="TIME",
         help=_("Scheduled time to pass to the job, in the schedule's time zone."),
     )
-    parser.add_argument(
-        "--wait",
-        action="store_true",
-        help=_("Wait for the run to finish; exit 0 only if it succeeds."),
-    )
-    parser.add_argument(
-        "--timeout",
-        type=seconds,
-        metavar="SECONDS",
-        help=_("With --wait: exit 7 after this time. The run continues."),
+    add_wait(
+        parser,
+        _("Wait for the run to finish; exit 0 only if it succeeds."),
+        _("With --wait: exit 7 after this time. The run continues."),
     )
     parser.add_argument(
         "--behind",
@@ -89,18 +79,16 @@ def add_arguments(parser: CommandParser) -> None:
         help=_("If the schedule is busy, queue this run behind the active one."),
     )
     add_change_flags(parser)
-    add_user(parser)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
     schedule = find_schedule(options["key"])
     user = authorize(options, actions.RUN_NOW, schedule)
     try:
-        with rollback_if_dry_run(console, options["dry_run"]):
+        with console.rollback_if_dry_run(options["dry_run"]):
             run = actions.RUN_NOW.perform(
                 schedule,
-                **actor_kwargs(user),
-                reason=options["reason"],
+                **actor_kwargs(user, options),
                 arguments=merge_arguments(schedule, options["arguments"], dict(options["arg"])),
                 nominal_at=_parse_at(schedule, options["at"]),
                 behind=options["behind"],
@@ -113,9 +101,12 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         return
     console.info(_("run %(run)d of %(key)s queued.") % {"run": run.pk, "key": schedule.key})
     warn_of_standstill(console, has_queued_run=True)
-    has_ended = (
-        not options["wait"] or _RunWaiter(console, run, options["timeout"]).wait_until_finished()
-    )
+    try:
+        has_ended = not options["wait"] or _wait(console, run, options["timeout"])
+    except KeyboardInterrupt:
+        message = _("run %d continues in the background. See: python manage.py schedulerctl runs")
+        console.info(message % run.pk)
+        raise
     run.refresh_from_db()
     show_run(console, "run", run, dry_run=False)
     if not has_ended:
@@ -142,90 +133,41 @@ def _show_dry_run(console: Console, run: Run) -> None:
 def _parse_at(schedule: Schedule, text: str | None) -> datetime | None:
     if text is None:
         return None
-    try:
+    with usage_errors("--at:"):
         return read_instant(text, zone(schedule.timezone))
-    except (ValueError, OverflowError) as error:
-        raise Exit(USAGE, f"--at: {error}") from None
 
 
-class _RunWaiter:
-    """Waits for a run and shows its progress."""
+def _wait(console: Console, run: Run, timeout: float | None) -> bool:
+    """Block until the run finishes, and show its progress. Return False on timeout."""
+    is_in_place = console.err.is_tty and not console.options.is_quiet
+    shown_state, shown_at = "", 0.0
+    try:
+        for elapsed in polls(_POLL_SECONDS, timeout):
+            run = Run.objects.select_related("node").get(pk=run.pk)
+            if run.is_final:
+                return True
+            if is_in_place:
+                console.err.overwrite(_progress(run, elapsed))
+            elif run.state != shown_state or elapsed - shown_at >= _PROGRESS_SECONDS:
+                shown_state, shown_at = run.state, elapsed
+                console.info(_progress(run, elapsed))
+    finally:
+        if is_in_place:
+            console.err.overwrite()
+    return False
 
-    def __init__(self, console: Console, run: Run, timeout: float | None) -> None:
-        self._console = console
-        self._run = run
-        self._clock = Clock()
-        self._started = self._clock.monotonic()
-        self._timeout = timeout
-        self._last_printed = ""
-        self._printed_at = self._started
 
-    def wait_until_finished(self) -> bool:
-        """Block until the run finishes. Return False on timeout."""
-        never_set = threading.Event()
-        try:
-            while True:
-                self._run = Run.objects.select_related("node").get(pk=self._run.pk)
-                if self._run.is_final:
-                    return True
-                elapsed = self._clock.monotonic() - self._started
-                if self._timeout is not None and elapsed >= self._timeout:
-                    return False
-                self._print_progress()
-                self._clock.wait(never_set, self._poll_delay(elapsed))
-        except KeyboardInterrupt:
-            self._clear()
-            message = _(
-                "run %d continues in the background. See: python manage.py schedulerctl runs"
-            )
-            self._console.info(message % self._run.pk)
-            raise
-        finally:
-            self._clear()
-
-    def _poll_delay(self, elapsed: float) -> float:
-        if self._timeout is None:
-            return _POLL_SECONDS
-        return min(_POLL_SECONDS, self._timeout - elapsed)
-
-    def _print_progress(self) -> None:
-        err = self._console.err
-        if self._console.options.is_quiet:
-            return
-        if err.is_tty:
-            err.write(f"{_CLEAR_LINE}{err.escape(self._progress())}", end="")
-            err.flush()
-            self._last_printed = "overwritten"
-            return
-        now = self._clock.monotonic()
-        if self._run.state != self._last_printed or now - self._printed_at >= _PROGRESS_SECONDS:
-            self._last_printed, self._printed_at = self._run.state, now
-            self._console.info(self._progress())
-
-    def _progress(self) -> str:
-        run = self._run
-        parts = [_("run %d") % run.pk, states.run_label(run.state)]
-        if run.is_over_limit:
-            parts.append(_("timeout exceeded"))
-        if run.node is not None:
-            parts.append(str(run.node))
-        if run.progress_percent is not None:
-            done = f"{bar(run.progress_percent, _BAR_CELLS)} {run.progress_percent:.0f} %"
-            parts.append(" ".join(filter(None, (done, self._remaining(run)))))
-        if run.progress_message:
-            parts.append(run.progress_message)
-        elapsed = self._clock.monotonic() - self._started
-        return " · ".join((*parts, format_approximate(elapsed)))
-
-    def _remaining(self, run: Run) -> str:
-        """Estimate the remaining time from the progress so far."""
-        percent = run.progress_percent or 0.0
-        if run.started_at is None or not 0 < percent < 100:
-            return ""
-        elapsed = (self._clock.now() - run.started_at).total_seconds()
-        return f"~{times.format_countdown(max(0.0, elapsed * (100 / percent - 1)))}"
-
-    def _clear(self) -> None:
-        if self._last_printed == "overwritten":
-            self._console.err.write(_CLEAR_LINE, end="")
-            self._last_printed = ""
+def _progress(run: Run, elapsed: float) -> str:
+    parts = [_("run %d") % run.pk, states.run_label(run.state)]
+    if run.is_over_limit:
+        parts.append(_("timeout exceeded"))
+    if run.node is not None:
+        parts.append(str(run.node))
+    if (percent := run.progress_percent) is not None:
+        parts.append(f"{bar(percent, _BAR_CELLS)} {percent:.0f} %")
+        if run.started_at and 0 < percent < 100:
+            left = (Clock().now() - run.started_at).total_seconds() * (100 / percent - 1)
+            parts[-1] += f" ~{times.format_countdown(max(0.0, left))}"
+    if run.progress_message:
+        parts.append(run.progress_message)
+    return " · ".join((*parts, format_approximate(elapsed)))

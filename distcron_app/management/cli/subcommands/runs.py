@@ -11,8 +11,7 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.database.instants import database_now
 from distcron_app.management.cli.arguments import (
-    MAX_COUNT,
-    integer_between,
+    add_count,
     object_id,
 )
 from distcron_app.management.cli.output.console import Column, Console
@@ -36,13 +35,7 @@ def add_arguments(parser: CommandParser) -> None:
     parser.add_argument(
         "--before", type=object_id, metavar="ID", help=_("Show runs older than this run ID.")
     )
-    parser.add_argument(
-        "-n",
-        "--count",
-        type=integer_between(1, MAX_COUNT),
-        default=20,
-        help=_("Number of results, 1 to 1000 (default: 20)."),
-    )
+    add_count(parser)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:

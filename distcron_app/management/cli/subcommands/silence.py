@@ -10,8 +10,7 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.management.cli.arguments import add_change_flags, add_user
-from distcron_app.management.cli.dry_run import rollback_if_dry_run
+from distcron_app.management.cli.arguments import add_change_flags
 from distcron_app.management.cli.exits import REFUSED, Exit
 from distcron_app.management.cli.lookup import (
     actor_kwargs,
@@ -45,7 +44,6 @@ SCHEMAS: Schemas = {
 def add_arguments(parser: CommandParser) -> None:
     add_failure_arguments(parser)
     add_change_flags(parser, requires_reason=True)
-    add_user(parser)
     parser.add_argument(
         "--until",
         required=True,
@@ -69,7 +67,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     zone_name = console.options.zone or failure.timezone
     until = until_option(options["until"], zone_name)
     dry_run = options["dry_run"]
-    with rollback_if_dry_run(console, dry_run):
+    with console.rollback_if_dry_run(dry_run):
         action.perform(*failure.arguments, until=until, **failure.actor)
     if console.options.as_json:
         console.json("silence", dry_run=dry_run, **failure.as_json(), until=iso(until))
@@ -116,5 +114,5 @@ def find_failure(options: dict[str, Any], action: actions.Action[..., Any]) -> F
     if not (by_job or run.schedule) or run.state not in Run.BROKEN_STATES or not run.fingerprint:
         message = _("run %d: neither failed nor lost, or its schedule was deleted.")
         raise Exit(REFUSED, message % run.pk)
-    actor = {"reason": options["reason"], **actor_kwargs(user)}
+    actor = actor_kwargs(user, options)
     return Failure(error_of(run), None if by_job else run.schedule, actor)

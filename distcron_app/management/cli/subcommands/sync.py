@@ -11,38 +11,30 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
 from distcron_app.jobs.defined import defined_keys
-from distcron_app.management.cli.arguments import add_change_flags, add_user
+from distcron_app.management.cli.arguments import add_change_flags
 from distcron_app.management.cli.exits import FAILED, NOT_FOUND, REFUSED, Exit
 from distcron_app.management.cli.lookup import actor_name, permitted_user
 from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.operations.permissions import ADD_SCHEDULES, MANAGE_SCHEDULES
 from distcron_app.queries.documents.schedules import LINK_CHANGE
-from distcron_app.queries.json_schema import BOOLEAN, STRING, Schemas, array, record
+from distcron_app.queries.json_schema import BOOLEAN, STRING, Document, Schemas, array, record
 from distcron_app.transfer.sync.synchronizer import SyncActor, SyncReport, SyncResult, sync
 
 HELP = gettext_lazy("Sync schedules defined in code to the database.")
 EXAMPLES = ("--dry-run", "--json")
 
-SCHEMAS: Schemas = {
-    "sync": [
-        record(
-            dry_run=BOOLEAN,
-            schedules=array(
-                record(
-                    key=STRING,
-                    job=STRING,
-                    defined_in=STRING,
-                    outcome=STRING,
-                    changed=array(STRING),
-                    overridden=array(STRING),
-                    problems=array(STRING),
-                    warnings=array(STRING),
-                    links=array(LINK_CHANGE),
-                )
-            ),
-        )
-    ]
-}
+_RESULT = Document[SyncResult](
+    key=(STRING, lambda entry: entry.key),
+    job=(STRING, lambda entry: entry.job),
+    defined_in=(STRING, lambda entry: entry.defined_in),
+    outcome=(STRING, lambda entry: entry.outcome),
+    changed=(array(STRING), lambda entry: list(entry.changed)),
+    overridden=(array(STRING), lambda entry: list(entry.overridden)),
+    problems=(array(STRING), lambda entry: list(entry.problems)),
+    warnings=(array(STRING), lambda entry: list(entry.warnings)),
+    links=(array(LINK_CHANGE), lambda entry: [change.as_json() for change in entry.links]),
+)
+SCHEMAS: Schemas = {"sync": [record(dry_run=BOOLEAN, schedules=array(_RESULT))]}
 
 _COLUMNS = (
     Column(title=gettext_lazy("OUTCOME")),
@@ -72,7 +64,6 @@ def add_arguments(parser: CommandParser) -> None:
         help=_("Let code take over this manually created schedule; may be repeated."),
     )
     add_change_flags(parser)
-    add_user(parser)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
@@ -84,7 +75,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         dry_run=options["dry_run"],
     )
     if console.options.as_json:
-        data = [_serialize(entry) for entry in report.entries]
+        data = _RESULT.serialize_all(report.entries)
         console.json("sync", dry_run=options["dry_run"], schedules=data)
     else:
         _show(console, report, dry_run=options["dry_run"])
@@ -93,9 +84,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
             if entry.outcome in ("refused", "unusable", "left"):
                 console.error(problem)
             else:
-                console.info(f"⚠ {problem}", "yellow")
-    for warning in report.warnings:
-        console.info(f"⚠ {warning}", "yellow")
+                console.cautions(problem)
+    console.cautions(*report.warnings)
     if report.has("unusable"):
         raise Exit(FAILED, _skipped_message(report))
     if report.has("refused"):
@@ -140,20 +130,6 @@ def _row(entry: SyncResult) -> list[Cell | str]:
         entry.defined_in,
         ", ".join([*differing, *overridden]),
     ]
-
-
-def _serialize(entry: SyncResult) -> dict[str, Any]:
-    return {
-        "key": entry.key,
-        "job": entry.job,
-        "defined_in": entry.defined_in,
-        "outcome": entry.outcome,
-        "changed": list(entry.changed),
-        "overridden": list(entry.overridden),
-        "problems": list(entry.problems),
-        "warnings": list(entry.warnings),
-        "links": [change.as_json() for change in entry.links],
-    }
 
 
 def _skipped_message(report: SyncReport) -> str:

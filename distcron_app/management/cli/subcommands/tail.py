@@ -7,7 +7,6 @@ from collections.abc import Iterable, Sequence
 from datetime import datetime
 from typing import Any
 
-from django.conf import settings
 from django.core.management.base import CommandParser
 from django.db.models import Q
 from django.utils.translation import gettext as _
@@ -17,7 +16,7 @@ from distcron_app.clock import Clock
 from distcron_app.formatting import format_duration
 from distcron_app.jobs.output.output_lines import LEVELS, level_of
 from distcron_app.jobs.output.redraws import last_states
-from distcron_app.management.cli.arguments import MAX_COUNT, add_since, integer_between
+from distcron_app.management.cli.arguments import add_count, add_since
 from distcron_app.management.cli.exits import FAILED, USAGE, Exit
 from distcron_app.management.cli.lookup import find_schedules_and_runs, since_option
 from distcron_app.management.cli.output import states, times
@@ -77,12 +76,8 @@ def add_arguments(parser: CommandParser) -> None:
     parser.add_argument(
         "-f", "--follow", action="store_true", help=_("Follow new runs and output until Ctrl-C.")
     )
-    parser.add_argument(
-        "-n",
-        "--count",
-        type=integer_between(0, MAX_COUNT),
-        default=10,
-        help=_("Number of past runs to show, 0 to 1000 (default: 10)."),
+    add_count(
+        parser, _("Number of past runs to show, 0 to 1000 (default: 10)."), default=10, least=0
     )
     add_since(parser, _("Start of the period, e.g. 2h, 08:00 or 2027-03-12."))
     parser.add_argument("--failed", action="store_true", help=_("Show only failed and lost runs."))
@@ -102,7 +97,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     if follow and console.options.as_json and not console.options.is_jsonl:
         raise Exit(USAGE, _("--follow cannot be combined with --json. Use --jsonl."))
     schedules, runs = find_schedules_and_runs(options["subjects"])
-    since = since_option(options["since"], console.options.zone or settings.TIME_ZONE)
+    since = since_option(options["since"], console.zone)
     tail = _Tail(console, _select_runs(schedules, runs), options, is_single_run=len(runs) == 1)
     tail.print_updates(_recent_runs(tail.queryset, options, since))
     if follow:
@@ -256,7 +251,7 @@ class _Tail:
             self.events.append(event)
 
     def _time(self, at: datetime) -> str:
-        return times.format_log_time(at, self._console.options.zone or settings.TIME_ZONE)
+        return times.format_log_time(at, self._console.zone)
 
 
 class _RunCursor:

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import argparse
 from datetime import datetime
 from typing import Any
 
-from django.conf import settings
 from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
@@ -14,15 +12,12 @@ from django.utils.translation import gettext_lazy
 from distcron_app.database.instants import database_now
 from distcron_app.formatting import format_relative
 from distcron_app.management.cli.arguments import (
-    HelpFormatter,
+    add_actions,
     add_change_flags,
-    add_django_flags,
-    add_output_flags,
     add_until,
     integer_between,
 )
-from distcron_app.management.cli.dry_run import rollback_if_dry_run
-from distcron_app.management.cli.exits import NOT_FOUND, USAGE, Exit
+from distcron_app.management.cli.exits import NOT_FOUND, USAGE, Exit, usage_errors
 from distcron_app.management.cli.lookup import actor_name, permitted_user, until_option
 from distcron_app.management.cli.output import states, times
 from distcron_app.management.cli.output.console import Cell, Column, Console
@@ -35,6 +30,7 @@ from distcron_app.queries.json_schema import (
     DATETIME,
     INTEGER,
     STRING,
+    Document,
     Schemas,
     array,
     iso,
@@ -46,14 +42,14 @@ from distcron_app.queries.scheduling.related_rows import describe_rows
 HELP = gettext_lazy("List, create or revoke API tokens.")
 EXAMPLES = ('create siti --name "deploy script" --until +90d', "--json")
 
-_TOKEN = record(
-    id=nullable(INTEGER),
-    name=STRING,
-    user=STRING,
-    hint=STRING,
-    created_at=DATETIME,
-    expires_at=nullable(DATETIME),
-    last_used_at=nullable(DATETIME),
+_TOKEN = Document[ApiToken](
+    id=(nullable(INTEGER), lambda token: token.pk),
+    name=(STRING, lambda token: token.name),
+    user=(STRING, lambda token: _username(token)),
+    hint=(STRING, lambda token: token.hint),
+    created_at=(DATETIME, lambda token: iso(token.created_at)),
+    expires_at=(nullable(DATETIME), lambda token: iso(token.expires_at)),
+    last_used_at=(nullable(DATETIME), lambda token: iso(token.last_used_at)),
 )
 SCHEMAS: Schemas = {
     "token": [
@@ -74,37 +70,24 @@ _COLUMNS = (
 
 
 def add_arguments(parser: CommandParser) -> None:
-    actions = parser.add_subparsers(dest="action", metavar="ACTION", title=_("actions"))
-    for name, text in (
-        ("create", _("Create an API token. It is shown only once.")),
-        ("revoke", _("Revoke an API token immediately.")),
-    ):
-        action = actions.add_parser(
-            name, help=text, description=text, formatter_class=HelpFormatter
-        )
-        if name == "create":
-            action.add_argument(
-                "owner",
-                metavar="USER",
-                help=_("User whose identity and permissions the token has."),
-            )
-            action.add_argument(
-                "--name",
-                required=True,
-                metavar="TEXT",
-                help=_("Name of the client that will use the token."),
-            )
-            add_until(action)
-        else:
-            action.add_argument(
-                "token",
-                type=integer_between(1, 10**9),
-                metavar="ID",
-                help=_("Token ID."),
-            )
-        add_change_flags(action)
-        add_output_flags(action, default=argparse.SUPPRESS)
-        add_django_flags(action)
+    create, revoke = add_actions(
+        parser,
+        create=_("Create an API token. It is shown only once."),
+        revoke=_("Revoke an API token immediately."),
+    )
+    create.add_argument(
+        "owner", metavar="USER", help=_("User whose identity and permissions the token has.")
+    )
+    create.add_argument(
+        "--name",
+        required=True,
+        metavar="TEXT",
+        help=_("Name of the client that will use the token."),
+    )
+    add_until(create)
+    revoke.add_argument("token", type=integer_between(1, 10**9), metavar="ID", help=_("Token ID."))
+    for action in (create, revoke):
+        add_change_flags(action, has_user=False)
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
@@ -114,9 +97,9 @@ def handle(console: Console, options: dict[str, Any]) -> None:
 def _list(console: Console, options: dict[str, Any]) -> None:
     tokens = list(with_users(ApiToken.objects.all()))
     if console.options.as_json:
-        console.json("token", tokens=[_serialize(token) for token in tokens])
+        console.json("token", tokens=_TOKEN.serialize_all(tokens))
     elif tokens:
-        now, zone_name = database_now(), console.options.zone or settings.TIME_ZONE
+        now, zone_name = database_now(), console.zone
         console.table(_COLUMNS, [_row(token, zone_name, now) for token in tokens])
     else:
         console.info(
@@ -133,23 +116,20 @@ def _create(console: Console, options: dict[str, Any]) -> None:
         raise Exit(USAGE, _("--name must not be empty."))
     until = None
     if options["until"]:
-        until = until_option(options["until"], console.options.zone or settings.TIME_ZONE)
+        until = until_option(options["until"], console.zone)
     dry_run = options["dry_run"]
-    try:
-        with rollback_if_dry_run(console, dry_run):
-            token, text = create_token(
-                owner,
-                options["name"],
-                expires_at=until,
-                reason=options["reason"],
-                actor=actor_name(),
-                via="cli",
-            )
-    except ValueError as error:
-        raise Exit(USAGE, str(error)) from None
+    with usage_errors(), console.rollback_if_dry_run(dry_run):
+        token, text = create_token(
+            owner,
+            options["name"],
+            expires_at=until,
+            reason=options["reason"],
+            actor=actor_name(),
+            via="cli",
+        )
     if console.options.as_json:
         # Hide a dry run's token, which was rolled back and would never authenticate.
-        data = _serialize(token) | ({"id": None, "hint": ""} if dry_run else {})
+        data = _TOKEN.serialize(token) | ({"id": None, "hint": ""} if dry_run else {})
         console.json("token", dry_run=dry_run, token=data, text=None if dry_run else text)
         return
     if dry_run:
@@ -168,10 +148,10 @@ def _revoke(console: Console, options: dict[str, Any]) -> None:
     if token is None:
         message = _("token %d: not found. See: python manage.py schedulerctl token")
         raise Exit(NOT_FOUND, message % options["token"])
-    data, dry_run = _serialize(token), options["dry_run"]
+    data, dry_run = _TOKEN.serialize(token), options["dry_run"]
     related = related_rows(ApiToken, [token.pk]).get(token.pk)
     also = "; ".join(describe_rows(related.deleted if related else ()))
-    with rollback_if_dry_run(console, dry_run):
+    with console.rollback_if_dry_run(dry_run):
         revoke_token(token, reason=options["reason"], actor=actor_name(), via="cli")
     if console.options.as_json:
         console.json("token", dry_run=dry_run, revoked=data)
@@ -194,18 +174,6 @@ def _row(token: ApiToken, zone_name: str, now: datetime) -> list[Cell | str]:
         _("never") if used is None else format_relative(used, now),
         states.cell("failed", _("expired")) if token.is_over(now) else end,
     ]
-
-
-def _serialize(token: ApiToken) -> dict[str, Any]:
-    return {
-        "id": token.pk,
-        "name": token.name,
-        "user": _username(token),
-        "hint": token.hint,
-        "created_at": iso(token.created_at),
-        "expires_at": iso(token.expires_at),
-        "last_used_at": iso(token.last_used_at),
-    }
 
 
 _ACTIONS = {None: _list, "create": _create, "revoke": _revoke}

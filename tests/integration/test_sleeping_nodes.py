@@ -17,7 +17,7 @@ from distcron_app.db import atomic, connection, db_alias, on_commit
 from distcron_app.lifecycle import nodes
 from distcron_app.locks.wakeup_pipes import read_pipes
 from distcron_app.management.parent.alert_sender import plan_alarm
-from distcron_app.management.parent.log import ParentLog
+from distcron_app.management.parent.plan import ParentLog
 from distcron_app.models import Calendar, CalendarEntry, Node, Run, Schedule, wakeups
 from distcron_app.platforms.origin import Invocation
 from distcron_app.transfer.sync.post_migrate import sync_after_migrate

@@ -6,7 +6,7 @@ import argparse
 import contextlib
 import difflib
 import getpass
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, cast
 
@@ -21,7 +21,7 @@ from distcron_app.management.cli.arguments import object_id
 from distcron_app.management.cli.exits import NOT_FOUND, USAGE, Exit, usage_errors
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.times import parse_since
-from distcron_app.models import Run, Schedule, ScheduleQuerySet
+from distcron_app.models import Node, Run, Schedule, ScheduleQuerySet
 from distcron_app.operations.actions import Action, MissingPermission
 from distcron_app.platforms import user_id
 from distcron_app.queries.json_schema import iso
@@ -190,3 +190,38 @@ def _not_found_text(key: str) -> str:
     if keys:
         return _("schedule %r: not found. See: python manage.py schedulerctl list") % key
     return _("schedule %r: not found; there are no schedules yet.") % key
+
+
+def find_node(query: str) -> Node:
+    """Find a node by name or ID prefix. Raise Exit unless exactly one matches."""
+    matches = find_nodes(query)
+    if len(matches) > 1:
+        message = _("node %(node)r: ambiguous. Use one of these IDs: %(ids)s")
+        ids = ", ".join(str(node.pk) for node in matches)
+        raise Exit(USAGE, message % {"node": query, "ids": ids})
+    return matches[0]
+
+
+def find_nodes(query: str) -> list[Node]:
+    """Return the nodes that match a name or ID prefix. Raise Exit if none does.
+
+    Retired nodes are returned only if no other node matches.
+    """
+    members = list(Node.objects.scheduling().registered().order_by("name"))
+    # If no registered node matches, try the nodes with a valid lease. This finds a sleeping node
+    # that a newly started node has marked as dead, but whose process may still be running on its
+    # own host.
+    matches = _matching(members, query) or _matching(Node.objects.scheduling().leased(), query)
+    if matches:
+        return [node for node in matches if not node.retired_at] or matches
+    names = sorted({node.name for node in members})
+    suggestions = difflib.get_close_matches(query, names, n=3, cutoff=0.5)
+    if suggestions:
+        message = _("node %(node)r: not found. Did you mean %(nearest)s?")
+        raise Exit(NOT_FOUND, message % {"node": query, "nearest": ", ".join(suggestions)})
+    raise Exit(NOT_FOUND, _("node %r: not found. See: python manage.py schedulerctl nodes") % query)
+
+
+def _matching(nodes: Iterable[Node], query: str) -> list[Node]:
+    named = [node for node in nodes if node.name == query]
+    return named or [node for node in nodes if query and str(node.pk).startswith(query.lower())]

@@ -21,8 +21,7 @@ from distcron_app.management.cli.arguments import add_pairs
 from distcron_app.management.cli.exits import USAGE, Exit
 from distcron_app.management.cli.lookup import actor_name, permitted_user
 from distcron_app.management.cli.output import times
-from distcron_app.management.cli.output.console import Console
-from distcron_app.management.cli.output.width import wrap
+from distcron_app.management.cli.output.console import Console, wrap
 from distcron_app.models import Schedule, default_timezone
 from distcron_app.operations.actor import Actor
 from distcron_app.parsing.datetimes import parse_datetime, to_utc

@@ -21,10 +21,10 @@ import distcron_app
 from distcron_app.management.cli.arguments import add_output_flags, set_argparse_language
 from distcron_app.management.cli.exits import INTERRUPTED, USAGE, Exit, Notice, errors_as_exits
 from distcron_app.management.cli.output.console import Console, OutputOptions, Stream, wants_colour
-from distcron_app.management.cli.parser import add_subcommands
 from distcron_app.management.cli.registry import (
     ALIASES,
     NAMES,
+    add_subcommands,
     load_subcommand,
     suggest_subcommands,
 )

@@ -33,8 +33,7 @@ from distcron_app.lazy import preload
 from distcron_app.lifecycle import nodes
 from distcron_app.locks.database import pooling_problem
 from distcron_app.locks.levels import close_backends, get_backend, get_level, level_problem
-from distcron_app.management.cli.output.console import supports_utf8, wants_colour
-from distcron_app.management.cli.output.width import encodable
+from distcron_app.management.cli.output.console import encodable, supports_utf8, wants_colour
 from distcron_app.management.node.banner import print_banner, require_migrations
 from distcron_app.management.node.code_watch import code_watched
 from distcron_app.management.node.node_options import NodeOptions

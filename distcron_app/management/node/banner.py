@@ -27,7 +27,7 @@ from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.locks.base import LockBackend
 from distcron_app.management.cli.exits import DEPENDENCY_DOWN, database_exit_code
 from distcron_app.management.cli.output import times
-from distcron_app.management.cli.output.width import printable
+from distcron_app.management.cli.output.console import printable
 from distcron_app.models import Schedule
 from distcron_app.queries.findings import OK
 from distcron_app.scheduler.logging.console import JsonConsole, TextConsole

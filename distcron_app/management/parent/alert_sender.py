@@ -36,7 +36,7 @@ from distcron_app.jobs.secrets.masking import find_secrets, mask
 from distcron_app.lazy import deferred
 from distcron_app.management.parent import lifeline, posix
 from distcron_app.management.parent.alarm import AlarmPlan
-from distcron_app.management.parent.log import ParentLog
+from distcron_app.management.parent.plan import ParentLog
 from distcron_app.platforms.origin import Invocation, original_environment, python_command
 
 if TYPE_CHECKING:

@@ -22,9 +22,8 @@ from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.management.parent import posix, slim
 from distcron_app.management.parent.alert_sender import plan_alarm
-from distcron_app.management.parent.log import ParentLog
 from distcron_app.management.parent.loop import Parent
-from distcron_app.management.parent.plan import HotRestartPlan, Plan
+from distcron_app.management.parent.plan import HotRestartPlan, ParentLog, Plan
 from distcron_app.management.parent.service import SERVER_ONLY_VARIABLES
 from distcron_app.management.parent.sources import SourceWatcher
 from distcron_app.platforms import IS_POSIX, native

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any
 from distcron_app.clock import Clock
 from distcron_app.management.parent import system
 from distcron_app.management.parent.alarm import NodeAlarm
+from distcron_app.management.parent.children import DRAINED_CODES
 from distcron_app.management.parent.nodes import NodeSupervisor
 from distcron_app.management.parent.plan import Plan
-from distcron_app.management.parent.restarts import DRAINED_CODES
 from distcron_app.management.parent.server import STOPPED_CODES, ServerSupervisor
 from distcron_app.management.parent.service import ServiceRelay
 from distcron_app.scheduler.workers.processes import adopt_orphans

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Literal
 
 from distcron_app.clock import Clock
-from distcron_app.management.parent.log import ParentLog
+from distcron_app.management.parent.plan import ParentLog
 from distcron_app.platforms.origin import Invocation
 from distcron_app.stop_signals import STOP_SIGNALS
 

@@ -3,7 +3,7 @@
 import pytest
 
 from distcron_app.clock import Clock
-from distcron_app.management.cli.maintenance_wait import NOTICE_SECONDS
+from distcron_app.management.cli.subcommands.maintenance import NOTICE_SECONDS
 from distcron_app.models import Maintenance, Run
 from distcron_app.scheduler.housekeeping.sweeper import SWEEP_SECONDS
 from tests.factories import make_node, make_run, make_schedule

@@ -12,7 +12,7 @@ from django.db import OperationalError, connection
 from distcron_app.clock import utc_now
 from distcron_app.conf import get_config
 from distcron_app.management.parent import alert_sender
-from distcron_app.management.parent.log import ParentLog
+from distcron_app.management.parent.plan import ParentLog
 from distcron_app.models import Schedule
 from distcron_app.notifications.node_alerts import find_audiences
 from distcron_app.operations.maintenance import begin_maintenance, end_maintenance

@@ -16,7 +16,7 @@ from django.conf import settings
 from django.test import override_settings
 
 from distcron_app.locks.base import new_owner_token
-from distcron_app.management.cli.output.width import display_width
+from distcron_app.management.cli.output.console import display_width
 from distcron_app.models import AuditEntry, Run, Schedule
 from tests.factories import make_invoice_schedule, make_node, make_past_run
 from tests.integration.lock_rows import NO_REDIS, ODD, hold, is_held, remove_ttl

@@ -11,7 +11,7 @@ import pytest
 from django.core.management.base import OutputWrapper
 from django.db import connection, transaction
 
-from distcron_app.management.cli.output import run_display
+from distcron_app.management.cli.output import progress, run_display
 from distcron_app.management.cli.output.run_display import appended_text
 from distcron_app.management.cli.subcommands import logs
 from distcron_app.models import Run, RunOutput
@@ -142,13 +142,13 @@ def test_follows_a_line_that_is_redrawn_between_polls(
     run = make_past_run(make_invoice_schedule(), "running", attempt=1)
     outputs = list(itertools.accumulate(pieces))
 
-    class JobClock(logs.Clock):
+    class JobClock(progress.Clock):
         def wait(self, event: threading.Event, seconds: float) -> None:
             write_output(run, outputs.pop(0))
             if not outputs:
                 Run.objects.filter(pk=run.pk).update(state="succeeded")
 
-    monkeypatch.setattr(logs, "Clock", JobClock)
+    monkeypatch.setattr(progress, "Clock", JobClock)
     monkeypatch.setattr(OutputWrapper, "isatty", lambda self: is_tty)
 
     assert ctl("logs", str(run.pk), "--follow").out == printed

@@ -10,7 +10,7 @@ import pytest
 from django.core.management.base import OutputWrapper
 
 from distcron_app.formatting import format_relative
-from distcron_app.management.cli.output import times, width
+from distcron_app.management.cli.output import console, times
 from distcron_app.management.cli.output.console import Cell, Column, Console, OutputOptions, Stream
 
 NOW = datetime(2027, 3, 13, 12, 0, tzinfo=UTC)
@@ -30,7 +30,7 @@ def table(rows: list[list[Cell | str]], *, file: io.StringIO, **view: bool) -> l
     return file.getvalue().splitlines()
 
 
-@pytest.mark.parametrize("module", [times, width])
+@pytest.mark.parametrize("module", [times, console])
 def test_the_examples_of_the_docstrings_pass(module: object) -> None:
     result = doctest.testmod(module)  # type: ignore[arg-type]
 
@@ -52,7 +52,7 @@ def test_the_examples_of_the_docstrings_pass(module: object) -> None:
     ],
 )
 def test_display_width(text: str, cells: int) -> None:
-    assert width.display_width(text) == cells
+    assert console.display_width(text) == cells
 
 
 def test_columns_line_up_beside_wide_characters() -> None:
@@ -62,7 +62,7 @@ def test_columns_line_up_beside_wide_characters() -> None:
 
 
 def test_a_wide_character_is_not_cut_in_half() -> None:
-    assert width.truncate("日本語", 4) == "日…"
+    assert console.truncate("日本語", 4) == "日…"
 
 
 def test_the_flexible_column_shrinks_on_a_small_terminal(

@@ -1,4 +1,8 @@
-"""Terminal output: tables and JSON go to stdout, messages to stderr."""
+"""Terminal output: tables and JSON go to stdout, messages to stderr.
+
+Tables contain user input: escape sequences must not reach the terminal, and wide characters must
+not misalign columns.
+"""
 
 from __future__ import annotations
 
@@ -10,29 +14,55 @@ import os
 import shutil
 import sys
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from django.conf import settings
 from django.core.management.base import OutputWrapper
 from django.utils.translation import gettext as _
 
 from distcron_app.db import atomic, connection
-from distcron_app.formatting import escape_json_controls
+from distcron_app.formatting import escape_controls, escape_json_controls, split_command
+from distcron_app.lazy import deferred
 from distcron_app.management.cli.exits import REFUSED, Exit
-from distcron_app.management.cli.output.width import (
-    display_width,
-    encodable,
-    pad,
-    printable,
-    truncate,
-    wrap,
-)
 from distcron_app.queries.json_schema import json_document
+
+if TYPE_CHECKING:
+    import wcwidth
+else:
+    wcwidth = deferred("wcwidth")
 
 _COLOURS = {"green": "32", "red": "31", "yellow": "33", "cyan": "36", "grey": "90", "bold": "1"}
 _GAP = "  "
 _MIN_WIDTH = 8  # a flexible column never shrinks below this
 _MIN_READABLE_WIDTH = 16  # optional columns are dropped before a flexible one shrinks below this
+# Fallbacks for streams that cannot encode the symbols used in messages.
+_SPACES = str.maketrans("\t\n\r", "   ")
+_ASCII = str.maketrans(
+    {
+        "…": "...",
+        "·": "-",
+        "→": "->",
+        "−": "-",
+        "–": "-",
+        "—": "-",
+        "“": '"',
+        "”": '"',
+        "‘": "'",
+        "’": "'",
+        "•": "*",
+        "✔": "+",
+        "✖": "x",
+        "▶": ">",
+        "●": "*",
+        "○": "o",
+        "■": "#",
+        "⚠": "!",
+        "⏸": "=",
+        "⤼": "~",
+        "▓": "#",
+        "░": ".",
+    }
+)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -314,3 +344,80 @@ def supports_utf8(environ: Mapping[str, str] = os.environ) -> bool:
         return lc_all not in ("C", "POSIX")
     lc_ctype = environ.get("LC_CTYPE") or "C"
     return environ.get("LANG") not in ("C", "POSIX") or lc_ctype not in ("C", "POSIX", "C.UTF-8")
+
+
+def display_width(text: str) -> int:
+    """Return the number of terminal cells of printable ``text``.
+
+    >>> display_width("naïve"), display_width("日本"), display_width("e\\u0301")
+    (5, 4, 1)
+    """
+    width: int = wcwidth.wcswidth(text)
+    # Control characters have no width of their own, and are printed as escapes.
+    return width if width >= 0 else wcwidth.wcswidth(printable(text))
+
+
+def truncate(text: str, width: int, ellipsis: str = "…") -> str:
+    """Shorten ``text`` to at most ``width`` cells, ending in an ellipsis if it was too long.
+
+    >>> truncate("sync-orders", 6)
+    'sync-…'
+    """
+    if display_width(text) <= width:
+        return text
+    available = max(0, width - display_width(ellipsis))
+    kept = text[:available]
+    while display_width(kept) > available:
+        kept = kept[:-1]
+    return (kept + ellipsis)[: max(width, 0)]
+
+
+def pad(text: str, width: int, *, right: bool = False) -> str:
+    """Pad ``text`` with spaces to ``width`` cells."""
+    padding = " " * (width - display_width(text))
+    return padding + text if right else text + padding
+
+
+def wrap(text: str, width: int) -> list[str]:
+    """Wrap ``text`` to ``width`` cells, between words if possible.
+
+    A shell command at the end stays on one line, so that it can be pasted.
+
+    >>> wrap("no node is alive", 10)
+    ['no node is', 'alive']
+    """
+    sentence, command = split_command(text)
+    lines = [""]
+    for word in filter(None, (*sentence.split(), command)):
+        joined = f"{lines[-1]} {word}" if lines[-1] else word
+        if display_width(joined) <= width:
+            lines[-1] = joined
+            continue
+        lines.append(word)
+        while word != command and display_width(lines[-1]) > width and len(lines[-1]) > 1:
+            head = truncate(lines[-1], width, "") or lines[-1][0]
+            lines[-1:] = [head, lines[-1][len(head) :]]
+    return [line for line in lines if line] or [""]
+
+
+def printable(text: str) -> str:
+    """Return ``text`` on one line, with control and bidirectional characters escaped.
+
+    >>> printable("a\\x1b[31mb")
+    'a\\\\x1b[31mb'
+    """
+    return escape_controls(text.translate(_SPACES))
+
+
+def encodable(text: str, encoding: str) -> str:
+    """Replace characters that ``encoding`` lacks with ASCII fallbacks or escapes.
+
+    >>> encodable("✔ naïve 日", "latin-1")
+    '+ naïve \\\\u65e5'
+    """
+    try:
+        text.encode(encoding)
+    except UnicodeEncodeError:
+        plain = text.translate(_ASCII)
+        return plain.encode(encoding, "backslashreplace").decode(encoding)
+    return text

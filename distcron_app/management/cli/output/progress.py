@@ -1,4 +1,4 @@
-"""Progress bars and graceful Ctrl-C handling for long operations."""
+"""Polling, ``--watch``, progress bars and graceful Ctrl-C handling for long operations."""
 
 from __future__ import annotations
 
@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
+from distcron_app.database.instants import database_now
+from distcron_app.management.cli.exits import Exit
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.console import Console
 from distcron_app.stop_signals import StopCounter
@@ -24,6 +26,10 @@ if TYPE_CHECKING:
 
 _BAR_CELLS = 20
 _LINE_EVERY_SECONDS = 10.0  # The interval of progress lines if stderr is not a terminal.
+_HOME = "\x1b[H"
+_CLEAR_SCREEN = "\x1b[2J"
+_CLEAR_LINE = "\x1b[K"
+_CLEAR_BELOW = "\x1b[J"
 
 
 def bar(percent: float, cells: int = _BAR_CELLS) -> str:
@@ -142,3 +148,39 @@ def polls(every: float, timeout: float | None = None) -> Iterator[float]:
         if timeout is not None and elapsed >= timeout:
             return
         clock.wait(threading.Event(), every if timeout is None else min(every, timeout - elapsed))
+
+
+def watch(console: Console, every: float | None, show: Callable[[], None]) -> None:
+    """Call ``show`` once, or at an interval of ``every`` seconds until Ctrl-C.
+
+    While watching, Exit is printed instead of raised. A terminal is redrawn in place; a pipe
+    receives every refresh.
+    """
+    if every is None:
+        show()
+        return
+    in_place = console.out.is_tty and not console.options.as_json
+    if in_place:
+        # Overwrite each frame, because clearing the screen every time would flicker.
+        console.out.write(_CLEAR_SCREEN, end="")
+        console.out.line_start = console.err.line_start = _CLEAR_LINE
+    for _elapsed in polls(every):
+        if not console.options.as_json:
+            _print_header(console, every)
+        try:
+            show()
+        except Exit as error:
+            console.out.flush()
+            console.error(str(error))
+        if in_place:
+            console.out.write(_CLEAR_BELOW, end="")
+        console.out.flush()
+
+
+def _print_header(console: Console, every: float) -> None:
+    if console.out.is_tty:
+        console.out.write(_HOME, end="")
+    now = database_now()
+    zone_name = console.zone
+    params = {"time": times.format_short_datetime(now, zone_name, now), "seconds": every}
+    console.line(_("%(time)s, every %(seconds)g s, Ctrl-C to quit") % params, "grey")

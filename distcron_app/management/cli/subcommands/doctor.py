@@ -24,8 +24,7 @@ from distcron_app.locks.levels import close_backends
 from distcron_app.management.cli.arguments import seconds
 from distcron_app.management.cli.exits import DEPENDENCY_DOWN, FAILED, USAGE, Exit
 from distcron_app.management.cli.output import states
-from distcron_app.management.cli.output.console import Console
-from distcron_app.management.cli.output.width import display_width, pad, wrap
+from distcron_app.management.cli.output.console import Console, display_width, pad, wrap
 from distcron_app.platforms import IS_POSIX
 from distcron_app.queries.documents.findings import DIAGNOSIS, serialize_finding
 from distcron_app.queries.findings import AREAS, OK, PROBLEM, WARNING, Finding, merge_passed

@@ -13,8 +13,7 @@ from distcron_app.management.cli.arguments import (
     add_wait,
 )
 from distcron_app.management.cli.exits import TIMED_OUT, Exit
-from distcron_app.management.cli.lookup import actor_kwargs, authorize
-from distcron_app.management.cli.node_lookup import find_node
+from distcron_app.management.cli.lookup import actor_kwargs, authorize, find_node
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.output.progress import polls
 from distcron_app.management.cli.standstill import warn_of_sleep

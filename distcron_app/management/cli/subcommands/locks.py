@@ -26,7 +26,7 @@ from distcron_app.management.cli.exits import DEPENDENCY_DOWN, NOT_FOUND, USAGE,
 from distcron_app.management.cli.lookup import actor_kwargs, authorize
 from distcron_app.management.cli.output import states
 from distcron_app.management.cli.output.console import Cell, Column, Console
-from distcron_app.management.cli.output.watch import watch
+from distcron_app.management.cli.output.progress import watch
 from distcron_app.models import Schedule
 from distcron_app.operations import actions
 from distcron_app.operations.locks import LockRelease

@@ -12,10 +12,9 @@ from distcron_app.jobs.output.redraws import apply_redraws
 from distcron_app.management.cli.arguments import integer_between
 from distcron_app.management.cli.exits import FAILED, NOT_FOUND, Exit
 from distcron_app.management.cli.lookup import find_run, run_argument
-from distcron_app.management.cli.output.console import Console
+from distcron_app.management.cli.output.console import Console, display_width
 from distcron_app.management.cli.output.progress import polls
 from distcron_app.management.cli.output.run_display import appended_text, outcome_message
-from distcron_app.management.cli.output.width import display_width
 from distcron_app.models import Run, RunOutput
 from distcron_app.queries.documents.runs import RUN
 from distcron_app.queries.history.attempts import attempt_output

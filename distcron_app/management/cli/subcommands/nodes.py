@@ -16,7 +16,7 @@ from distcron_app.management.cli.arguments import add_watch
 from distcron_app.management.cli.exits import FAILED, Exit
 from distcron_app.management.cli.output import states, times
 from distcron_app.management.cli.output.console import Cell, Column, Console
-from distcron_app.management.cli.output.watch import watch
+from distcron_app.management.cli.output.progress import watch
 from distcron_app.management.cli.standstill import warn_of_nodes
 from distcron_app.models import Node
 from distcron_app.queries.cluster import node_warnings

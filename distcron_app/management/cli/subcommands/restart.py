@@ -18,8 +18,7 @@ from distcron_app.database.limits import response_deadline
 from distcron_app.db import atomic, connection
 from distcron_app.management.cli.arguments import add_change_flags, seconds
 from distcron_app.management.cli.exits import FAILED, TIMED_OUT, Exit
-from distcron_app.management.cli.lookup import actor_kwargs, authorize
-from distcron_app.management.cli.node_lookup import find_nodes
+from distcron_app.management.cli.lookup import actor_kwargs, authorize, find_nodes
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.standstill import warn_of_sleep
 from distcron_app.models import Node

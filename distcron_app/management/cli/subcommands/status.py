@@ -25,7 +25,7 @@ from distcron_app.management.cli.arguments import add_watch
 from distcron_app.management.cli.exits import DEPENDENCY_DOWN, FAILED, Exit
 from distcron_app.management.cli.output import states
 from distcron_app.management.cli.output.console import Cell, Column, Console
-from distcron_app.management.cli.output.watch import watch
+from distcron_app.management.cli.output.progress import watch
 from distcron_app.management.cli.standstill import warn_of_nodes
 from distcron_app.models import Incident, Node, Run, Schedule
 from distcron_app.queries.cluster import node_warnings

@@ -20,14 +20,13 @@ from distcron_app.management.cli.arguments import add_count, add_since
 from distcron_app.management.cli.exits import FAILED, USAGE, Exit
 from distcron_app.management.cli.lookup import find_schedules_and_runs, since_option
 from distcron_app.management.cli.output import states, times
-from distcron_app.management.cli.output.console import Console
+from distcron_app.management.cli.output.console import Console, pad
 from distcron_app.management.cli.output.run_display import (
     appended_text,
     error_summary,
     outcome_message,
     schedule_key,
 )
-from distcron_app.management.cli.output.width import pad
 from distcron_app.models import Run, RunOutput, RunQuerySet, Schedule
 from distcron_app.queries.documents.runs import RUN
 from distcron_app.queries.history.run_search import with_schedule_and_node

@@ -9,9 +9,8 @@ import types
 import pytest
 
 from distcron_app.conf import get_config
-from distcron_app.management.node import code_watch, project_files
-from distcron_app.management.node.code_watch import CodeWatch
-from distcron_app.management.node.project_files import ProjectFiles, code_directories
+from distcron_app.management.node import code_watch
+from distcron_app.management.node.code_watch import CodeWatch, ProjectFiles, code_directories
 from distcron_app.platforms.origin import Invocation
 from distcron_app.platforms.releases import ReleaseLink
 from tests.services import wait_for
@@ -78,7 +77,7 @@ def test_a_replacement_with_the_same_size_and_time_counts(files, tmp_path):
 @pytest.mark.parametrize("files", ["settled"], indirect=True)
 def test_unchanged_directories_are_not_listed_again(files, monkeypatch):
     listed = []
-    monkeypatch.setattr(project_files, "_list", lambda path: listed.append(path) or ([], []))
+    monkeypatch.setattr(code_watch, "_list", lambda path: listed.append(path) or ([], []))
     assert not files.have_changed()
     assert [os.path.basename(path) for path in listed] == ["env"]  # which has only just changed
 
@@ -99,7 +98,7 @@ def test_a_deleted_release_counts(files, tmp_path):
 
 
 def test_a_large_directory_is_read_only_if_it_is_a_package(files, tmp_path, monkeypatch):
-    monkeypatch.setattr(project_files, "_MAX_ENTRIES", 2)
+    monkeypatch.setattr(code_watch, "_MAX_ENTRIES", 2)
     for name in "abc":
         write(tmp_path / f"exports/{name}.py")
     assert not files.have_changed()

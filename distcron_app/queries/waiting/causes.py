@@ -1,7 +1,7 @@
 """The causes for which a schedule or task is stalled, although no failed run shows it.
 
-To add a cause, add a subclass of ``Stall`` here, and document its ``reason``. Every alert, page,
-command and metric then reports it. If several causes apply, the first in this file is reported.
+To add a cause, add a subclass of ``Stall`` here. Every alert, page, command and metric then reports
+it. If several causes apply, the first in this file is reported.
 """
 
 from __future__ import annotations

@@ -15,8 +15,7 @@ from distcron_app.models import TIMETABLE_FIELDS, Schedule
 from distcron_app.queries.history.runs import newest_runs
 from distcron_app.queries.history.statistics import median_duration_seconds
 from distcron_app.queries.scheduling import forecast
-from distcron_app.queries.scheduling.forecast import Agenda, Entry
-from distcron_app.queries.scheduling.planned_runs import PlannedRuns
+from distcron_app.queries.scheduling.forecast import Agenda, Entry, PlannedRuns
 from distcron_app.views.charting.forecast import MINUTE_COLUMNS, hour_rows, load_chart
 from distcron_app.views.charting.labels import period_text
 from distcron_app.views.page import SingleZonePage

@@ -17,8 +17,10 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from distcron_app.jobs.concurrency_keys import masked_key
+from distcron_app.jobs.execution import caveats
 from distcron_app.jobs.tasks.django_tasks import CALL
 from distcron_app.jobs.tasks.sent_tasks import SentTask
+from distcron_app.lifecycle.attempts.output import CAVEATS
 from distcron_app.models import Attempt, ChainStart, Node, Run, Schedule
 from distcron_app.models.nodes import KILLED_IN_DRAIN
 from distcron_app.queries.chains.dropped_children import DROPPED_ADVICE
@@ -28,7 +30,6 @@ from distcron_app.queries.history.shutdowns import (
     translate_error,
     was_killed,
 )
-from distcron_app.queries.run_explanations.caveats import describe_caveats
 from distcron_app.queries.run_explanations.maintenance import MaintenancePeriod
 from distcron_app.queries.run_explanations.output import escape_control_characters
 from distcron_app.queries.run_explanations.stopping import describe_edited_limits, describe_stopping
@@ -83,7 +84,7 @@ def explain_run(
     ``obstacle`` is what keeps a queued run from starting.
     """
     warning = _environment_warning(run) or _lock_warning(run) or _queue_warning(run, served)
-    warning = f"{warning} {describe_caveats(run)}".strip()
+    warning = f"{warning} {_describe_caveats(run)}".strip()
     explanation = _explain_task(run) or _explain_state(run, now, attempts)
     if obstacle and (wait := _explain_obstacle(run, obstacle)):
         # Keep the account of an earlier attempt, which says why the run is queued again.
@@ -522,7 +523,7 @@ def _explain_queued(run: Run, now: datetime, attempts: Sequence[Attempt]) -> Exp
 
 def _explain_finished(run: Run) -> Explanation:
     if run.state == Run.State.SUCCEEDED:
-        if run.logged_error_count or describe_caveats(run) or _lock_warning(run):
+        if run.logged_error_count or _describe_caveats(run) or _lock_warning(run):
             return Explanation(why=_("The job ended without raising an exception."))
         return Explanation(why=_("The job completed successfully."))
     ended = _explain_cancelled(run) if run.state == Run.State.CANCELLED else _explain_failed(run)
@@ -604,3 +605,22 @@ def _as_datetime(value: Any) -> datetime | None:
 
 def _as_int(value: Any) -> int | None:
     return value if isinstance(value, int) and not isinstance(value, bool) else None
+
+
+def _describe_caveats(run: Run) -> str:
+    """Describe what went wrong in the last attempt without changing its outcome, or return ""."""
+    sentences = {
+        caveats.LOCK_LOST: _(
+            "A lock that the job had taken with lock() was lost, so other code may have run at the "
+            "same time."
+        ),
+        caveats.LOCK_SKIPPED: _(
+            "This attempt skipped a function because its lock() was taken. If an earlier attempt "
+            "was killed, it keeps that lock until the TTL ends, and the work may not be done."
+        ),
+        caveats.RESULT_CUT: _(
+            "The result was too large or not JSON serializable, so only a part of it was stored."
+        ),
+    }
+    stored = _details(run).get(CAVEATS, ())
+    return " ".join(text for code, text in sentences.items() if code in stored)

@@ -49,10 +49,10 @@ from distcron_app.queries.scheduling.schedules import calendar_warnings
 from distcron_app.timetable.grammar import equivalent
 from distcron_app.timetable.kinds import Timetable
 from distcron_app.timetable.text.phrases import clock_time, long_date
-from distcron_app.timetable.text.suggested_fixes import suggest_fix
 from distcron_app.timetable.text.warnings import (
     TimetableWarning,
     spelling_warnings,
+    suggest_fix,
     timetable_warnings,
 )
 from distcron_app.timetable.zones import changes_around, nearest_zone

@@ -176,8 +176,16 @@ def _check_directory(config: Config) -> Iterator[CheckMessage]:
 def _check_quorum(aliases: Sequence[str]) -> Iterator[CheckMessage]:
     for alias in dict.fromkeys(aliases):
         cache = settings.CACHES.get(alias, {})
-        if _is_replicated(cache):
-            yield _instance_replicated(alias)
+        if _is_cluster(cache) or "SentinelClient" in _options(cache).get("CLIENT_CLASS", ""):
+            yield Error(
+                _(
+                    "DISTCRON['QUORUM_ALIASES']: CACHES[%(alias)r] uses Redis Cluster or Sentinel. "
+                    "A failover can lose locks while the instance keeps its vote."
+                )
+                % {"alias": alias},
+                hint=_("Use a single server (redis://host:port/db) without automatic failover."),
+                id=INSTANCE_REPLICATED,
+            )
             continue
         yield from _check_redis(alias, setting="QUORUM_ALIASES")
         yield from _check_servers(alias, cache)
@@ -185,22 +193,6 @@ def _check_quorum(aliases: Sequence[str]) -> Iterator[CheckMessage]:
         yield from _check_sessions(alias)
     yield from _check_instance_count(len(aliases))
     yield from _check_distinct_servers(aliases)
-
-
-def _is_replicated(cache: Mapping[str, Any]) -> bool:
-    return _is_cluster(cache) or "SentinelClient" in _options(cache).get("CLIENT_CLASS", "")
-
-
-def _instance_replicated(alias: str) -> CheckMessage:
-    return Error(
-        _(
-            "DISTCRON['QUORUM_ALIASES']: CACHES[%(alias)r] uses Redis Cluster or Sentinel. "
-            "A failover can lose locks while the instance keeps its vote."
-        )
-        % {"alias": alias},
-        hint=_("Use a single server (redis://host:port/db) without automatic failover."),
-        id=INSTANCE_REPLICATED,
-    )
 
 
 def _check_instance_count(count: int) -> Iterator[CheckMessage]:
@@ -232,20 +224,19 @@ def _check_distinct_servers(aliases: Sequence[str]) -> Iterator[CheckMessage]:
     for alias in aliases:
         for server in map(_server, cache_locations(settings.CACHES.get(alias, {}))):
             if server in alias_by_server:
-                yield _duplicate_server(alias, alias_by_server[server], server)
+                yield Error(
+                    _(
+                        "DISTCRON['QUORUM_ALIASES']: %(alias)r and %(other)r point to the same "
+                        "Redis server, %(server)s. If it fails, two votes are lost."
+                    )
+                    % {"alias": alias, "other": alias_by_server[server], "server": server},
+                    hint=_(
+                        "Use a separate server for each alias. A different database number is "
+                        "not enough."
+                    ),
+                    id=SERVER_TWICE,
+                )
             alias_by_server.setdefault(server, alias)
-
-
-def _duplicate_server(alias: str, other: str, server: str) -> CheckMessage:
-    return Error(
-        _(
-            "DISTCRON['QUORUM_ALIASES']: %(alias)r and %(other)r point to the same Redis "
-            "server, %(server)s. If it fails, two votes are lost."
-        )
-        % {"alias": alias, "other": other, "server": server},
-        hint=_("Use a separate server for each alias. A different database number is not enough."),
-        id=SERVER_TWICE,
-    )
 
 
 def _check_redis(source: str, *, setting: str = "REDIS_ALIAS") -> Iterator[CheckMessage]:
@@ -257,7 +248,16 @@ def _check_redis(source: str, *, setting: str = "REDIS_ALIAS") -> Iterator[Check
     elif source not in settings.CACHES:
         yield _alias_missing(source, setting)
     elif not is_redis_cache(cache := settings.CACHES[source]):
-        yield _backend_without_client(source, cache)
+        yield Error(
+            _(
+                "CACHES[%(alias)r]['BACKEND'] is %(backend)r, which is not a Redis cache. Locks "
+                "will not work."
+            )
+            % {"alias": source, "backend": cache.get("BACKEND")},
+            hint=_("Use %(backend)s or Django's own RedisCache, or set DISTCRON['REDIS_URL'].")
+            % {"backend": _REDIS_CACHE},
+            id=BACKEND_WITHOUT_CLIENT,
+        )
     else:
         # Skip the pool check if the client class is unsupported, as it would only repeat that
         # error.
@@ -284,19 +284,6 @@ def _alias_missing(alias: str, setting: str) -> CheckMessage:
         % {"alias": alias},
         hint=_("Set DISTCRON['REDIS_URL'], or set DISTCRON['REDIS_ALIAS'] to a Redis cache."),
         id=ALIAS_MISSING,
-    )
-
-
-def _backend_without_client(alias: str, cache: Mapping[str, Any]) -> CheckMessage:
-    return Error(
-        _(
-            "CACHES[%(alias)r]['BACKEND'] is %(backend)r, which is not a Redis cache. Locks "
-            "will not work."
-        )
-        % {"alias": alias, "backend": cache.get("BACKEND")},
-        hint=_("Use %(backend)s or Django's own RedisCache, or set DISTCRON['REDIS_URL'].")
-        % {"backend": _REDIS_CACHE},
-        id=BACKEND_WITHOUT_CLIENT,
     )
 
 
@@ -416,14 +403,11 @@ def _options(cache: Mapping[str, Any]) -> Mapping[str, Any]:
     return cache.get("OPTIONS") or {}
 
 
-def _pool_options(cache: Mapping[str, Any]) -> Mapping[str, Any]:
-    return _options(cache).get("CONNECTION_POOL_KWARGS") or {}
-
-
 def _databases(cache: Mapping[str, Any]) -> set[tuple[str, int]]:
     """Return (server, database number) of each Redis location of one alias."""
     options = _options(cache)
-    default = options.get("db", options.get("DB", _pool_options(cache).get("db", 0)))
+    pool = options.get("CONNECTION_POOL_KWARGS") or {}
+    default = options.get("db", options.get("DB", pool.get("db", 0)))
     others = options.get("CLUSTER_NODES", ()) if _is_cluster(cache) else ()
     return {(_server(f"redis://{host}:{port}"), 0) for host, port in others} | {
         (_server(location), int(_parse_location(location).get("db", default)))

@@ -8,24 +8,31 @@ across databases, W050, E051 and I052 task queues, E060 and W060 job middleware,
 from __future__ import annotations
 
 import importlib.util
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import django
 from django.apps import AppConfig, apps
 from django.conf import settings
-from django.core.checks import CheckMessage, Error, Warning, register
+from django.core.checks import CheckMessage, Error, Info, Tags, Warning, register
+from django.db import Error as DatabaseFailure
+from django.db import connections
 from django.db.models import DO_NOTHING, ManyToOneRel
 from django.utils.translation import gettext as _
 
 from distcron_app import conf
-from distcron_app.checks.middleware import check_middleware
 from distcron_app.conf.email_backend import sender
+from distcron_app.conf.environments import normalize_environments, unnamed_fix, unnamed_problem
 from distcron_app.database.atomicity import setting_problem
 from distcron_app.db import is_separate, other_alias
-from distcron_app.errors import TimetableError
+from distcron_app.errors import ConfigurationError, TimetableError
 from distcron_app.jobs import registry
+from distcron_app.jobs.checks import definition_problem
+from distcron_app.jobs.middleware import SENTRY, import_factory
+from distcron_app.jobs.tasks.celery_app import selected_app
+from distcron_app.jobs.tasks.sent_tasks import is_allowed
 from distcron_app.lazy import deferred
+from distcron_app.models import Schedule
 
 if TYPE_CHECKING:
     from distcron_app.checks import locks
@@ -34,108 +41,90 @@ else:
     locks = deferred("distcron_app.checks.locks")
     zones = deferred("distcron_app.timetable.zones")
 
-E001 = "distcron.E001"
-E002 = "distcron.E002"
-E003 = "distcron.E003"
-W002 = "distcron.W002"
-W003 = "distcron.W003"
-W005 = "distcron.W005"
-W006 = "distcron.W006"
-W007 = "distcron.W007"
-W008 = "distcron.W008"
-E040 = "distcron.E040"
-E041 = "distcron.E041"
+
+_EXTRAS = {"sentry_sdk": "sentry", "opentelemetry": "opentelemetry"}
 
 
-@register("distcron")
-def check_settings(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> list[CheckMessage]:
+def _check(find: Callable[[], Iterator[CheckMessage]]) -> Callable[..., list[CheckMessage]]:
+    """Register a generator of messages as a system check, which Django needs to return a list."""
+
+    def check(app_configs: object, **kwargs: Any) -> list[CheckMessage]:
+        return list(find())
+
+    register(check, "distcron")
+    return check
+
+
+@_check
+def check_settings() -> Iterator[CheckMessage]:
     """Report unknown keys and invalid values in ``settings.DISTCRON``."""
-    return [
-        Error(f"DISTCRON[{problem.key!r}]: {problem.problem}", hint=problem.fix, id=E001)
-        for problem in conf.setting_errors()
-    ]
+    for problem in conf.setting_errors():
+        yield Error(
+            f"DISTCRON[{problem.key!r}]: {problem.problem}", hint=problem.fix, id="distcron.E001"
+        )
 
 
-register("distcron")(check_middleware)
+@_check
+def check_locks() -> Iterator[CheckMessage]:
+    yield from locks.check_lock_settings(None)
 
 
-@register("distcron")
-def check_locks(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> list[CheckMessage]:
-    return locks.check_lock_settings(app_configs)
-
-
-@register("distcron")
-def check_celery(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> list[CheckMessage]:
+@_check
+def check_celery() -> Iterator[CheckMessage]:
     """Report ``CELERY_QUEUES`` if Celery is not installed."""
     if conf.setting_errors() or not conf.get_config().celery_queues:
-        return []
-    if importlib.util.find_spec("celery") is not None:
-        return []
-    return [
-        Error(
+        return
+    if importlib.util.find_spec("celery") is None:
+        yield Error(
             _("DISTCRON['CELERY_QUEUES'] is set, but Celery is not installed."),
             hint="pip install 'distcron[celery]'",
-            id=E002,
+            id="distcron.E002",
         )
-    ]
 
 
-@register("distcron")
-def check_user_model(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> list[CheckMessage]:
+@_check
+def check_user_model() -> Iterator[CheckMessage]:
     """Report a missing user model, to which tokens and audit entries have foreign keys."""
     try:
         apps.get_model(settings.AUTH_USER_MODEL)
     except (LookupError, ValueError):
-        return [
-            Error(
-                _("distcron needs a user model, but %s is not installed.")
-                % settings.AUTH_USER_MODEL,
-                hint=_(
-                    "Add django.contrib.auth and django.contrib.contenttypes to INSTALLED_APPS, "
-                    "or set AUTH_USER_MODEL to a model of your own."
-                ),
-                id=E003,
-            )
-        ]
-    return []
+        yield Error(
+            _("distcron needs a user model, but %s is not installed.") % settings.AUTH_USER_MODEL,
+            hint=_(
+                "Add django.contrib.auth and django.contrib.contenttypes to INSTALLED_APPS, "
+                "or set AUTH_USER_MODEL to a model of your own."
+            ),
+            id="distcron.E003",
+        )
 
 
-@register("distcron")
-def check_time_zone(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> list[CheckMessage]:
+@_check
+def check_time_zone() -> Iterator[CheckMessage]:
     """Warn if ``TIME_ZONE`` can differ between hosts, or if ``USE_TZ`` is off."""
-    messages: list[CheckMessage] = []
     try:
         zones.check_timezone(settings.TIME_ZONE)
     except TimetableError as error:
-        messages.append(
-            Warning(
-                f"TIME_ZONE: {error}",
-                hint=_(
-                    "New schedules default to this time zone. Use an IANA name, such as "
-                    "'Asia/Jakarta'."
-                ),
-                id=W002,
-            )
+        yield Warning(
+            f"TIME_ZONE: {error}",
+            hint=_(
+                "New schedules default to this time zone. Use an IANA name, such as 'Asia/Jakarta'."
+            ),
+            id="distcron.W002",
         )
     if not settings.USE_TZ:
-        messages.append(
-            Warning(
-                _("USE_TZ is False, so other apps in this project use naive local datetimes."),
-                hint=_(
-                    "distcron works with this setting, but gives jobs aware datetimes. Convert "
-                    "them with timezone.make_naive() for your own models, and add "
-                    "'distcron.W003' to SILENCED_SYSTEM_CHECKS."
-                ),
-                id=W003,
-            )
+        yield Warning(
+            _("USE_TZ is False, so other apps in this project use naive local datetimes."),
+            hint=_(
+                "distcron works with this setting, but gives jobs aware datetimes. Convert "
+                "them with timezone.make_naive() for your own models, and add "
+                "'distcron.W003' to SILENCED_SYSTEM_CHECKS."
+            ),
+            id="distcron.W003",
         )
-    return messages
 
 
-@register("distcron")
-def check_content_security_policy(
-    app_configs: Sequence[AppConfig] | None, **kwargs: Any
-) -> list[CheckMessage]:
+@_check
+def check_content_security_policy() -> Iterator[CheckMessage]:
     """Warn if the project's Content Security Policy blocks the admin's static files.
 
     The dashboard sends its own policy. Supports Django 6's ``SECURE_CSP`` and django-csp's
@@ -144,22 +133,19 @@ def check_content_security_policy(
     policy = getattr(settings, "SECURE_CSP", None) or {}
     policy = policy or (getattr(settings, "CONTENT_SECURITY_POLICY", None) or {}).get("DIRECTIVES")
     if not isinstance(policy, Mapping):
-        return []
+        return
     blocked = [
         directive
         for directive in ("script-src", "style-src", "connect-src")
         if "'none'" in _sources(policy, directive)
         or _sufficient_sources(directive).isdisjoint(_sources(policy, directive))
     ]
-    if not blocked:
-        return []
-    return [
-        Warning(
+    if blocked:
+        yield Warning(
             _("The Content Security Policy blocks same-origin resources: %s.") % ", ".join(blocked),
             hint=_("The admin's styles and the schedule preview will not load. Allow 'self'."),
-            id=W005,
+            id="distcron.W005",
         )
-    ]
 
 
 def _sufficient_sources(directive: str) -> set[str]:
@@ -177,10 +163,8 @@ def _sources(policy: Mapping[str, Any], directive: str) -> set[str]:
     return {sources} if isinstance(sources, str) else {str(source) for source in sources or ()}
 
 
-@register("distcron")
-def check_job_permissions(
-    app_configs: Sequence[AppConfig] | None, **kwargs: Any
-) -> list[CheckMessage]:
+@_check
+def check_job_permissions() -> Iterator[CheckMessage]:
     """Warn about jobs that require a permission that no model defines."""
     known = {
         f"{model._meta.app_label}.{codename}"
@@ -190,75 +174,58 @@ def check_job_permissions(
             *(codename for codename, _label in model._meta.permissions),
         )
     }
-    return [
-        Warning(
-            _("Job %(job)r: no model has the permission %(permission)r.")
-            % {"job": job.name, "permission": job.permission},
-            hint=_(
-                "Only superusers can schedule and run this job. Fix the name, or add it to a "
-                "model's Meta.permissions."
-            ),
-            id=W006,
-        )
-        for job in registry.all_jobs()
-        if job.permission and job.permission not in known
-    ]
+    for job in registry.all_jobs():
+        if job.permission and job.permission not in known:
+            yield Warning(
+                _("Job %(job)r: no model has the permission %(permission)r.")
+                % {"job": job.name, "permission": job.permission},
+                hint=_(
+                    "Only superusers can schedule and run this job. Fix the name, or add it to a "
+                    "model's Meta.permissions."
+                ),
+                id="distcron.W006",
+            )
 
 
-@register("distcron")
-def check_notifications(
-    app_configs: Sequence[AppConfig] | None, **kwargs: Any
-) -> list[CheckMessage]:
+@_check
+def check_notifications() -> Iterator[CheckMessage]:
     """Warn if notifications would have no links, or a sender that mail servers reject."""
     if conf.setting_errors():
-        return []  # Invalid settings are reported as E001.
+        return  # Invalid settings are reported as E001.
     config = conf.get_config()
-    messages: list[CheckMessage] = []
     # Installing distcron must not add a warning, so ignore the default recipients from ADMINS.
     recipients = config.notify if conf.is_set("NOTIFY") else ()
     if (recipients or config.notify_channels) and not config.site_url:
-        messages.append(
-            Warning(
-                _("Notifications will not include a link to the run."),
-                hint=_(
-                    "Set DISTCRON['SITE_URL'] to the site's base URL, such as https://example.com"
-                ),
-                id=W007,
-            )
+        yield Warning(
+            _("Notifications will not include a link to the run."),
+            hint=_("Set DISTCRON['SITE_URL'] to the site's base URL, such as https://example.com"),
+            id="distcron.W007",
         )
     channels = config.notify_channels
     uses_email = any(channel.addresses for channel in channels) or "@" in "".join(recipients)
     if uses_email and sender().endswith("@localhost"):
-        messages.append(
-            Warning(
-                _("Notification emails are sent from %s, which many mail servers reject.")
-                % sender(),
-                hint=_("Set DEFAULT_FROM_EMAIL to an address in your domain."),
-                id=W008,
-            )
+        yield Warning(
+            _("Notification emails are sent from %s, which many mail servers reject.") % sender(),
+            hint=_("Set DEFAULT_FROM_EMAIL to an address in your domain."),
+            id="distcron.W008",
         )
-    return messages
 
 
-@register("distcron")
-def check_delivery(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> list[CheckMessage]:
+@_check
+def check_delivery() -> Iterator[CheckMessage]:
     """Report settings that prevent distcron's writes from committing together."""
     problem = setting_problem()
-    if not problem:
-        return []
-    return [
-        Error(
+    if problem:
+        yield Error(
             _("Unsupported database configuration: %s.") % problem,
             hint=_("Keep all of distcron's tables in one database, with AUTOCOMMIT enabled."),
-            id=E040,
+            id="distcron.E040",
         )
-    ]
 
 
-@register("distcron")
-def check_relations(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> list[CheckMessage]:
+@_check
+def check_relations() -> Iterator[CheckMessage]:
     """Report the project's foreign keys that would break ``migrate`` or deletions."""
-    errors: list[CheckMessage] = []
     for model in apps.get_app_config("distcron").get_models() if is_separate() else ():
         for relation in model._meta.get_fields(include_hidden=True):
             if not isinstance(relation, ManyToOneRel):
@@ -269,5 +236,131 @@ def check_relations(app_configs: Sequence[AppConfig] | None, **kwargs: Any) -> l
             if is_followed and not is_own and other_alias(key.model._meta.label):
                 text = _("This relation leads to %s, which is in another database.")
                 hint = _("Use a ForeignKey with db_constraint=False and on_delete=DO_NOTHING.")
-                errors.append(Error(text % model._meta.label, hint=hint, obj=key, id=E041))
-    return errors
+                yield Error(text % model._meta.label, hint=hint, obj=key, id="distcron.E041")
+
+
+@_check
+def check_middleware() -> Iterator[CheckMessage]:
+    """Report unusable middleware, and ``SENTRY_MONITORS`` without Sentry's middleware.
+
+    Factories are imported, but only workers call them.
+    """
+    if conf.setting_errors():
+        return
+    config = conf.get_config()
+    # The loop adds each middleware's base classes, so that a subclass of Sentry's middleware
+    # counts.
+    installed = set(config.job_middleware)
+    for path in config.job_middleware:
+        try:
+            bases = getattr(import_factory(path), "__mro__", ())
+        except Exception as error:  # noqa: BLE001 - importing runs the project's code
+            extra = _EXTRAS.get(error.name or "") if isinstance(error, ImportError) else None
+            text = f"DISTCRON['JOB_MIDDLEWARE']: {path!r}: {type(error).__name__}: {error}"
+            yield Error(text, hint=extra and f"pip install 'distcron[{extra}]'", id="distcron.E060")
+        else:
+            installed.update(f"{base.__module__}.{base.__name__}" for base in bases)
+    if config.sentry_monitors and SENTRY not in installed:
+        text = _("DISTCRON['SENTRY_MONITORS'] has no effect without the Sentry middleware.")
+        yield Warning(text, hint=_("Add %r to JOB_MIDDLEWARE.") % SENTRY, id="distcron.W060")
+
+
+@_check
+def check_django_tasks() -> Iterator[CheckMessage]:
+    """Warn about entries of ``DJANGO_TASKS`` that match no task."""
+    if conf.setting_errors():
+        return
+    paths = [job.django_task.module_path for job in registry.all_jobs() if job.django_task]
+    for pattern in conf.get_config().django_tasks:
+        if not any(is_allowed(path, [pattern]) for path in paths):
+            yield Warning(
+                _("DISTCRON['DJANGO_TASKS']: %r matches no task.") % pattern,
+                hint=_("Use the task's dotted path, or a pattern such as 'shop.tasks.*'."),
+                id="distcron.W050",
+            )
+
+
+@_check
+def check_huey_tasks() -> Iterator[CheckMessage]:
+    """Report jobs that are Huey tasks, whose runs succeed as soon as the task is enqueued.
+
+    The message is Info rather than Warning, since that may be intended.
+    """
+    for job in registry.all_jobs():
+        if registry.is_huey_task(job.function):
+            yield Info(
+                _("Job %r is a Huey task, so its runs succeed once the task is enqueued.")
+                % job.name,
+                hint=_("To execute the task, register a function that calls its call_local()."),
+                id="distcron.I052",
+            )
+
+
+@_check
+def check_celery_app() -> Iterator[CheckMessage]:
+    """Report a ``CELERY_APP`` that does not name an app."""
+    if conf.setting_errors() or not conf.get_config().celery_app:
+        return
+    try:
+        selected_app()
+    except ConfigurationError as error:
+        yield Error(str(error), id="distcron.E051")
+
+
+@_check
+def check_environments() -> Iterator[CheckMessage]:
+    """Report settings and definitions that restrict schedules to certain environments.
+
+    That is an error only if ENVIRONMENT is not set.
+    """
+    if not _is_unnamed():
+        return
+    for job in registry.all_jobs():
+        if any(_is_limit(each.columns.get("environments")) for each in job.schedules):
+            text = _("A schedule of this job is limited to environments.") + " " + unnamed_problem()
+            yield definition_problem(text, hint=unnamed_fix(), obj=job.source, id="distcron.E071")
+    if not conf.current_environment().runs(""):
+        text = _("DEFAULT_ENVIRONMENTS limits schedules to environments.") + " " + unnamed_problem()
+        yield Error(text, hint=unnamed_fix(), id="distcron.E070")
+
+
+@register(Tags.database)
+def check_stored_environments(
+    app_configs: Sequence[AppConfig] | None, databases: Sequence[str] | None = None, **kwargs: Any
+) -> list[CheckMessage]:
+    """Report stored schedules that are limited to environments, if ENVIRONMENT is not set.
+
+    This runs for ``migrate`` and ``check --database``.
+    """
+    if not databases or not _is_unnamed() or Schedule.objects.db not in databases:
+        return []
+    if not _has_column():
+        return []
+    count = Schedule.objects.elsewhere(conf.Environment()).count()
+    text = _("Stored schedules that are limited to environments: %(count)d.") % {"count": count}
+    error = Error(f"{text} {unnamed_problem()}", hint=unnamed_fix(), id="distcron.E072")
+    return [error] if count else []
+
+
+def _is_unnamed() -> bool:
+    return not conf.setting_errors() and not conf.current_environment().name
+
+
+def _is_limit(value: object) -> bool:
+    return isinstance(value, str) and not conf.Environment().runs(normalize_environments(value))
+
+
+def _has_column() -> bool:
+    """Return whether the migration that adds the ``environments`` column has been applied.
+
+    This uses introspection, because a failed query would abort the current transaction.
+    """
+    connection, table = connections[Schedule.objects.db], Schedule._meta.db_table
+    try:
+        with connection.cursor() as cursor:
+            if table not in connection.introspection.table_names(cursor):
+                return False
+            columns = connection.introspection.get_table_description(cursor, table)
+    except DatabaseFailure:
+        return False  # The running command reports the error itself if it needs the database.
+    return any(column.name == "environments" for column in columns)

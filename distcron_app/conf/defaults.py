@@ -1,4 +1,4 @@
-"""The ``Config`` dataclass: every ``DISTCRON`` setting with its default."""
+"""The ``Config`` dataclass: every ``DISTCRON`` setting with its default, and the fixed limits."""
 
 from __future__ import annotations
 
@@ -10,14 +10,19 @@ import tempfile
 from django.conf import settings
 
 from distcron_app.conf.channels import Channel
-from distcron_app.conf.constants import LONG_DRAIN_SECONDS, SHORT_DRAIN_SECONDS
-from distcron_app.conf.validators import (
-    STANDARD,
-    STRICT_PARTS,
-)
+from distcron_app.conf.validators import STANDARD, STRICT_PARTS
 from distcron_app.platforms import user_id
 
 _DEPLOY_GRACE_PERIODS = 10
+# The drain period without DRAIN_SECONDS. A stop timeout of an hour leaves another minute for the
+# node to record the runs that it cuts off, and for the server of --with to finish its requests.
+LONG_DRAIN_SECONDS = 3540.0
+# Without DRAIN_SECONDS, how long a stop waits for what another node can do again.
+SHORT_DRAIN_SECONDS = 25.0
+# Jobs that are cancelled at the end of a drain have this long before they are killed.
+CANCEL_GRACE_SECONDS = 2.0
+# A node warns if its host clock differs from the database clock by more than this.
+CLOCK_OFFSET_ALERT_MS = 2000
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)

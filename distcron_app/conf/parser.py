@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from email.utils import getaddresses
 from typing import Any
 
@@ -12,16 +12,17 @@ from django.utils.translation import gettext as _
 
 from distcron_app.conf.channels import clean_channels, clean_events, is_email_address
 from distcron_app.conf.defaults import Config
-from distcron_app.conf.pings import clean_ping_urls
-from distcron_app.conf.redis_url import clean_redis_url, reject_url_as_alias
 from distcron_app.conf.suggestions import unknown_setting_hint
 from distcron_app.conf.validators import (
     clean_environments,
     clean_levels,
     clean_networks,
+    clean_ping_urls,
     clean_queues,
+    clean_redis_url,
     clean_strings,
     clean_url,
+    reject_url_as_alias,
 )
 from distcron_app.errors import ConfigurationError
 
@@ -164,64 +165,50 @@ def _clean_scalar(key: str, value: Any) -> Any:
     return value
 
 
-def consistency_errors(config: Config) -> list[ConfigurationError]:
-    """Return the errors that involve several settings, or that have rules of their own."""
-    errors = []
+def consistency_errors(config: Config) -> Iterator[ConfigurationError]:
+    """Yield the errors that involve several settings, or that have rules of their own."""
     if config.reserved_slots >= config.slots:
-        errors.append(
-            ConfigurationError(
-                "RESERVED_SLOTS",
-                _("reserving %(reserved)d of %(slots)d slots leaves none for other runs.")
-                % {"reserved": config.reserved_slots, "slots": config.slots},
-                _("Reserve fewer slots, or increase PROCESSES or THREADS."),
-            )
+        yield ConfigurationError(
+            "RESERVED_SLOTS",
+            _("reserving %(reserved)d of %(slots)d slots leaves none for other runs.")
+            % {"reserved": config.reserved_slots, "slots": config.slots},
+            _("Reserve fewer slots, or increase PROCESSES or THREADS."),
         )
     if config.heartbeat_seconds * 2 > config.node_lease_seconds:
-        errors.append(
-            ConfigurationError(
-                "HEARTBEAT_SECONDS",
-                _(
-                    "%(heartbeat)g s leaves no time to retry a heartbeat within "
-                    "NODE_LEASE_SECONDS (%(lease)g s)."
-                )
-                % {"heartbeat": config.heartbeat_seconds, "lease": config.node_lease_seconds},
-                _("Set it to at most half of NODE_LEASE_SECONDS."),
+        yield ConfigurationError(
+            "HEARTBEAT_SECONDS",
+            _(
+                "%(heartbeat)g s leaves no time to retry a heartbeat within "
+                "NODE_LEASE_SECONDS (%(lease)g s)."
             )
+            % {"heartbeat": config.heartbeat_seconds, "lease": config.node_lease_seconds},
+            _("Set it to at most half of NODE_LEASE_SECONDS."),
         )
     unknown = [name for name in config.notify if name not in config.channels]
     if unknown := [name for name in unknown if not is_email_address(name)]:
-        errors.append(
-            ConfigurationError(
-                "NOTIFY",
-                _("%r is neither a channel nor an email address.") % unknown[0],
-                _("Channels in NOTIFY_CHANNELS: %s.") % (", ".join(config.channels) or _("none")),
-            )
+        yield ConfigurationError(
+            "NOTIFY",
+            _("%r is neither a channel nor an email address.") % unknown[0],
+            _("Channels in NOTIFY_CHANNELS: %s.") % (", ".join(config.channels) or _("none")),
         )
     if not config.namespace or not config.namespace.isascii() or set(config.namespace) & set("{} "):
-        errors.append(
-            ConfigurationError(
-                "NAMESPACE",
-                _("%r is not a valid value.") % config.namespace,
-                _("Use ASCII letters, digits, '-' and '_': it is part of every Redis key."),
-            )
+        yield ConfigurationError(
+            "NAMESPACE",
+            _("%r is not a valid value.") % config.namespace,
+            _("Use ASCII letters, digits, '-' and '_': it is part of every Redis key."),
         )
     if len(config.release) > _MAX_RELEASE_LENGTH:
-        errors.append(
-            ConfigurationError(
-                "RELEASE",
-                _("is too long (%d characters).") % len(config.release),
-                _("Use at most %d characters, such as a version number or a short commit hash.")
-                % _MAX_RELEASE_LENGTH,
-            )
+        yield ConfigurationError(
+            "RELEASE",
+            _("is too long (%d characters).") % len(config.release),
+            _("Use at most %d characters, such as a version number or a short commit hash.")
+            % _MAX_RELEASE_LENGTH,
         )
     token = config.metrics_token
     if token and (len(token) < _MIN_TOKEN_LENGTH or not token.isascii() or " " in token):
         # Keep the token itself out of the logs.
-        errors.append(
-            ConfigurationError(
-                "METRICS_TOKEN",
-                _("is too short or is not valid in an HTTP header (%d characters).") % len(token),
-                _("Use at least %d ASCII characters without spaces.") % _MIN_TOKEN_LENGTH,
-            )
+        yield ConfigurationError(
+            "METRICS_TOKEN",
+            _("is too short or is not valid in an HTTP header (%d characters).") % len(token),
+            _("Use at least %d ASCII characters without spaces.") % _MIN_TOKEN_LENGTH,
         )
-    return errors

@@ -8,12 +8,20 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
+from urllib.parse import urlsplit
 
+from django.core.validators import slug_re
 from django.utils.translation import gettext as _
 
 from distcron_app.conf.environments import environment_name, environments_problem
 from distcron_app.errors import ConfigurationError
+from distcron_app.lazy import deferred
+
+if TYPE_CHECKING:
+    from redis import connection as redis_connection
+else:
+    redis_connection = deferred("redis.connection")
 
 # A lock level that includes one of these backends is strict: none of its runs may start while the
 # backend is unavailable.
@@ -119,3 +127,61 @@ def _clean_parts(key: str, name: str, value: Any) -> tuple[str, ...]:
             _("List one or more of %s, without duplicates.") % ", ".join(LEVEL_PARTS),
         )
     return parts
+
+
+def clean_ping_urls(key: str, value: Any) -> tuple[tuple[str, str], ...]:
+    """Return pairs of schedule key and URL. Errors never contain a URL, which is a secret."""
+    if not isinstance(value, Mapping) or not all(
+        isinstance(name, str) and slug_re.match(name) for name in value
+    ):
+        raise ConfigurationError(
+            key,
+            _("must be a dict that maps schedule keys to URLs."),
+            _('Example: {"invoices": "https://…"}.'),
+        )
+    return tuple(
+        (name, clean_url(f"{key}.{name}", url, is_secret=True)) for name, url in value.items()
+    )
+
+
+def clean_redis_url(key: str, value: object) -> str:
+    """Return a valid Redis URL, or "" if unset. Errors omit it, as it may contain a password."""
+    if value is None or value == "":
+        return ""
+    if isinstance(value, str) and _is_redis_url(value.strip()):
+        return value.strip()
+    raise ConfigurationError(
+        key,
+        _("is not a valid Redis URL."),
+        _(
+            "Use redis://host:6379/0, rediss://host:6379/0 or unix:///path/to/socket, and "
+            "percent-encode special characters in the password."
+        ),
+    )
+
+
+def reject_url_as_alias(key: str, value: object) -> None:
+    """Raise ConfigurationError if a setting for cache aliases contains a URL."""
+    if "://" in str(value):
+        raise ConfigurationError(
+            key,
+            _("expects a cache alias, not a URL."),
+            _("Use a key of CACHES here, or set REDIS_URL for a single server."),
+        )
+
+
+def _is_redis_url(url: str) -> bool:
+    try:
+        parts = urlsplit(url)
+        # redis-py is slow to import, so use its parser only for a URL with options or an unusual
+        # scheme.
+        if parts.query or not url.startswith(("redis://", "rediss://", "unix://")):
+            redis_connection.parse_url(url)  # type: ignore[no-untyped-call]
+        elif parts.scheme != "unix":
+            _port = parts.port  # raises ValueError if the port is invalid
+    except ValueError:
+        return False
+    if parts.scheme == "unix":
+        return bool(parts.path)
+    # Require a numeric path, because redis-py silently uses database 0 for any other.
+    return not parts.fragment and re.fullmatch(r"(/[0-9]*)?/?", parts.path) is not None

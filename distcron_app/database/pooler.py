@@ -42,7 +42,7 @@ def brief_connection(connection: Any, seconds: int) -> Iterator[Any]:
         socket.fromfd(raw.fileno(), socket.AF_INET, socket.SOCK_STREAM) as link,
     ):
         raw.autocommit = True
-        timer = threading.Timer(seconds, _shut_down, [link])
+        timer = threading.Timer(seconds, shut_down, [link])
         timer.start()
         try:
             yield raw
@@ -51,7 +51,7 @@ def brief_connection(connection: Any, seconds: int) -> Iterator[Any]:
             timer.join()
 
 
-def _shut_down(link: socket.socket) -> None:
+def shut_down(link: socket.socket) -> None:
     with contextlib.suppress(OSError):
         link.shutdown(socket.SHUT_RDWR)
 

@@ -10,11 +10,13 @@ import abc
 import dataclasses
 import hashlib
 import secrets
+import weakref
 from collections.abc import Collection, Mapping
 from datetime import datetime, timedelta
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from distcron_app.clock import EPOCH
+from distcron_app.platforms import after_fork
 
 _MILLISECOND = timedelta(milliseconds=1)
 _SCOPE_PREFIX = "scope:"
@@ -22,6 +24,10 @@ _LIVENESS_PREFIX = "running:"
 # The number of digits in the largest 64-bit id. Ids must be shorter, so that they cannot overflow
 # in the database.
 _MAX_ID_DIGITS = 19
+
+# The backends whose ``reset_after_fork()`` is called in a forked child.
+reset_in_children: weakref.WeakSet[Any] = weakref.WeakSet()
+after_fork(lambda: [backend.reset_after_fork() for backend in list(reset_in_children)])
 
 
 # Lease is a NamedTuple for speed: one is created for nearly every run.

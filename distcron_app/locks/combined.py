@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import TypeVar
 
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks.base import Lease, LockBackend, LockInfo
+
+T = TypeVar("T")
 
 
 class CombinedLockBackend(LockBackend):
@@ -55,34 +58,16 @@ class CombinedLockBackend(LockBackend):
         return _earliest(extended, kept)
 
     def release(self, leases: Collection[Lease]) -> set[str]:
-        """Release in every part, in reverse order. Raise the first failure after trying all."""
-        released: list[set[str]] = []
-        failure: LockUnavailable | None = None
-        for part in reversed(self._parts):
-            try:
-                released.append(part.release(leases))
-            except LockUnavailable as error:
-                failure = failure or error
-        if failure is not None:
-            raise failure
-        return set.union(*released)
+        """Release in every part, in reverse order."""
+        return set.union(*_try_all(reversed(self._parts), lambda part: part.release(leases)))
 
     def reserve(self, lease: Lease, hold_ms: int, ttl_ms: int) -> None:
         for part in self._parts:
             part.reserve(lease, hold_ms, ttl_ms)
 
     def release_after(self, lease: Lease, hold_ms: int) -> bool:
-        """Call ``release_after()`` on every backend. Raise the first failure after trying all."""
-        kept: list[bool] = []
-        failure: LockUnavailable | None = None
-        for part in self._parts:
-            try:
-                kept.append(part.release_after(lease, hold_ms))
-            except LockUnavailable as error:
-                failure = failure or error
-        if failure is not None:
-            raise failure
-        return any(kept)
+        """Call ``release_after()`` on every backend."""
+        return any(_try_all(self._parts, lambda part: part.release_after(lease, hold_ms)))
 
     def inspect(self, names: Collection[str]) -> dict[str, LockInfo]:
         """Return the locks held in any part, preferring the first part's details."""
@@ -129,3 +114,16 @@ def _earliest(won: Sequence[Mapping[str, Lease]], names: Iterable[str]) -> dict[
         name: min((leases[name] for leases in won), key=lambda lease: lease.expires_at)
         for name in names
     }
+
+
+def _try_all(parts: Iterable[LockBackend], call: Callable[[LockBackend], T]) -> list[T]:
+    """Return each backend's result. Raise the first failure only after trying all."""
+    results, failures = [], []
+    for part in parts:
+        try:
+            results.append(call(part))
+        except LockUnavailable as error:
+            failures.append(error)
+    if failures:
+        raise failures[0]
+    return results

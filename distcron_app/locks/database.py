@@ -17,7 +17,6 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import threading
-import weakref
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
@@ -26,9 +25,8 @@ from django.utils.translation import gettext as _
 from distcron_app.clock import Clock
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks.advisory import session_locks
-from distcron_app.locks.base import Lease, LockBackend, LockInfo, validate_ttl
+from distcron_app.locks.base import Lease, LockBackend, LockInfo, reset_in_children, validate_ttl
 from distcron_app.locks.session import BACKEND, LockSession, SessionLost, SessionMoved
-from distcron_app.platforms import after_fork
 
 # Minimum interval between connection attempts, since each may take several seconds.
 _RECONNECT_DELAY_SECONDS = 1.0
@@ -70,7 +68,7 @@ class DatabaseLockBackend(LockBackend):
         # Serializes the use of the session, which the scheduler loop and the heartbeat thread
         # share.
         self._mutex = threading.Lock()
-        _instances.add(self)
+        reset_in_children.add(self)
 
     @property
     def state(self) -> str:  # type: ignore[override]
@@ -324,9 +322,6 @@ class DatabaseLockBackend(LockBackend):
         self._held.clear()
 
 
-_instances: weakref.WeakSet[DatabaseLockBackend] = weakref.WeakSet()
-
-
 def pooling_problem(alias: str) -> str:
     """Return why the database ``alias`` cannot hold session locks, or "".
 
@@ -363,11 +358,3 @@ def pooling_problem(alias: str) -> str:
         "mode, so two nodes could hold the same lock. Use session pooling, or set "
         "DISTCRON['LOCK_DATABASE'] to an alias with a direct connection."
     ) % (alias)
-
-
-def _reset_after_fork() -> None:
-    for backend in list(_instances):
-        backend.reset_after_fork()
-
-
-after_fork(_reset_after_fork)

@@ -20,7 +20,6 @@ import secrets
 import stat
 import threading
 import time
-import weakref
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 from urllib.parse import quote, unquote
@@ -29,9 +28,16 @@ from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
 from distcron_app.errors import LockUnavailable
-from distcron_app.locks.base import Lease, LockBackend, LockInfo, named_lock_name, validate_ttl
+from distcron_app.locks.base import (
+    Lease,
+    LockBackend,
+    LockInfo,
+    named_lock_name,
+    reset_in_children,
+    validate_ttl,
+)
 from distcron_app.locks.lock_directory import prepare_directory
-from distcron_app.platforms import after_fork, files
+from distcron_app.platforms import files
 
 _SUFFIX = ".lock"
 # In a directory that a group shares, a new lock file has this suffix until it is locked and its
@@ -109,7 +115,7 @@ class FileLockBackend(LockBackend):
         self._clock = clock or Clock()
         self._held: dict[str, _LockFile] = {}
         self._mutex = threading.Lock()
-        _instances.add(self)
+        reset_in_children.add(self)
 
     def acquire(self, wanted: Mapping[str, str], ttl_ms: int) -> dict[str, Lease]:
         expires_at = self._clock.monotonic() + validate_ttl(ttl_ms) / 1000
@@ -359,9 +365,6 @@ class FileLockBackend(LockBackend):
             raise LockUnavailable(self.name, cause) from error
 
 
-_instances: weakref.WeakSet[FileLockBackend] = weakref.WeakSet()
-
-
 def _file_name(name: str, prefix: str = "") -> str:
     # A file with a prefix may lie on a volume that does not allow colons.
     stem = quote(name, safe="" if prefix else ":")
@@ -501,11 +504,3 @@ def _milliseconds(end: float | None, start: float | None) -> int | None:
     if end is None or start is None:
         return None
     return max(0, round((end - start) * 1000))
-
-
-def _reset_after_fork() -> None:
-    for backend in list(_instances):
-        backend.reset_after_fork()
-
-
-after_fork(_reset_after_fork)

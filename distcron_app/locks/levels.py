@@ -25,8 +25,7 @@ from distcron_app.locks.base import LockBackend
 from distcron_app.locks.breaker import CircuitBreaker
 from distcron_app.locks.combined import CombinedLockBackend
 from distcron_app.locks.database import DatabaseLockBackend
-from distcron_app.locks.memory import MemoryLockBackend
-from distcron_app.locks.none import NoLockBackend
+from distcron_app.locks.memory import MemoryLockBackend, NoLockBackend
 from distcron_app.locks.redis_clients import get_timeouts, setting_name
 from distcron_app.platforms import after_fork
 

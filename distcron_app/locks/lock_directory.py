@@ -47,14 +47,12 @@ def directory_problem(path: str) -> str | None:
     if not stat.S_ISDIR(stats.st_mode):
         return _("%(path)s is not a directory") % params
     if stats.st_mode & stat.S_IWOTH:
-        return (
-            _(
-                "%(path)s is world-writable (mode %(mode)s), so any user could create or "
-                "hold a lock file, and a sticky bit would prevent sharing "
-                "(fs.protected_regular); use mode 700 for one user or 2770 for a group"
-            )
-            % params
+        message = _(
+            "%(path)s is world-writable (mode %(mode)s), so any user could create or "
+            "hold a lock file, and a sticky bit would prevent sharing "
+            "(fs.protected_regular); use mode 700 for one user or 2770 for a group"
         )
+        return message % params
     problem = _shared_problem(path, stats) if _is_shared(stats) else _private_problem(path, stats)
     if problem:
         return problem
@@ -85,31 +83,25 @@ def _shared_problem(path: str, stats: os.stat_result) -> str:
         "group": stats.st_gid,
     }
     if stat.S_IMODE(stats.st_mode) & (stat.S_ISGID | stat.S_ISVTX) != stat.S_ISGID:
-        return (
-            _(
-                "%(path)s is group-writable (mode %(mode)s); a shared directory needs the "
-                "setgid bit and no sticky bit, so use mode 2770"
-            )
-            % params
+        message = _(
+            "%(path)s is group-writable (mode %(mode)s); a shared directory needs the "
+            "setgid bit and no sticky bit, so use mode 2770"
         )
+        return message % params
     # Root need not be a member: it can use any group's files, and the files that it creates inherit
     # the directory's group.
     if os.geteuid() != 0 and stats.st_gid not in (os.getegid(), *os.getgroups()):
-        return (
-            _(
-                "%(path)s is shared with gid %(group)d, but uid %(user)d is not a member; "
-                "add the user to the group and restart the process"
-            )
-            % params
+        message = _(
+            "%(path)s is shared with gid %(group)d, but uid %(user)d is not a member; "
+            "add the user to the group and restart the process"
         )
+        return message % params
     if stats.st_uid not in (0, os.geteuid()) and not _is_member(stats.st_uid, stats.st_gid):
-        return (
-            _(
-                "%(path)s is owned by uid %(owner)d, which is not a member of its group "
-                "(gid %(group)d); change the owner to root"
-            )
-            % params
+        message = _(
+            "%(path)s is owned by uid %(owner)d, which is not a member of its group "
+            "(gid %(group)d); change the owner to root"
         )
+        return message % params
     return ""
 
 

@@ -21,10 +21,6 @@ from distcron_app.locks import scripts
 from distcron_app.locks.base import Lease, LockBackend, LockInfo, validate_ttl
 from distcron_app.locks.redis_connection import RedisConnection
 
-# The maximum number of tokens that await release. It equals the largest allowed BATCH_SIZE.
-_ABANDONED_LIMIT = 10_000
-_PROBE_TTL_MS = 1000
-
 
 class RedisLockBackend(LockBackend):
     """Holds locks in the Redis that ``source``, a URL or cache alias, refers to.
@@ -43,7 +39,7 @@ class RedisLockBackend(LockBackend):
         self._clock = clock or Clock()
         self._connection = RedisConnection(source, self.name, self._clock)
         self._abandoned: collections.deque[scripts.Owner] = collections.deque(
-            maxlen=_ABANDONED_LIMIT
+            maxlen=scripts.MAX_ABANDONED
         )
 
     def acquire(self, wanted: Mapping[str, str], ttl_ms: int) -> dict[str, Lease]:
@@ -59,7 +55,7 @@ class RedisLockBackend(LockBackend):
 
     def renew(self, leases: Collection[Lease], ttl_ms: int) -> dict[str, Lease]:
         sent_at = self._clock.monotonic()
-        owners = _owners(leases)
+        owners = scripts.owners_of(leases)
         granted = self._run(scripts.RENEW, owners, str(validate_ttl(ttl_ms)))
         return _leases(owners, granted, sent_at + ttl_ms / 1000)
 
@@ -69,7 +65,7 @@ class RedisLockBackend(LockBackend):
         If a reply is lost and the script is resent, a name may be released but missing from the
         result.
         """
-        owners = _owners(leases)
+        owners = scripts.owners_of(leases)
         released = self._run(scripts.RELEASE, owners)
         return {name for (name, _), done in zip(owners, released, strict=True) if done}
 
@@ -102,7 +98,7 @@ class RedisLockBackend(LockBackend):
         """
         sent_at = self._clock.monotonic()
         key = scripts.probe_key(self._namespace)
-        self._connection.evaluate(scripts.PROBE, key, self._note, str(_PROBE_TTL_MS))
+        self._connection.evaluate(scripts.PROBE, key, self._note, str(scripts.PROBE_TTL_MS))
         return self._clock.monotonic() - sent_at
 
     def close(self) -> None:
@@ -143,10 +139,6 @@ class RedisLockBackend(LockBackend):
             while self._abandoned:
                 taken.append(self._abandoned.popleft())
         return taken
-
-
-def _owners(leases: Iterable[Lease]) -> list[scripts.Owner]:
-    return [(lease.name, lease.owner_token) for lease in leases]
 
 
 def _leases(owners: list[scripts.Owner], flags: list[Any], expires_at: float) -> dict[str, Lease]:

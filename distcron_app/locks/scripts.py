@@ -16,15 +16,18 @@ from __future__ import annotations
 import dataclasses
 import hashlib
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from distcron_app.locks.base import LockInfo
+from distcron_app.locks.base import Lease, LockInfo
 
 # The result of ACQUIRE for a granted lock.
 WON = 1
 # Names per script call. A script blocks Redis while it runs: about 2 ms for 500 names.
 _CHUNK_SIZE = 500
+# The maximum number of tokens that await release. It equals the largest allowed BATCH_SIZE.
+MAX_ABANDONED = 10_000
+PROBE_TTL_MS = 1000
 
 _NUMBER = "([0-9]{1,16})"
 _VALUE = re.compile(rf"([^|]*)\|{_NUMBER}\|{_NUMBER}\|{_NUMBER}\|(.*)", re.DOTALL)
@@ -297,3 +300,7 @@ def _parse_lock_info(name: str, value: str, ttl_ms: int, now_ms: int) -> LockInf
 
 def _decode(value: bytes | str) -> str:
     return value.decode("utf-8", "replace") if isinstance(value, bytes) else value
+
+
+def owners_of(leases: Iterable[Lease]) -> list[Owner]:
+    return [(lease.name, lease.owner_token) for lease in leases]

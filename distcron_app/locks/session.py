@@ -12,7 +12,7 @@ import contextlib
 import os
 import socket
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -20,6 +20,7 @@ from django.db import Error, connections
 
 from distcron_app.database.failover import current_primary, is_outdated
 from distcron_app.database.identity import SERVER_SQL
+from distcron_app.database.pooler import shut_down
 from distcron_app.errors import LockUnavailable
 from distcron_app.private_apis import has_private
 
@@ -164,7 +165,7 @@ class LockSession:
             yield
             return
         sock = socket.fromfd(self._descriptor(), socket.AF_INET, socket.SOCK_STREAM)
-        timer = threading.Timer(_RESPONSE_SECONDS, _shut_down, [sock])
+        timer = threading.Timer(_RESPONSE_SECONDS, shut_down, [sock])
         timer.start()
         try:
             yield
@@ -194,8 +195,9 @@ def _create_wrapper(alias: str, label: str) -> Any:
     database = connections.settings[alias]
     template = connections[alias]
     options = {key: value for key, value in database["OPTIONS"].items() if key != "pool"}
+    limits = _postgresql_options(label) if template.vendor == "postgresql" else _mysql_options()
     return type(template)(
-        {**database, "OPTIONS": options | _OPTIONS[template.vendor](label)},
+        {**database, "OPTIONS": options | limits},
         alias=alias,
     )
 
@@ -214,23 +216,12 @@ def _postgresql_options(label: str) -> dict[str, Any]:
     }
 
 
-def _mysql_options(label: str) -> dict[str, Any]:
+def _mysql_options() -> dict[str, Any]:
     return {
         "connect_timeout": _CONNECT_SECONDS,
         "read_timeout": _RESPONSE_SECONDS,
         "write_timeout": _RESPONSE_SECONDS,
     }
-
-
-_OPTIONS: dict[str, Callable[[str], dict[str, Any]]] = {
-    "postgresql": _postgresql_options,
-    "mysql": _mysql_options,
-}
-
-
-def _shut_down(sock: socket.socket) -> None:
-    with contextlib.suppress(OSError):
-        sock.shutdown(socket.SHUT_RDWR)
 
 
 def _describe(error: Error) -> str:

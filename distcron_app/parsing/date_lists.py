@@ -5,7 +5,7 @@ from __future__ import annotations
 import csv
 import io
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import date, timedelta
 from itertools import pairwise
@@ -22,7 +22,7 @@ from distcron_app.parsing.dates import (
     implied_order,
     split_date,
 )
-from distcron_app.parsing.flag_columns import BadFlag, holiday_flags, refuse_unknown_flags
+from distcron_app.parsing.numbers import parse_boolean
 from distcron_app.timetable.events import FIRST_YEAR, LAST_YEAR, MAX_DATES, Event, Listing
 from distcron_app.timetable.typography import plain_text
 
@@ -65,6 +65,18 @@ _HEADINGS = {
     "name": r"(holiday|event)?name|holiday|summary|subject|title|description|event|keterangan"
     r"|nama.*|harilibur",
 }
+_MARKS = {"x": True, "✓": True, "✔": True, "1.0": True, "0.0": False, "1,0": True, "0,0": False}
+_HOLIDAY = (
+    r"(public|bank)?holiday|dayoff|offday|off|closed|non(working|business)(day)?|excluded?"
+    r"|(hari)?libur|tanggalmerah|tutup"
+)
+_WORKING_DAY = (
+    r"(work|working|business|trading)day|working|open|no[tn]?a?holiday"
+    r"|(hari)?kerja|buka|masuk|(bukan|tidak)(hari)?libur"
+)
+_FLAG_HEADING = re.compile(
+    rf"(?P<before>is|apakah)?((?P<holiday>{_HOLIDAY})|{_WORKING_DAY})(?P<after>flag|ind|yn|yesno)?"
+)
 
 
 class _Row(NamedTuple):
@@ -196,7 +208,7 @@ def _apply_flags(rows: list[_Row], header: _Header | None) -> tuple[list[_Row], 
     lines = [row.number for row in dated]
     try:
         for index, heading in enumerate(header.row.cells if header else ()):
-            if flags := holiday_flags(heading, columns.get(index, {}), lines):
+            if flags := _holiday_flags(heading, columns.get(index, {}), lines):
                 kept = [row.without(index) for row in rows if flags.get(row.number, True)]
                 return kept, len(rows) - len(kept)
         names = columns.get(header.name, {}) if header and header.name is not None else {}
@@ -205,7 +217,7 @@ def _apply_flags(rows: list[_Row], header: _Header | None) -> tuple[list[_Row], 
         # other columns say.
         if sum(bool(name.strip("0123456789.")) for name in names.values()) < len(dated):
             for index, cells in columns.items():
-                refuse_unknown_flags(cells, is_first=index == 0)
+                _refuse_unknown_flags(cells, is_first=index == 0)
     except BadFlag as error:
         raise _at_line(error.number, str(error)) from None
     return rows, 0
@@ -402,3 +414,63 @@ def _one_per_line() -> str:
 def _too_large() -> ValueError:
     message = _("The list has more than %(dates)d dates or %(cells)d cells. Split it.")
     return ValueError(message % {"dates": MAX_DATES, "cells": MAX_CELLS})
+
+
+class BadFlag(ValueError):
+    """The yes/no value in line ``number`` cannot be read, or its meaning is unknown."""
+
+    def __init__(self, number: int, message: str) -> None:
+        super().__init__(message)
+        self.number = number
+
+
+def _holiday_flags(
+    heading: str, cells: Mapping[int, str], lines: Sequence[int]
+) -> dict[int, bool] | None:
+    """Return whether each line is a holiday, or None if this is not a yes/no column.
+
+    ``cells`` maps line numbers to the column's text, and omits those of ``lines`` that are too
+    short to have the column. Raise BadFlag for a value that is neither yes nor no.
+    """
+    match = _FLAG_HEADING.fullmatch(re.sub(r"[\W_]", "", heading.lower()))
+    if match is None:
+        return None
+    cells = {number: cells.get(number, "") for number in lines}
+    flags = {number: _flag(text) for number, text in cells.items()}
+    # A plain heading such as "Holiday" without any yes/no value is a column of names.
+    if not (match["before"] or match["after"]) and set(flags.values()) <= {None}:
+        return None
+    is_holiday = bool(match["holiday"])
+    # If the column only marks the holidays, an empty cell means no.
+    may_be_empty = is_holiday and set(flags.values()) == {True, None}
+    for number, text in cells.items():
+        if flags[number] is None and (text or not may_be_empty):
+            message = _("%(value)r in the column %(column)r is neither yes nor no.")
+            raise BadFlag(number, message % {"value": text[:60], "column": heading})
+    return {number: bool(flag) == is_holiday for number, flag in flags.items()}
+
+
+def _refuse_unknown_flags(cells: Mapping[int, str], *, is_first: bool) -> None:
+    """Raise BadFlag for a yes/no column of unknown meaning that says no for some lines.
+
+    Those lines may not be holidays, and must not be imported unnoticed. ``is_first`` says whether
+    this is the table's first column, which may just number the rows.
+    """
+    if is_first and list(cells.values()) == [str(index) for index in range(len(cells))]:
+        return  # the column only numbers the rows: 0, 1, ...
+    flags = {number: _flag(text) for number, text in cells.items() if text}
+    if None not in flags.values() and False in flags.values():
+        raise BadFlag(
+            next(number for number, flag in flags.items() if not flag),
+            _(
+                "A column has yes/no values whose meaning is unknown. Name it is_holiday or "
+                "is_working_day in a header row, or remove it."
+            ),
+        )
+
+
+def _flag(text: str) -> bool | None:
+    try:
+        return _MARKS[text.lower()] if text.lower() in _MARKS else parse_boolean(text)
+    except ValueError:
+        return None

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 from django.db import DatabaseError, InterfaceError
 
 from distcron_app import lifecycle
-from distcron_app.conf.constants import CANCEL_GRACE_SECONDS
+from distcron_app.conf.defaults import CANCEL_GRACE_SECONDS
 from distcron_app.database.error_kinds import is_outage
 from distcron_app.jobs.execution.error_text import with_statement_hint
 from distcron_app.lifecycle import ClaimedRun, nodes

@@ -35,7 +35,7 @@ from distcron_app.errors import LockNotAcquired, NotCommitted
 from distcron_app.jobs.context import JobContext
 from distcron_app.jobs.execution.runner import Assignment, OutcomeFields, error_fields
 from distcron_app.lifecycle import Finished
-from distcron_app.locks.transaction_lock import TransactionLock
+from distcron_app.locks.advisory import TransactionLock
 from distcron_app.models import Run
 
 logger = logging.getLogger("distcron.transactional")

@@ -19,7 +19,7 @@ from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.lifecycle.sent_tasks import finish_sent
 from distcron_app.locks.base import new_owner_tokens
 from distcron_app.locks.levels import Level
-from distcron_app.locks.none import NoLockBackend
+from distcron_app.locks.memory import NoLockBackend
 from distcron_app.models import Maintenance, Run, Schedule, ScheduleQuerySet
 from distcron_app.scheduler.claiming.planner import Planner
 from distcron_app.scheduler.due.reader import DueReader
@@ -31,7 +31,7 @@ from distcron_app.scheduler.runs.progress_buffer import ProgressBuffer
 from distcron_app.scheduler.sent_tasks import outcomes
 from distcron_app.scheduler.workers.events import Checkpointed, Progressed
 from distcron_app.testing.clock import clock_at, resolve_time
-from distcron_app.testing.execution import commit_callbacks, execute, without_redis
+from distcron_app.testing.jobs import commit_callbacks, execute, without_redis
 from distcron_app.transfer.task_schedules import store_task_schedules
 
 # The maximum number of attempts per call. It ends a test whose job keeps queuing itself, or whose

@@ -6,23 +6,26 @@ which nobody would notice until too late.
 
 from __future__ import annotations
 
+import contextlib
+import io
 import re
 from collections import defaultdict
-from collections.abc import Iterator
-from datetime import UTC, date, datetime, timedelta, tzinfo
+from collections.abc import Iterable, Iterator
+from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from typing import Any, NamedTuple
 
 import icalendar
 import recurring_ical_events
+from dateutil import tz
+from dateutil.rrule import rrulestr
 from django.utils.translation import gettext as _
 from icalendar.parser import Contentline
+from icalendar.timezone.windows_to_olson import WINDOWS_TO_OLSON
 
 from distcron_app.errors import TimetableError
-from distcron_app.timetable.events import FIRST_YEAR, LAST_YEAR, Listing
-from distcron_app.timetable.ical_limits import check_expansion, day_of
+from distcron_app.timetable.events import FIRST_YEAR, LAST_YEAR, MAX_DATES, Listing
 from distcron_app.timetable.ical_source import Block, Source, SourceLine, split_source
-from distcron_app.timetable.ical_zones import Zones
-from distcron_app.timetable.zones import zone
+from distcron_app.timetable.zones import parse_zone, zone, zone_names
 
 UNTIL = date(2049, 12, 31)  # recurrence rules are expanded up to this day
 _MAX_DURATION = timedelta(days=3660)
@@ -33,6 +36,27 @@ _OBSERVANCE = re.compile(r"observances?|perayaan|peringatan", re.IGNORECASE)
 _DATES = ("DTSTART", "DTEND", "RECURRENCE-ID", "RDATE", "EXDATE")
 _TEXTS = ("SUMMARY", "DESCRIPTION", "CATEGORIES", "UID")
 _LIBRARY_ERRORS = (ValueError, TypeError, LookupError, OverflowError, AttributeError)
+_MAX_DEFINITIONS, _MAX_RULES, _MAX_LINES = 20, 20, 1000
+# Zone rules that start earlier are moved to this year; see _value(). It is a leap year, so that any
+# date is valid, and no real zone had changed its offset by then.
+_FIRST_RULE_YEAR = "1804"
+_PROPERTIES = {"BEGIN", "END", "DTSTART", "RRULE", "RDATE", "TZOFFSETFROM", "TZOFFSETTO"}
+# Accept only rules with one change a year, as real zones have. Other rules could take unbounded
+# time to evaluate.
+_YEARLY = re.compile(
+    r"FREQ=YEARLY(?:;(?:BYMONTH=(?:[1-9]|1[0-2])|BYDAY=(?:-1|[1-4])[A-Z]{2}|INTERVAL=1"
+    r"|BYHOUR=\d+|BYMINUTE=\d+|WKST=[A-Z]{2}|UNTIL=\w+)){0,7}"
+)
+MAX_RULES = 2000
+# The maximum number of BYSETPOS values. dateutil scans every period once per value.
+_MAX_POSITIONS = 5
+_MAX_RULE_LENGTH = 300
+# Rules are tried this much later than they start, so that dateutil's search soon ends at the year
+# 9999. It is 7,600 years, or 19 cycles of 400 years, which keeps the weekdays and leap years.
+_SHIFT = timedelta(days=146_097) * 19
+# The relative cost of searching one day, by frequency.
+_DAY_COST = {"YEARLY": 1, "MONTHLY": 2, "WEEKLY": 5, "DAILY": 25}
+_MAX_COST = 366 * (MAX_DATES + MAX_RULES)
 
 
 class _Parsed(NamedTuple):
@@ -47,7 +71,7 @@ def read_ical(text: str, *, timezone: str = "UTC", until: date = UNTIL) -> Listi
     ``position`` is the line at fault.
     """
     source, home = split_source(text), zone(timezone)
-    check_expansion(source.events, until)
+    _check_expansion(source.events, until)
     parser = _EventParser(source, home)
     events = [parser.parse(block) for block in source.events]
     has_categories = len({_category(each.component) for each in events}) <= _MAX_CATEGORIES
@@ -110,7 +134,7 @@ class _EventParser:
             event.add(line.name, int(line.value) if line.name == "SEQUENCE" else line.value)
 
     def _add_dates(self, event: Any, line: SourceLine, start: SourceLine) -> None:
-        day_of(line)
+        _day_of(line)
         values = [
             self._aligned(icalendar.vDDDTypes.from_ical(text.strip()), line, start)  # type: ignore[no-untyped-call]
             for text in line.value.strip(",").split(",")
@@ -123,7 +147,7 @@ class _EventParser:
             raise TypeError(value)
         event.add(line.name, value)
         if line.name == "RECURRENCE-ID" and "THISANDFUTURE" in line.text.upper():
-            if abs(day_of(line) - day_of(start)) > _MAX_DURATION:
+            if abs(_day_of(line) - _day_of(start)) > _MAX_DURATION:
                 raise ValueError(value)
             event[line.name].params["RANGE"] = "THISANDFUTURE"
 
@@ -228,3 +252,147 @@ def _category(event: Any) -> str:
     if _OBSERVANCE.fullmatch(description):
         return description
     return str(event.get("CATEGORIES") or description)[:80]
+
+
+class Zones:
+    """Resolves the time zone names of one file.
+
+    icalendar's own lookup is not used, because it would share definitions between files.
+    """
+
+    def __init__(self, definitions: list[list[SourceLine]]) -> None:
+        self._found: dict[str, tzinfo] = {}
+        self._definitions = {
+            line.text.partition(":")[2].replace("\\", "").strip('"'): lines
+            for lines in definitions[:_MAX_DEFINITIONS]
+            for line in lines
+            if line.name == "TZID"
+        }
+
+    def get(self, name: str, line: SourceLine) -> tzinfo:
+        """Return the zone that ``line`` refers to. Raise TimetableError if it is unknown."""
+        if name not in self._found:
+            try:
+                self._found[name] = self._resolve(name)
+            except TimetableError as error:
+                line.refuse(str(error))
+        return self._found[name]
+
+    def _resolve(self, name: str) -> tzinfo:
+        # Some programs add a prefix: /mozilla.org/20070129_1/Europe/Berlin.
+        endings = ("/".join(name.split("/")[-count:]) for count in (3, 2))
+        for candidate in (WINDOWS_TO_OLSON.get(name, name), *endings):
+            if candidate in zone_names():
+                return zone(candidate)
+        return _defined(self._definitions.get(name, [])) or zone(parse_zone(name))
+
+
+def _defined(lines: list[SourceLine]) -> tzinfo | None:
+    rules = [line.value for line in lines if line.name == "RRULE"]
+    if len(lines) > _MAX_LINES or len(rules) > _MAX_RULES or not all(map(_YEARLY.fullmatch, rules)):
+        return None
+    kept = [f"{line.name}:{_value(line)}" for line in lines if line.name in _PROPERTIES]
+    found: tzinfo | None = None
+    with contextlib.suppress(ValueError, OverflowError):
+        found = tz.tzical(io.StringIO("\n".join([*kept[:1], "TZID:file", *kept[1:]]))).get()
+    return found
+
+
+def _value(line: SourceLine) -> str:
+    """Return the line's value, moving a very early DTSTART forward to _FIRST_RULE_YEAR.
+
+    This saves time: dateutil walks through every year of every rule for each time that it converts.
+    """
+    if line.name == "DTSTART" and "0001" <= line.value[:4] < _FIRST_RULE_YEAR:
+        return _FIRST_RULE_YEAR + line.value[4:]
+    return line.value
+
+
+def _check_expansion(events: Iterable[Block], horizon: date) -> None:
+    """Raise TimetableError if a rule is invalid or the events expand beyond the limits.
+
+    dateutil searches until the year 9999 for the next match of a rule and cannot be interrupted.
+    Each rule is therefore tried first in the last 400-year cycle of the calendar, which has the
+    same weekdays and leap years, and in which a search without a match ends soon.
+    """
+    budget = _Budget()
+    for event in events:
+        if "DTSTART" not in event.single:
+            event.begin.refuse(_("the event has no DTSTART. Add its first day."))
+        start = _day_of(event.single["DTSTART"])
+        budget.spend(event.begin, dates=1)
+        for line in event.repeated:
+            if line.name == "EXRULE":
+                line.refuse(_("EXRULE is not supported. List the dates in EXDATE."))
+            elif line.name == "RRULE":
+                budget.spend(line, rules=1)
+                _check_rule(line, start, horizon, budget)
+            else:
+                budget.spend(line, dates=line.value.count(",") + 1)
+
+
+def _day_of(line: SourceLine) -> date:
+    """Return the day of a date or date-time property. Raise TimetableError."""
+    try:
+        day = date.fromisoformat(line.value[:8])
+    except ValueError:
+        line.refuse(_("not a date. Write 20261225, 20261225T093000 or 20261225T093000Z."))
+    if not FIRST_YEAR <= day.year <= LAST_YEAR:
+        message = _("the year must be from %(first)d to %(last)d.")
+        line.refuse(message % {"first": FIRST_YEAR, "last": LAST_YEAR})
+    return day
+
+
+class _Budget:
+    def __init__(self) -> None:
+        self.dates = self.rules = self.cost = 0
+
+    def spend(self, line: SourceLine, *, dates: int = 0, rules: int = 0, cost: int = 0) -> None:
+        self.dates += dates
+        self.rules += rules
+        self.cost += cost
+        if self.dates > MAX_DATES:
+            message = _(
+                "the file has more than %(limit)d dates. Split it, or end its rules sooner."
+            )
+            line.refuse(message % {"limit": MAX_DATES})
+        if self.rules > MAX_RULES or self.cost > _MAX_COST:
+            line.refuse(_("the file has too many recurrence rules to expand. Split it."))
+
+
+def _check_rule(line: SourceLine, start: date, horizon: date, budget: _Budget) -> None:
+    parts = dict(part.partition("=")[::2] for part in line.value.split(";") if part)
+    times = "".join(parts.get(name, "") for name in ("BYHOUR", "BYMINUTE", "BYSECOND"))
+    if parts.get("FREQ") in ("HOURLY", "MINUTELY", "SECONDLY") or "," in times:
+        line.refuse(_("the event repeats more than once a day. Use FREQ=DAILY or longer."))
+    positions = len(parts["BYSETPOS"].split(",")) if "BYSETPOS" in parts else 0
+    if positions > _MAX_POSITIONS or len(line.value) > _MAX_RULE_LENGTH:
+        line.refuse(_("the recurrence rule is too complex. Split it into several events."))
+    day_cost = _DAY_COST.get(parts.get("FREQ", ""), 1) * (1 + positions)
+    try:
+        found = _search(parts, start, horizon)
+    except (ValueError, TypeError, LookupError, OverflowError):
+        line.refuse(_("the recurrence rule is not valid. Check it against RFC 5545."))
+    if found is None:
+        line.refuse(_("the recurrence rule never matches a later date. Correct or remove it."))
+    dates, days = found
+    budget.spend(line, dates=max(dates - 1, 0), cost=days * day_cost)
+
+
+def _search(parts: dict[str, str], start: date, horizon: date) -> tuple[int, int] | None:
+    """Expand a recurrence rule up to ``horizon``, to measure what that costs.
+
+    Return the number of matches and of days searched, or None if the rule runs out of matches
+    before it reaches its COUNT or the horizon.
+    """
+    count = min(int(parts.get("COUNT", MAX_DATES + 1)), MAX_DATES + 1)
+    if count < 1 or not 1 <= int(parts.get("INTERVAL", 1)) <= 1000:
+        raise ValueError(parts)
+    if "UNTIL" in parts:
+        horizon = min(horizon, date.fromisoformat(parts["UNTIL"][:8]))
+    endless = ";".join(f"{name}={parts[name]}" for name in parts.keys() - {"COUNT", "UNTIL"})
+    first = datetime.combine(start + _SHIFT, time.min)
+    for seen, at in enumerate(rrulestr(endless, dtstart=first)):
+        if seen >= count or at.date() - _SHIFT > horizon:
+            return seen, (at - first).days
+    return None

@@ -26,6 +26,8 @@ MICROSECOND = timedelta(microseconds=1)
 _CACHE_SIZE = 32_768
 _DAY = 86_400
 _DIGITS = bytes.maketrans(b"01", b"\x00\x01")
+# A year contains every month, and both changes of daylight saving time.
+_COMPARED_DAYS = 366
 
 
 class Timetable(abc.ABC):
@@ -349,3 +351,25 @@ def mark_seconds(rules: Iterable[Timetable], start: int, end: int) -> bytearray:
         elif isinstance(rule, Once) and start < epoch_seconds(rule.at) <= end:
             marks[epoch_seconds(rule.at) - start - 1] = 1
     return marks
+
+
+def have_same_times(one: Timetable, other: Timetable, now: datetime) -> bool:
+    """Return whether both have the same next occurrence, and the same ones for a year from then.
+
+    Neither timetable may have a holiday calendar.
+    """
+    first = one.next_after(now)
+    if first is None or first != other.next_after(now):
+        return False
+    return one == other or _agree_from(one, other, first)
+
+
+@functools.lru_cache(maxsize=1024)
+def _agree_from(one: Timetable, other: Timetable, first: datetime) -> bool:
+    if isinstance(one, Once) or isinstance(other, Once):
+        return one.next_after(first) == other.next_after(first)
+    ones, others, start = list(parts(one)), list(parts(other)), epoch_seconds(first)
+    return all(
+        mark_seconds(ones, day, day + _DAY) == mark_seconds(others, day, day + _DAY)
+        for day in range(start, start + _COMPARED_DAYS * _DAY, _DAY)
+    )

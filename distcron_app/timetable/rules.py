@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import calendar
-import dataclasses
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
@@ -198,8 +197,6 @@ def plan(
     catchup_window: timedelta | None = None,
     catchup_max: int = DEFAULT_CATCHUP_MAX,
     ends_at: datetime | None = None,
-    max_runs: int | None = None,
-    runs_so_far: int = 0,
 ) -> Plan:
     """Decide which of the occurrences from ``due_from`` to ``now`` run.
 
@@ -209,40 +206,10 @@ def plan(
        order, and "skip" drops all that are beyond the grace period.
     3. ``next`` is the first undecided occurrence, or None after ``ends_at``. It comes from the
        timetable, so late runs cause no drift.
-    4. Once ``max_runs`` is reached, including ``runs_so_far``, ``next`` is None.
 
     ``catchup_window`` defaults to the timetable's period, clamped to between 5 minutes and 24
     hours. The cost grows with the months of downtime, not the number of occurrences.
     """
-    remaining = runs_left(max_runs, runs_so_far)
-    if remaining == 0:
-        return Plan(run=None, next=None)
-    planned = _unlimited_plan(
-        timetable,
-        due_from=due_from,
-        now=now,
-        misfire_grace=misfire_grace,
-        misfire=misfire,
-        catchup_window=catchup_window,
-        catchup_max=catchup_max,
-        ends_at=ends_at,
-    )
-    if remaining is None or planned.run is None or remaining > 1 + len(planned.then):
-        return planned
-    return dataclasses.replace(planned, then=planned.then[: remaining - 1], next=None)
-
-
-def _unlimited_plan(
-    timetable: Timetable,
-    *,
-    due_from: datetime,
-    now: datetime,
-    misfire_grace: timedelta,
-    misfire: str,
-    catchup_window: timedelta | None,
-    catchup_max: int,
-    ends_at: datetime | None,
-) -> Plan:
     due_from, now = as_utc(due_from), as_utc(now)
     until = now if ends_at is None else min(now, as_utc(ends_at))
     if due_from > until:

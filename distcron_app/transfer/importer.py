@@ -38,7 +38,6 @@ from distcron_app.models import (
     normalization,
 )
 from distcron_app.models.schedule_batches import ROWS_PER_TRANSACTION
-from distcron_app.models.schedule_validation import ONLY_ENQUEUED
 from distcron_app.operations.actor import Actor
 from distcron_app.operations.links import LinkChange
 from distcron_app.operations.saving import Write, keep_arguments, prepare_write, save_with_audit
@@ -209,21 +208,14 @@ class _Lookups:
 
 
 def import_schedules(
-    wanted: Sequence[ImportEntry],
-    author: Actor,
-    *,
-    dry_run: bool = False,
-    coming_calendars: Collection[str] = (),
-    should_continue: Callable[[int], bool] = lambda count: True,
+    wanted: Sequence[ImportEntry], author: Actor, *, dry_run: bool = False
 ) -> list[ImportResult]:
     """Create or update a schedule for each entry, then their chain links.
 
-    Each batch is one transaction. ``should_continue`` receives the count as each entry joins its
-    batch, and returns False to make that entry the last. For a schedule defined in code, only
-    OVERRIDABLE_FIELDS may change. A dry run assumes that ``coming_calendars`` exist. Permissions
-    are not checked. Raise StaleVersion if a schedule was edited concurrently.
+    Each batch is one transaction. For a schedule defined in code, only OVERRIDABLE_FIELDS may
+    change. Permissions are not checked. Raise StaleVersion if a schedule was edited concurrently.
     """
-    results = import_rows(wanted, author, coming_calendars, should_continue, dry_run=dry_run)
+    results = import_rows(wanted, author, dry_run=dry_run)
     return update_links(results, author, dry_run=dry_run)
 
 
@@ -235,7 +227,11 @@ def import_rows(
     *,
     dry_run: bool,
 ) -> list[ImportResult]:
-    """Like ``import_schedules()``, but without changing any chain links."""
+    """Like ``import_schedules()``, but without changing any chain links.
+
+    ``should_continue`` receives the count as each entry joins its batch, and returns False to make
+    that entry the last. A dry run assumes that ``coming_calendars`` exist.
+    """
     results: list[ImportResult] = []
     seen: set[str] = set()
     batch: list[ImportEntry] = []
@@ -361,8 +357,9 @@ def _prepare(
     dry_run: bool,
 ) -> _Prepared:
     """Validate an entry; return its result and the write to save, or None if it is refused."""
-    if stored is not None and stored.is_task:
-        return _refused(entry, stored, (FieldError("key", "invalid", str(ONLY_ENQUEUED)),)), None
+    if stored is not None and not stored.workload.allows("edit"):
+        refusal = FieldError("key", "invalid", str(stored.workload.refusal))
+        return _refused(entry, stored, (refusal,)), None
     if stored is not None and stored.is_in_code:
         if refused := _refuse_fields_in_code(entry, stored):
             return refused, None

@@ -10,7 +10,7 @@ import dataclasses
 import json
 import re
 from collections.abc import Iterator, Sequence
-from typing import Any, NoReturn
+from typing import IO, Any, NoReturn
 
 from django.utils.translation import gettext as _
 
@@ -255,3 +255,14 @@ def _scalar(event: Any) -> Any:
 def _fail(event: Any, problem: str) -> NoReturn:
     values = {"number": event.start_mark.line + 1, "problem": problem}
     raise ValueError(_("Line %(number)d: %(problem)s") % values)
+
+
+def read_bytes(stream: IO[Any], limit: int) -> bytes:
+    """Return the content of a stream. Raise ValueError if it is longer than ``limit``."""
+    content = getattr(stream, "buffer", stream).read(limit + 1)
+    data: bytes = content.encode() if isinstance(content, str) else content
+    if len(data) > limit:
+        raise ValueError(_("The file is larger than %d MB. Split it.") % (limit >> 20))
+    if max(data.count(b"\n"), data.count(b"\r")) > MAX_ITEMS:
+        raise ValueError(_("The document has more than %d lines or items. Split it.") % MAX_ITEMS)
+    return data

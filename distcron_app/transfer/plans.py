@@ -1,10 +1,10 @@
-"""Plan an import without writing, then apply exactly that plan."""
+"""Plan an import without writing, apply exactly that plan, and find what has left its source."""
 
 from __future__ import annotations
 
 import dataclasses
 from collections import defaultdict
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 
 from django.utils.translation import gettext as _
 
@@ -102,3 +102,17 @@ def _needs_write(entry: ImportResult) -> bool:
     if entry.outcome == "unchanged" and entry.before is not None:
         return entry.wanted.imported_from not in (None, entry.before.imported_from)
     return entry.is_accepted
+
+
+def removed_schedules(unmatched: Iterable[Schedule]) -> tuple[Schedule, ...]:
+    """Return the unmatched schedules that an import reports as removed, sorted by key.
+
+    Finished schedules are left out, because schedulers delete a one-off entry after its run.
+    """
+    rows = (row for row in unmatched if row.state != Schedule.State.EXHAUSTED)
+    return tuple(sorted(rows, key=lambda row: row.key))
+
+
+def unpaused(removed: Iterable[Schedule]) -> list[Schedule]:
+    """Return the removed schedules that still need to be paused."""
+    return [row for row in removed if row.state != Schedule.State.PAUSED]

@@ -14,6 +14,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.db import atomic
 from distcron_app.jobs import registry
+from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle import audit
 from distcron_app.models import DEFINED_FIELDS, Schedule
 from distcron_app.operations.actor import Actor
@@ -48,7 +49,7 @@ def store_task_schedules(actor: str, jobs: Iterable[registry.Job] | None = None)
 
 def _is_outdated(stored: Schedule, row: Schedule) -> bool:
     differs = any(getattr(stored, name) != getattr(row, name) for name in _FIELDS)
-    return differs and stored.is_task
+    return differs and stored.workload is TASKS
 
 
 def _store(defined: Schedule, actor: str) -> None:

@@ -12,7 +12,7 @@ from distcron_app import cron, job, lifecycle, once, schedules
 from distcron_app.checks.doctor.schedules import check_schedules
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config, setting_errors
-from distcron_app.contrib.sentry_monitors import monitored_schedule
+from distcron_app.contrib.sentry import monitored_schedule
 from distcron_app.database.instants import database_now
 from distcron_app.models import (
     AuditEntry,

@@ -51,7 +51,7 @@ from distcron_app.scheduler.workers.fork_safety import forking
 from distcron_app.scheduler.workers.worker_side import dedicated
 from distcron_app.task_backend import framework
 from distcron_app.testing import run_job
-from distcron_app.transfer.other_schedulers import calls, celery_beat_settings
+from distcron_app.transfer.other_schedulers import calls, celery_beat_tasks
 from distcron_app.transfer.other_schedulers.scheduler_tables import UnsupportedRow
 from tests.celery_apps import forget_celery_apps
 from tests.code import Code
@@ -421,8 +421,8 @@ def celery_fixups(monkeypatch):
 
 @listed(CONTRACTS, "crontab._orig_minute")
 def crontab_source(monkeypatch):
-    for name in celery_beat_settings.CRONTAB_FIELDS:
-        assert celery_beat_settings._crontab_field(crontab(**{name: "1-3"}), name) == "1-3"
+    for name in celery_beat_tasks.CRONTAB_FIELDS:
+        assert celery_beat_tasks._crontab_field(crontab(**{name: "1-3"}), name) == "1-3"
 
 
 @listed(FALLBACKS, "Logger.callHandlers")
@@ -575,7 +575,7 @@ def without_celery_fixups(monkeypatch):
 def without_crontab_source(monkeypatch):
     schedule = crontab(minute="1-3")
     del schedule._orig_minute
-    assert celery_beat_settings._crontab_field(schedule, "minute") == "1,2,3"
+    assert celery_beat_tasks._crontab_field(schedule, "minute") == "1,2,3"
 
 
 if sys.version_info < (3, 14):

@@ -17,7 +17,7 @@ ROOT = Path(__file__).resolve().parents[2]
 START_UP = {
     *("apps", "clock", "errors", "formatting", "language", "lazy", "private_apis"),
     *("admin", "conf", "database", "db", "jobs", "models", "platforms", "urls"),
-    *("checks.environments", "checks.middleware", "checks.settings", "checks.tasks"),
+    "checks.settings",
     *(
         "queries.scheduling.reasons",
         "queries.history.shutdowns",

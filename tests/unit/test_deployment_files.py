@@ -18,7 +18,7 @@ from distcron_app.checks.doctor.shutdown import (
     systemd_service,
 )
 from distcron_app.conf import Config, consistency_errors
-from distcron_app.conf.constants import CANCEL_GRACE_SECONDS
+from distcron_app.conf.defaults import CANCEL_GRACE_SECONDS
 from distcron_app.management.commands.runscheduler import Command
 from distcron_app.queries.findings import OK
 from project.static_files import HashedFiles

@@ -15,7 +15,7 @@ from pathlib import Path
 from django.utils.translation import gettext as _
 
 from distcron_app.conf import Config
-from distcron_app.conf.constants import CANCEL_GRACE_SECONDS
+from distcron_app.conf.defaults import CANCEL_GRACE_SECONDS
 from distcron_app.formatting import format_duration
 from distcron_app.jobs import registry
 from distcron_app.models import Node, Schedule

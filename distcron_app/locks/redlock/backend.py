@@ -14,22 +14,23 @@ from distcron_app.clock import Clock
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks import scripts
 from distcron_app.locks.base import Lease, LockBackend, LockInfo, validate_ttl
-from distcron_app.locks.redlock.ballots import (
+from distcron_app.locks.redlock.instances import (
     Ballot,
+    InstanceGroup,
     Tally,
     cast_ballots,
     majority_holder,
     refused,
     tally,
 )
-from distcron_app.locks.redlock.instances import InstanceGroup
-from distcron_app.locks.redlock.restart_guard import (
+from distcron_app.locks.redlock.voters import (
     GUARDED_ACQUIRE,
     GUARDED_PROBE,
+    InstanceStatus,
     NotVoting,
+    Voter,
     with_guard_arguments,
 )
-from distcron_app.locks.redlock.voters import InstanceStatus, Voter
 from distcron_app.locks.scripts import Owner, ScriptCall, build_calls
 
 # The instances' clock rates may differ by 1%, and their expiry has a precision of 2 ms.
@@ -37,7 +38,6 @@ _DRIFT_FACTOR = 0.01
 _DRIFT_MS = 2
 # Retry delays vary by up to 50%, so that contenders that split the vote do not collide again.
 _JITTER = 0.5
-_PROBE_TTL_MS = 1000
 # The shortest hold that release_after() requests. A shorter one could end before the votes arrive,
 # and would look like a lost lease.
 _MIN_HOLD_MS = 250
@@ -174,7 +174,7 @@ class RedlockBackend(LockBackend):
 
         If replies are late, a released name may be missing from the result.
         """
-        owners = _owners(leases)
+        owners = scripts.owners_of(leases)
         calls = build_calls(scripts.RELEASE, self._namespace, owners)
         ballots = self._instances.broadcast(calls, quorum=self.quorum)
         for voter, ballot in zip(self._voters, ballots, strict=True):
@@ -243,7 +243,7 @@ class RedlockBackend(LockBackend):
         return Tally(won, lost, split)
 
     def _extend(self, leases: Collection[Lease], ttl_ms: int) -> dict[str, Lease]:
-        owners = _owners(leases)
+        owners = scripts.owners_of(leases)
         expires_at = lease_end(self._clock.monotonic(), ttl_ms)
         calls = build_calls(scripts.RENEW, self._namespace, owners, str(ttl_ms))
         replies = self._instances.broadcast(calls, owners, quorum=self.quorum)
@@ -265,7 +265,7 @@ class RedlockBackend(LockBackend):
 
     def _probe(self, quorum: int | None) -> list[Ballot]:
         key = scripts.probe_key(self._namespace)
-        call = ScriptCall(GUARDED_PROBE, 1, [key, str(_PROBE_TTL_MS)])
+        call = ScriptCall(GUARDED_PROBE, 1, [key, str(scripts.PROBE_TTL_MS)])
         call = with_guard_arguments(call, self._namespace, self._rejoin_ms)
         return self._instances.broadcast([call], quorum=quorum, is_vote=True)
 
@@ -309,10 +309,6 @@ def _status(voter: Voter, ballot: Ballot) -> InstanceStatus:
     if isinstance(ballot, NotVoting):
         return InstanceStatus(alias=voter.alias, state="kept out", cause=text)
     return InstanceStatus(alias=voter.alias, state="down", cause=f"{type(ballot).__name__}: {text}")
-
-
-def _owners(leases: Iterable[Lease]) -> list[Owner]:
-    return [(lease.name, lease.owner_token) for lease in leases]
 
 
 def _leases(owners: Iterable[Owner], expires_at: float) -> dict[str, Lease]:

@@ -12,10 +12,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
 from distcron_app.jobs import registry
-from distcron_app.management.cli.arguments import (
-    add_shared_filters,
-    filter_text,
-)
+from distcron_app.management.cli.arguments import add_shared_filters, filter_text
 from distcron_app.management.cli.exits import INTERRUPTED, PARTIAL, USAGE, Exit
 from distcron_app.management.cli.lookup import (
     actor_kwargs,

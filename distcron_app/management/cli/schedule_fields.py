@@ -1,4 +1,4 @@
-"""Parse and display schedule fields for ``add``, ``edit`` and ``next``."""
+"""Parse and show schedule fields and job arguments for ``add``, ``edit``, ``run`` and ``next``."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import contextlib
 import copy
 import json
 import shutil
-from collections.abc import Iterable, Sequence
-from datetime import UTC, datetime
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import UTC, datetime, tzinfo
 from typing import Any
 
 from django.core.management.base import CommandParser
@@ -15,15 +15,20 @@ from django.db import models
 from django.utils.translation import gettext as _
 
 from distcron_app.database.instants import InstantField, database_now
-from distcron_app.errors import TimetableError
+from distcron_app.errors import InvalidArguments, TimetableError
 from distcron_app.formatting import format_relative
+from distcron_app.jobs import registry
+from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
+from distcron_app.jobs.conversion import TEXT_KINDS, Parameter
 from distcron_app.management.cli.arguments import add_pairs
 from distcron_app.management.cli.exits import USAGE, Exit
 from distcron_app.management.cli.lookup import actor_name, permitted_user
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.console import Console, wrap
+from distcron_app.management.cli.output.times import zone_for_times
 from distcron_app.models import Schedule, default_timezone
 from distcron_app.operations.actor import Actor
+from distcron_app.parsing.arguments import parse_argument
 from distcron_app.parsing.datetimes import parse_datetime, to_utc
 from distcron_app.queries.scheduling.duplicates import Outline, find_duplicates
 from distcron_app.queries.scheduling.schedules import (
@@ -212,3 +217,59 @@ def _error_marker(expression: str, error: TimetableError) -> str:
         if text[error.position : end] == error.token and text.isprintable():
             return f"  {text}\n  {' ' * error.position}{'^' * len(error.token)}"
     return ""
+
+
+def merge_arguments(
+    schedule: Schedule, text: str | None, named: Mapping[str, str]
+) -> dict[str, Any] | None:
+    """Apply ``--arguments`` (``text``) and ``--arg`` (``named``) to the schedule's arguments.
+
+    Return None if neither was given.
+    """
+    if text is None and not named:
+        return None
+    job = registry.get(schedule.job)
+    if text is not None and not named:
+        return job.parse(text)
+    parameters = {parameter.name: parameter for parameter in job.parameters}
+    tz = zone_for_times(schedule.timezone)
+    converted = {name: _convert(parameters.get(name), value, tz) for name, value in named.items()}
+    if job.name == MANAGEMENT_COMMAND and not isinstance(converted.get("args"), list | None):
+        message = _(
+            'must be a JSON list such as ["--region", "us"]. To save options with a schedule, you '
+            'can also write them in its job name: "manage.py NAME --region us".'
+        )
+        raise InvalidArguments(job.name, {"args": message})
+    base = dict(schedule.arguments) if text is None else _json_object(job, text)
+    return job.dump(base | converted)
+
+
+def _json_object(job: registry.Job, text: str) -> dict[str, Any]:
+    """Parse ``--arguments`` without validation, since ``--arg`` may supply missing values."""
+    try:
+        arguments = json.loads(text)
+    except (ValueError, RecursionError):
+        return job.parse(text)  # This raises an error that includes the position of the mistake.
+    return arguments if isinstance(arguments, dict) else job.dump(arguments)
+
+
+def _convert(parameter: Parameter | None, text: str, tz: tzinfo) -> Any:
+    """Convert ``text`` to the parameter's JSON type.
+
+    Invalid values stay strings, so that the job's validation reports them.
+    """
+    kind = parameter.type.kind if parameter else "json"
+    if parameter and parameter.type.is_nullable and text == "null":
+        return None
+    if (value := parse_argument(kind, text, tz)) is not None:
+        return value
+    # A path goes on to the JSON parser below, because it may be given as a JSON string.
+    if kind in TEXT_KINDS and kind != "Path":
+        return text
+    if parameter and kind == "choice":
+        forms = (form for form, _member in parameter.type.choices)
+        return next((form for form in forms if str(form) == text), text)
+    try:
+        return json.loads(text)
+    except (ValueError, RecursionError):
+        return text

@@ -14,11 +14,7 @@ from django.utils.translation import ngettext
 from distcron_app.database.instants import database_now
 from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.management.cli.exits import INTERRUPTED, PARTIAL, USAGE, Exit
-from distcron_app.management.cli.lookup import (
-    SCHEDULE_FILTERS,
-    filter_schedules,
-    find_schedules,
-)
+from distcron_app.management.cli.lookup import SCHEDULE_FILTERS, filter_schedules, find_schedules
 from distcron_app.management.cli.output import states, times
 from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.management.cli.output.progress import current_command_line, work_through

@@ -5,11 +5,7 @@ from __future__ import annotations
 from django.utils.translation import gettext as _
 
 from distcron_app.conf import get_config
-from distcron_app.conf.constants import (
-    CANCEL_GRACE_SECONDS,
-    LONG_DRAIN_SECONDS,
-    SHORT_DRAIN_SECONDS,
-)
+from distcron_app.conf.defaults import CANCEL_GRACE_SECONDS, LONG_DRAIN_SECONDS, SHORT_DRAIN_SECONDS
 from distcron_app.models import Node, Run
 
 _MAX_NAMED = 10

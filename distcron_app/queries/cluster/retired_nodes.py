@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from distcron_app.conf.constants import SHORT_DRAIN_SECONDS
+from distcron_app.conf.defaults import SHORT_DRAIN_SECONDS
 from distcron_app.locks.base import schedule_lock_name, scope_lock_name
 from distcron_app.models import Node, Run
 

@@ -38,8 +38,7 @@ from distcron_app.jobs.secrets.masking import masked_arguments
 from distcron_app.models import Schedule
 from distcron_app.models.schedule_fields import TIMETABLE_FIELDS
 from distcron_app.models.timetables import timetable_of
-from distcron_app.timetable.comparison import have_same_times
-from distcron_app.timetable.kinds import Timetable
+from distcron_app.timetable.kinds import Timetable, have_same_times
 
 _CALL_FIELDS = ("job", "queue", "arguments")
 # Only an edit of one of these fields can turn a schedule into a duplicate.

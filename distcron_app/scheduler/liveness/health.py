@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock, backoff_seconds
-from distcron_app.conf.constants import CLOCK_OFFSET_ALERT_MS
+from distcron_app.conf.defaults import CLOCK_OFFSET_ALERT_MS
 from distcron_app.database.error_kinds import (
     describe_failure,
     is_contention,

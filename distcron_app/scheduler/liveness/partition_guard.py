@@ -25,7 +25,7 @@ from distcron_app.errors import ConfigurationError, LockUnavailable
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.locks.base import Lease, LockBackend, liveness_lock_name
 from distcron_app.locks.levels import level_names, part_backends
-from distcron_app.locks.none import NoLockBackend
+from distcron_app.locks.memory import NoLockBackend
 
 logger = logging.getLogger("distcron.keeper")
 

@@ -1,11 +1,12 @@
-"""Warnings about a timetable or one of its occurrences, in the active language.
+"""Warnings about a timetable or one of its occurrences, and fixes for them, translated.
 
 Each has a code, so that callers need not match text. Statistics from the database are passed in.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import re
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
@@ -23,10 +24,12 @@ from distcron_app.timetable.rules import ClockChange, clock_change
 from distcron_app.timetable.text.outlines import outline
 from distcron_app.timetable.text.phrases import (
     clock_time,
+    describe_interval,
     format_ranges,
     join_or,
     long_date,
     ordinal,
+    weekday_name,
 )
 
 RARE = timedelta(days=400)
@@ -40,6 +43,9 @@ _FAR_FUTURE = datetime(9999, 1, 1, tzinfo=UTC)  # leaves room for any UTC offset
 _SAMPLE_SIZE = 10
 # The number of values in the minute, hour, month and weekday fields, by field index.
 _CYCLES = {0: 60, 1: 24, 3: 12, 4: 7}
+# The start jitter to suggest if many schedules start in the same second (a "herd").
+_SPREAD_SECONDS = 60
+_LONGEST_DAY = "31"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -304,3 +310,66 @@ def _check_herd(others: int) -> Iterator[TimetableWarning]:
             others,
         )
         yield TimetableWarning(code="herd", text=message % {"count": others})
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SuggestedFix:
+    """A button label and the form values that it sets."""
+
+    label: str
+    values: Mapping[str, str]
+
+
+def suggest_fix(code: str, timetable: Timetable) -> SuggestedFix | None:
+    """Return the fix for a warning code, or None if there is no obvious one.
+
+    Changes to the expression are suggested only if the schedule has a single cron expression.
+    """
+    if code == "herd":
+        label = _("Add %(seconds)d s of start jitter") % {"seconds": _SPREAD_SECONDS}
+        return SuggestedFix(label=label, values={"spread_seconds": str(_SPREAD_SECONDS)})
+    if not isinstance(timetable, Cron):
+        return None
+    columns = canonical(timetable.expression).split(" ")
+    if code == "either":
+        return _require_both(columns)
+    if code == "uneven":
+        return _use_interval(columns)
+    return _use_last_day(columns) if code == "missing_days" else None
+
+
+def _require_both(columns: list[str]) -> SuggestedFix:
+    weekdays = f"{cron_grammar.AND}{columns[4]}"
+    return _cron_fix(_("Require both to match"), [*columns[:4], weekdays])
+
+
+def _use_interval(columns: list[str]) -> SuggestedFix | None:
+    """Suggest an interval instead of a step that does not divide the hour or day."""
+    minute, hour, *days = columns
+    if days != ["*"] * 3:
+        return None
+    seconds = 0
+    if (step := re.fullmatch(r"(?:\*|0-59)/([0-9]+)", minute)) and hour == "*":
+        seconds = int(step[1]) * 60
+    elif (step := re.fullmatch(r"(?:\*|0-23)/([0-9]+)", hour)) and minute.isdigit():
+        seconds = int(step[1]) * 3600
+    values = {"kind": "interval", "interval_seconds": str(seconds)}
+    return SuggestedFix(label=describe_interval(seconds), values=values) if seconds else None
+
+
+def _use_last_day(columns: list[str]) -> SuggestedFix | None:
+    """Suggest the last day or weekday instead of one that some months do not have."""
+    days = columns[2].split(",")
+    if _LONGEST_DAY in days:
+        kept = [day for day in days if day not in (_LONGEST_DAY, "l")]
+        day = ",".join([*kept, "L"])
+        return _cron_fix(_("Last day of the month"), [*columns[:2], day, *columns[3:]])
+    (term, *others) = cron_grammar.terms(" ".join(columns))[4]
+    if others or term.nth != _FIFTH:
+        return None
+    label = _("Last %(weekday)s of the month") % {"weekday": weekday_name(term.number or 7)}
+    return _cron_fix(label, [*columns[:4], f"L{term.number}"])
+
+
+def _cron_fix(label: str, columns: list[str]) -> SuggestedFix:
+    return SuggestedFix(label=label, values={"kind": "cron", "cron": " ".join(columns)})

@@ -8,7 +8,9 @@ import re
 import shlex
 import shutil
 import string
+import sys
 from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
 from django.conf import settings
@@ -18,7 +20,6 @@ from django.utils.translation import gettext as _
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
 from distcron_app.jobs.commands.shell_environment import HOME
 from distcron_app.timetable.crontab import CrontabLine
-from distcron_app.transfer.crontab.entry_points import manage_call, may_call_manage
 from distcron_app.transfer.crontab.shell_syntax import (
     MAX_WORD_LENGTH,
     UNKNOWN,
@@ -30,8 +31,7 @@ from distcron_app.transfer.crontab.shell_syntax import (
     simple_commands,
     tokenize,
 )
-from distcron_app.transfer.crontab.wrapper_policies import LOCK_PROGRAMS
-from distcron_app.transfer.crontab.wrappers import Wrapped, unwrap
+from distcron_app.transfer.crontab.wrappers import LOCK_PROGRAMS, Wrapped, unwrap
 
 CRON_PATH = "/usr/bin:/bin"
 ASSIGNMENT = re.compile(r"[A-Za-z_]\w*=", re.ASCII)
@@ -53,6 +53,10 @@ _STARTUP_VARIABLES = frozenset({"PATH", "HOME", "VIRTUAL_ENV", "PYTHONUNBUFFERED
 _LOG_FILTERS = frozenset({"logger", "tee", "ts", "cat", "systemd-cat", "cronolog", "rotatelogs"})
 _LOG_FILE = re.compile(r"^/dev/|^/proc/|(?<![a-z])log|\.(out|err)$", re.IGNORECASE)
 _DATA_FILE = re.compile(r"\.(jsonl?|csv|tsv|xml|sql|html?|ya?ml|gz|dump|ics|pdf|prom)$")
+_PYTHON = re.compile(r"(python|pypy)[\d.]*|\0")
+_SCRIPTS = frozenset({"manage.py", "django-admin", "django-admin.py"})
+_MODULES = frozenset({"django", "manage"})
+_SCRIPT_BYTES = 65_536
 
 
 class ProgramNotFound(NeedsShell):
@@ -282,7 +286,7 @@ class _ManagementReader:
     ) -> None:
         assigned, words = _split_assignments(words)
         self._assigned |= assigned
-        if call := manage_call(words):
+        if call := _manage_call(words):
             self.manage_path = posixpath.normpath(posixpath.join(self._state.directory, call[0]))
             arguments = self._arguments(call[1:], command)
             operator = command.operator
@@ -294,7 +298,7 @@ class _ManagementReader:
                     wrappers=wrappers,
                 )
             )
-        elif may_call_manage(words) and (wrapped := unwrap(words)):
+        elif _may_call_manage(words) and (wrapped := unwrap(words)):
             wrappers = (*wrappers, *self._keep_wrapper(wrapped))
             if wrapped.script:
                 self.read(wrapped.script, command.operator, wrappers)
@@ -409,3 +413,52 @@ def _settings_notes(module: str | None) -> list[str]:
     if not module or module == settings.SETTINGS_MODULE:
         return []
     return [_("Runs with the node's settings, not with %s.") % module]
+
+
+def _manage_call(words: Sequence[str]) -> Sequence[str]:
+    """Return the words from ``manage.py`` on, or nothing if they start another program.
+
+    A script or module with a name other than Django's usual ones is only recognized if one of the
+    project's management commands follows it.
+    """
+    is_module = False
+    if words and _PYTHON.fullmatch(posixpath.basename(words[0])):
+        words = words[1:]
+        while words and words[0].startswith("-") and words[0] != "-c" and not is_module:
+            is_module = words[0] == "-m"
+            words = words[2:] if words[0] in ("-W", "-X") else words[1:]
+    name = posixpath.basename(words[0]).lstrip(UNKNOWN) if words else ""
+    if name in (_MODULES if is_module else _SCRIPTS):
+        return words
+    if len(words) < 2 or words[1] not in get_commands():
+        return ()
+    script = f"{name}.py" if is_module else name
+    return words if name in _own_names() or _is_manage_script(script) else ()
+
+
+def _may_call_manage(words: Sequence[str]) -> bool:
+    """Return whether a wrapper's words are worth searching for a management command."""
+    text = " ".join(words)
+    is_named = any(hint in text for hint in ("manage", "django", "$"))
+    return is_named or not get_commands().keys().isdisjoint(re.findall(r"[\w-]+", text))
+
+
+def _own_names() -> set[str]:
+    """Return the project's package, and the module or script that started this process."""
+    package = (settings.SETTINGS_MODULE or "").partition(".")[0]
+    main = getattr(sys.modules["__main__"], "__spec__", None)
+    started = main.name.removesuffix(".__main__") if main else Path(sys.argv[0]).name
+    return {package, f"{package}.manage", started} - {"", "-c"}
+
+
+def _is_manage_script(name: str) -> bool:
+    """Return whether the project's directory has a script of this name that starts Django."""
+    for directory in (Path(sys.argv[0]).parent, getattr(settings, "BASE_DIR", ".")):
+        path = Path(str(directory), name)
+        try:
+            if path.is_file():
+                with path.open("rb") as script:
+                    return b"execute_from_command_line" in script.read(_SCRIPT_BYTES)
+        except OSError:
+            continue
+    return False

@@ -33,8 +33,7 @@ from distcron_app.transfer.crontab.shell_syntax import (
     ShellSyntaxError,
     tokenize,
 )
-from distcron_app.transfer.crontab.wrapper_policies import LockKeys, locks_of, policies
-from distcron_app.transfer.crontab.wrappers import Wrapped
+from distcron_app.transfer.crontab.wrappers import LockKeys, Wrapped, locks_of, policies
 
 _USER_NAME = re.compile(r"[A-Za-z_][\w.-]*", re.ASCII)
 _COMMON_USERS = frozenset(

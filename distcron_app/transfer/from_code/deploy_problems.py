@@ -8,7 +8,8 @@ older code.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Collection, Iterator, Mapping, Sequence
+import logging
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Literal
 
 from django.db.models import Count
@@ -21,9 +22,15 @@ from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.models import Calendar, Node, Schedule, ScheduleQuerySet
 from distcron_app.operations.link_plans import LinkRequest, plan_links
 from distcron_app.queries.cluster.old_code import is_foreign
-from distcron_app.transfer.from_code.code_comparison import compare, is_applied, sync_errors
-from distcron_app.transfer.from_code.code_links import after_problems
+from distcron_app.transfer.from_code.code_comparison import (
+    after_problems,
+    compare,
+    is_applied,
+    sync_errors,
+)
 from distcron_app.transfer.from_code.code_schedules import CodeSchedule, code_schedules
+
+logger = logging.getLogger("distcron.sync")
 
 _MAX_KEYS = 3  # The number of schedule keys that are named for each unknown job.
 
@@ -45,6 +52,18 @@ class DeployProblem:
 
     def __str__(self) -> str:
         return f"{self.text} {self.fix}"
+
+
+def for_warning(find: Callable[[], list[DeployProblem]]) -> list[DeployProblem]:
+    """Call ``find``, and only log an error, because a warning must not fail a deploy or a start.
+
+    The search runs the project's validators, which may raise anything.
+    """
+    try:
+        return find()
+    except Exception:
+        logger.exception("deploy_check_failed")
+        return []
 
 
 def find_problems(queues: Collection[str] = ()) -> list[DeployProblem]:

@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+import functools
+import json
+import zlib
+from collections import defaultdict
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
@@ -20,46 +24,46 @@ from distcron_app.db import atomic
 from distcron_app.errors import TimetableError
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
-from distcron_app.models import Schedule
+from distcron_app.jobs.workloads import SCHEDULES
+from distcron_app.models import AuditEntry, Schedule
 from distcron_app.transfer.allowlists import missing_entries
 from distcron_app.transfer.importer import ImportEntry
 from distcron_app.transfer.keys import KeyAllocator
 from distcron_app.transfer.other_schedulers.calls import Draft, UnsupportedRow
-from distcron_app.transfer.other_schedulers.celery_beat_settings import (
+from distcron_app.transfer.other_schedulers.celery_beat_tasks import (
+    CRONTAB_FIELDS,
     has_settings,
     static_entries,
     translate_entry,
+    translate_task,
 )
-from distcron_app.transfer.other_schedulers.celery_beat_tasks import CRONTAB_FIELDS, translate_task
 from distcron_app.transfer.other_schedulers.django_q_schedules import translate_schedule
-from distcron_app.transfer.other_schedulers.row_matching import (
-    imported_schedules,
-    match_rows,
-    settings_id,
-    source_record,
-)
-from distcron_app.transfer.removals import removed_schedules
+from distcron_app.transfer.plans import removed_schedules
 
 # A separate registry avoids clashes with the packages' models if they are installed.
 _TABLES = Apps()
+_text: Callable[..., Any] = functools.partial(models.TextField, null=True)
+_integer: Callable[..., Any] = functools.partial(models.IntegerField, null=True)
+_datetime: Callable[..., Any] = functools.partial(models.DateTimeField, null=True)
+# The combinations of values on which a source row is matched with a schedule, from the most to the
+# least certain. An id alone is not enough, because a rebuilt table reuses ids. The last four also
+# find schedules that were imported without ``imported_from``.
+_PASSES = (
+    ("name", "id", "function"),
+    ("name", "function"),
+    ("id", "function"),
+    ("name", "id"),
+    ("title", "job", "arguments", "timing"),
+    ("title", "job", "arguments", "is_unrecorded"),
+    ("title", "job", "is_named", "is_unrecorded"),
+    ("title", "has_problem", "is_unrecorded"),
+)
 
 
 def _table(name: str, /, **fields: models.Field[Any, Any]) -> Any:
     meta = {"apps": _TABLES, "app_label": "distcron_others", "db_table": name, "managed": False}
     body = {"__module__": __name__, "Meta": type("Meta", (), meta), **fields}
     return type(name, (models.Model,), body)
-
-
-def _text() -> models.Field[Any, Any]:
-    return models.TextField(null=True)
-
-
-def _integer() -> models.Field[Any, Any]:
-    return models.IntegerField(null=True)
-
-
-def _datetime() -> models.Field[Any, Any]:
-    return models.DateTimeField(null=True)
 
 
 _PeriodicTask = _table(
@@ -127,18 +131,14 @@ class SchedulerSource:
             return True
         return bool(self.removed(imported_schedules(self.name), {}, has_table=False))
 
-    def wanted(self, jobs: Mapping[str, str], paused: str = "") -> list[tuple[int, ImportEntry]]:
-        """Return the id and import entry of each row.
+    def compare(
+        self, jobs: Mapping[str, str], paused: str = ""
+    ) -> tuple[list[tuple[int, ImportEntry]], tuple[Schedule, ...]]:
+        """Return the id and import entry of each row, and the schedules whose entries are gone.
 
         ``jobs`` maps the source's function names to job names. ``paused`` is the pause reason for
         all new schedules.
         """
-        return self.compare(jobs, paused)[0]
-
-    def compare(
-        self, jobs: Mapping[str, str], paused: str = ""
-    ) -> tuple[list[tuple[int, ImportEntry]], tuple[Schedule, ...]]:
-        """Return the result of ``wanted()``, and the schedules whose entries were removed."""
         drafts = self.read(jobs)
         stored = match_rows(drafts, self.name)
         entries = zip((d.pk for d in drafts), self.entries(drafts, stored, paused), strict=True)
@@ -210,14 +210,9 @@ class SchedulerSource:
         run_at = columns.get("run_at")
         if run_at and not draft.is_disabled and datetime.fromisoformat(run_at) < draft.read_at:
             draft.notes.append(_("Its time has passed. If it is still needed, run it manually."))
-        command = (
-            columns["arguments"].get("command") if columns["job"] == MANAGEMENT_COMMAND else ""
-        )
-        missing = (
-            tuple(missing_entries(columns["job"], {"command": str(command)})) if command else ()
-        )
-        if columns["job"] == CELERY_TASK:
-            missing = tuple(missing_entries(CELERY_TASK, columns["arguments"]))
+        job, arguments = columns["job"], columns["arguments"]
+        command = arguments.get("command") if job == MANAGEMENT_COMMAND else ""
+        missing = tuple(missing_entries(job, arguments)) if command or job == CELERY_TASK else ()
         state = {"digest": draft.digest, "enabled": not draft.is_disabled, **seen}
         return ImportEntry(
             key=stored.key if stored else keys.allocate(draft.name or str(command or title)),
@@ -225,7 +220,7 @@ class SchedulerSource:
             columns=columns,
             paused=_("Disabled in %s.") % self.name if draft.is_disabled else paused,
             notes=tuple(draft.notes),
-            imported_from=source_record(draft, self.name) | state,
+            imported_from=_source_record(draft, self.name) | state,
             not_allowed=missing,
         )
 
@@ -348,3 +343,72 @@ django_q = SchedulerSource(
     twice_warning=_q_warning,
     app="django_q",
 )
+
+
+def _source_record(draft: Draft, source: str) -> dict[str, Any]:
+    """Return the part of ``imported_from`` that identifies a row."""
+    return {"source": source, "id": draft.pk, "name": draft.name, "function": draft.function}
+
+
+def settings_id(name: object) -> int:
+    """Return a stand-in id for a ``beat_schedule`` entry, derived from its name.
+
+    It is negative, so that it differs from the id of every database row.
+    """
+    return -1 - zlib.crc32(str(name).encode())
+
+
+def imported_schedules(source: str) -> list[Schedule]:
+    """Return the schedules that were imported from a scheduler."""
+    rows = Schedule.objects.filter(defined_in="")
+    # Schedules that 0.1.0 stored may lack imported_from. Their source is named only in the default
+    # reason of the audit entry, so search those too.
+    additions = AuditEntry.objects.filter(
+        object_type="schedule", verb=AuditEntry.Verb.ADD, via="cli", reason__endswith=f" {source}"
+    )
+    ids = [int(pk) for pk in additions.values_list("object_id", flat=True)]
+    unrecorded = rows.filter(imported_from__isnull=True).in_bulk(ids)
+    return [*rows.filter(imported_from__source=source), *unrecorded.values()]
+
+
+def match_rows(drafts: Sequence[Draft], source: str) -> dict[int, Schedule]:
+    """Return the stored schedule of each row that was imported before, by the row's id."""
+    free = {
+        row: _row_traits(row)
+        for row in Schedule.objects.of(SCHEDULES).filter(defined_in="").order_by("-pk")
+        if not row.imported_from or row.imported_from.get("source") == source
+    }
+    unmatched = {draft.pk: _draft_traits(draft, source) for draft in drafts}
+    matched = {}
+    for names in _PASSES:
+        index: dict[Hashable, list[Schedule]] = defaultdict(list)
+        for row, traits in free.items():
+            if all(map(traits.get, names)):
+                index[tuple(map(traits.get, names))].append(row)
+        for pk, traits in list(unmatched.items()):
+            if rows := index.get(tuple(map(traits.get, names))):
+                matched[pk] = rows.pop()
+                del free[matched[pk]], unmatched[pk]
+    return matched
+
+
+def _row_traits(row: Schedule) -> dict[str, Any]:
+    flags = {"title": row.name, "is_named": True, "is_unrecorded": not row.imported_from}
+    flags["has_problem"] = True
+    return {**(row.imported_from or {}), **_content(vars(row)), **flags}
+
+
+def _draft_traits(draft: Draft, source: str) -> dict[str, Any]:
+    flags = {"title": draft.title[:200], "is_named": bool(draft.name), "is_unrecorded": True}
+    flags["has_problem"] = bool(draft.problem)
+    return _source_record(draft, source) | _content(draft.columns) | flags
+
+
+def _content(columns: Mapping[str, Any]) -> dict[str, Any]:
+    run_at = Schedule._meta.get_field("run_at").to_python(columns.get("run_at"))
+    names = ("kind", "cron", "interval_seconds", "calendar_every", "calendar_time")
+    return {
+        "job": columns.get("job"),
+        "arguments": json.dumps(columns.get("arguments"), sort_keys=True),
+        "timing": (run_at, *(str(columns.get(name)) for name in names)),
+    }

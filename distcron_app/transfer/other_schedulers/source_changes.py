@@ -21,13 +21,13 @@ from distcron_app.operations.actor import Actor
 from distcron_app.transfer.importer import import_batch
 from distcron_app.transfer.other_schedulers.calls import Draft
 from distcron_app.transfer.other_schedulers.celery_beat_tasks import BACKEND_CLEANUP
-from distcron_app.transfer.other_schedulers.row_matching import (
+from distcron_app.transfer.other_schedulers.scheduler_tables import (
+    SchedulerSource,
     imported_schedules,
     match_rows,
     settings_id,
 )
-from distcron_app.transfer.other_schedulers.scheduler_tables import SchedulerSource
-from distcron_app.transfer.removals import unpaused
+from distcron_app.transfer.plans import unpaused
 
 # django-q changes the values behind these fields with every run, so they are not compared.
 _MOVING_FIELDS = frozenset({"interval_anchor", "calendar_date", "max_runs", "starts_at"})

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import logging
 import sys
 from typing import TYPE_CHECKING, Any
 
@@ -16,15 +15,17 @@ from distcron_app.conf import get_config
 from distcron_app.db import database_option, db_alias, is_separate
 from distcron_app.locks import wakeup, wakeup_pipes
 from distcron_app.models import Node, Schedule, wakeups
-from distcron_app.transfer.from_code.deploy_problems import code_problems, jobs_missing_after_deploy
+from distcron_app.transfer.from_code.deploy_problems import (
+    code_problems,
+    for_warning,
+    jobs_missing_after_deploy,
+)
 from distcron_app.transfer.sync.synchronizer import SyncActor, sync
 from distcron_app.transfer.task_schedules import store_task_schedules
 
 if TYPE_CHECKING:
     from typing import TextIO
 
-
-logger = logging.getLogger("distcron.sync")
 
 # The name recorded in the audit log and on pauses.
 _ACTOR = "migrate"
@@ -88,13 +89,9 @@ def sync_after_migrate(
 
 
 def _deploy_warnings(*, compares: bool) -> list[str]:
-    try:
-        problems = jobs_missing_after_deploy() + (code_problems() if compares else [])
-    except Exception:
-        # The check runs the project's validators, which can raise anything. Only log the error,
-        # because a warning must not fail a deploy.
-        logger.exception("deploy_check_failed")
-        return []
+    problems = for_warning(
+        lambda: jobs_missing_after_deploy() + (code_problems() if compares else [])
+    )
     message = _("Schedule %(key)s: %(problem)s")
     return [message % {"key": problem.subject, "problem": problem} for problem in problems]
 

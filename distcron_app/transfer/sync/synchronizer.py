@@ -29,12 +29,12 @@ from distcron_app.queries.scheduling.duplicates import find_duplicates
 from distcron_app.transfer.by_key import read_by_key, write_in_parts
 from distcron_app.transfer.from_code.code_comparison import (
     SyncOutcome,
+    after_problems,
     compare,
     is_applied,
     overridden_fields,
     sync_errors,
 )
-from distcron_app.transfer.from_code.code_links import after_problems
 from distcron_app.transfer.from_code.code_schedules import CodeSchedule, code_schedules
 
 if TYPE_CHECKING:
@@ -241,11 +241,20 @@ def _left_result(snapshot: Schedule, created: Sequence[str], *, is_busy: bool) -
     One of the ``created`` schedules may be the same schedule under a new key. The new schedule then
     does not inherit the old one's pause, and shares no lock with its running job.
     """
-    problems = []
+    problems, keys = [], ", ".join(created)
     if created and snapshot.state == Schedule.State.PAUSED:
-        problems.append(_lost_pause_message(created))
+        message = _(
+            "it was paused and is no longer in code, but these new schedules are active: %s. If "
+            "one of them replaces it, run: python manage.py schedulerctl pause KEY --reason TEXT"
+        )
+        problems.append(message % keys)
     if is_busy:
-        problems.append(_second_copy_message(snapshot.key, created))
+        message = _(
+            "it is still running and is no longer in code, but these new schedules can start "
+            "beside it: %(created)s. If one of them replaces it, pause that one until the run has "
+            "ended. To rename a job safely, keep key=%(key)r."
+        )
+        problems.append(message % {"created": keys, "key": snapshot.key})
     return SyncResult(
         key=snapshot.key,
         job=snapshot.job,
@@ -345,20 +354,3 @@ def _update_locations(entries: Collection[SyncResult], stored: Mapping[str, Sche
             row.defined_in = entry.defined_in
             moved.append(row)
     Schedule.objects.write_origins(moved)
-
-
-def _lost_pause_message(created: Sequence[str]) -> str:
-    message = _(
-        "it was paused and is no longer in code, but these new schedules are active: %s. If one "
-        "of them replaces it, run: python manage.py schedulerctl pause KEY --reason TEXT"
-    )
-    return message % ", ".join(created)
-
-
-def _second_copy_message(key: str, created: Sequence[str]) -> str:
-    message = _(
-        "it is still running and is no longer in code, but these new schedules can start beside "
-        "it: %(created)s. If one of them replaces it, pause that one until the run has ended. To "
-        "rename a job safely, keep key=%(key)r."
-    )
-    return message % {"created": ", ".join(created), "key": key}

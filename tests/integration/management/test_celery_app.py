@@ -13,7 +13,7 @@ from django.core.checks import run_checks
 from distcron_app.conf import get_config
 from distcron_app.jobs.tasks.celery_app import project_app
 from distcron_app.locks.levels import get_backend
-from distcron_app.management.node.banner import print_banner
+from distcron_app.management.node.assembly import print_banner
 from distcron_app.scheduler.celery.broker import Broker
 from distcron_app.scheduler.logging.console import JsonConsole
 from tests.celery_apps import forget_celery_apps

@@ -323,7 +323,7 @@ def test_unavailable_backend_exits_6_without_running_the_command(run, folder):
         ),
         (["nightly", "--ttl", "2h", "--", "true"], 2, "got 7200.0"),
         (["nightly", "--wait", "soon", "--", "true"], 2, "argument --wait: "),
-        (["nightly", "--busy-exit-code", "256", "--", "true"], 2, ("0 and 255", "'256'")),
+        (["nightly", "--busy-exit-code", "256", "--", "true"], 2, ("0 to 255", "'256'")),
         (["n" * 201, "--", "true"], 2, ("Lock name", "1 to 200", "201")),
         (["nightly", "--level", "iron", "--", "true"], 1, ("'iron'", "not defined")),
     ],

@@ -14,7 +14,7 @@ from distcron_app.checks.doctor.system_checks import evaluate_messages
 from distcron_app.conf import get_config
 from distcron_app.conf.email_backend import create_mailer
 from distcron_app.locks.memory import MemoryLockBackend
-from distcron_app.management.node.banner import print_banner
+from distcron_app.management.node.assembly import print_banner
 from distcron_app.scheduler.logging.console import TextConsole
 from tests.factories import make_schedule
 from tests.integration.schedulerctl import ctl

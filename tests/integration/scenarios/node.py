@@ -31,7 +31,7 @@ from distcron_app.scheduler.runs.assignments import build_assignment
 from distcron_app.scheduler.runs.outcome_writer import OutcomeWriter
 from distcron_app.scheduler.runs.progress_buffer import ProgressBuffer
 from distcron_app.scheduler.workers.events import Checkpointed, Progressed
-from distcron_app.testing.execution import commit_callbacks, execute
+from distcron_app.testing.jobs import commit_callbacks, execute
 from distcron_app.testing.node import SilentLog
 from tests.integration.scenarios.values import Fleet
 

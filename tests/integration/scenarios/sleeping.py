@@ -20,7 +20,7 @@ from distcron_app.locks.wakeup_pipes import PipeListener
 from distcron_app.notifications import pings, wake_times
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.scheduler.sleeping import Wake, next_wake
-from distcron_app.testing.execution import commit_callbacks
+from distcron_app.testing.jobs import commit_callbacks
 from tests.integration.scenarios.driver import Driver, _send_alerts
 from tests.integration.scenarios.node import _ScenarioClock
 from tests.integration.scenarios.scenario import Scenario

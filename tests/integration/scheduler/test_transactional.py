@@ -24,8 +24,8 @@ from distcron_app.jobs.execution.runner import Assignment, Outcome, execute
 from distcron_app.lifecycle import Finished
 from distcron_app.lifecycle.claims.claim_loading import to_claimed_runs
 from distcron_app.lifecycle.history.totals import NodeTotals
+from distcron_app.locks.advisory import TransactionLock
 from distcron_app.locks.database import DatabaseLockBackend
-from distcron_app.locks.transaction_lock import TransactionLock
 from distcron_app.models import ChainLink, Run, RunOutput
 from distcron_app.scheduler import transactional
 from distcron_app.scheduler.logging.console import TextConsole

@@ -14,8 +14,8 @@ from distcron_app.operations.actor import Actor
 from distcron_app.operations.batches import parse_ids
 from distcron_app.operations.tokens import create_token
 from distcron_app.parsing.calendars import read_file
+from distcron_app.timetable.ical import Zones
 from distcron_app.timetable.ical_source import split_source
-from distcron_app.timetable.ical_zones import Zones
 from distcron_app.transfer.importer import ImportEntry, import_schedules
 from tests.factories import make_schedule
 

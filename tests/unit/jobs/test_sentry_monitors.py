@@ -7,7 +7,7 @@ from itertools import islice
 import pytest
 from cronsim import CronSim
 
-from distcron_app.contrib.sentry_monitors import monitor_config, monitor_slug
+from distcron_app.contrib.sentry import monitor_config, monitor_slug
 from distcron_app.models import Schedule
 
 

@@ -11,8 +11,7 @@ from distcron_app.locks.base import new_owner_token, occurrence_lock_name, sched
 from distcron_app.locks.breaker import CircuitBreaker
 from distcron_app.locks.file import FileLockBackend
 from distcron_app.locks.levels import get_backend
-from distcron_app.locks.memory import MemoryLockBackend
-from distcron_app.locks.none import NoLockBackend
+from distcron_app.locks.memory import MemoryLockBackend, NoLockBackend
 
 
 def test_owner_tokens_are_128_random_bits():

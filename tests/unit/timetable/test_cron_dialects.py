@@ -14,8 +14,7 @@ from distcron_app.timetable.fields import fields
 from distcron_app.timetable.grammar import FIELDS, canonical, equivalent, stored_spelling
 from distcron_app.timetable.rules import build
 from distcron_app.timetable.text import describe
-from distcron_app.timetable.text.suggested_fixes import suggest_fix
-from distcron_app.timetable.text.warnings import cron_warnings
+from distcron_app.timetable.text.warnings import cron_warnings, suggest_fix
 from tests.messages import assert_mentions
 
 CRONITER = tuple(map(int, version("croniter").split(".")[:2]))

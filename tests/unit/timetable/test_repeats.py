@@ -14,8 +14,7 @@ from distcron_app.timetable.kinds import Cron
 from distcron_app.timetable.limits import MAX_CRON_LINES
 from distcron_app.timetable.repeats import Repeat, read_repeat
 from distcron_app.timetable.rules import build
-from distcron_app.timetable.text.suggested_fixes import suggest_fix
-from distcron_app.timetable.text.warnings import timetable_warnings
+from distcron_app.timetable.text.warnings import suggest_fix, timetable_warnings
 
 NOW = datetime(2027, 1, 15, 12, tzinfo=UTC)
 

@@ -29,7 +29,6 @@ from distcron_app.timetable.rules import (
     clock_change,
     first_after,
     latest,
-    plan,
     union,
 )
 from tests import oracle
@@ -351,28 +350,6 @@ class TestMaxRuns:
         after = utc("2026-01-01")
         assert first_after(self.RULE, after, max_runs=3, runs_so_far=2) == utc("2026-01-01T03:00")
         assert first_after(self.RULE, after, max_runs=3, runs_so_far=3) is None
-
-    @pytest.mark.parametrize(
-        ("so_far", "run", "following"),
-        [
-            (0, "2026-01-01T03:00", "2026-01-02T03:00"),
-            (1, "2026-01-01T03:00", None),
-            (2, None, None),
-        ],
-    )
-    def test_plan_ends_with_the_last_run(
-        self, so_far: int, run: str | None, following: str | None
-    ) -> None:
-        decided = plan(
-            self.RULE,
-            due_from=utc("2026-01-01T03:00"),
-            now=utc("2026-01-01T03:00:01"),
-            misfire_grace=timedelta(minutes=1),
-            max_runs=2,
-            runs_so_far=so_far,
-        )
-        assert decided.run == (utc(run) if run else None)
-        assert decided.next == (utc(following) if following else None)
 
     def test_latest_of_a_union_is_its_newest(self) -> None:
         rule = Union((self.RULE, Interval(seconds=3600, anchor=utc("2026-01-01T00:30"))))

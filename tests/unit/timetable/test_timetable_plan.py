@@ -345,11 +345,6 @@ class TestMisfirePolicies:
             next=utc("2026-01-01T08:00"),
         )
 
-    def test_run_all_runs_no_more_than_the_schedule_has_left(self) -> None:
-        assert self.late(misfire="run_all", max_runs=5, runs_so_far=3) == Plan(
-            run=utc("2026-01-01T04:00"), then=(utc("2026-01-01T05:00"),), next=None
-        )
-
     def test_run_all_looks_back_no_further_than_the_window(self) -> None:
         found = plan(
             HOURLY,

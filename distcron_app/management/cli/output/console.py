@@ -13,7 +13,7 @@ import json
 import os
 import shutil
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from django.conf import settings
@@ -321,29 +321,27 @@ class Console:
         return _GAP.join(self.out.colourize(text, colour) for text, colour in parts).rstrip()
 
 
-def wants_colour(
-    file: OutputWrapper, *, force: bool, never: bool, environ: Mapping[str, str] = os.environ
-) -> bool:
+def wants_colour(file: OutputWrapper, *, force: bool, never: bool) -> bool:
     """Decide whether to use colour: flags first, then NO_COLOR, then the terminal."""
     if force or never:
         return force
-    if environ.get("NO_COLOR") or environ.get("TERM") == "dumb" or sys.platform == "win32":
+    if os.environ.get("NO_COLOR") or os.environ.get("TERM") == "dumb" or sys.platform == "win32":
         return False
     return file.isatty()
 
 
-def supports_utf8(environ: Mapping[str, str] = os.environ) -> bool:
+def supports_utf8() -> bool:
     """Return False if the user explicitly selected the C locale.
 
     Python still writes UTF-8 in that case and sets LC_CTYPE to C.UTF-8. An unset locale says
     nothing about the terminal.
     """
-    if environ.get("PYTHONIOENCODING") or environ.get("PYTHONUTF8"):
+    if os.environ.get("PYTHONIOENCODING") or os.environ.get("PYTHONUTF8"):
         return True
-    if lc_all := environ.get("LC_ALL"):
+    if lc_all := os.environ.get("LC_ALL"):
         return lc_all not in ("C", "POSIX")
-    lc_ctype = environ.get("LC_CTYPE") or "C"
-    return environ.get("LANG") not in ("C", "POSIX") or lc_ctype not in ("C", "POSIX", "C.UTF-8")
+    lc_ctype = os.environ.get("LC_CTYPE") or "C"
+    return os.environ.get("LANG") not in ("C", "POSIX") or lc_ctype not in ("C", "POSIX", "C.UTF-8")
 
 
 def display_width(text: str) -> int:

@@ -23,13 +23,13 @@ from distcron_app.management.cli.arguments import (
     add_timezone,
 )
 from distcron_app.management.cli.exits import REFUSED, USAGE, Exit, usage_errors
-from distcron_app.management.cli.job_arguments import merge_arguments
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.schedule_fields import (
     add_set_flag,
     assignments,
     describe_timing,
     format_next_run,
+    merge_arguments,
     next_run_time,
     parse_assignments,
     permitted_actor,

@@ -10,16 +10,9 @@ from django.utils.translation import gettext_lazy, ngettext
 
 from distcron_app.formatting import format_approximate
 from distcron_app.jobs import registry
-from distcron_app.management.cli.arguments import (
-    add_change_flags,
-    integer_between,
-)
+from distcron_app.management.cli.arguments import add_change_flags, integer_between
 from distcron_app.management.cli.exits import usage_errors
-from distcron_app.management.cli.lookup import (
-    actor_kwargs,
-    authorize,
-    find_schedule,
-)
+from distcron_app.management.cli.lookup import actor_kwargs, authorize, find_schedule
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.standstill import warn_of_standstill

@@ -12,17 +12,9 @@ from django.utils.translation import gettext_lazy, ngettext
 
 from distcron_app.database.instants import database_now
 from distcron_app.formatting import format_approximate
-from distcron_app.management.cli.arguments import (
-    add_actions,
-    add_change_flags,
-    object_id,
-)
+from distcron_app.management.cli.arguments import add_actions, add_change_flags, object_id
 from distcron_app.management.cli.exits import NOT_FOUND, Exit
-from distcron_app.management.cli.lookup import (
-    actor_kwargs,
-    authorize,
-    find_schedule,
-)
+from distcron_app.management.cli.lookup import actor_kwargs, authorize, find_schedule
 from distcron_app.management.cli.output import states, times
 from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.management.cli.output.progress import bar

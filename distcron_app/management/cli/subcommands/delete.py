@@ -8,15 +8,9 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.management.cli.arguments import (
-    add_change_flags,
-)
+from distcron_app.management.cli.arguments import add_change_flags
 from distcron_app.management.cli.exits import PARTIAL, REFUSED, Exit
-from distcron_app.management.cli.lookup import (
-    actor_kwargs,
-    authorize,
-    find_schedules,
-)
+from distcron_app.management.cli.lookup import actor_kwargs, authorize, find_schedules
 from distcron_app.management.cli.output.console import Console
 from distcron_app.operations import actions
 from distcron_app.queries.chains.lost_parents import follower_keys, followers_warning

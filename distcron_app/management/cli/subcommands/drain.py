@@ -8,10 +8,7 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
-from distcron_app.management.cli.arguments import (
-    add_change_flags,
-    add_wait,
-)
+from distcron_app.management.cli.arguments import add_change_flags, add_wait
 from distcron_app.management.cli.exits import TIMED_OUT, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize, find_node
 from distcron_app.management.cli.output.console import Console

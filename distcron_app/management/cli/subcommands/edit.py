@@ -15,10 +15,7 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.errors import StaleVersion
 from distcron_app.lifecycle import audit
-from distcron_app.management.cli.arguments import (
-    add_change_flags,
-    add_timezone,
-)
+from distcron_app.management.cli.arguments import add_change_flags, add_timezone
 from distcron_app.management.cli.exits import FAILED, NOT_FOUND, REFUSED, USAGE, Exit
 from distcron_app.management.cli.importing import file_errors_as_exits
 from distcron_app.management.cli.lookup import find_schedule

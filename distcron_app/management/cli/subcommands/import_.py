@@ -13,6 +13,8 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.management.cli.exits import FAILED, INTERRUPTED, PARTIAL, Exit
 from distcron_app.management.cli.importing import (
+    IMPORT_REPORT,
+    ImportSource,
     add_import_flags,
     apply_with_progress,
     exit_if_skipped,
@@ -20,21 +22,21 @@ from distcron_app.management.cli.importing import (
     import_actor,
     read_input,
     review_plan,
-)
-from distcron_app.management.cli.output.console import Console
-from distcron_app.management.cli.output.import_report import (
-    IMPORT_REPORT,
-    ImportSource,
     show_report,
 )
+from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.schedule_fields import warn_about_zones
 from distcron_app.models.schedule_batches import in_transaction
 from distcron_app.operations.actor import Actor
 from distcron_app.parsing.text import decode_text
 from distcron_app.queries.json_schema import Schemas
 from distcron_app.transfer import loading
-from distcron_app.transfer.calendars import create_calendars, plan_calendars
-from distcron_app.transfer.documents import read_document, top_level_warnings
+from distcron_app.transfer.documents import (
+    create_calendars,
+    plan_calendars,
+    read_document,
+    top_level_warnings,
+)
 from distcron_app.transfer.importer import ImportResult
 from distcron_app.transfer.plans import plan_import
 

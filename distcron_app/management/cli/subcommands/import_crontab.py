@@ -14,7 +14,9 @@ from django.utils.translation import gettext_lazy
 from distcron_app.management.cli.arguments import add_timezone
 from distcron_app.management.cli.exits import FAILED, USAGE, Exit
 from distcron_app.management.cli.importing import (
+    IMPORT_REPORT,
     STDIN,
+    ImportSource,
     add_import_flags,
     add_source_flags,
     file_errors_as_exits,
@@ -23,13 +25,12 @@ from distcron_app.management.cli.importing import (
     read_input,
 )
 from distcron_app.management.cli.output.console import Console
-from distcron_app.management.cli.output.import_report import IMPORT_REPORT, ImportSource
 from distcron_app.parsing.text import decode_text
 from distcron_app.queries.json_schema import Schemas
 from distcron_app.timetable import crontab
-from distcron_app.transfer import files
+from distcron_app.transfer.crontab import crontabs
 from distcron_app.transfer.crontab.crontabs import read_crontab
-from distcron_app.transfer.removals import removal_warning, unpaused
+from distcron_app.transfer.plans import unpaused
 
 HELP = gettext_lazy("Import schedules from a crontab.")
 EXAMPLES = (
@@ -92,10 +93,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
             "Run without the flag to see the error, then fix the line or comment it out."
         )
         raise Exit(USAGE, message % parsed.unreadable[0])
-    # Drop the warning about removed entries. The report adds its own, worded according to
-    # --pause-removed.
-    removal = removal_warning(parsed.removed)
-    warnings = [each for each in parsed.warnings if each != removal]
+    warnings = list(parsed.warnings)
     if not (options["timezone"] or options["tz"]):
         warnings.append(_("Times are read in %s. Use --timezone ZONE to change this.") % timezone)
     if parsed.ignored:
@@ -103,7 +101,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
 
     def switch_off(indexes: Sequence[int]) -> str:
         try:
-            backup = files.comment_out(Path(name), data, {parsed.lines[i] for i in indexes})
+            backup = crontabs.comment_out(Path(name), data, {parsed.lines[i] for i in indexes})
         except OSError as error:
             message = _("The schedules were imported, but cron still runs them too: %s")
             raise Exit(FAILED, message % error) from None

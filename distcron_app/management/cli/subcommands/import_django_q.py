@@ -7,9 +7,12 @@ from typing import Any
 from django.core.management.base import CommandParser
 from django.utils.translation import gettext_lazy
 
-from distcron_app.management.cli.importing import add_scheduler_flags, import_from_scheduler
+from distcron_app.management.cli.importing import (
+    IMPORT_REPORT,
+    add_scheduler_flags,
+    import_from_scheduler,
+)
 from distcron_app.management.cli.output.console import Console
-from distcron_app.management.cli.output.import_report import IMPORT_REPORT
 from distcron_app.queries.json_schema import Schemas
 from distcron_app.transfer.other_schedulers.scheduler_tables import django_q
 

@@ -18,11 +18,7 @@ from distcron_app.formatting import (
 )
 from distcron_app.jobs.commands.command_names import shown_name
 from distcron_app.jobs.workloads import SCHEDULES, TASKS
-from distcron_app.management.cli.arguments import (
-    add_exact_job,
-    add_shared_filters,
-    schedule_state,
-)
+from distcron_app.management.cli.arguments import add_exact_job, add_shared_filters, schedule_state
 from distcron_app.management.cli.lookup import SCHEDULE_FILTERS, filter_schedules
 from distcron_app.management.cli.output import states, times
 from distcron_app.management.cli.output.console import Cell, Column, Console

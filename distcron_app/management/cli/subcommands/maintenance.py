@@ -10,11 +10,7 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.management.cli.arguments import (
-    add_change_flags,
-    add_until,
-    add_wait,
-)
+from distcron_app.management.cli.arguments import add_change_flags, add_until, add_wait
 from distcron_app.management.cli.exits import FAILED, TIMED_OUT, USAGE, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize, until_option
 from distcron_app.management.cli.output import times

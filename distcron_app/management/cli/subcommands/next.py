@@ -16,18 +16,12 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.clock import Clock
 from distcron_app.formatting import format_relative
-from distcron_app.management.cli.arguments import (
-    add_count,
-    add_timezone,
-)
+from distcron_app.management.cli.arguments import add_count, add_timezone
 from distcron_app.management.cli.exits import USAGE, Exit, usage_errors
 from distcron_app.management.cli.lookup import find_schedule
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.console import Cell, Column, Console
-from distcron_app.management.cli.schedule_fields import (
-    describe_timing,
-    validate_cron_lines,
-)
+from distcron_app.management.cli.schedule_fields import describe_timing, validate_cron_lines
 from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import Schedule
 from distcron_app.models.predictions import Prediction, times_from

@@ -12,11 +12,7 @@ from django.utils.translation import gettext_lazy, ngettext
 
 from distcron_app import lifecycle
 from distcron_app.lifecycle import PARTITIONS_AHEAD, PERIODS, Partition
-from distcron_app.management.cli.arguments import (
-    add_actions,
-    add_change_flags,
-    integer_between,
-)
+from distcron_app.management.cli.arguments import add_actions, add_change_flags, integer_between
 from distcron_app.management.cli.exits import INTERRUPTED, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize
 from distcron_app.management.cli.output.console import Column, Console

@@ -13,16 +13,9 @@ from distcron_app import lifecycle
 from distcron_app.lifecycle import PRUNE_BATCH
 from distcron_app.lifecycle.history.one_offs import expired_one_offs
 from distcron_app.lifecycle.history.pruning import count_prunable_and_protected
-from distcron_app.management.cli.arguments import (
-    add_change_flags,
-    integer_between,
-)
+from distcron_app.management.cli.arguments import add_change_flags, integer_between
 from distcron_app.management.cli.exits import INTERRUPTED, Exit
-from distcron_app.management.cli.lookup import (
-    actor_kwargs,
-    authorize,
-    find_schedule,
-)
+from distcron_app.management.cli.lookup import actor_kwargs, authorize, find_schedule
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.output.progress import (
     Progress,

@@ -9,11 +9,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
 from distcron_app.management.cli.arguments import add_change_flags
-from distcron_app.management.cli.lookup import (
-    actor_kwargs,
-    authorize,
-    find_schedules,
-)
+from distcron_app.management.cli.lookup import actor_kwargs, authorize, find_schedules
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.state_changes import STATE_CHANGE
 from distcron_app.operations import actions

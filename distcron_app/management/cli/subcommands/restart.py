@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import shlex
 import threading
 from collections.abc import Sequence
@@ -29,9 +28,7 @@ from distcron_app.queries.cluster.restarts import RestartProgress, left_behind, 
 from distcron_app.queries.cluster.retired_nodes import name_runs
 from distcron_app.queries.documents.nodes import FINISHING
 from distcron_app.queries.json_schema import BOOLEAN, STRING, Schemas, array, enum, nullable, record
-from distcron_app.transfer.from_code.deploy_problems import code_problems
-
-logger = logging.getLogger("distcron.sync")
+from distcron_app.transfer.from_code.deploy_problems import code_problems, for_warning
 
 HELP = gettext_lazy("Load new code on the nodes, and let running jobs finish.")
 EXAMPLES = ("", "web-1 --drain-seconds 1h --json")
@@ -139,13 +136,7 @@ def _warn_of_unsynced(console: Console) -> None:
 
     The comparison uses this command's code, which the nodes are about to load.
     """
-    try:
-        problems = code_problems()
-    except Exception:
-        # Only log the error. The comparison runs the project's validators, which may raise
-        # anything, and a mere warning must not fail a deploy.
-        logger.exception("deploy_check_failed")
-        return
+    problems = for_warning(code_problems)
     for problem in problems[:_MAX_PROBLEMS_SHOWN]:
         values = {"key": problem.subject, "problem": problem}
         console.info(_("Schedule %(key)s: %(problem)s") % values, "yellow")

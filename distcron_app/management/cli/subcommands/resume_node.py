@@ -8,9 +8,7 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.management.cli.arguments import (
-    add_change_flags,
-)
+from distcron_app.management.cli.arguments import add_change_flags
 from distcron_app.management.cli.exits import NOT_FOUND, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize
 from distcron_app.management.cli.output.console import Console

@@ -8,10 +8,7 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.management.cli.arguments import (
-    add_change_flags,
-    filter_text,
-)
+from distcron_app.management.cli.arguments import add_change_flags, filter_text
 from distcron_app.management.cli.lookup import actor_kwargs, authorize, find_run
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.output.run_display import show_run

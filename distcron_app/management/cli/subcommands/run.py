@@ -13,11 +13,7 @@ from django.utils.translation import gettext_lazy
 from distcron_app.clock import Clock
 from distcron_app.errors import ScheduleBusy
 from distcron_app.formatting import format_approximate
-from distcron_app.management.cli.arguments import (
-    add_change_flags,
-    add_pairs,
-    add_wait,
-)
+from distcron_app.management.cli.arguments import add_change_flags, add_pairs, add_wait
 from distcron_app.management.cli.exits import (
     FAILED,
     REFUSED,
@@ -26,16 +22,12 @@ from distcron_app.management.cli.exits import (
     busy_message,
     usage_errors,
 )
-from distcron_app.management.cli.job_arguments import merge_arguments
-from distcron_app.management.cli.lookup import (
-    actor_kwargs,
-    authorize,
-    find_schedule,
-)
+from distcron_app.management.cli.lookup import actor_kwargs, authorize, find_schedule
 from distcron_app.management.cli.output import states, times
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.output.progress import bar, polls
 from distcron_app.management.cli.output.run_display import outcome_message, show_run
+from distcron_app.management.cli.schedule_fields import merge_arguments
 from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions

@@ -10,10 +10,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.database.instants import database_now
-from distcron_app.management.cli.arguments import (
-    add_count,
-    object_id,
-)
+from distcron_app.management.cli.arguments import add_count, object_id
 from distcron_app.management.cli.output.console import Column, Console
 from distcron_app.management.cli.output.run_display import RUN_COLUMNS, run_row, schedule_key
 from distcron_app.management.cli.run_selection import add_run_filters, run_search

@@ -6,7 +6,7 @@ import io
 
 import pytest
 
-from distcron_app.management.node.banner import _print_schedules
+from distcron_app.management.node.assembly import _print_schedules
 from distcron_app.models import Schedule
 from distcron_app.scheduler.logging.console import TextConsole
 from tests.factories import make_invoice_schedule

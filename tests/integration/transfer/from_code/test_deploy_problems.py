@@ -11,7 +11,7 @@ from distcron_app import cron, schedules
 from distcron_app.checks.doctor.schedules import check_schedules
 from distcron_app.conf import Config, get_config
 from distcron_app.locks.memory import MemoryLockBackend
-from distcron_app.management.node.banner import print_banner
+from distcron_app.management.node.assembly import print_banner
 from distcron_app.models import Schedule
 from distcron_app.scheduler.logging.console import TextConsole
 from tests.code import Code

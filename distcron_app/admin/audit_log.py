@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import contextlib
-import json
-from collections.abc import Iterable, Iterator, Sequence
-from datetime import datetime
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from django.apps import apps
@@ -18,7 +15,6 @@ from django.http import HttpRequest, HttpResponse
 from django.template.response import TemplateResponse
 from django.utils import timezone
 from django.utils.html import format_html, format_html_join
-from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
@@ -32,14 +28,12 @@ from distcron_app.lazy import deferred
 from distcron_app.models import AuditEntry
 
 if TYPE_CHECKING:
-    from distcron_app.forms import actions as action_forms
     from distcron_app.lifecycle import audit
     from distcron_app.queries.scheduling import changes as change_queries
 
     _AnyAdmin = admin.ModelAdmin[Any]
     _AuditEntryAdmin = admin.ModelAdmin[AuditEntry]
 else:
-    action_forms = deferred("distcron_app.forms.actions")
     audit = deferred("distcron_app.lifecycle.audit")
     change_queries = deferred("distcron_app.queries.scheduling.changes")
     _AnyAdmin = object
@@ -67,7 +61,7 @@ class AuditHistoryMixin(_AnyAdmin):
             "page_range": paginator.get_elided_page_range(page.number),
             "pagination_required": paginator.num_pages > 1,
             "changes": [
-                (entry, display.instant(entry.at), _render_differences(_differences(entry)))
+                (entry, display.instant(entry.at), _render_changes(entry))
                 for entry in _with_changes(page)
             ],
             **(extra_context or {}),
@@ -104,9 +98,6 @@ class AuditEntryAdmin(DashboardLinksMixin, LargeTableMixin, _AuditEntryAdmin):
         "differences_shown",
     )
 
-    class Media:
-        css = {"all": ["distcron_app/admin/admin.css"]}
-
     def get_changelist_instance(self, request: HttpRequest) -> ChangeList:
         changelist = super().get_changelist_instance(request)
         _with_changes(changelist.result_list)
@@ -134,11 +125,11 @@ class AuditEntryAdmin(DashboardLinksMixin, LargeTableMixin, _AuditEntryAdmin):
     def difference(self, entry: AuditEntry) -> str:
         if entry.verb in ("add", "delete"):
             return "–"
-        return _render_differences(_differences(entry))
+        return _render_changes(entry)
 
     @admin.display(description=gettext_lazy("changes"))
     def differences_shown(self, entry: AuditEntry) -> str:
-        return _render_differences(_differences(entry))
+        return _render_changes(entry)
 
 
 def _model_of(entry: AuditEntry) -> type[models.Model] | None:
@@ -157,50 +148,13 @@ def _with_changes(entries: Iterable[Any]) -> Iterable[Any]:
     return entries
 
 
-def _differences(entry: AuditEntry) -> Iterator[tuple[str, str, str]]:
-    """Yield (label, before, after) for each changed field or recorded detail."""
-    rows, before, after = (
-        getattr(entry, "changes", None) or change_queries.read_changes([entry])[entry.pk]
-    )
-    yield from rows
-    model = _model_of(entry)
-    has_columns = entry.before is not None or entry.verb == "add"
-    labels: dict[str, Any] = {
-        name: field.label for name, field in action_forms.BackfillForm.base_fields.items()
-    } | {"run": _("run"), "runs": _("runs"), "backfill": _("backfill")}
-    choices: dict[str, list[tuple[Any, Any]]] = {}
-    if has_columns and model is not None:
-        labels = {field.name: field.verbose_name for field in model._meta.concrete_fields}
-        choices = {field.name: field.flatchoices for field in model._meta.concrete_fields}
-    for name in after or before:
-        field_choices = choices.get(name, ())
-        old, new = (_format_value(name, each.get(name), field_choices) for each in (before, after))
-        if old != new:
-            yield capfirst(str(labels.get(name, name.replace("_", " ")))), old, new
-
-
-def _render_differences(differences: Iterable[tuple[str, str, str]]) -> str:
-    """Render the differences as a definition list, or a dash if there are none."""
+def _render_changes(entry: AuditEntry) -> str:
+    """Render the changed fields and recorded details as a definition list, or else a dash."""
+    changes = getattr(entry, "changes", None) or change_queries.read_changes([entry])[entry.pk]
+    differences = changes.differences(timezone.get_current_timezone(), entry.object_type)
     rows = [
         (field, format_html("<del>{}</del> → ", before) if before else "", after or "–")
         for field, before, after in differences
     ]
     items = format_html_join("", "<dt>{}</dt><dd>{}<ins>{}</ins></dd>", rows)
     return format_html('<dl class="distcron-differences">{}</dl>', items) if rows else "–"
-
-
-def _format_value(name: str, value: Any, choices: Sequence[tuple[Any, Any]]) -> str:
-    """Format an audited value: a choice as its label, and a timestamp as local time."""
-    if value in (None, "", {}, []):
-        return ""
-    for choice, label in choices:
-        if choice == value:
-            return str(label)
-    if not isinstance(value, str):
-        return format_html("<code>{}</code>", json.dumps(value, ensure_ascii=False))
-    if name.endswith(("_at", "_until", "_anchor")):
-        with contextlib.suppress(ValueError):
-            return display.local_time(
-                datetime.fromisoformat(value), timezone.get_current_timezone()
-            )
-    return value

@@ -11,10 +11,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.admin import base, display
 from distcron_app.admin.audit_log import AuditHistoryMixin
-from distcron_app.admin.navigation import DashboardLinksMixin
-from distcron_app.admin.read_only import (
-    ReadOnlyMixin,
-)
+from distcron_app.admin.read_only import DetailsMixin, ReadOnlyMixin
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.language import gettext_lazy
 from distcron_app.lazy import deferred
@@ -32,14 +29,8 @@ else:
     node_states = deferred("distcron_app.lifecycle.nodes")
     _NodeAdmin = base.ModelAdmin
 
-# The heartbeat reports these fields, so they are hidden for a node that is no longer alive.
-_HEARTBEAT_FIELDS = (
-    *("load_shown", "claimed_last_hour", "memory_mb"),
-    *("tick_lag_ms", "clock_offset_ms", "alert"),
-)
 
-
-class NodeAdmin(DashboardLinksMixin, ReadOnlyMixin, AuditHistoryMixin, _NodeAdmin):
+class NodeAdmin(DetailsMixin, ReadOnlyMixin, AuditHistoryMixin, _NodeAdmin):
     """The read-only admin of current and recently stopped nodes."""
 
     warns_of_standstill = True
@@ -58,18 +49,7 @@ class NodeAdmin(DashboardLinksMixin, ReadOnlyMixin, AuditHistoryMixin, _NodeAdmi
     list_filter = ("state",)
     search_fields = ("name", "host")
     when_empty = gettext_lazy("No nodes have registered yet.")
-    show_full_result_count = False
-    show_facets = admin.ShowFacets.NEVER
-    view_on_site = False
-    fields = (
-        "state_shown",
-        *("name", "process_shown", "version", "zone_data"),
-        *("started_shown", "beat_shown", "expires_shown", "drain_until_shown"),
-        *("queues", *_HEARTBEAT_FIELDS),
-    )
-
-    class Media:
-        css = {"all": ["distcron_app/admin/admin.css"]}
+    fields = ("zone_data", "expires_shown")
 
     def get_queryset(self, request: HttpRequest) -> Any:
         """Annotate each node with its pause, its active tasks and the database's current time.
@@ -81,12 +61,6 @@ class NodeAdmin(DashboardLinksMixin, ReadOnlyMixin, AuditHistoryMixin, _NodeAdmi
         nodes = super().get_queryset(request).annotate(task_count=Case(*counts, default=0))
         return nodes.annotate(read_at=DatabaseNow(), has_pause=is_paused)
 
-    def get_fields(self, request: HttpRequest, obj: Any = None) -> Any:
-        fields = super().get_fields(request, obj)
-        if obj is None or _is_alive(obj):
-            return fields
-        return [each for each in fields if each not in _HEARTBEAT_FIELDS]
-
     @admin.display(description=gettext_lazy("state"), ordering="state")
     def state_shown(self, node: Any) -> SafeString:
         is_paused = getattr(node, "has_pause", False)
@@ -96,21 +70,9 @@ class NodeAdmin(DashboardLinksMixin, ReadOnlyMixin, AuditHistoryMixin, _NodeAdmi
     def heartbeat_shown(self, node: Node) -> str:
         return display.relative(node.heartbeat_at, display.display_zone(None))
 
-    @admin.display(description=gettext_lazy("started"))
-    def started_shown(self, node: Node) -> str:
-        return display.instant(node.started_at)
-
-    @admin.display(description=gettext_lazy("heartbeat"))
-    def beat_shown(self, node: Node) -> str:
-        return display.instant(node.heartbeat_at)
-
     @admin.display(description=gettext_lazy("lease expiry"))
     def expires_shown(self, node: Node) -> str:
         return display.instant(node.expires_at)
-
-    @admin.display(description=gettext_lazy("drain deadline"))
-    def drain_until_shown(self, node: Node) -> str:
-        return display.instant(node.drain_until)
 
     @admin.display(description=gettext_lazy("process"), ordering="host")
     def process_shown(self, node: Node) -> str:

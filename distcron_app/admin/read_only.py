@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, cast
 
@@ -10,17 +10,21 @@ from django.contrib import admin
 from django.contrib.admin.views.main import ChangeList
 from django.core.paginator import Page, Paginator
 from django.db import models
-from django.http import HttpRequest
+from django.http import HttpRequest, HttpResponse
 
 from distcron_app.admin.lookups import OfferedChangeList
+from distcron_app.admin.navigation import DashboardLinksMixin
+from distcron_app.conf.routes import in_site
+from distcron_app.lazy import deferred
 
 if TYPE_CHECKING:
+    from distcron_app.views import admin_details
+
     _AnyAdmin = admin.ModelAdmin[Any]
-    _Options = admin.options.BaseModelAdmin[Any]
     _Paginator = Paginator[Any]
 else:
+    admin_details = deferred("distcron_app.views.admin_details")
     _AnyAdmin = object
-    _Options = object
     _Paginator = Paginator
 
 # Lists count at most this many rows, because counting a million takes longer than loading the page.
@@ -75,8 +79,22 @@ class CappedChangeList(OfferedChangeList):
             row.listed_with = self.result_list
 
 
-class ReadOnlyMixin(_Options):
+class ReadOnlyMixin(_AnyAdmin):
     """Forbids adding, changing and deleting, and hides empty fields."""
+
+    view_on_site = False
+    show_full_result_count = False
+    show_facets = admin.ShowFacets.NEVER
+
+    class Media:
+        css = {"all": ["distcron_app/admin/admin.css"]}
+
+    def get_fields(self, request: HttpRequest, obj: Any = None) -> Any:
+        columns = () if obj is None else obj._meta.concrete_fields
+        values = {column.name: getattr(obj, column.attname) for column in columns}
+        empty = {name for name, each in values.items() if each in (None, "", {}, [])}
+        fields = super().get_fields(request, obj)
+        return [each for each in fields if str(each).removesuffix("_shown") not in empty]
 
     def has_add_permission(self, request: HttpRequest, obj: Any = None) -> bool:
         return False
@@ -87,30 +105,27 @@ class ReadOnlyMixin(_Options):
     def has_delete_permission(self, request: HttpRequest, obj: Any = None) -> bool:
         return False
 
-    def get_fields(self, request: HttpRequest, obj: Any = None) -> Any:
-        return non_empty_fields(obj, super().get_fields(request, obj))
+
+class DetailsMixin(DashboardLinksMixin):
+    """Shows the dashboard's details of an object above the admin's own ``fields``."""
+
+    def render_change_form(
+        self, request: HttpRequest, context: dict[str, Any], *args: Any, **options: Any
+    ) -> HttpResponse:
+        row = context["original"]
+        with in_site(self.admin_site.name):
+            has_links = bool(self.dashboard_link(request, row))
+            context["distcron_details"] = admin_details.render(request, row, has_links=has_links)
+        return super().render_change_form(request, context, *args, **options)
 
 
-class LargeTableMixin(ReadOnlyMixin, _AnyAdmin):
+class LargeTableMixin(ReadOnlyMixin):
     """A read-only list for a table with millions of rows."""
 
-    show_full_result_count = False
-    show_facets = admin.ShowFacets.NEVER
     paginator = CappedPaginator
     list_per_page = 50
     # Disable sorting, because any order but the default would sort the whole table.
     sortable_by = ()
-    view_on_site = False
 
     def get_changelist(self, request: HttpRequest, **kwargs: Any) -> type[ChangeList]:
         return CappedChangeList
-
-
-def non_empty_fields(row: models.Model | None, fields: Iterable[Any]) -> list[Any]:
-    """Return the fields whose value is neither empty nor False."""
-    columns = () if row is None else row._meta.concrete_fields
-    values = {column.name: getattr(row, column.attname) for column in columns}
-    empty = {
-        name for name, value in values.items() if value is False or value in (None, "", {}, [])
-    }
-    return [each for each in fields if each.removesuffix("_shown") not in empty]

@@ -3,59 +3,41 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from datetime import datetime
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from django.contrib import admin, messages
 from django.db import models
-from django.http import HttpRequest, HttpResponse
+from django.http import HttpRequest
 from django.utils.html import format_html, format_html_join
 from django.utils.translation import gettext as _
 
 from distcron_app.admin import base, display
 from distcron_app.admin.audit_log import AuditHistoryMixin
-from distcron_app.admin.navigation import DashboardLinksMixin
 from distcron_app.admin.read_only import (
     COUNT_LIMIT,
+    DetailsMixin,
     LargeTableMixin,
-    ReadOnlyMixin,
-    non_empty_fields,
 )
-from distcron_app.conf.routes import in_site, page_url
-from distcron_app.database.instants import database_now
 from distcron_app.formatting import format_attempt, format_duration, format_logged_errors
-from distcron_app.jobs.commands.command_names import shown_name
 from distcron_app.language import gettext_lazy
 from distcron_app.lazy import deferred
-from distcron_app.models import Attempt, Run, RunOutput
+from distcron_app.models import Attempt, Run
 
 if TYPE_CHECKING:
     from django.utils.safestring import SafeString
 
-    from distcron_app.lifecycle import audit
-    from distcron_app.operations import permissions
-    from distcron_app.queries.history import attempts as attempt_queries
     from distcron_app.queries.history import run_search
-    from distcron_app.queries.run_explanations import loading, output, states, stopping, tasks
+    from distcron_app.queries.run_explanations import states
     from distcron_app.timetable.text import phrases
 
     _RunAdmin = admin.ModelAdmin[Run]
     _AttemptAdmin = admin.ModelAdmin[Attempt]
-    _AttemptInline = admin.TabularInline[Attempt, Run]
 else:
     phrases = deferred("distcron_app.timetable.text.phrases")
-    audit = deferred("distcron_app.lifecycle.audit")
-    permissions = deferred("distcron_app.operations.permissions")
-    attempt_queries = deferred("distcron_app.queries.history.attempts")
     states = deferred("distcron_app.queries.run_explanations.states")
-    tasks = deferred("distcron_app.queries.run_explanations.tasks")
-    loading = deferred("distcron_app.queries.run_explanations.loading")
-    output = deferred("distcron_app.queries.run_explanations.output")
-    stopping = deferred("distcron_app.queries.run_explanations.stopping")
     run_search = deferred("distcron_app.queries.history.run_search")
     _RunAdmin = base.ModelAdmin
     _AttemptAdmin = base.ModelAdmin
-    _AttemptInline = base.TabularInline
 
 _TEXTS = ("output", "traceback", "first_logged_error")
 
@@ -99,37 +81,7 @@ class AttemptReasonFilter(ReasonFilter):
     excluded = ("", *Run.UNSTARTED_REASONS)
 
 
-class _ErrorShownMixin:
-    @admin.display(description=gettext_lazy("error"))
-    def error_shown(self, row: Run | Attempt) -> str:
-        return row.shown_error or "–"
-
-
-class AttemptInline(_ErrorShownMixin, ReadOnlyMixin, _AttemptInline):
-    model = Attempt
-    extra = 0
-    can_delete = False
-    show_change_link = True
-    verbose_name_plural = gettext_lazy("earlier attempts")
-    fields = (
-        "number",
-        "node",
-        "fencing_token",
-        "started_at",
-        "ended_at",
-        "reason",
-        "error_shown",
-        "late_state",
-    )
-    readonly_fields = ("error_shown",)
-
-    def get_queryset(self, request: HttpRequest) -> models.QuerySet[Attempt]:
-        return super().get_queryset(request).select_related("node").defer(*_TEXTS)
-
-
-class RunAdmin(
-    _ErrorShownMixin, DashboardLinksMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmin
-):
+class RunAdmin(DetailsMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmin):
     """Read-only runs. Viewing their output requires a separate permission."""
 
     warns_of_standstill = True
@@ -157,40 +109,10 @@ class RunAdmin(
     )
     when_empty = gettext_lazy("No runs yet.")
     ordering = ("-id",)
-    inlines = (AttemptInline,)
-
-    class Media:
-        css = {"all": ["distcron_app/admin/admin.css"]}
+    fields = ("schedule_shown", "details_shown")
 
     def get_queryset(self, request: HttpRequest) -> models.QuerySet[Run]:
         return super().get_queryset(request).select_related("schedule", "node")
-
-    def render_change_form(
-        self, request: HttpRequest, context: dict[str, Any], *args: Any, **options: Any
-    ) -> HttpResponse:
-        run = context["original"]
-        if not run.is_final:
-            now = database_now()
-            may_audit = request.user.has_perm(audit.VIEW_PERMISSION)
-            explanation = loading.read_explanation(run, now, with_audit=may_audit)
-            parts = (explanation.why, explanation.warning, explanation.advice)
-            context["distcron_explanation"] = " ".join(filter(None, parts))
-            context["distcron_stop"] = self._stop_link(request, run, now)
-        return super().render_change_form(request, context, *args, **options)
-
-    def _stop_link(self, request: HttpRequest, run: Run, now: datetime) -> dict[str, str] | None:
-        """Return the URL and label of the "Cancel run" or "Force stop" button, or None.
-
-        The button leads to the dashboard's confirmation page.
-        """
-        if not (
-            request.user.has_perm(permissions.CANCEL_RUN) and self.dashboard_link(request, run)
-        ):
-            return None
-        with in_site(self.admin_site.name):
-            if stopping.may_force_stop(run, now):
-                return {"url": page_url("force_stop", run.pk), "label": _("Force stop")}
-            return {"url": page_url("cancel_run", run.pk), "label": _("Cancel run")}
 
     def get_search_results(
         self, request: HttpRequest, queryset: models.QuerySet[Run], search_term: str
@@ -205,41 +127,6 @@ class RunAdmin(
             )
             messages.warning(request, message % phrases.group_digits(run_search.MAX_SEARCHED_RUNS))
         return runs, False
-
-    def get_fieldsets(self, request: HttpRequest, obj: Run | None = None) -> Any:
-        outcome = ["state_shown", "reason_shown", "error_shown", "result_shown"]
-        outcome += ["checkpoint_shown", "details_shown"]
-        if request.user.has_perm(permissions.VIEW_OUTPUT):
-            outcome += ["output_shown", "traceback_shown"]
-        if obj is not None and obj.logged_error_count:
-            logged = ["advice_shown"] if output.logged_error_advice(obj) else []
-            if request.user.has_perm(permissions.VIEW_OUTPUT):
-                logged.insert(0, "first_logged_error_shown")
-            outcome[1:1] = logged
-        job = ["schedule_shown", "job_shown", "arguments_shown", "delivery", "trigger"]
-        if obj is not None and tasks.task_call(obj):
-            job = ["call_shown", "result_id_shown", "queue", "task_priority_shown", *job[3:]]
-        timing = [
-            "scheduled_shown",
-            "due_shown",
-            "claimed_shown",
-            "started_shown",
-            "finished_shown",
-        ]
-        node = ["node", "attempt", "recoveries", "fencing_token", "late_shown"]
-        groups = {
-            gettext_lazy("Outcome"): outcome,
-            gettext_lazy("Job"): [*job, "triggered_by", "backfill"],
-            gettext_lazy("Timing"): [*timing, "duration_shown"],
-            gettext_lazy("Node"): node,
-        }
-        return [
-            (name, {"fields": non_empty_fields(obj, fields)}) for name, fields in groups.items()
-        ]
-
-    def get_inlines(self, request: HttpRequest, obj: Run | None) -> Any:
-        has_attempts = obj is not None and Attempt.objects.filter(run=obj).exists()
-        return self.inlines if has_attempts else ()
 
     @admin.display(description=gettext_lazy("run"))
     def number_shown(self, run: Run) -> str:
@@ -259,29 +146,13 @@ class RunAdmin(
         if run.schedule is None:
             text = _("deleted")
             return format_html('{} <span class="distcron-quiet">{}</span>', run.schedule_name, text)
-        if run.is_task:
+        if not run.workload.allows("edit"):
             return format_html("{}", run.schedule_name)  # The admin has no page for a task.
         return display.link(run.schedule, run.schedule_name, site=self.admin_site.name)
 
     @admin.display(description=gettext_lazy("scheduled"))
     def scheduled_shown(self, run: Run) -> str:
-        return _format_time(run, "scheduled_time")
-
-    @admin.display(description=gettext_lazy("due"))
-    def due_shown(self, run: Run) -> str:
-        return _format_time(run, "due_at")
-
-    @admin.display(description=gettext_lazy("claimed"))
-    def claimed_shown(self, run: Run) -> str:
-        return _format_time(run, "claimed_at")
-
-    @admin.display(description=gettext_lazy("started"))
-    def started_shown(self, run: Run) -> str:
-        return _format_time(run, "started_at")
-
-    @admin.display(description=gettext_lazy("finished"))
-    def finished_shown(self, run: Run) -> str:
-        return _format_time(run, "finished_at")
+        return display.instant(run.scheduled_time, display.display_zone(run.schedule))
 
     @admin.display(description=gettext_lazy("duration"))
     def duration_shown(self, run: Run) -> str:
@@ -293,60 +164,12 @@ class RunAdmin(
     def reason_shown(self, run: Run) -> str:
         return str(run.get_reason_display()) or "–"
 
-    @admin.display(description=gettext_lazy("reported late"))
-    def late_shown(self, run: Run) -> str:
-        return _("yes") if run.late else _("no")
-
-    @admin.display(description=gettext_lazy("job"))
-    def job_shown(self, run: Run) -> str:
-        return shown_name(run.job, run.arguments)
-
-    @admin.display(description=gettext_lazy("arguments"))
-    def arguments_shown(self, run: Run) -> str:
-        return display.json_block(audit.masked({"arguments": run.arguments}, run.job)["arguments"])
-
-    @admin.display(description=gettext_lazy("Task call"))
-    def call_shown(self, run: Run) -> str:
-        return display.text_block(str(tasks.task_call(run) or ""))
-
-    @admin.display(description=gettext_lazy("result ID"))
-    def result_id_shown(self, run: Run) -> str:
-        return task.result_id if (task := tasks.task_call(run)) else "–"
-
-    @admin.display(description=gettext_lazy("priority"))
-    def task_priority_shown(self, run: Run) -> str:
-        return str(task.priority) if (task := tasks.task_call(run)) else "–"
-
-    @admin.display(description=gettext_lazy("result"))
-    def result_shown(self, run: Run) -> str:
-        return display.json_block(run.shown_result)
-
-    @admin.display(description=gettext_lazy("checkpoint"))
-    def checkpoint_shown(self, run: Run) -> str:
-        return display.json_block(attempt_queries.masked_checkpoint(run))
-
     @admin.display(description=gettext_lazy("details"))
     def details_shown(self, run: Run) -> str:
         return display.json_block(run.details)
 
-    @admin.display(description=gettext_lazy("advice"))
-    def advice_shown(self, run: Run) -> str:
-        return output.logged_error_advice(run)
 
-    @admin.display(description=gettext_lazy("First logged error"))
-    def first_logged_error_shown(self, run: Run) -> str:
-        return _output_block(run, "first_logged_error")
-
-    @admin.display(description=gettext_lazy("output"))
-    def output_shown(self, run: Run) -> str:
-        return _output_block(run, "output")
-
-    @admin.display(description=gettext_lazy("traceback"))
-    def traceback_shown(self, run: Run) -> str:
-        return _output_block(run, "traceback")
-
-
-class AttemptAdmin(_ErrorShownMixin, LargeTableMixin, _AttemptAdmin):
+class AttemptAdmin(DetailsMixin, LargeTableMixin, _AttemptAdmin):
     """Read-only earlier attempts of retried and recovered runs."""
 
     list_display = ("run_shown", "number", "node", "reason_shown", "ended_shown", "error_shown")
@@ -357,38 +180,10 @@ class AttemptAdmin(_ErrorShownMixin, LargeTableMixin, _AttemptAdmin):
     # Use the template without the "History" button, because attempts are not edited.
     change_form_template = "admin/distcron/form_without_history.html"
     ordering = ("-id",)
-    fields = (
-        "run_shown",
-        "number",
-        "node",
-        "fencing_token",
-        "reason_shown",
-        "error_shown",
-        "started_shown",
-        "ended_shown",
-        "progress_percent_shown",
-        "late_state",
-    )
-
-    class Media:
-        css = {"all": ["distcron_app/admin/admin.css"]}
+    fields = ("run_shown", "fencing_token")
 
     def get_queryset(self, request: HttpRequest) -> models.QuerySet[Attempt]:
         return super().get_queryset(request).defer(*_TEXTS)
-
-    def get_fields(self, request: HttpRequest, obj: Any = None) -> Any:
-        fields = super().get_fields(request, obj)
-        if request.user.has_perm(permissions.VIEW_OUTPUT):
-            return [*fields, *non_empty_fields(obj, ["output_shown", "traceback_shown"])]
-        return fields
-
-    @admin.display(description=gettext_lazy("output"))
-    def output_shown(self, attempt: Attempt) -> str:
-        return display.text_block(attempt.output or "")
-
-    @admin.display(description=gettext_lazy("traceback"))
-    def traceback_shown(self, attempt: Attempt) -> str:
-        return display.text_block(attempt.traceback or "")
 
     @admin.display(description=gettext_lazy("run"))
     def run_shown(self, attempt: Attempt) -> SafeString:
@@ -398,25 +193,10 @@ class AttemptAdmin(_ErrorShownMixin, LargeTableMixin, _AttemptAdmin):
     def reason_shown(self, attempt: Attempt) -> str:
         return str(attempt.get_reason_display()) or "–"
 
-    @admin.display(description=gettext_lazy("started"))
-    def started_shown(self, attempt: Attempt) -> str:
-        return display.instant(attempt.started_at)
-
     @admin.display(description=gettext_lazy("ended"))
     def ended_shown(self, attempt: Attempt) -> str:
         return display.instant(attempt.ended_at)
 
-    @admin.display(description=gettext_lazy("progress"))
-    def progress_percent_shown(self, attempt: Attempt) -> str:
-        percent = attempt.progress_percent
-        parts = ["" if percent is None else f"{percent:.0f} %", attempt.shown_progress_message]
-        return " · ".join(filter(None, parts)) or "–"
-
-
-def _format_time(run: Run, name: str) -> str:
-    return display.instant(getattr(run, name), display.display_zone(run.schedule))
-
-
-def _output_block(run: Run, name: str) -> str:
-    text = RunOutput.objects.filter(pk=run.pk).values_list(name, flat=True).first()
-    return display.text_block(text or "")
+    @admin.display(description=gettext_lazy("error"))
+    def error_shown(self, attempt: Attempt) -> str:
+        return attempt.shown_error or "–"

@@ -24,7 +24,7 @@ from distcron_app.views.page import Page
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class _NodeRow:
+class NodeRow:
     """A row of the nodes page: a node and its computed state.
 
     ``is_lapsed`` means that the node's lease has expired, but the node is not yet marked as dead.
@@ -65,7 +65,7 @@ class NodesPage(Page):
         codes = [node_warnings.VERSIONS, *([node_warnings.WAKEUP] if cluster.alive else [])]
         return {
             "nodes": [
-                _node_row(node, cluster, tasks[node.pk])
+                node_row(node, cluster, tasks[node.pk])
                 for node in (
                     *sorted(members, key=lambda node: (node.name, node.started_at)),
                     *(node for node in cluster.gone if node not in replaced),
@@ -84,12 +84,12 @@ class NodesPage(Page):
         return read_membership(include_stopped=True)
 
 
-def _node_row(node: Node, cluster: Membership, task_count: int) -> _NodeRow:
+def node_row(node: Node, cluster: Membership, task_count: int) -> NodeRow:
     # Compute the state without the pause. The page shows the pause separately, so a node can appear
     # as both paused and asleep.
     state, label = node_status(node, cluster.now, is_paused=False)
     is_alive = state in ALIVE
-    return _NodeRow(
+    return NodeRow(
         node=node,
         state=state,
         label=label,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Sequence
 from datetime import datetime
 from typing import Any
 from urllib.parse import urlencode
@@ -15,7 +16,7 @@ from distcron_app.forms.run_list import RunListFilters
 from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.jobs.tasks.sent_tasks import SentTask
 from distcron_app.lifecycle import audit
-from distcron_app.models import Run
+from distcron_app.models import Attempt, Run, RunOutput
 from distcron_app.operations import actions
 from distcron_app.operations.permissions import VIEW_LOCK, VIEW_OUTPUT
 from distcron_app.queries.history import failures
@@ -171,14 +172,21 @@ class RunPage(Page):
         if run is None:
             raise run_not_found(kwargs["run_id"])
         self.poll_seconds = run_poll_seconds(run)
+        output = text.output if has_log and text else ""
+        log = log_context(run, output, self.request.GET) if has_log else {}
+        return log | self.details(run, attempts, text)
+
+    def details(
+        self, run: Run, attempts: Sequence[Attempt], text: RunOutput | None
+    ) -> dict[str, Any]:
+        """Return the context of the region, which the admin shows too."""
         now = self.membership.now
         may_audit = self.request.user.has_perm(audit.VIEW_PERMISSION)
-        output = text.output if has_log and text else ""
         explanation = read_explanation(
             run, now, with_audit=may_audit, members=self.membership, attempts=attempts
         )
         why, error = without_repeated_error(run, explanation.why)
-        return (log_context(run, output, self.request.GET) if has_log else {}) | {
+        return {
             "run": run,
             "attempts_chart": run_line(run, attempts, now),
             "remaining": _remaining_ms(run, now),

@@ -1,0 +1,59 @@
+"""The dashboard's details of a run, an attempt and a node, for their pages in the admin."""
+
+from __future__ import annotations
+
+import dataclasses
+from typing import Any
+
+from django.http import HttpRequest
+from django.template.loader import render_to_string
+from django.utils.translation import gettext as _
+
+import distcron_app
+from distcron_app.language import in_page_language
+from distcron_app.models import Attempt, Node, Run
+from distcron_app.operations.permissions import VIEW_OUTPUT
+from distcron_app.queries.history.runs import read_run
+from distcron_app.views.lookups import run_not_found
+from distcron_app.views.nodes import node_row
+from distcron_app.views.runs import RunPage
+
+
+@in_page_language()
+def render(request: HttpRequest, row: Run | Attempt | Node, *, has_links: bool) -> str:
+    """Render the details. ``has_links`` is whether the user can open them in the dashboard."""
+    page = RunPage()
+    page.setup(request)
+    context = page.base_context() | {"is_in_admin": True}
+    if isinstance(row, Run):
+        context |= _of_run(page, row.pk)
+    elif isinstance(row, Attempt):
+        context |= _of_attempt(row)
+    else:
+        nodes = [node_row(row, page.membership, getattr(row, "task_count", 0))]
+        context |= {"details_template": "distcron_app/_node_table.html", "nodes": nodes}
+        context["version"] = distcron_app.__version__
+    if not has_links:
+        # Each link and button depends on a permission, and only this one leads to neither.
+        denied = dict.fromkeys(dataclasses.asdict(context["can"]).keys() - {"view_output"}, False)
+        can = dataclasses.replace(context["can"], **denied)
+        context |= {"can": can, "can_retry": False, "can_run": False}
+    return render_to_string("admin/distcron/_details.html", context, request)
+
+
+def _of_run(page: RunPage, run_id: int) -> dict[str, Any]:
+    has_output = page.request.user.has_perm(VIEW_OUTPUT)
+    run, attempts, text = read_run(run_id, has_output=has_output)
+    if run is None:
+        raise run_not_found(run_id)
+    texts = [(_("output"), text.output)] if has_output and text else []
+    return page.details(run, attempts, text) | {"details_template": page.region, "texts": texts}
+
+
+def _of_attempt(attempt: Attempt) -> dict[str, Any]:
+    return {
+        "details_template": "distcron_app/_attempts.html",
+        "attempts": [attempt],
+        "all_attempts": [attempt],
+        "texts": [(_("output"), attempt.output)],
+    }

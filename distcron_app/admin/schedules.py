@@ -34,12 +34,11 @@ from distcron_app.admin.permissions import permission_test
 from distcron_app.admin.schedule_list import ScheduleListAdmin
 from distcron_app.database.instants import database_now
 from distcron_app.errors import TimetableError
-from distcron_app.jobs import registry
 from distcron_app.jobs.commands.command_names import shown_name
+from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.language import gettext_lazy
 from distcron_app.lazy import deferred
 from distcron_app.models import DEFINED_FIELDS, Run, Schedule
-from distcron_app.models.schedule_validation import ONLY_ENQUEUED
 from distcron_app.queries.scheduling.reasons import translate_reason
 
 if TYPE_CHECKING:
@@ -135,7 +134,7 @@ class ScheduleAdmin(ScheduleListAdmin):
     def get_queryset(self, request: HttpRequest) -> models.QuerySet[Schedule]:
         # Annotate the permission for the display methods, which do not receive the request.
         may_view_runs = models.Value(request.user.has_perm("distcron.view_run"))
-        schedules = Schedule.objects.without_tasks().with_last_run()
+        schedules = Schedule.objects.of(SCHEDULES).with_last_run()
         return schedules.annotate(may_view_runs=may_view_runs)
 
     def get_fieldsets(self, request: HttpRequest, obj: Schedule | None = None) -> Any:
@@ -242,9 +241,9 @@ class ScheduleAdmin(ScheduleListAdmin):
         return schedules if self.has_view_or_change_permission(request) else schedules.none()
 
     def _is_task(self, object_id: str | None) -> bool:
-        if not (registry.has_tasks() and object_id and object_id.isdecimal()):
+        if not (TASKS.is_used and object_id and object_id.isdecimal()):
             return False
-        return Schedule.objects.tasks().filter(pk=object_id[:18]).exists()
+        return Schedule.objects.of(TASKS).filter(pk=object_id[:18]).exists()
 
     def _copied(self, request: HttpRequest) -> Schedule | None:
         """Return the schedule that "Save as new" is copying, or None.
@@ -376,7 +375,7 @@ class ScheduleAdmin(ScheduleListAdmin):
     ) -> HttpResponse:
         if self._is_task(object_id) and self.has_view_or_change_permission(request):
             # The pages of runs and audit entries link here, and Django would report a deletion.
-            self.message_user(request, ONLY_ENQUEUED, messages.WARNING)
+            self.message_user(request, TASKS.refusal, messages.WARNING)
             url = display.admin_url(Schedule, "changelist", site=self.admin_site.name)
             return HttpResponseRedirect(url)
         # Reject a form that was opened before the schedule became defined in code, because saving

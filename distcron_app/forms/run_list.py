@@ -10,8 +10,7 @@ from django.utils.translation import gettext_lazy as _
 
 from distcron_app.forms.fields import choice_errors
 from distcron_app.forms.filters import RunFilters
-from distcron_app.jobs import registry
-from distcron_app.jobs.tasks.django_tasks import is_task_job
+from distcron_app.jobs.workloads import TASKS, workload_of
 from distcron_app.models import Run
 from distcron_app.queries.history.run_search import RunSearch, names_one_run
 
@@ -28,7 +27,7 @@ class RunListFilters(RunFilters):
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        if not registry.has_tasks():
+        if not TASKS.is_used:
             del self.fields["tasks"]
 
     @property
@@ -47,7 +46,8 @@ class RunListFilters(RunFilters):
         if choice == "none":
             return ()
         is_specific = search.schedule_id or search.backfill_id or search.trigger
-        if choice == "all" or is_specific or is_task_job(search.job) or names_one_run(search.text):
+        is_asked = choice == "all" or workload_of(search.job) is TASKS
+        if is_asked or is_specific or names_one_run(search.text):
             return None
         if not search.states:
             return Run.BROKEN_STATES

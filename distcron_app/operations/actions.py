@@ -22,20 +22,13 @@ from distcron_app.models import Backfill, Run, Schedule
 from distcron_app.operations import (
     alerts,
     backfills,
-    copies,
     edits,
-    forced_stops,
-    jitter,
     locks,
     maintenance,
-    node_pauses,
     nodes,
-    partitions,
     pauses,
     permissions,
     pruning,
-    replanning,
-    restarts,
     reverts,
     runs,
     silences,
@@ -185,10 +178,6 @@ def _refusal(user: Any, permission: str | None) -> str:
     return str(MissingPermission(user.get_username(), permission)) if permission else ""
 
 
-def _add_jitter(schedules: Iterable[Schedule], seconds: int, **options: Any) -> int:
-    return jitter.spread([schedule.pk for schedule in schedules], seconds, **options)
-
-
 def _runs() -> QuerySet[Run]:
     return Run.objects.defer("checkpoint", "result")
 
@@ -326,13 +315,13 @@ REVERT = Action(
 )
 REPLAN = Action(
     label=_("Replan"),
-    operation=replanning.replan,
+    operation=edits.replan,
     permission=permissions.MANAGE_SCHEDULES,
     extra_permissions=_job_permissions,
 )
 ADD_JITTER = Action(
     label=_("Add start jitter"),
-    operation=_add_jitter,
+    operation=edits.spread,
     permission=permissions.MANAGE_SCHEDULES,
     extra_permissions=_job_permissions,
 )
@@ -358,7 +347,7 @@ CANCEL_RUN = BulkAction(
 )
 FORCE_STOP = Action(
     label=_("Force stop"),
-    operation=forced_stops.force_stop,
+    operation=runs.force_stop,
     permission=permissions.CANCEL_RUN,
     view_permission=permissions.VIEW_RUNS,
     requires_reason=True,
@@ -396,7 +385,7 @@ PRUNE_ONE_OFFS = Action(
 )
 CHANGE_PARTITIONS = Action(
     label=_("Change partitions"),
-    operation=partitions.change_partitions,
+    operation=pruning.change_partitions,
     permission=permissions.PRUNE_RUNS,
 )
 
@@ -432,7 +421,7 @@ SEND_TEST_ALERT = Action(
 # Nodes and locks
 RESTART_NODE = Action(
     label=_("Restart node"),
-    operation=restarts.restart_node,
+    operation=nodes.restart_node,
     permission=permissions.DRAIN_NODE,
 )
 DRAIN_NODE = Action(
@@ -443,13 +432,13 @@ DRAIN_NODE = Action(
 )
 PAUSE_NODE = Action(
     label=_("Pause node"),
-    operation=node_pauses.pause_node,
+    operation=nodes.pause_node,
     permission=permissions.DRAIN_NODE,
     requires_reason=True,
 )
 RESUME_NODE = Action(
     label=_("Resume node"),
-    operation=node_pauses.resume_node,
+    operation=nodes.resume_node,
     permission=permissions.DRAIN_NODE,
 )
 BEGIN_MAINTENANCE = Action(
@@ -465,7 +454,7 @@ END_MAINTENANCE = Action(
 )
 CONFIRM_DATABASE = Action(
     label=_("Confirm database"),
-    operation=copies.confirm_database,
+    operation=maintenance.confirm_database,
     permission=permissions.MANAGE_MAINTENANCE,
 )
 RELEASE_LOCK = Action(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, NotRequired, TypedDict, TypeVar
 
 from django.db import IntegrityError
 from django.utils.translation import gettext as _
@@ -40,6 +40,21 @@ class InvalidInput(ValueError):
         self.problem = problem
 
 
+class Authorship(TypedDict):
+    """The keyword arguments of every operation: who performs it, where, and why."""
+
+    actor: str
+    via: audit.Via
+    user: NotRequired[AbstractBaseUser | None]
+    reason: NotRequired[str]
+
+
+class Request(Authorship):
+    """The keyword arguments of an operation that can safely be repeated with the same key."""
+
+    idempotency_key: NotRequired[str | None]
+
+
 class Actor:
     """The user or process that performs an operation, with the reason given.
 
@@ -48,19 +63,29 @@ class Actor:
     """
 
     def __init__(
-        self, name: str, user: AbstractBaseUser | None, via: audit.Via, reason: str
+        self,
+        name: str,
+        user: AbstractBaseUser | None,
+        via: audit.Via,
+        reason: str,
+        idempotency_key: str | None = None,
     ) -> None:
         if user is not None:
             refuse_tenant_user()
         self.name = name[:150]
         self.user = user
         self.via = via
+        self.idempotency_key = idempotency_key
         self.reason = reason.strip()
         if len(self.reason) > REASON_LENGTH:
             message = _("The reason has %(length)s characters; the maximum is %(limit)s.")
             raise InvalidInput(
                 "reason", message % {"length": len(self.reason), "limit": REASON_LENGTH}
             )
+
+    def key(self, verb: str, pk: int = 0) -> str | None:
+        """Return the idempotency key of the audit entry for one object of this request."""
+        return audit_key(verb, pk, self.idempotency_key)
 
     def record(self, verb: str, target: Model | type[Model] | str, **details: Any) -> None:
         """Write an audit entry. ``details`` are passed to ``audit.draft()``."""
@@ -79,10 +104,19 @@ class Actor:
         )
 
 
-def require_reason(reason: str) -> None:
-    """Raise InvalidInput if the reason is blank."""
-    if not reason.strip():
+def identify(
+    *,
+    actor: str,
+    via: audit.Via,
+    user: AbstractBaseUser | None = None,
+    reason: str = "",
+    idempotency_key: str | None = None,
+    requires_reason: bool = False,
+) -> Actor:
+    """Return the actor of a ``Request``. Raise InvalidInput if a required reason is blank."""
+    if requires_reason and not reason.strip():
         raise InvalidInput("reason", _("Enter a reason."))
+    return Actor(actor, user, via, reason, idempotency_key)
 
 
 def check_until(until: datetime | None) -> None:

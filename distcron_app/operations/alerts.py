@@ -5,21 +5,21 @@ from __future__ import annotations
 import dataclasses
 import logging
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Literal
+from typing import Literal, Unpack
 
 from django.db import Error
 from django.utils.translation import gettext as _
 
 from distcron_app.conf import Config, get_config
 from distcron_app.conf.email_backend import email_backend_problem
-from distcron_app.lifecycle import audit
 from distcron_app.models import Notification
 from distcron_app.notifications import sending
 from distcron_app.notifications.messages import compose_test_message
-from distcron_app.operations.actor import Actor, audit_key, idempotent
-
-if TYPE_CHECKING:
-    from django.contrib.auth.models import AbstractBaseUser
+from distcron_app.operations.actor import (
+    Request,
+    idempotent,
+    identify,
+)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,22 +45,14 @@ def configured_recipients() -> tuple[str, ...]:
     return tuple(dict.fromkeys((*config.channels, *config.notify)))
 
 
-def send_test_alert(
-    recipients: Sequence[str],
-    *,
-    reason: str = "",
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
-    idempotency_key: str | None = None,
-) -> list[AlertDelivery]:
+def send_test_alert(recipients: Sequence[str], **by: Unpack[Request]) -> list[AlertDelivery]:
     """Send a test alert to each channel or email address, blocking until all have responded.
 
     A repeated idempotency key sends nothing and returns an empty list.
     """
-    author = Actor(actor, user, via, reason)
+    author = identify(**by)
     config = get_config()
-    key = audit_key("test_alert", 0, idempotency_key)
+    key = author.key("test_alert")
 
     def record() -> bool:
         after = {"recipients": list(recipients)}
@@ -74,7 +66,7 @@ def send_test_alert(
     except Error as error:
         # The audit entry could not be written. For the CLI without a user, send the alert anyway:
         # someone may be testing a channel during an outage or before migrating.
-        if user is not None or via != "cli":
+        if author.user is not None or author.via != "cli":
             raise
         logging.getLogger("distcron").warning(
             "test_alert_not_audited error=%s", type(error).__name__

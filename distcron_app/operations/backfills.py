@@ -6,7 +6,7 @@ import dataclasses
 from collections import Counter
 from collections.abc import Iterable
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any, Unpack
 
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
@@ -17,14 +17,15 @@ from distcron_app.errors import BackfillMovedOn, InvalidBackfill
 from distcron_app.lifecycle import audit
 from distcron_app.models import Backfill, Run, Schedule
 from distcron_app.models.predictions import pending_after
-from distcron_app.models.schedule_validation import check_run_arguments, refuse_tasks
-from distcron_app.operations.actor import Actor, audit_key, idempotent, require_reason
+from distcron_app.models.schedule_validation import check_run_arguments, require_action
+from distcron_app.operations.actor import (
+    Actor,
+    Request,
+    idempotent,
+    identify,
+)
 from distcron_app.timetable import limits
 from distcron_app.timetable.text.phrases import group_digits
-
-if TYPE_CHECKING:
-    from django.contrib.auth.models import AbstractBaseUser
-
 
 MAX_BACKFILL = limits.MAX_BACKFILL
 MAX_PER_MINUTE = 6000
@@ -111,7 +112,7 @@ def plan_backfill(schedule: Schedule, request: BackfillRequest) -> BackfillPlan:
 
     Raise InvalidBackfill for an invalid request and TimetableError for an invalid schedule.
     """
-    refuse_tasks(schedule)
+    require_action("backfill", schedule)
     now = database_now()
     _check(schedule, request, now)
     counts: Counter[str] = Counter()
@@ -139,12 +140,8 @@ def backfill(
     schedule: Schedule,
     request: BackfillRequest,
     *,
-    reason: str = "",
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
     expected: int | None = None,
-    idempotency_key: str | None = None,
+    **by: Unpack[Request],
 ) -> Backfill:
     """Queue a run for each scheduled time in the period, atomically, even while paused.
 
@@ -152,8 +149,8 @@ def backfill(
     run or the number of runs differs from ``expected``, the number that the user confirmed. Raise
     InvalidBackfill, UnknownJob or InvalidArguments if the runs could not start.
     """
-    author = Actor(actor, user, via, reason)
-    key = audit_key("backfill", schedule.pk, idempotency_key)
+    author = identify(**by)
+    key = author.key("backfill", schedule.pk)
 
     def insert() -> Backfill:
         check_run_arguments(schedule, request.arguments)
@@ -163,22 +160,14 @@ def backfill(
 
 
 def cancel_backfill(
-    found: Backfill,
-    *,
-    reason: str,
-    is_stopping: bool = True,
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
-    idempotency_key: str | None = None,
+    found: Backfill, *, is_stopping: bool = True, **by: Unpack[Request]
 ) -> BackfillCancellation:
     """Cancel a backfill's waiting runs and, if ``is_stopping``, ask the started ones to stop.
 
     Raise ValueError without a reason, and BackfillMovedOn if the backfill has ended.
     """
-    require_reason(reason)
-    author = Actor(actor, user, via, reason)
-    key = audit_key("cancel_backfill", found.pk, idempotency_key)
+    author = identify(**by, requires_reason=True)
+    key = author.key("cancel_backfill", found.pk)
     return idempotent(
         key,
         _cancellation_from_audit,

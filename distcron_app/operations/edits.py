@@ -1,4 +1,4 @@
-"""Duplicate schedules, change their time zone, or delete them."""
+"""Duplicate schedules, change their time zone or start jitter, replan them, or delete them."""
 
 from __future__ import annotations
 
@@ -7,19 +7,26 @@ import dataclasses
 import logging
 from collections.abc import Iterable, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any, Unpack
 
 from django.db import IntegrityError
 from django.db.models.signals import post_delete, pre_delete
 from django.utils.translation import gettext as _
 
+from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.db import atomic, connection
 from distcron_app.lifecycle import audit
-from distcron_app.models import DEFINED_FIELDS, Schedule
+from distcron_app.models import DEFINED_FIELDS, Schedule, ScheduleQuerySet
 from distcron_app.models.relations import ignoring_receivers, protected_ids, related_rows
-from distcron_app.models.schedule_validation import refuse_tasks
-from distcron_app.operations.actor import Actor, audit_key, idempotent, require_reason
+from distcron_app.models.schedule_validation import require_action
+from distcron_app.operations.actor import (
+    Actor,
+    Authorship,
+    Request,
+    idempotent,
+    identify,
+)
 from distcron_app.operations.links import outgoing_text
 from distcron_app.operations.pauses import Locked, StateChange, change_in_batches
 from distcron_app.operations.permissions import key_permissions
@@ -27,10 +34,6 @@ from distcron_app.operations.saving import prepare_write, save_with_audit
 from distcron_app.queries.scheduling.related_rows import protections
 from distcron_app.queries.scheduling.schedules import read_chains
 from distcron_app.timetable.zones import check_timezone
-
-if TYPE_CHECKING:
-    from django.contrib.auth.models import AbstractBaseUser
-
 
 logger = logging.getLogger("distcron.operations")
 
@@ -45,22 +48,14 @@ class ZoneMove:
     after: datetime | None
 
 
-def duplicate(
-    schedule: Schedule,
-    *,
-    reason: str = "",
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
-    idempotency_key: str | None = None,
-) -> Schedule:
+def duplicate(schedule: Schedule, **by: Unpack[Request]) -> Schedule:
     """Create an editable copy of a schedule, paused so that nothing runs twice.
 
     Chain links are not copied. The same idempotency key returns the same copy.
     """
-    author = Actor(actor, user, via, reason)
-    refuse_tasks(schedule)
-    key = audit_key("duplicate", schedule.pk, idempotency_key)
+    author = identify(**by)
+    require_action("edit", schedule)
+    key = author.key("duplicate", schedule.pk)
 
     def make() -> Schedule:
         values = {name: getattr(schedule, name) for name in DEFINED_FIELDS}
@@ -95,26 +90,19 @@ def plan_zone_move(schedule: Schedule, timezone: str, now: datetime) -> ZoneMove
 
 
 def move_to_zone(
-    schedules: Iterable[Schedule],
-    timezone: str,
-    *,
-    reason: str = "",
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
-    idempotency_key: str | None = None,
+    schedules: Iterable[Schedule], timezone: str, **by: Unpack[Request]
 ) -> StateChange:
     """Change the time zone of schedules, effective from their next run.
 
     Schedules defined in code are left unchanged. Raise TimetableError for an unknown zone.
     """
     check_timezone(timezone)
-    author = Actor(actor, user, via, reason)
+    author = identify(**by)
 
     def move(rows: Locked) -> list[Schedule]:
         return set_field(rows, "timezone", timezone, author)
 
-    return change_in_batches(schedules, "move_to_zone", move, idempotency_key)
+    return change_in_batches(schedules, "move_to_zone", move, author)
 
 
 def set_field(rows: Locked, name: str, value: Any, author: Actor) -> list[Schedule]:
@@ -122,7 +110,7 @@ def set_field(rows: Locked, name: str, value: Any, author: Actor) -> list[Schedu
 
     Schedules that are defined in code are left unchanged.
     """
-    refuse_tasks(*rows)
+    require_action("edit", *rows)
     writes = []
     for row, key in rows.items():
         if getattr(row, name) != value and not row.is_in_code:
@@ -142,22 +130,13 @@ def set_field(rows: Locked, name: str, value: Any, author: Actor) -> list[Schedu
     return [write.schedule for write in writes]
 
 
-def delete_schedules(
-    schedules: Iterable[Schedule],
-    *,
-    reason: str,
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
-    idempotency_key: str | None = None,
-) -> StateChange:
+def delete_schedules(schedules: Iterable[Schedule], **by: Unpack[Request]) -> StateChange:
     """Delete schedules and their chain links, keeping their runs.
 
     Schedules and tasks that are in the code are left unchanged, because they would be recreated.
     The project's relations apply their ``on_delete``. Raise ValueError without a reason.
     """
-    require_reason(reason)
-    author = Actor(actor, user, via, reason)
+    author = identify(**by, requires_reason=True)
     refusals: dict[int, str] = {}
     followers: dict[str, list[str]] = {}
 
@@ -179,10 +158,10 @@ def delete_schedules(
         _delete(free)
         return [*free, *(row for row in referenced if _try_deleting(row, drafts[row.pk]))]
 
-    result = change_in_batches(schedules, "delete", delete, idempotency_key)
+    result = change_in_batches(schedules, "delete", delete, author)
     deleted = {row.key for row in result.changed}
     left = sorted({key for parent in deleted for key in followers.get(parent, ())} - deleted)
-    if left and via != "cli":  # the CLI prints the followers itself
+    if left and author.via != "cli":  # the CLI prints the followers itself
         logger.warning("parent_deleted followers=%s", ",".join(left))
     return StateChange(
         changed=result.changed,
@@ -252,3 +231,50 @@ def _free_names(schedule: Schedule) -> dict[str, str]:
 
 def _copy_from_audit(after: dict[str, Any]) -> Schedule | None:
     return Schedule.objects.filter(key=after["key"]).first()
+
+
+def spreadable(ids: Iterable[int]) -> ScheduleQuerySet:
+    """Return the given schedules that have no start jitter and are not defined in code."""
+    schedules = Schedule.objects.filter(pk__in=list(ids), spread_seconds=0, defined_in="")
+    return schedules.order_by("pk")
+
+
+def spread(schedules: Iterable[Schedule], seconds: int, **by: Unpack[Request]) -> int:
+    """Set the start jitter of the ``spreadable()`` schedules and return how many changed.
+
+    Their scheduled times and jitter mode stay the same.
+    """
+    author = identify(**by)
+
+    def add(rows: Locked) -> list[Schedule]:
+        # Check again, because a schedule may have been edited before it was locked.
+        rows = {row: key for row, key in rows.items() if not (row.spread_seconds or row.defined_in)}
+        return set_field(rows, "spread_seconds", seconds, author)
+
+    chosen = spreadable(each.pk for each in schedules).only("pk")
+    return len(change_in_batches(chosen, "spread", add, author).changed)
+
+
+def replan(schedules: Iterable[Schedule], **by: Unpack[Authorship]) -> StateChange:
+    """Move each schedule back to its first future scheduled time that has no run.
+
+    Nodes do this automatically unless the history was pruned. Here the caller accepts that a
+    scheduled time runs again if it ran early and its run was then pruned.
+    """
+    author = identify(**by)
+
+    def rewind(schedule: Schedule) -> bool:
+        before = _next_run(schedule)
+        if not lifecycle.rewind(schedule, force=True):
+            return False
+        author.record("change", schedule, before=before, after=_next_run(schedule))
+        return True
+
+    def rewind_all(rows: Locked) -> list[Schedule]:
+        return [row for row in rows if rewind(row)]
+
+    return change_in_batches(schedules, "change", rewind_all, author)
+
+
+def _next_run(schedule: Schedule) -> dict[str, str | None]:
+    return {"next_run_at": schedule.next_run_at and schedule.next_run_at.isoformat()}

@@ -216,7 +216,7 @@ def _forbidden(plan: LinkPlan, user: Any) -> Iterator[tuple[Link, Refusal]]:
 
 def _invalid(plan: LinkPlan, new_keys: Iterable[str]) -> Iterator[tuple[Link, Refusal]]:
     known = {*plan.schedules, *new_keys}
-    tasks = {key for key, row in plan.schedules.items() if row.is_task}
+    tasks = {key for key, row in plan.schedules.items() if not row.workload.allows("edit")}
     for link in plan.added:
         if link.event not in _EVENTS:
             yield link, Refusal("event", [link.event])

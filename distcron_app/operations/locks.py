@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from typing import TYPE_CHECKING, Any
+from typing import Any, Unpack
 
 from django.db import IntegrityError
 from django.utils.translation import gettext as _
@@ -12,15 +12,17 @@ from distcron_app import lifecycle
 from distcron_app.conf import STANDARD
 from distcron_app.db import atomic
 from distcron_app.errors import LockUnavailable
-from distcron_app.lifecycle import audit
 from distcron_app.locks import wakeup
 from distcron_app.locks.base import is_scope_lock, schedule_id_of, scope_lock_name
 from distcron_app.locks.levels import get_level
 from distcron_app.models import Run, Schedule
-from distcron_app.operations.actor import Actor, audit_key, previous_result, require_reason
-
-if TYPE_CHECKING:
-    from django.contrib.auth.models import AbstractBaseUser
+from distcron_app.operations.actor import (
+    Actor,
+    Request,
+    audit_key,
+    identify,
+    previous_result,
+)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,16 +58,7 @@ class LockRelease:
         return _("The lock is released.") if self.was_held else _("The lock was no longer held.")
 
 
-def release_lock(
-    name: str,
-    *,
-    level: str = STANDARD,
-    reason: str,
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
-    idempotency_key: str | None = None,
-) -> LockRelease:
+def release_lock(name: str, *, level: str = STANDARD, **by: Unpack[Request]) -> LockRelease:
     """Release a lock by its full name, regardless of its holder.
 
     For a schedule's lock, the schedule's own level overrides ``level``. The active runs of the
@@ -75,11 +68,9 @@ def release_lock(
     Blocks for one call to the backend. Raise ValueError without a reason, and ConfigurationError
     for an unknown level.
     """
-    require_reason(reason)
-    author = Actor(actor, user, via, reason)
-    key = audit_key("release_lock:" + name, 0, idempotency_key)
-    earlier = previous_result(key, _release_from_audit)
-    if earlier is not None:
+    author = identify(**by, requires_reason=True)
+    key = author.key("release_lock:" + name)
+    if earlier := previous_result(key, _release_from_audit):
         return earlier
     scope = _concurrency_key(name)
     schedule = Schedule.objects.filter(pk=schedule_id_of(name) or 0).first()
@@ -93,10 +84,9 @@ def release_lock(
     except IntegrityError:
         # A concurrent request with the same idempotency key may have committed first. If so, return
         # its result.
-        earlier = previous_result(key, _release_from_audit)
-        if earlier is None:
-            raise
-        return earlier
+        if earlier := previous_result(key, _release_from_audit):
+            return earlier
+        raise
     try:
         result = dataclasses.replace(result, was_held=backend.force_release(name))
     except LockUnavailable as error:

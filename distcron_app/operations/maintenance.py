@@ -1,4 +1,4 @@
-"""Start and end maintenance mode, in which no node claims runs.
+"""Start and end maintenance mode, in which no node claims runs, or end a copied database's hold.
 
 Each start adds a hold, and the mode lasts until the last hold ends, so a deploy script cannot cut
 short an operator's maintenance or another deploy's. Nodes read only the ``Maintenance`` row, which
@@ -9,15 +9,21 @@ because a script may start maintenance with new code before it migrates.
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple, Unpack
 
+from distcron_app.conf import current_environment
 from distcron_app.database.instants import database_now
-from distcron_app.lifecycle import audit
-from distcron_app.models import AuditEntry, Maintenance
-from distcron_app.operations.actor import Actor, audit_key, check_until, idempotent, require_reason
-
-if TYPE_CHECKING:
-    from django.contrib.auth.models import AbstractBaseUser
+from distcron_app.db import atomic
+from distcron_app.lifecycle import audit, copies
+from distcron_app.models import AuditEntry, Maintenance, Origin
+from distcron_app.operations.actor import (
+    Actor,
+    Authorship,
+    Request,
+    check_until,
+    idempotent,
+    identify,
+)
 
 
 class _Hold(NamedTuple):
@@ -27,24 +33,16 @@ class _Hold(NamedTuple):
 
 
 def begin_maintenance(
-    *,
-    reason: str,
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
-    until: datetime | None = None,
-    force: bool = False,
-    idempotency_key: str | None = None,
+    *, until: datetime | None = None, force: bool = False, **by: Unpack[Request]
 ) -> Maintenance:
     """Stop all nodes from claiming runs, from their next sweep to ``until``.
 
     Running jobs finish and due runs stay due. The new hold replaces the author's hold with the same
     reason, or with ``force`` all. Raise ValueError without a reason or if ``until`` is in the past.
     """
-    require_reason(reason)
+    author = identify(**by, requires_reason=True)
     check_until(until)
-    author = Actor(actor, user, via, reason)
-    key = audit_key("maintenance_on", Maintenance.ONLY, idempotency_key)
+    key = author.key("maintenance_on", Maintenance.ONLY)
     new = _Hold(author.reason, author.name, until)
 
     def begin() -> Maintenance:
@@ -55,21 +53,13 @@ def begin_maintenance(
     return idempotent(key, _current_state, begin)
 
 
-def end_maintenance(
-    *,
-    reason: str = "",
-    force: bool = False,
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
-    idempotency_key: str | None = None,
-) -> Maintenance | None:
+def end_maintenance(*, force: bool = False, **by: Unpack[Request]) -> Maintenance | None:
     """End the caller's hold, or with ``force`` all. Return None if that changes nothing.
 
     Runs missed in the meantime follow their schedule's misfire policy.
     """
-    author = Actor(actor, user, via, reason)
-    key = audit_key("maintenance_off", Maintenance.ONLY, idempotency_key)
+    author = identify(**by)
+    key = author.key("maintenance_off", Maintenance.ONLY)
 
     def end() -> Maintenance | None:
         row, holds = _lock_state()
@@ -141,3 +131,15 @@ def _save(
         after["holds"] = [h._asdict() | {"until": audit.json_value(h.until)} for h in holds]
     author.record(verb, row, before=before, after=after, idempotency_key=key)
     return row
+
+
+def confirm_database(**by: Unpack[Authorship]) -> bool:
+    """Let this environment run the database's work. Return False if none was held.
+
+    Runs missed during the hold follow their schedule's misfire policy.
+    """
+    author = identify(**by)
+    with atomic():
+        was_held = copies.confirm()
+        author.record("confirm_database", Origin, after={"environment": current_environment().name})
+    return was_held

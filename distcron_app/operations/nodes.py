@@ -1,19 +1,28 @@
-"""Ask a node to drain."""
+"""Drain, pause, resume and restart nodes."""
 
 from __future__ import annotations
 
 import dataclasses
-from typing import TYPE_CHECKING, Any, Literal
+from datetime import datetime
+from typing import Any, Literal, Unpack
 
 from django.utils.translation import gettext as _
 
+from distcron_app.db import atomic
 from distcron_app.errors import NodeGone
-from distcron_app.lifecycle import audit, nodes
-from distcron_app.models import Node
-from distcron_app.operations.actor import Actor, audit_key, idempotent, require_reason
-
-if TYPE_CHECKING:
-    from django.contrib.auth.models import AbstractBaseUser
+from distcron_app.lifecycle import audit, node_controls, nodes
+from distcron_app.models import Node, NodeRestart
+from distcron_app.models.node_controls import NodePause
+from distcron_app.models.wakeups import wake_nodes_on_commit
+from distcron_app.operations.actor import (
+    Actor,
+    Authorship,
+    InvalidInput,
+    Request,
+    check_until,
+    idempotent,
+    identify,
+)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,15 +42,7 @@ class NodeDrain:
         )
 
 
-def drain_node(
-    node: Node,
-    *,
-    reason: str,
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
-    idempotency_key: str | None = None,
-) -> NodeDrain:
+def drain_node(node: Node, **by: Unpack[Request]) -> NodeDrain:
     """Ask a node to exit by the end of its drain period, as on SIGTERM. This cannot be undone.
 
     The node's claims are refused as soon as the request is committed. The node notices on the
@@ -50,9 +51,8 @@ def drain_node(
 
     Raise ValueError without a reason, and NodeGone if the node has stopped or is dead.
     """
-    require_reason(reason)
-    author = Actor(actor, user, via, reason)
-    key = audit_key(f"drain_node:{node.pk}", 0, idempotency_key)
+    author = identify(**by, requires_reason=True)
+    key = author.key(f"drain_node:{node.pk}")
     return idempotent(key, _drain_from_audit, lambda: _drain(node, author, key))
 
 
@@ -73,3 +73,64 @@ def _drain(node: Node, author: Actor, key: str | None) -> NodeDrain:
 
 def _drain_from_audit(after: dict[str, Any]) -> NodeDrain:
     return NodeDrain(name=after["node"], outcome=after["outcome"])
+
+
+def pause_node(node: Node, *, until: datetime | None = None, **by: Unpack[Request]) -> bool:
+    """Stop all nodes with this node's name and environment from claiming new runs.
+
+    Their running jobs finish. If they are already paused, the pause gets the new ``reason`` and
+    ``until``. Return False if the idempotency key was already used. Raise ValueError if ``reason``
+    is empty or ``until`` has passed.
+    """
+    author = identify(**by, requires_reason=True)
+    check_until(until)
+    key = author.key(f"pause_node:{node.name}")
+
+    def begin() -> bool:
+        pause = node_controls.begin(node, until=until, reason=author.reason, by=author.name)
+        after = {"environment": pause.environment, "until": audit.json_value(until)}
+        author.record("pause_node", pause, after=after, idempotency_key=key)
+        return True
+
+    return idempotent(key, lambda _after: False, begin)
+
+
+def resume_node(pause: NodePause, **by: Unpack[Request]) -> bool:
+    """End a pause. Return False if it was already over."""
+    author = identify(**by)
+    key = author.key(f"resume_node:{pause.name}")
+
+    def end() -> bool:
+        if has_ended := node_controls.end(pause):
+            after = {"environment": pause.environment}
+            author.record("resume_node", pause, after=after, idempotency_key=key)
+        return has_ended
+
+    return idempotent(key, lambda _after: False, end)
+
+
+def restart_node(
+    node: Node, *, drain_seconds: float | None = None, **by: Unpack[Authorship]
+) -> NodeRestart:
+    """Store a request for a hot restart of the node, and return it.
+
+    Raise InvalidInput if the node runs without ``--hot-restart``.
+    """
+    if node.parent_id is None:
+        raise InvalidInput("node", _("It runs without --hot-restart."))
+    author = identify(**by)
+    with atomic():
+        request = node_controls.request_restart(node.parent_id, drain_seconds)
+        limit = {} if drain_seconds is None else {"drain_seconds": drain_seconds}
+        author.record("restart_node", node, after={"node": node.name, **limit})
+        wake_nodes_on_commit()
+    return request
+
+
+def restart_starting_nodes(*, drain_seconds: float | None = None, **by: Unpack[Authorship]) -> None:
+    """Request a hot restart of this environment's nodes that have not registered yet."""
+    author = identify(**by)
+    with atomic():
+        node_controls.request_for_all(drain_seconds)
+        limit = {} if drain_seconds is None else {"drain_seconds": drain_seconds}
+        author.record("restart_node", Node, after={"state": "starting", **limit})

@@ -6,25 +6,25 @@ import copy
 import dataclasses
 from collections.abc import Callable, Collection, Iterable, Mapping
 from datetime import datetime
-from typing import TYPE_CHECKING
+from typing import Unpack
 
 from django.utils.translation import gettext as _
 
 from distcron_app.database.instants import database_now
 from distcron_app.db import atomic
-from distcron_app.lifecycle import audit
 from distcron_app.models import AuditEntry, Schedule
 from distcron_app.models.replanning import occurrences
 from distcron_app.models.schedule_batches import ROWS_PER_TRANSACTION, lock_schedules
 from distcron_app.models.wakeups import wake_nodes_on_commit
-from distcron_app.operations.actor import Actor, audit_key, check_until, require_reason
+from distcron_app.operations.actor import (
+    Actor,
+    Request,
+    check_until,
+    identify,
+)
 from distcron_app.operations.backfills import BackfillPlan, BackfillRequest, backfill, plan_backfill
 from distcron_app.operations.saving import Write, prepare_write, save_with_audit, snapshot_before
 from distcron_app.timetable.rules import Span
-
-if TYPE_CHECKING:
-    from django.contrib.auth.models import AbstractBaseUser
-
 
 _STATE_FIELDS = ("state", "state_reason", "state_by", "state_at", "paused_until")
 # Use smaller batches for catch-ups, because each is a backfill that takes several statements.
@@ -49,30 +49,22 @@ class StateChange:
 def pause(
     schedules: Iterable[Schedule],
     *,
-    reason: str,
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
     until: datetime | None = None,
     only_if: Guard | None = None,
-    idempotency_key: str | None = None,
+    **by: Unpack[Request],
 ) -> StateChange:
     """Pause schedules. Active runs continue; no scheduled run is claimed after the commit.
 
     A node resumes them at ``until``. ``only_if`` is called for each schedule while its row is
     locked. Raise ValueError without a reason or if ``until`` is in the past.
     """
-    require_reason(reason)
+    author = identify(**by, requires_reason=True)
     check_until(until)
-    return pause_as(Actor(actor, user, via, reason), schedules, until, only_if, idempotency_key)
+    return pause_as(author, schedules, until, only_if)
 
 
 def pause_as(
-    author: Actor,
-    schedules: Iterable[Schedule],
-    until: datetime | None,
-    only_if: Guard | None,
-    idempotency_key: str | None = None,
+    author: Actor, schedules: Iterable[Schedule], until: datetime | None, only_if: Guard | None
 ) -> StateChange:
     """Pause schedules like ``pause()``, but accept an ``until`` that has passed."""
 
@@ -85,19 +77,15 @@ def pause_as(
         save_with_audit(prepare_pause(row, author, now, until, key=rows[row]) for row in chosen)
         return chosen
 
-    return change_in_batches(schedules, "pause", stop, idempotency_key)
+    return change_in_batches(schedules, "pause", stop, author)
 
 
 def resume(
     schedules: Iterable[Schedule],
     *,
-    reason: str = "",
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
     only_if: Guard | None = None,
     missed: str = "",
-    idempotency_key: str | None = None,
+    **by: Unpack[Request],
 ) -> StateChange:
     """Resume paused schedules. One that can no longer run becomes invalid or finished.
 
@@ -111,7 +99,7 @@ def resume(
     """
     is_catch_up = missed in Schedule.CatchUp.values
     on_resume = Schedule.OnResume.FROM_NOW if is_catch_up else missed
-    author = Actor(actor, user, via, reason)
+    author = identify(**by)
 
     def activate(rows: Locked) -> list[Schedule]:
         chosen = [row for row in rows if _is_paused(row) and (only_if is None or only_if(row))]
@@ -131,13 +119,11 @@ def resume(
         for row, write in zip(chosen, writes, strict=True):
             row.on_resume = (write.stored or row).on_resume
             if (plan := plans.get(row)) is not None:
-                backfill(
-                    row, plan.request, reason=author.reason, actor=author.name, user=user, via=via
-                )
+                backfill(row, plan.request, **by | {"idempotency_key": None})
         return chosen
 
     size = _CATCH_UPS_PER_TRANSACTION if is_catch_up else ROWS_PER_TRANSACTION
-    return change_in_batches(schedules, "resume", activate, idempotency_key, size=size)
+    return change_in_batches(schedules, "resume", activate, author, size=size)
 
 
 def prepare_pause(
@@ -198,7 +184,7 @@ def change_in_batches(
     schedules: Iterable[Schedule],
     verb: str,
     change: Callable[[Locked], Collection[Schedule]],
-    idempotency_key: str | None,
+    author: Actor,
     *,
     size: int = ROWS_PER_TRANSACTION,
 ) -> StateChange:
@@ -215,7 +201,7 @@ def change_in_batches(
         with atomic():
             rows = lock_schedules(ids[start : start + size])
             # Compare by identity, because a deleted schedule no longer has a primary key.
-            done = set(map(id, change(_not_repeated(rows, verb, idempotency_key))))
+            done = set(map(id, change(_not_repeated(rows, verb, author))))
         for row in rows:
             (changed if id(row) in done else unchanged).append(row)
     if changed:
@@ -223,13 +209,13 @@ def change_in_batches(
     return StateChange(changed=tuple(changed), unchanged=tuple(unchanged))
 
 
-def _not_repeated(rows: Iterable[Schedule], verb: str, idempotency_key: str | None) -> Locked:
+def _not_repeated(rows: Iterable[Schedule], verb: str, author: Actor) -> Locked:
     """Return the schedules that this request has not changed before, with their audit keys.
 
     A repeated request must have no effect, even if the change has since been undone.
     """
-    keys = {row: audit_key(verb, row.pk, idempotency_key) for row in rows}
-    if not idempotency_key:
+    keys = {row: author.key(verb, row.pk) for row in rows}
+    if not author.idempotency_key:
         return keys
     entries = AuditEntry.objects.filter(idempotency_key__in=keys.values()).order_by()
     used = set(entries.values_list("idempotency_key", flat=True))

@@ -1,38 +1,32 @@
-"""Prune the run history manually, and delete expired one-offs."""
+"""Prune the run history manually, change its partitions, and delete expired one-offs."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Sequence
+from typing import Literal, Unpack
 
 from distcron_app import lifecycle
 from distcron_app.database.bulk import MAX_ROWS
 from distcron_app.db import atomic
-from distcron_app.lifecycle import audit
+from distcron_app.lifecycle import Partition
 from distcron_app.lifecycle.history import one_offs
 from distcron_app.models import Run, Schedule
-from distcron_app.operations.actor import Actor
-
-if TYPE_CHECKING:
-    from django.contrib.auth.models import AbstractBaseUser
+from distcron_app.operations.actor import Actor, Authorship, identify
 
 
 def prune_history(
     limits: lifecycle.PruneOptions,
     *,
-    reason: str = "",
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
     batch: int,
     should_continue: Callable[[int], bool],
+    **by: Unpack[Authorship],
 ) -> int:
     """Delete the runs beyond the retention limits in batches, and return their number.
 
     ``should_continue`` is called with the running total after each batch, and returns False to
     stop. Each batch is its own transaction, so the total is audited even after an error.
     """
-    author = Actor(actor, user, via, reason)
+    author = identify(**by)
     count, after = 0, 0
     try:
         while True:
@@ -49,18 +43,15 @@ def prune_history(
 def prune_one_offs(
     schedule_id: int | None = None,
     *,
-    reason: str = "",
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
     should_continue: Callable[[int], bool],
+    **by: Unpack[Authorship],
 ) -> int:
     """Delete the expired one-offs with their runs in batches, and return their number.
 
     Each batch has one audit entry, with its keys. ``should_continue`` is called with the running
     total before each batch.
     """
-    author = Actor(actor, user, via, reason)
+    author = identify(**by)
     expired, count = one_offs.expired_one_offs(schedule_id), 0
     while should_continue(count) and (ids := [*expired.values_list("pk", flat=True)[:MAX_ROWS]]):
         with atomic():
@@ -83,3 +74,23 @@ def _record_pruning(limits: lifecycle.PruneOptions, count: int, author: Actor) -
             **{name: value for name, value in overrides.items() if value is not None},
         },
     )
+
+
+def change_partitions(
+    change: Literal["made", "dropped", "joined"],
+    work: Callable[[], Sequence[Partition]],
+    **by: Unpack[Authorship],
+) -> Sequence[Partition]:
+    """Call ``work``, which changes partitions and returns them, and audit that change.
+
+    The audit entry is written afterwards, because the work may span several transactions.
+    """
+    author = identify(**by)
+    partitions = work()
+    if partitions:
+        author.record(
+            "prune" if change == "dropped" else "change",
+            Run,
+            after={f"partitions_{change}": [partition.name for partition in partitions]},
+        )
+    return partitions

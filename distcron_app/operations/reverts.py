@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any
+from typing import Any, Unpack
 
 from django.core.exceptions import ValidationError
 from django.utils.translation import gettext as _
@@ -15,14 +15,13 @@ from distcron_app.jobs.secrets.masking import MASK
 from distcron_app.jobs.secrets.restoring import ExposedSecret
 from distcron_app.lifecycle import audit
 from distcron_app.models import DEFINED_FIELDS, OVERRIDABLE_FIELDS, AuditEntry, Calendar, Schedule
-from distcron_app.models.schedule_validation import ONLY_ENQUEUED
-from distcron_app.operations.actor import Actor, audit_key, idempotent
+from distcron_app.operations.actor import (
+    Request,
+    idempotent,
+    identify,
+)
 from distcron_app.operations.links import link_new_parents
 from distcron_app.operations.saving import keep_arguments, prepare_write, save_with_audit
-
-if TYPE_CHECKING:
-    from django.contrib.auth.models import AbstractBaseUser
-
 
 # "overridden" may be in the entry too. It is not restored, but recomputed from the other fields.
 _REVERTIBLE_FIELDS = {*DEFINED_FIELDS, "overridden"}
@@ -40,8 +39,8 @@ def plan_revert(schedule: Schedule, entry: AuditEntry) -> tuple[dict[str, Any], 
     Return the differences as (current, reverted), with secrets masked. Raise CannotRevert if the
     result is invalid or a value can no longer be restored.
     """
-    if schedule.is_task:
-        raise CannotRevert(str(ONLY_ENQUEUED))
+    if not schedule.workload.allows("edit"):
+        raise CannotRevert(str(schedule.workload.refusal))
     if not can_revert(entry) or entry.object_id != str(schedule.pk):
         raise CannotRevert(_("Only changes to the schedule's own fields can be reverted."))
     replaced = {name: old for name, old in (entry.before or {}).items() if name != "overridden"}
@@ -67,23 +66,15 @@ def plan_revert(schedule: Schedule, entry: AuditEntry) -> tuple[dict[str, Any], 
 
 
 def revert_change(
-    schedule: Schedule,
-    entry: AuditEntry,
-    *,
-    seen_version: int,
-    reason: str = "",
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
-    idempotency_key: str | None = None,
+    schedule: Schedule, entry: AuditEntry, *, seen_version: int, **by: Unpack[Request]
 ) -> Schedule:
     """Revert the change and return the saved schedule.
 
     Raise StaleVersion if the schedule was saved after ``seen_version``, and CannotRevert as
     ``plan_revert()`` does.
     """
-    author = Actor(actor, user, via, reason)
-    key = audit_key("revert", schedule.pk, idempotency_key)
+    author = identify(**by)
+    key = author.key("revert", schedule.pk)
 
     def edit() -> Schedule:
         if schedule.version != seen_version:

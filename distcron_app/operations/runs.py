@@ -1,4 +1,4 @@
-"""Trigger, retry and cancel runs."""
+"""Trigger, retry and cancel runs, and end a job that has ignored its cancellation."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import dataclasses
 import functools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from typing import Any, Literal, TypeVar, Unpack
 
 from django.core.exceptions import PermissionDenied
 from django.db import IntegrityError, InterfaceError, OperationalError
@@ -14,21 +14,28 @@ from django.utils.translation import gettext as _
 
 from distcron_app import lifecycle
 from distcron_app.database.bulk import batches
+from distcron_app.database.instants import database_now
 from distcron_app.db import atomic
 from distcron_app.errors import JobError, RunMovedOn, ScheduleBusy
 from distcron_app.jobs import registry
 from distcron_app.lifecycle import audit
+from distcron_app.lifecycle.attempts.execution import is_forced
+from distcron_app.lifecycle.cancel import request_forced_stop
 from distcron_app.lifecycle.chains import inherit_parent
 from distcron_app.lifecycle.manual_runs import queue_retries
 from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.models.schedule_batches import in_transaction
 from distcron_app.models.schedule_validation import check_run_arguments
 from distcron_app.models.wakeups import wake_nodes_on_commit
-from distcron_app.operations.actor import Actor, InvalidInput, audit_key, idempotent, require_reason
+from distcron_app.operations.actor import (
+    Actor,
+    InvalidInput,
+    Request,
+    idempotent,
+    identify,
+)
 from distcron_app.queries.history.reruns import find_repeated
-
-if TYPE_CHECKING:
-    from django.contrib.auth.models import AbstractBaseUser
+from distcron_app.queries.run_explanations.stopping import forced_stop_refusal
 
 T = TypeVar("T")
 # The idempotency key of each run's audit entry, by run id.
@@ -57,26 +64,14 @@ class Cancellation:
         return _("Run %d was already asked to stop.") % self.run_id
 
 
-@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class RetryResult:
-    """The runs that were queued, and those that could no longer be retried."""
-
-    queued: tuple[Run, ...] = ()
-    moved_on: tuple[Run, ...] = ()
-
-
 def run_now(
     schedule: Schedule,
     *,
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
-    reason: str = "",
     arguments: Mapping[str, Any] | None = None,
     nominal_at: datetime | None = None,
     like: Run | None = None,
     behind: bool = False,
-    idempotency_key: str | None = None,
+    **by: Unpack[Request],
 ) -> Run:
     """Queue a manual run, even if the schedule is paused.
 
@@ -90,8 +85,8 @@ def run_now(
     Raise ScheduleBusy if a run is queued or active, unless ``behind`` is set. Raise UnknownJob or
     InvalidArguments if the run could not start.
     """
-    author = Actor(actor, user, via, reason)
-    key = audit_key("run_now", schedule.pk, idempotency_key)
+    author = identify(**by)
+    key = author.key("run_now", schedule.pk)
 
     def queue() -> Run:
         check_run_arguments(schedule, arguments)
@@ -118,15 +113,7 @@ def _audited_time(nominal_at: datetime | None) -> dict[str, Any]:
 
 
 def retry_run(
-    run: Run,
-    *,
-    reason: str = "",
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
-    behind: bool = False,
-    ended_by: datetime | None = None,
-    idempotency_key: str | None = None,
+    run: Run, *, behind: bool = False, ended_by: datetime | None = None, **by: Unpack[Request]
 ) -> Run:
     """Queue one more attempt of a failed, cancelled or lost run.
 
@@ -134,77 +121,39 @@ def retry_run(
     deleted. Raise ScheduleBusy at the schedule's concurrency limit, unless ``behind`` is set. Raise
     UnknownJob or InvalidArguments if the run could not start.
     """
-    author = Actor(actor, user, via, reason)
-    return _only(dict(_retry([run], author, idempotency_key, behind=behind, ended_by=ended_by)))
+    author = identify(**by)
+    return _only(dict(_retry([run], author, behind=behind, ended_by=ended_by)))
 
 
 def retry_each(
     runs: Iterable[Run],
     *,
-    reason: str = "",
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
     behind: bool = True,
     ended_by: datetime | None = None,
-    idempotency_key: str | None = None,
+    **by: Unpack[Request],
 ) -> dict[int, Run | Exception]:
     """Retry each run, and return its queued run or its error, by run id.
 
     The errors are those of ``retry_run()``. Here ``behind`` is set by default, so a run is queued
     even if its schedule is at the concurrency limit.
     """
-    author = Actor(actor, user, via, reason)
-    return dict(_retry(runs, author, idempotency_key, behind=behind, ended_by=ended_by))
-
-
-def retry_runs(
-    runs: Iterable[Run], *, idempotency_key: str | None = None, **author: Any
-) -> RetryResult:
-    """Retry runs like ``retry_run()``, even if their schedule is busy.
-
-    The queued runs wait until the schedule's concurrency limit lets them start. Raise UnknownJob or
-    InvalidArguments for the first run that could not start; earlier ones stay queued.
-    """
-    given = list(runs)
-    if not given:
-        return RetryResult()
-    name, via = author.pop("actor"), author.pop("via")
-    who = Actor(name, author.pop("user", None), via, author.pop("reason", ""))
-    results: dict[int, Run] = {}
-    for pk, result in _retry(given, who, idempotency_key, behind=True, stops=True, **author):
-        if not isinstance(result, Exception):
-            results[pk] = result
-        elif not isinstance(result, RunMovedOn):
-            raise result
-    # Without an idempotency key, a run that is given twice counts as queued only the first time.
-    take = results.get if idempotency_key else results.pop
-    pairs = [(run, take(run.pk, None)) for run in given]
-    return RetryResult(
-        queued=tuple(queued for _run, queued in pairs if queued),
-        moved_on=tuple(run for run, queued in pairs if not queued),
-    )
+    author = identify(**by)
+    return dict(_retry(runs, author, behind=behind, ended_by=ended_by))
 
 
 def _retry(
     runs: Iterable[Run],
     author: Actor,
-    idempotency_key: str | None,
     *,
     behind: bool,
     ended_by: datetime | None = None,
-    stops: bool = False,
 ) -> Iterator[tuple[int, Run | Exception]]:
-    """Retry runs, and yield each run's id and result.
-
-    Pass ``stops`` if the caller stops at the first run that cannot start, so that the later runs
-    are not queued.
-    """
+    """Retry runs, and yield each run's id and result."""
 
     def queue(batch: Sequence[Run], keys: _Keys) -> dict[int, Run | Exception]:
         ids: list[int] = []
         results: dict[int, Run | Exception] = {}
-        for run, error in zip(batch, _start_errors(batch, stops), strict=False):
+        for run, error in zip(batch, _start_errors(batch), strict=True):
             if error is None:
                 ids.append(run.pk)
             else:
@@ -223,16 +172,13 @@ def _retry(
         audit.record_all(drafts)
         return results | _not_retried([pk for pk in ids if pk not in results])
 
-    return _once_each("run_again", runs, idempotency_key, _read_runs, queue)
+    return _once_each("run_again", runs, author, _read_runs, queue)
 
 
-def _start_errors(runs: Sequence[Run], stops: bool) -> list[Exception | None]:
-    """Return the error that would keep each run from starting, or None if it can start.
-
-    With ``stops``, the list ends at the first error.
-    """
+def _start_errors(runs: Sequence[Run]) -> list[Exception | None]:
+    """Return the error that would keep each run from starting, or None if it can start."""
     errors: list[Exception | None] = []
-    while len(errors) < len(runs) and not (stops and errors):
+    while len(errors) < len(runs):
         try:
             # Use a savepoint. A job's validator may raise anything, and a query that fails in it
             # must not break the outer transaction.
@@ -242,53 +188,30 @@ def _start_errors(runs: Sequence[Run], stops: bool) -> list[Exception | None]:
                         registry.get(run.job).check(run.arguments)
                         errors.append(None)
                     except JobError as error:
-                        if stops:
-                            raise
                         errors.append(error)
-        except Exception as error:
-            if isinstance(error, _GENERAL_ERRORS) and not stops:
-                raise
+        except _GENERAL_ERRORS:
+            raise
+        except Exception as error:  # noqa: BLE001 - it is returned as the run's result
             errors.append(error)
     return errors
 
 
-def cancel_run(
-    run: Run,
-    *,
-    reason: str,
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
-    idempotency_key: str | None = None,
-) -> Cancellation:
+def cancel_run(run: Run, **by: Unpack[Request]) -> Cancellation:
     """Cancel a queued or claimed run, or ask a running one to stop.
 
     A running job may still succeed. Raise ValueError without a reason, and RunMovedOn if the run
     has ended.
     """
-    return _only(
-        cancel_each(
-            [run], reason=reason, actor=actor, user=user, via=via, idempotency_key=idempotency_key
-        )
-    )
+    return _only(cancel_each([run], **by))
 
 
-def cancel_each(
-    runs: Iterable[Run],
-    *,
-    reason: str,
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
-    idempotency_key: str | None = None,
-) -> dict[int, Cancellation | Exception]:
+def cancel_each(runs: Iterable[Run], **by: Unpack[Request]) -> dict[int, Cancellation | Exception]:
     """Cancel each run like ``cancel_run()``, and return the results by run id.
 
     The result for a run that has already ended is a RunMovedOn error, which is not raised. Raise
     ValueError without a reason.
     """
-    require_reason(reason)
-    author = Actor(actor, user, via, reason)
+    author = identify(**by, requires_reason=True)
 
     def cancel(batch: Sequence[Run], keys: _Keys) -> dict[int, Cancellation | Exception]:
         ids = [run.pk for run in batch]
@@ -304,13 +227,13 @@ def cancel_each(
         unchanged = _not_cancelled([pk for pk in ids if pk not in changes])
         return unchanged | _read_cancellations(changes.values())
 
-    return dict(_once_each("cancel", runs, idempotency_key, _read_cancellations, cancel))
+    return dict(_once_each("cancel", runs, author, _read_cancellations, cancel))
 
 
 def _once_each(
     verb: str,
     runs: Iterable[Run],
-    idempotency_key: str | None,
+    author: Actor,
     read_results: Callable[[Iterable[Any]], Mapping[int, T]],
     change: Callable[[Sequence[Run], _Keys], Mapping[int, T | Exception]],
 ) -> Iterator[tuple[int, T | Exception]]:
@@ -325,7 +248,7 @@ def _once_each(
         return read_results(entries.values_list("after", flat=True))
 
     for batch in batches({run.pk: run for run in runs}.values()):
-        keys = {run.pk: audit_key(verb, run.pk, idempotency_key) for run in batch}
+        keys = {run.pk: author.key(verb, run.pk) for run in batch}
         done = previous(keys.values())
         results: Mapping[int, T | Exception] = {}
         while pending := [run for run in batch if run.pk not in done]:
@@ -391,3 +314,31 @@ def _not_retried(ids: Sequence[int]) -> dict[int, RunMovedOn]:
 
 def _state_label(run: Run | None) -> str:
     return _("pruned") if run is None else run.get_state_display()
+
+
+def force_stop(run: Run, *, skips_grace: bool = False, **by: Unpack[Request]) -> Cancellation:
+    """Have the worker of a cancelled run killed, once the worker's other runs have ended.
+
+    Raise ValueError without a reason. Raise RunMovedOn unless the job has outlasted the grace
+    period of its cancellation, in a process that its node can kill. With ``skips_grace``, the grace
+    period need not have ended. Repeating the call changes nothing.
+    """
+    author = identify(**by, requires_reason=True)
+    key = author.key("force_stop", run.pk)
+    result = Cancellation(run_id=run.pk, outcome="forced")
+
+    def force() -> Cancellation:
+        rows = Run.objects.filter(pk=run.pk)
+        # Lock the run in a separate query, because a locking join would also lock the schedule and
+        # the node.
+        if not rows.select_for_update().values_list("pk"):
+            raise RunMovedOn(run.pk, _("pruned"))
+        current = rows.select_related("schedule", "node").get()
+        if refusal := forced_stop_refusal(current, database_now(), skips_grace=skips_grace):
+            raise RunMovedOn(run.pk, refusal)
+        if not is_forced(current):
+            request_forced_stop(current)
+            author.record("force_stop", current, after={"run": run.pk}, idempotency_key=key)
+        return result
+
+    return idempotent(key, lambda _after: result, force)

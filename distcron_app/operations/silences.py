@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any, Unpack
 
 from django.db.models import Q
 
@@ -19,32 +19,25 @@ from distcron_app.models import (
     Schedule,
 )
 from distcron_app.models.relations import unprotected
-from distcron_app.operations.actor import Actor, audit_key, check_until, idempotent, require_reason
-
-if TYPE_CHECKING:
-    from django.contrib.auth.models import AbstractBaseUser
+from distcron_app.operations.actor import (
+    Request,
+    check_until,
+    idempotent,
+    identify,
+)
 
 
 def silence_failure(
-    schedule: Schedule,
-    fingerprint: str,
-    *,
-    until: datetime,
-    reason: str,
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
-    idempotency_key: str | None = None,
+    schedule: Schedule, fingerprint: str, *, until: datetime, **by: Unpack[Request]
 ) -> None:
     """Silence the schedule's failures with this fingerprint until an aware time.
 
     This replaces an existing silence. Raise ValueError without a reason or if ``until`` is in the
     past.
     """
-    require_reason(reason)
+    author = identify(**by, requires_reason=True)
     check_until(until)
-    author = Actor(actor, user, via, reason)
-    key = audit_key("silence", schedule.pk, idempotency_key)
+    key = author.key("silence", schedule.pk)
 
     def begin() -> bool:
         unprotected(FailureSilence.objects.filter(_obsolete())).delete()
@@ -59,19 +52,10 @@ def silence_failure(
     idempotent(key, _is_done, begin)
 
 
-def end_silence(
-    schedule: Schedule,
-    fingerprint: str,
-    *,
-    reason: str = "",
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
-    idempotency_key: str | None = None,
-) -> bool:
+def end_silence(schedule: Schedule, fingerprint: str, **by: Unpack[Request]) -> bool:
     """End a silence early. Return False if there was none."""
-    author = Actor(actor, user, via, reason)
-    key = audit_key("end_silence", schedule.pk, idempotency_key)
+    author = identify(**by)
+    key = author.key("end_silence", schedule.pk)
 
     def end() -> bool:
         silences = FailureSilence.objects.filter(schedule=schedule, fingerprint=fingerprint)
@@ -85,21 +69,11 @@ def end_silence(
     return idempotent(key, _is_done, end)
 
 
-def silence_job_error(
-    error: FailureKey,
-    *,
-    until: datetime,
-    reason: str,
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
-    idempotency_key: str | None = None,
-) -> None:
+def silence_job_error(error: FailureKey, *, until: datetime, **by: Unpack[Request]) -> None:
     """Like ``silence_failure()``, for every schedule of the job, including later ones."""
-    require_reason(reason)
+    author = identify(**by, requires_reason=True)
     check_until(until)
-    author = Actor(actor, user, via, reason)
-    key = audit_key(f"silence:{error}", 0, idempotency_key)
+    key = author.key(f"silence:{error}")
 
     def begin() -> bool:
         unprotected(JobSilence.objects.filter(_obsolete())).delete()
@@ -113,21 +87,13 @@ def silence_job_error(
     idempotent(key, _is_done, begin)
 
 
-def end_job_silence(
-    error: FailureKey,
-    *,
-    reason: str = "",
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
-    idempotency_key: str | None = None,
-) -> bool:
+def end_job_silence(error: FailureKey, **by: Unpack[Request]) -> bool:
     """End a job's silence early. Return False if there was none.
 
     Silences of single schedules continue.
     """
-    author = Actor(actor, user, via, reason)
-    key = audit_key(f"end_silence:{error}", 0, idempotency_key)
+    author = identify(**by)
+    key = author.key(f"end_silence:{error}")
 
     def end() -> bool:
         silences = JobSilence.objects.filter(**error._asdict(), until__gt=DatabaseNow())

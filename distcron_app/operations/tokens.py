@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import secrets
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Unpack
 
 from django.db.models import Q
 from django.utils.translation import gettext as _
@@ -16,7 +16,7 @@ from distcron_app.db import atomic
 from distcron_app.lifecycle import audit
 from distcron_app.models import ApiToken
 from distcron_app.models.users import with_users
-from distcron_app.operations.actor import Actor
+from distcron_app.operations.actor import Authorship, identify
 from distcron_app.queries.scheduling.related_rows import Protected, protecting_objects, protections
 
 if TYPE_CHECKING:
@@ -34,10 +34,7 @@ def create_token(
     name: str,
     *,
     expires_at: datetime | None = None,
-    reason: str = "",
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
+    **by: Unpack[Authorship],
 ) -> tuple[ApiToken, str]:
     """Create a token with the permissions of ``owner``. Return it and its secret.
 
@@ -63,23 +60,16 @@ def create_token(
             hint=text[:_HINT_LENGTH],
             expires_at=expires_at,
         )
-        Actor(actor, user, via, reason).record("add", token, after=_audit_values(token))
+        identify(**by).record("add", token, after=_audit_values(token))
     return token, text
 
 
-def revoke_token(
-    token: ApiToken,
-    *,
-    reason: str = "",
-    actor: str,
-    user: AbstractBaseUser | None = None,
-    via: audit.Via,
-) -> bool:
+def revoke_token(token: ApiToken, **by: Unpack[Authorship]) -> bool:
     """Delete a token, effective from the next request. Return False if it was already deleted.
 
     Raise ProtectedError if the project's rows protect it.
     """
-    author = Actor(actor, user, via, reason)
+    author = identify(**by)
     with atomic():
         for message in protections([token]).values():
             raise Protected(message, protecting_objects(token))

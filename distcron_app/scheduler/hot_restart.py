@@ -30,7 +30,7 @@ from distcron_app.jobs.output.capture import clean_text
 from distcron_app.jobs.secrets.masking import MASK
 from distcron_app.lifecycle import node_controls, nodes
 from distcron_app.models import Node
-from distcron_app.operations.restarts import restart_node
+from distcron_app.operations.nodes import restart_node
 from distcron_app.queries.cluster.retired_nodes import finishing_runs, name_runs
 from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.shutdown import Shutdown

@@ -441,7 +441,7 @@ def job_name(row: Any) -> str:
 @register.filter
 def takes_arguments(schedule: Any) -> bool:
     """Return whether a user can give a schedule's job arguments; True if the job is unknown."""
-    if schedule.is_task:
+    if not schedule.workload.allows("run"):
         return False
     try:
         job = registry.get(schedule.job)

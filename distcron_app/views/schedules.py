@@ -27,7 +27,6 @@ from distcron_app.models import (
     Schedule,
     default_timezone,
 )
-from distcron_app.models.schedule_validation import ONLY_ENQUEUED
 from distcron_app.models.zones import zone_or_default
 from distcron_app.operations.permissions import (
     MANAGE_SCHEDULES,
@@ -283,7 +282,6 @@ class SchedulePage(Page):
             "problems": problems,
             "held": self._lock_report(schedule),
             "description": schedule.in_words(),
-            "only_enqueued": ONLY_ENQUEUED,
             "overridden": _overridden(schedule),
             "pause_policy": describe_pause_policy(schedule),
             "upcoming": _upcoming(schedule),
@@ -294,8 +292,7 @@ class SchedulePage(Page):
         }
         if self.is_poll:
             return context
-        if schedule.is_task:
-            context |= navigation_context(self.request.user, "tasks")
+        context |= navigation_context(self.request.user, schedule.workload.name)
         since = self.membership.now - timedelta(days=_DAYS)
         deployments = deployments_since(self.membership, since)
         context |= self._sidebar_context(schedule, deployments, chains)
@@ -316,7 +313,7 @@ class SchedulePage(Page):
                 label for event, label in Notification.Event.choices if event in events
             ],
             "scope": schedule.concurrency_key
-            if schedule.is_task
+            if schedule.workload.has_calls
             else masked_key(schedule.scope(), schedule.job, schedule.arguments),
             "badge": self._signed_url("badge", schedule),
             "feed": self._signed_url("feed", schedule),
@@ -415,7 +412,7 @@ def _changes(schedule: Schedule, deployments: Sequence[Deployment]) -> list[Chan
                 deployments=since,
                 entry=entry,
                 differences=_differences(entry, described[entry.pk], schedule),
-                may_revert=can_revert(entry) and not schedule.is_task,
+                may_revert=can_revert(entry) and schedule.workload.allows("edit"),
             )
         )
     return [*changes, Change(deployments=remaining)] if remaining else changes

@@ -11,6 +11,7 @@ from django.utils.safestring import SafeString
 
 from distcron_app.jobs import registry
 from distcron_app.jobs.commands.command_names import allowed_commands
+from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.models import Schedule
 from distcron_app.queries.scheduling.schedule_names import looks_like_id, with_id
 from distcron_app.views.cache import QueryCache
@@ -22,7 +23,7 @@ _CACHE_SECONDS = 60
 
 
 def _read_schedules() -> SafeString:
-    schedules = Schedule.objects.without_tasks().order_by("name", "pk")
+    schedules = Schedule.objects.of(SCHEDULES).order_by("name", "pk")
     rows = schedules.values_list("pk", "key", "name")[:_MAX_SCHEDULES]
     uses = Counter(text for _pk, key, name in rows for text in {key.lower(), name.lower()})
     # Repeat the name in the label, because Firefox shows and searches only the label.

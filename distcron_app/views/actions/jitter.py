@@ -13,7 +13,7 @@ from distcron_app.forms.actions import ActionForm
 from distcron_app.models import Schedule
 from distcron_app.operations import actions
 from distcron_app.operations.batches import WILL_BE_SKIPPED, Batch
-from distcron_app.operations.jitter import spreadable
+from distcron_app.operations.edits import spreadable
 from distcron_app.queries.scheduling.forecast import Peak, build_forecast
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.actions.base import ActionView

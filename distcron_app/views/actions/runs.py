@@ -111,7 +111,7 @@ class RetryRun(_RunActionView):
         schedule.
         """
         run, schedule = self.target, self.target.schedule
-        if schedule is None or run.is_task or not self.action.applies_to(run):
+        if schedule is None or not (run.workload.allows("run") and self.action.applies_to(run)):
             return None
         if is_same_call(run, schedule):
             return None

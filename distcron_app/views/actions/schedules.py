@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+from collections.abc import Mapping
 from datetime import datetime
 from typing import Any, ClassVar
 
@@ -15,9 +16,9 @@ from django.utils.translation import gettext_lazy, ngettext
 from distcron_app.conf.routes import page_url
 from distcron_app.forms.actions import ActionForm
 from distcron_app.forms.filters import ScheduleListFilters
+from distcron_app.jobs.workloads import SCHEDULES, TASKS, Workload
 from distcron_app.lifecycle.repairs.clock_steps import last_occurrence
 from distcron_app.models import Run, Schedule, ScheduleQuerySet
-from distcron_app.models.schedule_validation import ONLY_ENQUEUED
 from distcron_app.operations import actions
 from distcron_app.operations.batches import Batch, parse_ids
 from distcron_app.operations.pauses import missed_while_paused
@@ -85,9 +86,8 @@ class BatchActionView(BatchView):
 
     section = "schedules"
     template = "distcron_app/actions/schedules.html"
-    # For a task, these replace the action's description and its message of success.
-    task_description: ClassVar[Any] = None
-    task_result: ClassVar[Any] = None
+    # Replacements for the action's description and its message of success, by workload.
+    wording: ClassVar[Mapping[Workload, tuple[Any, Any]]] = {}
 
     @functools.cached_property
     def schedule(self) -> Schedule | None:
@@ -102,16 +102,13 @@ class BatchActionView(BatchView):
         return self.target.first(Schedule.objects.order_by("name", "pk"))
 
     @property
-    def task(self) -> Schedule | None:
-        """Return the schedule in the URL if it is a task's."""
-        return self.schedule if self.schedule and self.schedule.is_task else None
+    def workload(self) -> Workload:
+        return self.schedule.workload if self.schedule else SCHEDULES
 
     def base_context(self) -> dict[str, Any]:
-        context = super().base_context()
         # Read no schedule here, because the pages of errors have this context too.
-        schedule = vars(self).get("schedule")
-        is_task = schedule is not None and schedule.is_task
-        return context | navigation_context(self.request.user, "tasks") if is_task else context
+        workload = self.workload if "schedule" in vars(self) else SCHEDULES
+        return super().base_context() | navigation_context(self.request.user, workload.name)
 
     def get_target(self) -> Batch:
         return Batch(ids=[self.schedule.pk]) if self.schedule else super().get_target()
@@ -139,7 +136,7 @@ class BatchActionView(BatchView):
         is_all = self.schedule is None and bool(self.request.GET.get("all"))
         return super().confirmation_context() | {
             "subject": self.schedule.name if self.schedule else count,
-            "description": (self.task and self.task_description) or self.action.description,
+            "description": self.wording.get(self.workload, [self.action.description])[0],
             "schedule": self.schedule,
             "pause_policy": self.schedule and describe_pause_policy(self.schedule),
             "rows": rows,
@@ -152,8 +149,8 @@ class BatchActionView(BatchView):
         }
 
     def back_url(self) -> str:
-        if self.task:
-            return page_url("tasks")
+        if self.workload is not SCHEDULES:
+            return page_url(self.workload.name)
         if self.schedule:
             return self.schedule.get_absolute_url()
         query = self._list_query()
@@ -163,8 +160,8 @@ class BatchActionView(BatchView):
         return form.cleaned_data | {"list": self._list_query()}
 
     def summary(self) -> list[Message]:
-        if self.task and self.task_result and self.target.changed:
-            return [(messages.SUCCESS, str(self.task_result) % self.task.name)]
+        if self.schedule and self.workload in self.wording and self.target.changed:
+            return [(messages.SUCCESS, str(self.wording[self.workload][1]) % self.schedule.name)]
         return super().summary()
 
     def perform_batch(self, options: dict[str, Any]) -> None:
@@ -197,8 +194,8 @@ class RunSchedules(BatchActionView):
 
     def confirmation_context(self) -> dict[str, Any]:
         run, context = self.earlier_run, super().confirmation_context()
-        if self.task:
-            return context | {"is_possible": False, "problem": str(ONLY_ENQUEUED)}
+        if not self.workload.allows("run"):
+            return context | {"is_possible": False, "problem": str(self.workload.refusal)}
         if run is None:
             return context
         return context | {
@@ -234,7 +231,7 @@ class RunSchedules(BatchActionView):
         """
         run_id = self.request.GET.get("like", "")
         is_id = run_id.isascii() and run_id.isdigit() and len(run_id) < 19
-        if self.task:
+        if not self.workload.allows("run"):
             return None
         if is_id and self.schedule and self.request.user.has_perm("distcron.view_run"):
             return Run.objects.filter(pk=run_id, schedule=self.schedule.pk).first()
@@ -269,11 +266,15 @@ def _time_of(run: Run) -> datetime:
 class PauseSchedules(BatchActionView):
     action = actions.PAUSE
     template = "distcron_app/actions/pause.html"
-    task_description = gettext_lazy(
-        "Waiting and new runs of the task are held, also between attempts. Running ones finish, "
-        "and manual retries still start."
-    )
-    task_result = gettext_lazy("Task %s was paused.")
+    wording = {
+        TASKS: (
+            gettext_lazy(
+                "Waiting and new runs of the task are held, also between attempts. Running ones "
+                "finish, and manual retries still start."
+            ),
+            gettext_lazy("Task %s was paused."),
+        )
+    }
 
     def get(self, request: HttpRequest, **kwargs: Any) -> HttpResponse:
         if "pause_end" in request.GET and self.shows_end and not self.missing_permission():
@@ -283,7 +284,7 @@ class PauseSchedules(BatchActionView):
     @property
     def shows_end(self) -> bool:
         """Return whether the page names the first run after the pause."""
-        is_one = len(self.target.ids) == 1 and not self.task
+        is_one = len(self.target.ids) == 1 and self.workload.has_times
         return is_one and self.request.user.has_perm("distcron.view_schedule")
 
     def confirmation_context(self) -> dict[str, Any]:
@@ -294,12 +295,16 @@ class PauseSchedules(BatchActionView):
 class ResumeSchedules(BatchActionView):
     action = actions.RESUME
     template = "distcron_app/actions/resume.html"
-    task_description = gettext_lazy("The task’s waiting runs start again.")
-    task_result = gettext_lazy("Task %s was resumed.")
+    wording = {
+        TASKS: (
+            gettext_lazy("The task’s waiting runs start again."),
+            gettext_lazy("Task %s was resumed."),
+        )
+    }
 
     def get_form(self, data: QueryDict | None) -> ActionForm:
         form = super().get_form(data)
-        if self.task:
+        if not self.workload.has_times:
             form.fields.pop("missed")
         return form
 
@@ -324,10 +329,14 @@ class DeleteSchedule(BatchActionView):
     action = actions.DELETE
     template = "distcron_app/actions/delete.html"
     is_destructive = True
-    task_description = gettext_lazy(
-        "Waiting runs are cancelled and running ones finish. The run history is kept."
-    )
-    task_result = gettext_lazy("Task %s was deleted.")
+    wording = {
+        TASKS: (
+            gettext_lazy(
+                "Waiting runs are cancelled and running ones finish. The run history is kept."
+            ),
+            gettext_lazy("Task %s was deleted."),
+        )
+    }
 
     def confirmation_context(self) -> dict[str, Any]:
         context = super().confirmation_context()
@@ -341,4 +350,4 @@ class DeleteSchedule(BatchActionView):
         }
 
     def done_url(self) -> str:
-        return page_url("tasks" if self.task else "schedules")
+        return page_url(self.workload.name)

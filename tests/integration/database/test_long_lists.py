@@ -24,7 +24,7 @@ from distcron_app.models import Node, Notification, Run, Schedule
 from distcron_app.notifications.notifier import Notifier
 from distcron_app.notifications.outbox import deliver
 from distcron_app.notifications.scanner import scan_until_now
-from distcron_app.operations.jitter import spreadable
+from distcron_app.operations.edits import spreadable
 from tests.factories import make_node, make_run, make_schedule
 from tests.receivers import webhook_server
 from tests.sizes import size

@@ -9,10 +9,10 @@ from django.db import connection
 
 from distcron_app import job
 from distcron_app.database.instants import database_now
-from distcron_app.errors import RunMovedOn, UnknownJob
+from distcron_app.errors import RunMovedOn
 from distcron_app.jobs import registry
 from distcron_app.models import Attempt, AuditEntry, Run, RunOutput, Schedule
-from distcron_app.operations.runs import cancel_each, cancel_run, retry_each, retry_run, retry_runs
+from distcron_app.operations.runs import cancel_each, cancel_run, retry_each, retry_run
 from tests.factories import make_run, make_schedule, make_user
 from tests.integration.set_based import count_statements, outcome_of, signals_of
 
@@ -142,17 +142,10 @@ def test_a_denied_permission_is_raised(validated):
         retry_each([validated("denied")], **WHO)
 
 
-def test_retry_runs_stops_at_the_first_run_that_cannot_start():
-    runs = [make_run(state="failed"), make_run(state="failed", job="gone")]
-    with pytest.raises(UnknownJob):
-        retry_runs([*runs, make_run(state="failed")], **WHO)
-    assert Run.objects.get(state="queued") == runs[0]
-
-
 def test_a_run_that_is_given_twice_is_retried_once():
     run = make_run(state="failed")
-    result = retry_runs([run, run], **WHO)
-    assert (result.queued, result.moved_on, AuditEntry.objects.count()) == ((run,), (run,), 1)
+    assert retry_each([run, run], **WHO) == {run.pk: run}
+    assert AuditEntry.objects.count() == 1
 
 
 def test_a_pruned_run_has_moved_on():

@@ -6,8 +6,7 @@ from django.core.exceptions import ValidationError
 from distcron_app.lifecycle import audit
 from distcron_app.models import AuditEntry, Schedule
 from distcron_app.operations.actor import Actor
-from distcron_app.operations.edits import move_to_zone
-from distcron_app.operations.jitter import spread
+from distcron_app.operations.edits import move_to_zone, spread
 from distcron_app.operations.permissions import MissingPermission
 from distcron_app.operations.saving import prepare_write, save_with_audit
 from tests.factories import make_schedule, make_user
@@ -52,7 +51,7 @@ def test_the_model_and_the_former_job_need_permission(permissions, missing):
     "change",
     [
         lambda row, **who: move_to_zone([row], "Europe/Riga", **who),
-        lambda row, **who: spread([row.pk], 300, **who),
+        lambda row, **who: spread([row], 300, **who),
     ],
 )
 def test_a_released_operation_only_records_its_user(change):
@@ -62,9 +61,9 @@ def test_a_released_operation_only_records_its_user(change):
 
 
 def test_jitter_takes_a_fixed_number_of_statements(django_assert_max_num_queries):
-    ids = [make_schedule().pk for _ in range(20)]
+    rows = [make_schedule() for _ in range(20)]
     with django_assert_max_num_queries(15):
-        assert spread(ids, 300, actor="ops", via="admin") == 20
+        assert spread(rows, 300, actor="ops", via="admin") == 20
 
 
 def test_an_invalid_value_writes_nothing():

@@ -29,8 +29,7 @@ from distcron_app.models import (
     ScheduleCounts,
 )
 from distcron_app.notifications.messages import compose
-from distcron_app.operations.edits import delete_schedules, duplicate, move_to_zone
-from distcron_app.operations.jitter import spread
+from distcron_app.operations.edits import delete_schedules, duplicate, move_to_zone, spread
 from distcron_app.operations.reverts import plan_revert
 from distcron_app.queries.cluster.nodes import running_tasks
 from distcron_app.queries.monitoring.run_counts import count_outcomes
@@ -189,7 +188,7 @@ REFUSALS = {
     "run_now": lambda site: error_message(schedules.run_now, KEY),
     "duplicate": lambda site: error_message(duplicate, site.task, **BY),
     "zone": lambda site: error_message(move_to_zone, [site.task], "Asia/Tokyo", **BY),
-    "jitter": lambda site: error_message(spread, [site.task.pk], 60, **BY),
+    "jitter": lambda site: error_message(spread, [site.task], 60, **BY),
     "revert": lambda site: error_message(plan_revert, site.task, change_of(site.task)),
     "dashboard run": lambda site: site.page(
         "run_now", site.task.pk, data={"idempotency_key": "a" * 32}

@@ -22,7 +22,7 @@ from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.standstill import warn_of_sleep
 from distcron_app.models import Node
 from distcron_app.operations import actions
-from distcron_app.operations.restarts import restart_starting_nodes
+from distcron_app.operations.nodes import restart_starting_nodes
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.cluster.restarts import RestartProgress, left_behind, update_progress
 from distcron_app.queries.cluster.retired_nodes import name_runs

@@ -282,17 +282,13 @@ class AdminAction(BatchConfirmation):
     def respond(self, template: str, context: dict[str, Any], status: int) -> HttpResponse:
         """Render the page. Like the admin's other forms, it has the status 200 despite errors."""
         common = {
-            **self.model_admin.admin_site.each_context(self.request),
-            "opts": self.model_admin.opts,
-            "title": self.action.label,
+            **base.page_context(self.model_admin, self.request, self.action.label),
             "action": self,
             "form_url": self.url(self.site),
             "list_url": self.list_url,
             "back_url": self.back_url(),
             "return_url": self.return_url,
-            "crumbs_tag": base.BREADCRUMBS_TAG,
         }
-        self.request.current_app = self.site
         return TemplateResponse(self.request, template, common | context)
 
     def _note(self, schedule: Schedule, unchanged: str, now: datetime) -> str:

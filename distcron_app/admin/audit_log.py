@@ -20,6 +20,7 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.admin import base, display
 from distcron_app.admin.navigation import DashboardLinksMixin
+from distcron_app.admin.permissions import AnyAdmin
 from distcron_app.admin.read_only import (
     CappedPaginator,
     LargeTableMixin,
@@ -30,17 +31,12 @@ from distcron_app.models import AuditEntry
 if TYPE_CHECKING:
     from distcron_app.lifecycle import audit
     from distcron_app.queries.scheduling import changes as change_queries
-
-    _AnyAdmin = admin.ModelAdmin[Any]
-    _AuditEntryAdmin = admin.ModelAdmin[AuditEntry]
 else:
     audit = deferred("distcron_app.lifecycle.audit")
     change_queries = deferred("distcron_app.queries.scheduling.changes")
-    _AnyAdmin = object
-    _AuditEntryAdmin = base.ModelAdmin
 
 
-class AuditHistoryMixin(_AnyAdmin):
+class AuditHistoryMixin(AnyAdmin):
     """Builds the history page from the audit log, with reasons and changed fields.
 
     Unlike Django's log, it includes changes made by the scheduler, code and the CLI.
@@ -75,7 +71,7 @@ class AuditHistoryMixin(_AnyAdmin):
         return response
 
 
-class AuditEntryAdmin(DashboardLinksMixin, LargeTableMixin, _AuditEntryAdmin):
+class AuditEntryAdmin(DashboardLinksMixin, LargeTableMixin, base.ModelAdmin):
     """The read-only audit log."""
 
     dashboard_list = "audit"

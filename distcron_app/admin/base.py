@@ -16,33 +16,35 @@ import django
 from django import forms
 from django.apps import apps
 from django.conf import settings
+from django.contrib import admin
 from django.core.exceptions import TooManyFieldsSent
 from django.http import HttpRequest, HttpResponse
 from django.template.response import TemplateResponse
 from django.urls import URLPattern
 
 from distcron_app.admin.lookups import OfferedLookupsMixin
+from distcron_app.admin.permissions import AnyAdmin
 from distcron_app.admin.tenants import PublicSchemaMixin
 from distcron_app.jobs.tasks.call_privacy import reader, shown_to
 from distcron_app.lazy import deferred
+from distcron_app.models.relations import related_rows
 from distcron_app.views.routing import decorated
 
 if TYPE_CHECKING:
-    from django.contrib import admin
-
+    from distcron_app.operations.actor import Authorship
+    from distcron_app.queries.scheduling import related_rows as descriptions
     from distcron_app.views import database_busy, pending_migration
 
-    _AnyAdmin = admin.ModelAdmin[Any]
     _FormSet = forms.BaseInlineFormSet[Any, Any, Any]
 else:
+    descriptions = deferred("distcron_app.queries.scheduling.related_rows")
     database_busy = deferred("distcron_app.views.database_busy")
     pending_migration = deferred("distcron_app.views.pending_migration")
-    _AnyAdmin = object
     _FormSet = forms.BaseInlineFormSet
 
 
 # The HTML tag of the admin's breadcrumbs, which Django 6.1 changed to a list.
-BREADCRUMBS_TAG = "ol" if django.VERSION >= (6, 1) else "div"
+_BREADCRUMBS_TAG = "ol" if django.VERSION >= (6, 1) else "div"
 # The fewest inputs that a formset row posts: two values, its id and its parent's id.
 # LabelledFormSet uses this to tell how many rows a POST can contain.
 _INPUTS_PER_ROW = 4
@@ -53,12 +55,24 @@ _options: Any = import_module(
 _NO_VALIDATION = re.compile(rb'(<form\s[^<>]*\bid="\w+_form"[^<>]*)\snovalidate\b')
 
 
-class _CompleteInputMixin(_AnyAdmin):
-    """Makes the browser reject a half-typed date, time or number instead of posting it as blank."""
+class _CommonMixin(AnyAdmin):
+    """What all of distcron's admin classes share."""
+
+    # An en dash, as in the custom columns, instead of Django's hyphen.
+    empty_value_display = "–"
+    view_on_site = False
+
+    @property
+    def urls(self) -> list[Any]:
+        return [
+            decorated(each, _protected) if isinstance(each, URLPattern) else each
+            for each in super().urls
+        ]
 
     def render_change_form(
         self, request: HttpRequest, context: Any, *args: Any, **options: Any
     ) -> HttpResponse:
+        """Make the browser reject a half-typed date, time or number instead of posting a blank."""
         script: Any = forms.Script("distcron_app/admin/incomplete.js", type="module")
         context["media"] += forms.Media(js=[script])
         response = super().render_change_form(request, context, *args, **options)
@@ -73,33 +87,19 @@ def _enable_validation(response: HttpResponse) -> None:
     response.content = _NO_VALIDATION.sub(rb"\1 data-distcron-validated", response.content, 1)
 
 
-class _DatabaseErrorsMixin(_AnyAdmin):
-    """Answers 503 instead of 500 until ``migrate`` has run, or if SQLite stays locked."""
+def _protected(view: Callable[..., Any]) -> Callable[..., Any]:
+    """Show the data of tasks' calls only to users who may see it.
 
-    @property
-    def urls(self) -> list[Any]:
-        return [
-            decorated(each, _reporting_errors) if isinstance(each, URLPattern) else each
-            for each in super().urls
-        ]
+    Also answer 503 instead of 500 until ``migrate`` has run, or if SQLite stays locked.
+    """
 
-
-class _CallPrivacyMixin(_AnyAdmin):
-    """Shows the data of tasks' calls only to users who may see it."""
-
-    @property
-    def urls(self) -> list[Any]:
-        return [
-            decorated(each, _with_reader) if isinstance(each, URLPattern) else each
-            for each in super().urls
-        ]
-
-
-def _with_reader(view: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(view)
     def wrapper(request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
+        def call() -> Any:
+            return pending_migration.call_admin_view(lambda: view(request, *args, **kwargs))
+
         with shown_to(request):
-            response = view(request, *args, **kwargs)
+            response = database_busy.call_admin_view(request, call)
         if isinstance(response, TemplateResponse) and not response.is_rendered:
             # The admin reads the fields in its templates, which Django renders after the view.
             reader.set(request)
@@ -113,30 +113,15 @@ def _forget_reader(_response: HttpResponse) -> None:
     reader.set(None)
 
 
-def _reporting_errors(view: Callable[..., Any]) -> Callable[..., Any]:
-    @functools.wraps(view)
-    def wrapper(request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
-        def call() -> Any:
-            return pending_migration.call_admin_view(lambda: view(request, *args, **kwargs))
+if TYPE_CHECKING:
+    ModelAdmin = admin.ModelAdmin[Any]
+else:
 
-        return database_busy.call_admin_view(request, call)
-
-    return wrapper
+    class ModelAdmin(PublicSchemaMixin, _CommonMixin, OfferedLookupsMixin, _options.ModelAdmin):
+        class Media:
+            css = {"all": ["distcron_app/admin/admin.css"]}
 
 
-# Empty values are shown as an en dash, as in the custom columns, instead of Django's hyphen.
-ModelAdmin: Any = type(
-    "ModelAdmin",
-    (
-        PublicSchemaMixin,
-        _CallPrivacyMixin,
-        _DatabaseErrorsMixin,
-        OfferedLookupsMixin,
-        _CompleteInputMixin,
-        _options.ModelAdmin,
-    ),
-    {"empty_value_display": "–"},
-)
 TabularInline: Any = _options.TabularInline
 
 
@@ -161,3 +146,32 @@ class LabelledFormSet(_FormSet):
         for field in form.fields.values():
             if not field.widget.is_hidden:
                 field.widget.attrs |= {"aria-label": field.label, "placeholder": field.label}
+
+
+def page_context(
+    model_admin: admin.ModelAdmin[Any], request: HttpRequest, title: object
+) -> dict[str, Any]:
+    """Return the context of a page that is neither a list nor a form, for its layout."""
+    request.current_app = model_admin.admin_site.name
+    own = {"title": title, "opts": model_admin.opts, "crumbs_tag": _BREADCRUMBS_TAG}
+    return model_admin.admin_site.each_context(request) | own
+
+
+def authorship(request: HttpRequest) -> Authorship:
+    """Return the arguments that name the request's user to an operation."""
+    user: Any = request.user
+    return {"actor": user.get_username(), "user": user, "via": "admin"}
+
+
+class ProtectionMixin(AnyAdmin):
+    """Lists the project's rows that block a deletion through a ``DO_NOTHING`` foreign key.
+
+    Django's confirmation page ignores such keys, but the database's constraint would refuse the
+    deletion.
+    """
+
+    def get_deleted_objects(self, objs: Any, request: HttpRequest) -> Any:
+        *found, protected = super().get_deleted_objects(objs, request)
+        related = related_rows(self.model, [each.pk for each in objs]).values()
+        rows = {row for each in related for row in each.protecting}
+        return *found, protected or descriptions.describe_rows(rows)

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 from django.contrib import admin, messages
 from django.contrib.admin.options import IS_POPUP_VAR
@@ -15,14 +14,14 @@ from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.shortcuts import get_object_or_404
 from django.template.response import TemplateResponse
 from django.urls import URLPattern, path, reverse
-from django.utils.html import format_html, format_html_join
+from django.utils.html import format_html
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
 from distcron_app.admin import base, display
 from distcron_app.admin.audit_log import AuditHistoryMixin
+from distcron_app.admin.base import ProtectionMixin
 from distcron_app.admin.calendar_days import DayPage, EntryInline, entries_of_request
-from distcron_app.admin.deletion import ProtectionMixin
 from distcron_app.admin.navigation import DashboardLinksMixin
 from distcron_app.admin.permissions import visible_rows
 from distcron_app.clock import utc_now
@@ -32,21 +31,16 @@ from distcron_app.lazy import deferred
 from distcron_app.models import Calendar, CalendarEntry, Schedule
 
 if TYPE_CHECKING:
-    from django.contrib.auth.models import AbstractUser
-
     from distcron_app.admin import calendar_import
     from distcron_app.forms import calendars as calendar_forms
     from distcron_app.lifecycle import audit
     from distcron_app.locks import wakeup
     from distcron_app.timetable.events import Event
-
-    _CalendarAdmin = admin.ModelAdmin[Calendar]
 else:
     calendar_import = deferred("distcron_app.admin.calendar_import")
     calendar_forms = deferred("distcron_app.forms.calendars")
     audit = deferred("distcron_app.lifecycle.audit")
     wakeup = deferred("distcron_app.locks.wakeup")
-    _CalendarAdmin = base.ModelAdmin
 
 
 _MAX_AUDITED = 50  # An audit entry lists at most this many removed days, and as many added days.
@@ -56,7 +50,7 @@ _MAX_LISTED = 200
 _LISTING = "distcron_listing"
 
 
-class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, _CalendarAdmin):
+class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, base.ModelAdmin):
     """Add, edit and import holiday calendars.
 
     Each change is audited, and recomputes the next runs of the schedules that use the calendar.
@@ -78,10 +72,9 @@ class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, _Ca
     inlines = (EntryInline,)
     readonly_fields = ("used_shown",)
     show_full_result_count = False
-    view_on_site = False
 
     class Media:
-        css = {"all": ["distcron_app/admin/admin.css", "distcron_app/admin/calendar.css"]}
+        css = {"all": ["distcron_app/admin/calendar.css"]}
 
     # --- display ---
 
@@ -165,11 +158,9 @@ class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, _Ca
     @admin.display(description=gettext_lazy("used by"))
     def used_shown(self, calendar: Calendar) -> str:
         visible: Any = getattr(calendar, "visible_schedules", Schedule.objects.all())
-        rows = [
-            (display.link(each, each, site=self.admin_site.name),)
-            for each in visible.filter(calendar=calendar)[:_MAX_LISTED]
-        ]
-        return _render_list(rows) if rows else "–"
+        schedules = visible.filter(calendar=calendar)[:_MAX_LISTED]
+        links = [(display.link(each, each, site=self.admin_site.name),) for each in schedules]
+        return display.bare_list("{}", links)
 
     # --- import ---
 
@@ -236,10 +227,7 @@ class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, _Ca
     ) -> HttpResponse:
         now, site = utc_now(), self.admin_site.name
         context = {
-            **self.admin_site.each_context(request),
-            "title": _("Import preview"),
-            "opts": self.opts,
-            "crumbs_tag": base.BREADCRUMBS_TAG,
+            **base.page_context(self, request, _("Import preview")),
             "is_popup": IS_POPUP_VAR in request.POST,
             "calendar": calendar,
             "error": error,
@@ -253,7 +241,6 @@ class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, _Ca
         if pending.last_day < calendar.day_of(now):
             message = _("All of these days are in the past. The last one is %s.")
             context["warning"] = message % pending.last_day
-        request.current_app = site
         return TemplateResponse(request, "admin/distcron/calendar/import.html", context)
 
     def _back_url(self, request: HttpRequest, calendar: Calendar) -> str:
@@ -311,12 +298,6 @@ class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, _Ca
         return self.has_change_permission(request, obj)
 
 
-def _render_list(rows: Collection[tuple[Any]]) -> str:
-    return format_html(
-        '<ul class="distcron-runs">{}</ul>', format_html_join("", "<li>{}</li>", rows)
-    )
-
-
 def _store(request: HttpRequest, pk: int, events: list[Event], *, replace: bool) -> str:
     """Store and audit imported events; return the message for the user."""
     with atomic():
@@ -371,7 +352,4 @@ def _shortened(texts: list[str]) -> list[str]:
 
 
 def _audit(request: HttpRequest, verb: str, calendar: Calendar, **values: Any) -> None:
-    user = cast("AbstractUser", request.user)
-    audit.record(
-        actor=user.get_username(), user=user, via="admin", verb=verb, target=calendar, **values
-    )
+    audit.record(verb=verb, target=calendar, **base.authorship(request), **values)

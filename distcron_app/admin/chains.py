@@ -17,7 +17,6 @@ from django.core.exceptions import ValidationError
 from django.db.models import QuerySet
 from django.forms.formsets import DELETION_FIELD_NAME
 from django.http import HttpRequest
-from django.utils.html import format_html, format_html_join
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
@@ -28,8 +27,6 @@ from distcron_app.lazy import deferred
 from distcron_app.models import ChainGraph, ChainLink, Schedule
 
 if TYPE_CHECKING:
-    from django.utils.safestring import SafeString
-
     from distcron_app.forms import chains as picker
     from distcron_app.operations import link_plans
     from distcron_app.operations.link_plans import Link, LinkRequest
@@ -255,20 +252,13 @@ class LinkInline(_Inline):
     def has_view_permission(self, request: HttpRequest, obj: Schedule | None = None) -> bool:
         return request.user.has_perm("distcron.view_schedule") or self._may_edit(request, obj)
 
-    def has_add_permission(self, request: HttpRequest, obj: Schedule | None = None) -> bool:
-        return self._may_edit(request, obj)
-
-    def has_change_permission(self, request: HttpRequest, obj: Schedule | None = None) -> bool:
-        return self._may_edit(request, obj)
-
-    def has_delete_permission(self, request: HttpRequest, obj: Schedule | None = None) -> bool:
-        return self._may_edit(request, obj)
-
-    def _may_edit(self, request: HttpRequest, obj: Schedule | None) -> bool:
+    def _may_edit(self, request: HttpRequest, obj: Schedule | None = None) -> bool:
         if obj is not None and obj.is_in_code:
             return False
         verb = "add" if obj is None else "change"
         return request.user.has_perm(f"distcron.{verb}_schedule")
+
+    has_add_permission = has_change_permission = has_delete_permission = _may_edit
 
 
 def inline_rights(
@@ -403,16 +393,13 @@ def incoming_links(schedule: Schedule, visible: QuerySet[Schedule]) -> QuerySet[
     return _with_visible(links, "schedule", visible)
 
 
-def started_by_text(links: QuerySet[ChainLink], site: str) -> SafeString | str:
+def started_by_text(links: QuerySet[ChainLink], site: str) -> str:
     """Render the parent schedules of these links, each with its triggering outcome."""
-    if not links:
-        return "–"
     rows = (
         (display.link(each.schedule, each.schedule.key, site=site), each.get_event_display())
         for each in links
     )
-    items = format_html_join("", "<li>" + _("{} when a run {}") + "</li>", rows)
-    return format_html('<ul class="distcron-runs">{}</ul>', items)
+    return display.bare_list(_("{} when a run {}"), rows)
 
 
 def _with_visible(

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime, tzinfo
 from typing import TYPE_CHECKING, Any
 
 from django.db import models
 from django.utils import timezone
-from django.utils.html import format_html
+from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.utils.translation import pgettext
@@ -16,7 +17,6 @@ from django.utils.translation import pgettext
 from distcron_app.clock import utc_now
 from distcron_app.conf import routes
 from distcron_app.formatting import format_relative, state_icon
-from distcron_app.jobs.output.redraws import apply_redraws
 from distcron_app.lazy import deferred
 from distcron_app.models import Schedule
 from distcron_app.models.zones import zone_or_default
@@ -134,19 +134,16 @@ def optional_link(url: str, text: object) -> SafeString:
     return format_html('<a href="{}">{}</a>', url, text) if url else format_html("{}", text)
 
 
+def bare_list(template: str, rows: Iterable[Sequence[Any]]) -> str:
+    """Render a list without bullets, with each row formatted by ``template``, or else a dash."""
+    items = format_html_join("", f"<li>{template}</li>", rows)
+    return format_html('<ul class="distcron-runs">{}</ul>', items) if items else "–"
+
+
 def json_block(value: Any) -> str:
-    """Render a value as indented JSON, or a dash if it is empty."""
+    """Render indented JSON with its control characters made visible, or a dash if it is empty."""
     if value in (None, {}, ""):
         return "–"
-    return text_block(json.dumps(value, ensure_ascii=False, indent=2))
-
-
-def text_block(text: str) -> str:
-    """Render job output with its control characters made visible, or a dash if it is empty."""
-    if not text:
-        return "–"
+    text = output.escape_control_characters(json.dumps(value, ensure_ascii=False, indent=2))
     # tabindex makes the block scrollable by keyboard.
-    return format_html(
-        '<pre class="distcron-output" tabindex="0">{}</pre>',
-        output.escape_control_characters(apply_redraws(text)),
-    )
+    return format_html('<pre class="distcron-output" tabindex="0">{}</pre>', text)

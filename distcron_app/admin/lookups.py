@@ -7,7 +7,7 @@ reveal a masked value one character at a time.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 
 from django.contrib import admin
 from django.contrib.admin.utils import get_fields_from_path
@@ -16,10 +16,7 @@ from django.contrib.admin.widgets import url_params_from_lookup_dict
 from django.core.exceptions import BadRequest
 from django.http import HttpRequest
 
-if TYPE_CHECKING:
-    _AnyAdmin = admin.ModelAdmin[Any]
-else:
-    _AnyAdmin = object
+from distcron_app.admin.permissions import AnyAdmin
 
 _MAX_VALUE_LENGTH = 500
 
@@ -42,7 +39,7 @@ class OfferedChangeList(ChangeList):
         return super().get_ordering_field(field_name) if is_offered else None
 
 
-class OfferedLookupsMixin(_AnyAdmin):
+class OfferedLookupsMixin(AnyAdmin):
     """Answers 400 to a lookup that no filter, date hierarchy, link or popup uses."""
 
     # Extra lookups to allow, because links on other pages use them to filter this list.

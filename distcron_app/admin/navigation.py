@@ -2,29 +2,24 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 from urllib.parse import urlencode, urlsplit
 
-from django.contrib import admin
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.urls import NoReverseMatch, Resolver404, get_script_prefix, resolve, reverse
 from django.utils.encoding import iri_to_uri
 from django.utils.http import url_has_allowed_host_and_scheme
 
 from distcron_app.admin import display
+from distcron_app.admin.permissions import AnyAdmin
 from distcron_app.conf.routes import in_site, page_url
-
-if TYPE_CHECKING:
-    _AnyAdmin = admin.ModelAdmin[Any]
-else:
-    _AnyAdmin = object
 
 # A longer ?next= is ignored. Django refuses to redirect to a very long URL, and that error would
 # roll back the save.
 _MAX_URL_LENGTH = 2048
 
 
-class DashboardLinksMixin(_AnyAdmin):
+class DashboardLinksMixin(AnyAdmin):
     """Links admin pages to the dashboard, and returns to ``?next=`` after saving."""
 
     # The dashboard routes that show the list and a single object, if there are any.

@@ -22,15 +22,12 @@ if TYPE_CHECKING:
 
     from distcron_app.lifecycle import nodes as node_states
     from distcron_app.queries.cluster import nodes as cluster
-
-    _NodeAdmin = admin.ModelAdmin[Node]
 else:
     cluster = deferred("distcron_app.queries.cluster.nodes")
     node_states = deferred("distcron_app.lifecycle.nodes")
-    _NodeAdmin = base.ModelAdmin
 
 
-class NodeAdmin(DetailsMixin, ReadOnlyMixin, AuditHistoryMixin, _NodeAdmin):
+class NodeAdmin(DetailsMixin, ReadOnlyMixin, AuditHistoryMixin, base.ModelAdmin):
     """The read-only admin of current and recently stopped nodes."""
 
     warns_of_standstill = True

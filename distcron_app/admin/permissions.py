@@ -11,6 +11,11 @@ if TYPE_CHECKING:
     from django.contrib.admin import AdminSite, ModelAdmin
     from django.db.models import Model, QuerySet
 
+    # The base of mixins, so that the type checker knows the methods that they extend.
+    AnyAdmin = ModelAdmin[Any]
+else:
+    AnyAdmin = object
+
 
 def permission_test(
     model_admin: ModelAdmin[Any], request: HttpRequest, verb: str

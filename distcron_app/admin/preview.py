@@ -10,7 +10,7 @@ import copy
 import itertools
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Any, cast
 
@@ -112,7 +112,7 @@ class Preview:
     """
 
     blank: bool = False
-    errors: list[tuple[str, str]]
+    errors: list[tuple[str, str]] = field(default_factory=list)
     fix: Note | None = None
     words: str = ""
     rule: str = ""
@@ -120,8 +120,8 @@ class Preview:
     other_zone: str = ""
     moved: tuple[str, str] | None = None
     clocks: str = ""
-    notes: list[Note]
-    rows: list[PreviewRow]
+    notes: list[Note] = field(default_factory=list)
+    rows: list[PreviewRow] = field(default_factory=list)
 
     @property
     def has_remarks(self) -> bool:
@@ -154,16 +154,14 @@ def build_preview(
     form_class.page_layout = layout
     form = form_class(data, instance=instance)
     if form.is_blank:
-        return Preview(blank=True, errors=[], notes=[], rows=[])
+        return Preview(blank=True)
     if not form.is_valid():
-        return Preview(errors=_errors(form), fix=_suggest_fix(form.data, layout), notes=[], rows=[])
+        return Preview(errors=_errors(form), fix=_suggest_fix(form.data, layout))
     edited = form.instance
     try:
         _apply_links(edited, _entered_links(data, layout), visible)
     except ValidationError as error:
-        return Preview(
-            errors=[(_("Runs after"), text) for text in error.messages], notes=[], rows=[]
-        )
+        return Preview(errors=[(_("Runs after"), text) for text in error.messages])
     if stored and resumes_at(stored, now) and replanning.changed_fields(stored, edited):
         # The user is changing the timing of a schedule whose pause ends automatically. Saving may
         # skip the scheduled times that were missed so far, instead of running them on resume. Make
@@ -202,10 +200,9 @@ def _describe(
         schedule.timetable()
         times = list(itertools.islice(Prediction(schedule, now, from_now=True), _COUNT))
     except TimetableError as error:  # The form is valid, so the error is in a stored value.
-        return Preview(errors=[("", str(error))], notes=[], rows=[])
-    rows = _rows(schedule, times, second_zone, layout)
+        return Preview(errors=[("", str(error))])
+    others = _simultaneous_counts(schedule, times)
     return Preview(
-        errors=[],
         words=schedule.in_words(),
         rule=schedule.cron if _is_rewritten(data, schedule) else "",
         zone=schedule.timezone if schedule.has_timetable else "",
@@ -216,7 +213,7 @@ def _describe(
             *_crontab_notes(data),
             *_notes(data, schedule, times, second_zone, now, layout),
         ],
-        rows=rows,
+        rows=[_row(schedule, at, second_zone, others.get(at, 0), layout) for at in times],
     )
 
 
@@ -281,7 +278,7 @@ def is_rate_limited(user_id: int) -> bool:
 def render_rate_limited(request: HttpRequest) -> SafeString:
     """Render the rate limit message in place of a preview."""
     text = _("More than %d previews in a minute. Wait a moment, then edit a field to refresh.")
-    content = Preview(errors=[("", text % MAX_PER_MINUTE)], notes=[], rows=[])
+    content = Preview(errors=[("", text % MAX_PER_MINUTE)])
     return render_to_string(_FRAGMENTS_TEMPLATE, {"preview": content, "values": "{}"}, request)
 
 
@@ -433,13 +430,6 @@ def _midnight_notes(schedule: Schedule, instant: datetime, second_zone: tzinfo) 
 
 def _clock(local: datetime) -> str:
     return f"{clock_time(local.hour * 60 + local.minute)} {local.tzname()}"
-
-
-def _rows(
-    schedule: Schedule, times: list[datetime], second_zone: tzinfo, layout: Layout
-) -> list[PreviewRow]:
-    others = _simultaneous_counts(schedule, times)
-    return [_row(schedule, at, second_zone, others.get(at, 0), layout) for at in times]
 
 
 def _row(

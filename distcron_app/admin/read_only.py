@@ -14,17 +14,16 @@ from django.http import HttpRequest, HttpResponse
 
 from distcron_app.admin.lookups import OfferedChangeList
 from distcron_app.admin.navigation import DashboardLinksMixin
+from distcron_app.admin.permissions import AnyAdmin
 from distcron_app.conf.routes import in_site
 from distcron_app.lazy import deferred
 
 if TYPE_CHECKING:
     from distcron_app.views import admin_details
 
-    _AnyAdmin = admin.ModelAdmin[Any]
     _Paginator = Paginator[Any]
 else:
     admin_details = deferred("distcron_app.views.admin_details")
-    _AnyAdmin = object
     _Paginator = Paginator
 
 # Lists count at most this many rows, because counting a million takes longer than loading the page.
@@ -79,15 +78,11 @@ class CappedChangeList(OfferedChangeList):
             row.listed_with = self.result_list
 
 
-class ReadOnlyMixin(_AnyAdmin):
+class ReadOnlyMixin(AnyAdmin):
     """Forbids adding, changing and deleting, and hides empty fields."""
 
-    view_on_site = False
     show_full_result_count = False
     show_facets = admin.ShowFacets.NEVER
-
-    class Media:
-        css = {"all": ["distcron_app/admin/admin.css"]}
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> Any:
         columns = () if obj is None else obj._meta.concrete_fields

@@ -29,15 +29,10 @@ if TYPE_CHECKING:
     from distcron_app.queries.history import run_search
     from distcron_app.queries.run_explanations import states
     from distcron_app.timetable.text import phrases
-
-    _RunAdmin = admin.ModelAdmin[Run]
-    _AttemptAdmin = admin.ModelAdmin[Attempt]
 else:
     phrases = deferred("distcron_app.timetable.text.phrases")
     states = deferred("distcron_app.queries.run_explanations.states")
     run_search = deferred("distcron_app.queries.history.run_search")
-    _RunAdmin = base.ModelAdmin
-    _AttemptAdmin = base.ModelAdmin
 
 _TEXTS = ("output", "traceback", "first_logged_error")
 
@@ -81,7 +76,7 @@ class AttemptReasonFilter(ReasonFilter):
     excluded = ("", *Run.UNSTARTED_REASONS)
 
 
-class RunAdmin(DetailsMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmin):
+class RunAdmin(DetailsMixin, LargeTableMixin, AuditHistoryMixin, base.ModelAdmin):
     """Read-only runs. Viewing their output requires a separate permission."""
 
     warns_of_standstill = True
@@ -169,7 +164,7 @@ class RunAdmin(DetailsMixin, LargeTableMixin, AuditHistoryMixin, _RunAdmin):
         return display.json_block(run.details)
 
 
-class AttemptAdmin(DetailsMixin, LargeTableMixin, _AttemptAdmin):
+class AttemptAdmin(DetailsMixin, LargeTableMixin, base.ModelAdmin):
     """Read-only earlier attempts of retried and recovered runs."""
 
     list_display = ("run_shown", "number", "node", "reason_shown", "ended_shown", "error_shown")

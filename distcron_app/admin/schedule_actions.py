@@ -14,7 +14,7 @@ from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from distcron_app.admin import display
+from distcron_app.admin import base, display
 from distcron_app.admin.actions import ActionPreview, AdminAction
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import database_now
@@ -310,9 +310,8 @@ def object_tools(
 
 def run_saved(request: HttpRequest, schedule: Schedule, key: str | None, site: str) -> None:
     """Queue a manual run of a schedule that was just saved, and show the result."""
-    user, batch = request.user, Batch(ids=[schedule.pk])
-    options = {"actor": user.get_username(), "user": user, "via": "admin", "idempotency_key": key}
-    run_schedules(batch, options, _run_url(site))
+    batch = Batch(ids=[schedule.pk])
+    run_schedules(batch, {**base.authorship(request), "idempotency_key": key}, _run_url(site))
     for level, text in summarize(actions.RUN_NOW, batch):
         messages.add_message(request, level, text)
 

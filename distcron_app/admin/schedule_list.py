@@ -8,7 +8,7 @@ from __future__ import annotations
 import dataclasses
 import json
 import uuid
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from django.contrib import admin
@@ -47,8 +47,6 @@ if TYPE_CHECKING:
     from distcron_app.queries.scheduling import schedules as schedule_queries
     from distcron_app.transfer import documents
     from distcron_app.views.charting import sparklines
-
-    _ScheduleAdmin = admin.ModelAdmin[Schedule]
 else:
     schedule_actions = deferred("distcron_app.admin.schedule_actions")
     command_search = deferred("distcron_app.queries.scheduling.command_search")
@@ -62,7 +60,6 @@ else:
     statistics = deferred("distcron_app.queries.history.statistics")
     documents = deferred("distcron_app.transfer.documents")
     sparklines = deferred("distcron_app.views.charting.sparklines")
-    _ScheduleAdmin = base.ModelAdmin
 
 
 # The buttons that every row shows. The other actions are in a menu.
@@ -173,7 +170,19 @@ class _NullsLast(OrderBy):
         return self
 
 
-class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
+def _confirming(name: str, description: Any, verb: str) -> Callable[..., HttpResponseBase]:
+    """Return a list action that opens the confirmation page of the action ``name``."""
+
+    @admin.action(description=description, permissions=[verb])
+    def action(model_admin: Any, request: HttpRequest, chosen: QuerySet[Schedule]) -> Any:
+        ids = list(chosen.order_by("name", "pk").values_list("pk", flat=True))
+        return schedule_actions.confirm(model_admin, request, name, ids)
+
+    action.__name__ = f"{name}_selected"
+    return action
+
+
+class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, base.ModelAdmin):
     """The base of ``ScheduleAdmin`` that defines the list's columns, filters and actions."""
 
     warns_of_standstill = True
@@ -386,33 +395,13 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
     def has_backfill_permission(self, request: HttpRequest, obj: Schedule | None = None) -> bool:
         return request.user.has_perm(permissions.BACKFILL_SCHEDULE)
 
-    @admin.action(description=gettext_lazy("Run now…"), permissions=["run"])
-    def run_selected(self, request: HttpRequest, chosen: QuerySet[Schedule]) -> HttpResponseBase:
-        return self._confirm(request, "run", chosen)
-
-    @admin.action(description=gettext_lazy("Pause…"), permissions=["pause"])
-    def pause_selected(self, request: HttpRequest, chosen: QuerySet[Schedule]) -> HttpResponseBase:
-        return self._confirm(request, "pause", chosen)
-
-    @admin.action(description=gettext_lazy("Resume…"), permissions=["pause"])
-    def resume_selected(self, request: HttpRequest, chosen: QuerySet[Schedule]) -> HttpResponseBase:
-        return self._confirm(request, "resume", chosen)
-
-    @admin.action(description=gettext_lazy("Backfill…"), permissions=["backfill"])
-    def backfill_selected(
-        self, request: HttpRequest, chosen: QuerySet[Schedule]
-    ) -> HttpResponseBase:
-        return self._confirm(request, "backfill", chosen)
-
-    @admin.action(description=gettext_lazy("Duplicate…"), permissions=["add"])
-    def duplicate_selected(
-        self, request: HttpRequest, chosen: QuerySet[Schedule]
-    ) -> HttpResponseBase:
-        return self._confirm(request, "duplicate", chosen)
-
-    @admin.action(description=gettext_lazy("Change time zone…"), permissions=["change"])
-    def zone_selected(self, request: HttpRequest, chosen: QuerySet[Schedule]) -> HttpResponseBase:
-        return self._confirm(request, "zone", chosen)
+    run_selected = _confirming("run", gettext_lazy("Run now…"), "run")
+    pause_selected = _confirming("pause", gettext_lazy("Pause…"), "pause")
+    resume_selected = _confirming("resume", gettext_lazy("Resume…"), "pause")
+    backfill_selected = _confirming("backfill", gettext_lazy("Backfill…"), "backfill")
+    duplicate_selected = _confirming("duplicate", gettext_lazy("Duplicate…"), "add")
+    zone_selected = _confirming("zone", gettext_lazy("Change time zone…"), "change")
+    delete_selected = _confirming("delete", gettext_lazy("Delete…"), "delete")
 
     @admin.action(description=gettext_lazy("Export"), permissions=["view"])
     def export_selected(self, request: HttpRequest, chosen: QuerySet[Schedule]) -> HttpResponse:
@@ -436,16 +425,6 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, _ScheduleAdmin):
         return HttpResponse(
             text, content_type=f"application/{kind}", headers={"Content-Disposition": name}
         )
-
-    @admin.action(description=gettext_lazy("Delete…"), permissions=["delete"])
-    def delete_selected(self, request: HttpRequest, chosen: QuerySet[Schedule]) -> HttpResponseBase:
-        return self._confirm(request, "delete", chosen)
-
-    def _confirm(
-        self, request: HttpRequest, action: str, chosen: QuerySet[Schedule]
-    ) -> HttpResponseBase:
-        ids = list(chosen.order_by("name", "pk").values_list("pk", flat=True))
-        return schedule_actions.confirm(self, request, action, ids)
 
 
 def _elsewhere() -> SafeString:

@@ -19,7 +19,7 @@ from django.utils.http import urlencode
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_GET, require_POST
 
-from distcron_app.admin import display
+from distcron_app.admin import base, display
 from distcron_app.admin.chains import (
     LinkFormSet,
     LinkInline,
@@ -107,7 +107,6 @@ class ScheduleAdmin(ScheduleListAdmin):
     """
 
     form = deferred("distcron_app.forms.schedule:ScheduleForm")
-    view_on_site = False
     save_on_top = False
     prepopulated_fields = {"key": ("name",)}
     inlines = (LinkInline,)
@@ -125,9 +124,6 @@ class ScheduleAdmin(ScheduleListAdmin):
     # Pass assume_scheme to avoid a deprecation warning in Django 5.2. "https" is the default in
     # Django 6.
     formfield_overrides = {models.URLField: {"assume_scheme": "https"}}
-
-    class Media:
-        css = {"all": ["distcron_app/admin/admin.css"]}
 
     # --- display ---
 
@@ -329,15 +325,10 @@ class ScheduleAdmin(ScheduleListAdmin):
             return _("None while the schedule is not active.")
         location = display.display_zone(stored)
         rows = (
-            (
-                display.instant(each.scheduled_at, location),
-                display.skipped(each.excluded),
-            )
+            (display.instant(each.scheduled_at, location), display.skipped(each.excluded))
             for each in upcoming.upcoming_runs(stored, times)
         )
-        return format_html(
-            '<ul class="distcron-runs">{}</ul>', format_html_join("", "<li>{} {}</li>", rows)
-        )
+        return display.bare_list("{} {}", rows)
 
     @admin.display(description=gettext_lazy("triggered by"))
     def started_by_shown(self, schedule: Schedule) -> str:
@@ -376,8 +367,7 @@ class ScheduleAdmin(ScheduleListAdmin):
         if self._is_task(object_id) and self.has_view_or_change_permission(request):
             # The pages of runs and audit entries link here, and Django would report a deletion.
             self.message_user(request, TASKS.refusal, messages.WARNING)
-            url = display.admin_url(Schedule, "changelist", site=self.admin_site.name)
-            return HttpResponseRedirect(url)
+            return self._redirect(Schedule, "changelist")
         # Reject a form that was opened before the schedule became defined in code, because saving
         # it would overwrite the definition. Such a form is recognized by its "job" input, which the
         # form of a schedule defined in code does not have.
@@ -409,9 +399,7 @@ class ScheduleAdmin(ScheduleListAdmin):
         url = self.return_url(request, added=schedule if entry.verb == "add" else None)
         if url and "_continue" not in request.POST:
             return HttpResponseRedirect(url)
-        return HttpResponseRedirect(
-            display.admin_url(schedule, "change", site=self.admin_site.name)
-        )
+        return self._redirect(schedule, "change")
 
     def _reject_edit(self, request: HttpRequest, schedule: Schedule) -> HttpResponse:
         """Explain that the schedule is defined in code, if the user may change schedules."""
@@ -419,9 +407,10 @@ class ScheduleAdmin(ScheduleListAdmin):
             raise PermissionDenied
         text = _("{} is defined in code ({}), so nothing was saved. Change it there, or pause it.")
         messages.error(request, format_html(text, schedule, schedule.defined_in))
-        return HttpResponseRedirect(
-            display.admin_url(schedule, "change", site=self.admin_site.name)
-        )
+        return self._redirect(schedule, "change")
+
+    def _redirect(self, target: Schedule | type[Schedule], view: str) -> HttpResponse:
+        return HttpResponseRedirect(display.admin_url(target, view, site=self.admin_site.name))
 
     def delete_view(
         self, request: HttpRequest, object_id: str, extra_context: dict[str, Any] | None = None
@@ -688,8 +677,7 @@ def _may_reactivate(schedule: Schedule) -> bool:
 
 
 def _author(request: HttpRequest) -> actors.Actor:
-    user = cast("AbstractUser", request.user)
-    return actors.Actor(user.get_username(), user, "admin", "")
+    return actors.identify(**base.authorship(request))
 
 
 def _save_key(request: HttpRequest) -> str | None:

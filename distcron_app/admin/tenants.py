@@ -4,22 +4,17 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from django.contrib import admin
 from django.http import HttpRequest
 from django.urls import URLPattern
 
+from distcron_app.admin.permissions import AnyAdmin
 from distcron_app.database.tenants import has_tenant_permissions, refuse_tenant_user
 from distcron_app.views.routing import decorated
 
-if TYPE_CHECKING:
-    _AnyAdmin = admin.ModelAdmin[Any]
-else:
-    _AnyAdmin = object
 
-
-class PublicSchemaMixin(_AnyAdmin):
+class PublicSchemaMixin(AnyAdmin):
     """Denies access in a tenant that has its own users or groups, but shares the scheduler.
 
     ``has_perm()`` is not enough there, because it checks permissions that the tenant has granted,

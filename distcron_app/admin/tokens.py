@@ -18,7 +18,7 @@ from django.utils.translation import gettext_lazy, pgettext
 
 from distcron_app.admin import base, display
 from distcron_app.admin.audit_log import AuditHistoryMixin
-from distcron_app.admin.deletion import ProtectionMixin
+from distcron_app.admin.base import ProtectionMixin
 from distcron_app.clock import utc_now
 from distcron_app.conf.routes import page_url
 from distcron_app.lazy import deferred
@@ -30,14 +30,11 @@ if TYPE_CHECKING:
     from django.utils.safestring import SafeString
 
     from distcron_app.operations import tokens as token_operations
-
-    _TokenAdmin = admin.ModelAdmin[ApiToken]
 else:
     token_operations = deferred("distcron_app.operations.tokens")
-    _TokenAdmin = base.ModelAdmin
 
 
-class TokenAdmin(ProtectionMixin, AuditHistoryMixin, _TokenAdmin):
+class TokenAdmin(ProtectionMixin, AuditHistoryMixin, base.ModelAdmin):
     """Users manage their own tokens. Only superusers can manage other users' tokens.
 
     Without that restriction, the permission to add tokens would allow privilege escalation.
@@ -50,10 +47,6 @@ class TokenAdmin(ProtectionMixin, AuditHistoryMixin, _TokenAdmin):
     list_select_related = ("user",)
     # Use a raw id input, because a select would load every user.
     raw_id_fields = ("user",)
-    view_on_site = False
-
-    class Media:
-        css = {"all": ["distcron_app/admin/admin.css"]}
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[ApiToken]:
         tokens = super().get_queryset(request)
@@ -127,7 +120,7 @@ class TokenAdmin(ProtectionMixin, AuditHistoryMixin, _TokenAdmin):
             owner,
             obj.name,
             expires_at=utc_now() + timedelta(days=days) if days else None,
-            **_actor(request),
+            **base.authorship(request),
         )
         obj.pk, obj.user_id, obj.hint, obj._state.adding = token.pk, owner.pk, token.hint, False
         obj.expires_at = token.expires_at
@@ -141,19 +134,12 @@ class TokenAdmin(ProtectionMixin, AuditHistoryMixin, _TokenAdmin):
         The messages framework could store the token in a cookie.
         """
         secret: str = request.distcron_token  # type: ignore[attr-defined]
-        context = {
-            **self.admin_site.each_context(request),
-            "title": _("New API token: %s") % obj.name,
-            "opts": self.opts,
-            "crumbs_tag": base.BREADCRUMBS_TAG,
-            "token": obj,
-            "text": secret,
-            "example": _example(request, secret),
-        }
+        context = base.page_context(self, request, _("New API token: %s") % obj.name)
+        context |= {"token": obj, "text": secret, "example": _example(request, secret)}
         return TemplateResponse(request, "admin/distcron/apitoken/created.html", context)
 
     def delete_model(self, request: HttpRequest, obj: ApiToken) -> None:
-        token_operations.revoke_token(obj, **_actor(request))
+        token_operations.revoke_token(obj, **base.authorship(request))
 
     def delete_queryset(self, request: HttpRequest, queryset: QuerySet[ApiToken]) -> None:
         for token in queryset:
@@ -216,8 +202,3 @@ def _is_superuser(request: HttpRequest) -> bool:
     The attribute may be missing: it comes from PermissionsMixin, which the admin does not require.
     """
     return bool(getattr(request.user, "is_superuser", False))
-
-
-def _actor(request: HttpRequest) -> dict[str, Any]:
-    user: Any = request.user
-    return {"actor": user.get_username(), "user": user, "via": "admin"}

@@ -1,15 +1,37 @@
-"""Forms that identify the failures of one job with one error."""
+"""Forms that select failures: a period, and one error of a job or of a schedule."""
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, ClassVar
 
 from django import forms
 from django.utils.translation import gettext_lazy as _
 
-from distcron_app.forms.filters import FailureFilters
+from distcron_app.forms.fields import choice_errors
 from distcron_app.models import FailureKey
 from distcron_app.models.job_targets import TARGET_LENGTH
+
+
+class FailureFilters(forms.Form):
+    """The period shown on the failures page."""
+
+    DAYS: ClassVar = {1: _("24 hours"), 7: _("7 days"), 30: _("30 days")}
+
+    days = forms.TypedChoiceField(
+        coerce=int,
+        required=False,
+        choices=[*DAYS.items()],
+        error_messages=choice_errors([str(days) for days in DAYS]),
+    )
+
+    def clean_days(self) -> int:
+        return self.cleaned_data["days"] or 1
+
+
+class FailureGroupFilters(FailureFilters):
+    """Selects the failures of one schedule by error type (``failure``) and period."""
+
+    failure = forms.CharField(max_length=100)
 
 
 class FailureKeyForm(forms.Form):

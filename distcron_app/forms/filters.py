@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+import dataclasses
+from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta, tzinfo
 from typing import Any, ClassVar
 from urllib.parse import urlencode
@@ -21,6 +22,7 @@ from distcron_app.forms.fields import ZonedDateTimeField, choice_errors
 from distcron_app.forms.list_filters import ListFilters
 from distcron_app.jobs import registry
 from distcron_app.jobs.output import output_lines
+from distcron_app.jobs.workloads import TASKS, workload_of
 from distcron_app.lifecycle import audit
 from distcron_app.models import (
     AuditEntry,
@@ -33,7 +35,7 @@ from distcron_app.models import (
     ScheduleQuerySet,
 )
 from distcron_app.queries.cluster.nodes import read_membership
-from distcron_app.queries.history.run_search import RunListPage, RunSearch
+from distcron_app.queries.history.run_search import RunListPage, RunSearch, names_one_run
 from distcron_app.queries.monitoring.stalls import Verdicts, classify_schedules
 from distcron_app.queries.scheduling import schedule_search
 from distcron_app.queries.scheduling.schedule_names import id_of_key, name_in_history, with_id
@@ -49,21 +51,30 @@ _MAX_ID = 2**63 - 1
 _SCHEDULE_FIELDS = ("schedule", "schedule_id", "schedule_key")
 
 
+def _text(label: Any, max_length: int, attrs: dict[str, Any] | None = None) -> forms.Field:
+    widget = forms.TextInput(attrs)
+    return forms.CharField(label=label, required=False, max_length=max_length, widget=widget)
+
+
+def _id(*, min_value: int = 1, **options: Any) -> forms.Field:
+    return forms.IntegerField(required=False, min_value=min_value, max_value=_MAX_ID, **options)
+
+
+def _any_of(label: Any, choices: Sequence[tuple[Any, Any]]) -> forms.Field:
+    errors = choice_errors([value for value, _label in choices])
+    offered = [("", _("any")), *choices]
+    return forms.ChoiceField(label=label, choices=offered, required=False, error_messages=errors)
+
+
 class SharedFilters(ListFilters):
     """The filters on schedule attributes, which the schedule list and the run list share."""
 
-    tag = forms.CharField(label=_("Tag"), required=False, max_length=200)
-    owner = forms.CharField(label=_("Owner"), required=False, max_length=150)
-    key_prefix = forms.CharField(label=_("Key prefix"), required=False, max_length=100)
-    pause_reason = forms.CharField(label=_("Pause reason"), required=False, max_length=500)
-    schedule_id = forms.IntegerField(
-        label=_("Schedule ID"),
-        required=False,
-        min_value=1,
-        max_value=_MAX_ID,
-        widget=forms.TextInput,
-    )
-    schedule_key = forms.CharField(label=_("Schedule key"), required=False, max_length=100)
+    tag = _text(_("Tag"), 200)
+    owner = _text(_("Owner"), 150)
+    key_prefix = _text(_("Key prefix"), 100)
+    pause_reason = _text(_("Pause reason"), 500)
+    schedule_id = _id(label=_("Schedule ID"), widget=forms.TextInput)
+    schedule_key = _text(_("Schedule key"), 100)
 
     def shared(self) -> dict[str, Any]:
         """Return the valid form's shared filters as arguments for ``schedules_matching()``."""
@@ -174,26 +185,14 @@ class RunFilters(OneScheduleFilters, SharedFilters):
     MAIN_FIELDS = ("schedule", "since", "until", "q", "state")
     LINKED_FIELDS = ("schedule_id", "schedule_key", "target", "failure")
     field_order = (
-        *(
-            "q",
-            "state",
-            "schedule",
-            "schedule_id",
-            "schedule_key",
-            "job",
-            "target",
-            *SHARED_FILTERS,
-        ),
+        *("q", "state", *_SCHEDULE_FIELDS, "job", "target", *SHARED_FILTERS),
         *("node", "trigger", "backfill", "queue", "failure", "since", "until"),
     )
 
-    q = forms.CharField(
-        label=_("Search"),
-        required=False,
-        max_length=500,
-        widget=forms.TextInput(
-            attrs={"type": "search", "placeholder": _("Error, schedule or job"), "data-dc-key": "/"}
-        ),
+    q = _text(
+        _("Search"),
+        500,
+        {"type": "search", "placeholder": _("Error, schedule or job"), "data-dc-key": "/"},
     )
     state = forms.MultipleChoiceField(
         label=_("State"),
@@ -202,30 +201,13 @@ class RunFilters(OneScheduleFilters, SharedFilters):
         widget=forms.CheckboxSelectMultiple,
         error_messages=choice_errors(Run.State.values),
     )
-    job = forms.CharField(
-        label=_("Job"),
-        required=False,
-        max_length=_JOB_LENGTH,
-        widget=forms.TextInput(attrs={"list": "dc-job-names"}),
-    )
-    node = forms.CharField(
-        label=_("Node"),
-        required=False,
-        max_length=100,
-        widget=forms.TextInput(attrs={"list": "dc-node-names"}),
-    )
-    trigger = forms.ChoiceField(
-        label=_("Trigger"),
-        choices=[("", _("any")), *Run.Trigger.choices],
-        required=False,
-        error_messages=choice_errors(Run.Trigger.values),
-    )
-    backfill = forms.IntegerField(
-        label=_("Backfill"), required=False, min_value=1, max_value=_MAX_ID
-    )
-    queue = forms.CharField(label=_("Queue"), required=False, max_length=50)
-    target = forms.CharField(label=_("Command, program or task"), required=False, max_length=255)
-    failure = forms.CharField(label=_("Error type"), required=False, max_length=100)
+    job = _text(_("Job"), _JOB_LENGTH, {"list": "dc-job-names"})
+    node = _text(_("Node"), 100, {"list": "dc-node-names"})
+    trigger = _any_of(_("Trigger"), Run.Trigger.choices)
+    backfill = _id(label=_("Backfill"))
+    queue = _text(_("Queue"), 50)
+    target = _text(_("Command, program or task"), 255)
+    failure = _text(_("Error type"), 100)
     since = ZonedDateTimeField(label=_("Scheduled or due from"), required=False, has_picker=True)
     until = ZonedDateTimeField(
         label=_("Scheduled or due until"), required=False, is_end=True, has_picker=True
@@ -236,22 +218,13 @@ class RunFilters(OneScheduleFilters, SharedFilters):
         widget=forms.HiddenInput,
         error_messages=choice_errors(["oldest"]),
     )
-    before = forms.IntegerField(
-        required=False, min_value=1, max_value=_MAX_ID, widget=forms.HiddenInput
-    )
-    after = forms.IntegerField(
-        required=False, min_value=0, max_value=_MAX_ID, widget=forms.HiddenInput
-    )
-    top = forms.IntegerField(
-        required=False, min_value=0, max_value=_MAX_ID, widget=forms.HiddenInput
-    )
+    before = _id(widget=forms.HiddenInput)
+    after = _id(min_value=0, widget=forms.HiddenInput)
+    top = _id(min_value=0, widget=forms.HiddenInput)
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        for name in ("since", "until"):
-            field = self.fields[name]
-            assert isinstance(field, ZonedDateTimeField)  # noqa: S101 - declared above
-            field.set_zone(timezone.get_default_timezone())
+        _set_zone(self, timezone.get_default_timezone())
 
     def clean_schedule_key(self) -> int | None:
         key = self.cleaned_data["schedule_key"]
@@ -430,33 +403,20 @@ class ScheduleFilters(SharedFilters):
         "next": (F("next_run_at").asc(nulls_last=True), "pk"),
     }
 
-    q = forms.CharField(
-        label=_("Search"),
-        required=False,
-        max_length=200,
-        widget=forms.TextInput(
-            attrs={
-                "type": "search",
-                "placeholder": _("Name, key, job, tags, owner or notes"),
-                "data-dc-key": "/",
-            }
-        ),
+    q = _text(
+        _("Search"),
+        200,
+        {
+            "type": "search",
+            "placeholder": _("Name, key, job, tags, owner or notes"),
+            "data-dc-key": "/",
+        },
     )
-    state = forms.ChoiceField(
-        label=_("State"),
-        choices=[("", _("any")), *STATES],
-        required=False,
-        error_messages=choice_errors([value for value, _label in STATES]),
-    )
-    job = forms.CharField(
-        label=_("Job"),
-        required=False,
-        max_length=_JOB_LENGTH,
-        widget=forms.TextInput(attrs={"placeholder": _("Part of the name")}),
-    )
-    exact_job = forms.CharField(label=_("Full job name"), required=False, max_length=_JOB_LENGTH)
-    queue = forms.CharField(label=_("Queue"), required=False, max_length=50)
-    node = forms.CharField(label=_("Last node"), required=False, max_length=100)
+    state = _any_of(_("State"), STATES)
+    job = _text(_("Job"), _JOB_LENGTH, {"placeholder": _("Part of the name")})
+    exact_job = _text(_("Full job name"), _JOB_LENGTH)
+    queue = _text(_("Queue"), 50)
+    node = _text(_("Last node"), 100)
     sort = forms.ChoiceField(
         choices=[(name, name) for name in ORDERS],
         required=False,
@@ -514,28 +474,6 @@ class ScheduleListFilters(ScheduleFilters):
         return {"name": tag, "query": f"?{self.query(q='', tag=tag)}"} if tag else None
 
 
-class FailureFilters(forms.Form):
-    """The period shown on the failures page."""
-
-    DAYS: ClassVar = {1: _("24 hours"), 7: _("7 days"), 30: _("30 days")}
-
-    days = forms.TypedChoiceField(
-        coerce=int,
-        required=False,
-        choices=[*DAYS.items()],
-        error_messages=choice_errors([str(days) for days in DAYS]),
-    )
-
-    def clean_days(self) -> int:
-        return self.cleaned_data["days"] or 1
-
-
-class FailureGroupFilters(FailureFilters):
-    """Selects the failures of one schedule by error type (``failure``) and period."""
-
-    failure = forms.CharField(max_length=100)
-
-
 class LogFilters(forms.Form):
     """Filters for a run's output. ``since`` and ``before`` are line numbers."""
 
@@ -544,7 +482,7 @@ class LogFilters(forms.Form):
         required=False,
         choices=[("", _("all")), *((level, level.upper()) for level in output_lines.LEVELS[1:])],
     )
-    find = forms.CharField(label=_("Text"), required=False, max_length=200)
+    find = _text(_("Text"), 200)
     attempt = forms.IntegerField(required=False, widget=forms.HiddenInput)
     since = forms.IntegerField(required=False, min_value=0, widget=forms.HiddenInput)
     before = forms.IntegerField(required=False, min_value=0, widget=forms.HiddenInput)
@@ -553,9 +491,7 @@ class LogFilters(forms.Form):
 class PagedFilters(ListFilters):
     """Base filters for a newest-first list. ``before`` is the pagination cursor (an id)."""
 
-    before = forms.IntegerField(
-        required=False, min_value=1, max_value=_MAX_ID, widget=forms.HiddenInput
-    )
+    before = _id(widget=forms.HiddenInput)
 
     def matching(self) -> QuerySet[Any]:
         """Return the objects that match the valid form, newest first."""
@@ -565,29 +501,16 @@ class PagedFilters(ListFilters):
 class AuditFilters(PagedFilters):
     MAIN_FIELDS = ("object", "verb", "since", "until")
 
-    actor = forms.CharField(label=_("User"), required=False, max_length=150)
-    verb = forms.ChoiceField(
-        label=pgettext_lazy("audit", "Action"),
-        choices=[("", _("any")), *AuditEntry.Verb.choices],
-        required=False,
-        error_messages=choice_errors(AuditEntry.Verb.values),
-    )
-    object = forms.CharField(label=_("Object"), required=False, max_length=200)
-    via = forms.ChoiceField(
-        label=_("Source"),
-        choices=[("", _("any")), *AuditEntry.Via.choices],
-        required=False,
-        error_messages=choice_errors(AuditEntry.Via.values),
-    )
+    actor = _text(_("User"), 150)
+    verb = _any_of(pgettext_lazy("audit", "Action"), AuditEntry.Verb.choices)
+    object = _text(_("Object"), 200)
+    via = _any_of(_("Source"), AuditEntry.Via.choices)
     since = ZonedDateTimeField(label=_("From"), required=False, has_picker=True)
     until = ZonedDateTimeField(label=_("Until"), required=False, is_end=True, has_picker=True)
 
     def __init__(self, *args: Any, zone: tzinfo, **options: Any) -> None:
         super().__init__(*args, **options)
-        for name in ("since", "until"):
-            field = self.fields[name]
-            assert isinstance(field, ZonedDateTimeField)  # noqa: S101 - declared above
-            field.set_zone(zone)
+        _set_zone(self, zone)
 
     def matching(self) -> QuerySet[AuditEntry]:
         data = self.cleaned_data
@@ -610,22 +533,10 @@ class NotificationFilters(OneScheduleFilters, PagedFilters):
         max_length=100,
         widget=_ScheduleInput(attrs={"data-dc-key": "/"}),
     )
-    run = forms.IntegerField(
-        label=pgettext_lazy("noun", "Run"), required=False, min_value=1, max_value=_MAX_ID
-    )
-    recipient = forms.CharField(label=_("Recipient"), required=False, max_length=320)
-    event = forms.ChoiceField(
-        label=_("Event"),
-        choices=[("", _("any")), *Notification.Event.choices, *Incident.Problem.choices],
-        required=False,
-        error_messages=choice_errors([*Notification.Event.values, *Incident.Problem.values]),
-    )
-    state = forms.ChoiceField(
-        label=_("State"),
-        choices=[("", _("any")), *Notification.State.choices],
-        required=False,
-        error_messages=choice_errors(Notification.State.values),
-    )
+    run = _id(label=pgettext_lazy("noun", "Run"))
+    recipient = _text(_("Recipient"), 320)
+    event = _any_of(_("Event"), [*Notification.Event.choices, *Incident.Problem.choices])
+    state = _any_of(_("State"), Notification.State.choices)
 
     def matching(self) -> QuerySet[Notification]:
         data = self.cleaned_data
@@ -641,6 +552,11 @@ class NotificationFilters(OneScheduleFilters, PagedFilters):
         if data["event"]:
             notifications = notifications.of_kind(data["event"])
         return notifications.in_state(data["state"]) if data["state"] else notifications
+
+
+def _set_zone(form: Any, zone: tzinfo) -> None:
+    for name in ("since", "until"):
+        form.fields[name].set_zone(zone)
 
 
 def _find_id(value: str) -> int | None:
@@ -659,3 +575,43 @@ def _find_id(value: str) -> int | None:
 
 def _unknown_key(key: str) -> ValidationError:
     return ValidationError(_("No schedule has the key “%(key)s”."), params={"key": key})
+
+
+class RunListFilters(RunFilters):
+    """The run list's filters. Its exports and bulk actions use them too, to match what it shows."""
+
+    tasks = forms.ChoiceField(
+        label=_("Tasks"),
+        choices=[("", _("hide routine runs")), ("all", _("show all")), ("none", _("hide all"))],
+        required=False,
+        error_messages=choice_errors(["all", "none"]),
+    )
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        if not TASKS.is_used:
+            del self.fields["tasks"]
+
+    @property
+    def is_narrowed(self) -> bool:
+        """Return whether a filter is set, other than the choice of tasks."""
+        ignored = (*self.VIEW_FIELDS, "tasks")
+        return any(name not in ignored for name, _value in self._parameters())
+
+    def search(self) -> RunSearch:
+        search = super().search()
+        return dataclasses.replace(search, task_states=self._task_states(search))
+
+    def _task_states(self, search: RunSearch) -> tuple[str, ...] | None:
+        """Return the states in which tasks are listed, or None if the filters ask for them."""
+        choice = self.cleaned_data.get("tasks", "all")
+        if choice == "none":
+            return ()
+        is_specific = search.schedule_id or search.backfill_id or search.trigger
+        is_asked = choice == "all" or workload_of(search.job) is TASKS
+        if is_asked or is_specific or names_one_run(search.text):
+            return None
+        if not search.states:
+            return Run.BROKEN_STATES
+        others = tuple(state for state in search.states if state != Run.State.SUCCEEDED)
+        return others if Run.State.SUCCEEDED in search.states else None

@@ -11,7 +11,7 @@ from distcron_app.forms.filters import AuditFilters
 from distcron_app.models import AuditEntry
 from distcron_app.models.zones import zone_or_default
 from distcron_app.queries.scheduling.changes import read_changes
-from distcron_app.views.pagination import PagedList
+from distcron_app.views.filtered import PagedList
 
 # The URL name that an audit entry links to, by object type. Nodes and locks have only list pages.
 _PAGES = {"schedule": "schedule", "run": "run", "backfill": "backfill"}

@@ -13,7 +13,7 @@ from asgiref.sync import sync_to_async
 from django.core.handlers.asgi import ASGIRequest
 from django.http import HttpRequest, HttpResponseBase, StreamingHttpResponse
 
-from distcron_app.forms.run_list import RunListFilters
+from distcron_app.forms.filters import RunListFilters
 from distcron_app.jobs import registry
 from distcron_app.jobs.tasks.call_privacy import shown_to
 from distcron_app.models import Run

@@ -1,4 +1,4 @@
-"""The base view of pages whose filters have date pickers or take a schedule's name.
+"""The base views of pages whose filters have date pickers or take a schedule's name.
 
 A submitted form is redirected to a canonical URL, in which ``since`` and ``until`` replace the
 pickers' fields and the schedule's id replaces its name. Bookmarks, exports, bulk actions and the
@@ -7,21 +7,34 @@ API therefore share one query string, which survives a rename.
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Iterable, Sequence
 from typing import Any, ClassVar
 from urllib.parse import urlencode
 
 from django.http import HttpRequest, HttpResponseBase, HttpResponseRedirect
+from django.utils.html import format_html_join
+from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 
-from distcron_app.forms.filters import OneScheduleFilters
+from distcron_app.forms.filters import OneScheduleFilters, PagedFilters
 from distcron_app.forms.pickers import DateTimePicker
+from distcron_app.jobs import registry
+from distcron_app.jobs.commands.command_names import allowed_commands
+from distcron_app.jobs.workloads import SCHEDULES
+from distcron_app.models import Schedule
 from distcron_app.queries.scheduling import schedule_names
+from distcron_app.queries.scheduling.schedule_names import looks_like_id, with_id
 from distcron_app.queries.scheduling.schedule_search import search_schedules
+from distcron_app.views.cache import QueryCache
 from distcron_app.views.page import Page
-from distcron_app.views.suggestions import suggestions
 
 _MAX_CANDIDATES = 10
 _MAX_NAME_LENGTH = 200
+# Suggest at most this many schedules. More options would be larger than the rest of the page.
+_MAX_SCHEDULES = 1000
+_CACHE_SECONDS = 60
+_ROWS_PER_PAGE = 50
 
 
 class FilteredPage(Page):
@@ -91,3 +104,70 @@ class FilteredPage(Page):
         if may("distcron.view_schedule") and (name := schedule_names.current_name(schedule_id)):
             return name
         return schedule_names.name_in_history(schedule_id) if may("distcron.view_run") else ""
+
+
+def _read_schedules() -> SafeString:
+    schedules = Schedule.objects.of(SCHEDULES).order_by("name", "pk")
+    rows = schedules.values_list("pk", "key", "name")[:_MAX_SCHEDULES]
+    uses = Counter(text for _pk, key, name in rows for text in {key.lower(), name.lower()})
+    # Repeat the name in the label, because Firefox shows and searches only the label.
+    options = (
+        (with_id(name, pk) if uses[name.lower()] > 1 or looks_like_id(name) else name, name, key)
+        for pk, key, name in rows
+    )
+    return format_html_join("", '<option value="{}" label="{} · {}"></option>', options)
+
+
+_schedules = QueryCache(_read_schedules, _CACHE_SECONDS)
+
+
+def _options(values: Iterable[str]) -> SafeString:
+    return format_html_join("", '<option value="{}"></option>', ((value,) for value in values))
+
+
+def suggestions(page: Page) -> dict[str, Any]:
+    """Return the autocomplete options of schedules, jobs and nodes for ``_suggestions.html``.
+
+    The schedules are cached, and queried again after a minute or after a change.
+    """
+    can_view = page.request.user.has_perm("distcron.view_schedule")
+    members = page.membership
+    return {
+        "suggested": {
+            "schedules": _schedules.get(changed=members.changed).value if can_view else "",
+            "jobs": _options([*(job.name for job in registry.all_jobs()), *allowed_commands()]),
+            "nodes": _options(sorted({node.name for node in (*members.alive, *members.sleeping)})),
+        }
+    }
+
+
+class PagedList(FilteredPage):
+    """A filtered list with keyset pagination by id, newest first."""
+
+    def filters(self) -> PagedFilters:
+        """Return the bound filter form."""
+        raise NotImplementedError
+
+    def annotate_rows(self, rows: Sequence[Any]) -> list[Any]:
+        """Return one page of rows with the extra values that the template needs."""
+        raise NotImplementedError
+
+    def page_context(self, **kwargs: Any) -> dict[str, Any]:
+        form = self.filters()
+        if not form.is_valid():
+            return {"form": form, "rows": None, "status": 400}
+        rows = form.matching()
+        if before := form.cleaned_data["before"]:
+            rows = rows.filter(pk__lt=before)
+        fetched = list(rows[: _ROWS_PER_PAGE + 1])
+        page = fetched[:_ROWS_PER_PAGE]
+        query = self.request.GET.copy()
+        for name in ("before", "fragment"):
+            query.pop(name, None)
+        return {
+            "form": form,
+            "rows": self.annotate_rows(page),
+            "older": page[-1].pk if len(fetched) > len(page) else None,
+            "is_first": not before,
+            "query": query.urlencode(),
+        }

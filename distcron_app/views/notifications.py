@@ -7,8 +7,8 @@ from typing import Any
 
 from distcron_app.forms.filters import NotificationFilters
 from distcron_app.models import Notification, Schedule
+from distcron_app.views.filtered import PagedList
 from distcron_app.views.page import SLOW_POLL_SECONDS
-from distcron_app.views.pagination import PagedList
 
 
 class NotificationsPage(PagedList):

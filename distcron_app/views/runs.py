@@ -12,7 +12,7 @@ from django.http import Http404, HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 
 from distcron_app.errors import ConfigurationError
-from distcron_app.forms.run_list import RunListFilters
+from distcron_app.forms.filters import RunListFilters
 from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.jobs.tasks.sent_tasks import SentTask
 from distcron_app.lifecycle import audit

@@ -11,8 +11,7 @@ from django.http import Http404, HttpResponse
 from django.utils.translation import gettext as _
 
 from distcron_app.forms.actions import ActionForm
-from distcron_app.forms.failures import JobFailureFilters
-from distcron_app.forms.filters import FailureGroupFilters
+from distcron_app.forms.failures import FailureGroupFilters, JobFailureFilters
 from distcron_app.models import FailureKey, Run, Schedule
 from distcron_app.operations import actions
 from distcron_app.queries.history.failures import job_failures, matching_failures

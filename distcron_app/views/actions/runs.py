@@ -16,7 +16,7 @@ from django.utils.translation import ngettext
 from distcron_app.conf.routes import page_url
 from distcron_app.errors import RunMovedOn
 from distcron_app.forms.actions import ActionForm, ForcibleCancelForm, RetryForm
-from distcron_app.forms.run_list import RunListFilters
+from distcron_app.forms.filters import RunListFilters
 from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions, selections
 from distcron_app.operations.batches import Batch

@@ -6,25 +6,27 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from django.core.exceptions import ValidationError
+from django.db import models
 from django.http import Http404, HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 
 from distcron_app.errors import TimetableError
 from distcron_app.forms.actions import ActionForm
 from distcron_app.lifecycle import audit
-from distcron_app.models import OVERRIDABLE_FIELDS, Schedule
+from distcron_app.models import EDITABLE_FIELDS, OVERRIDABLE_FIELDS, ChainLink, Schedule
 from distcron_app.models.schedule_fields import KEPT_IF_OMITTED
 from distcron_app.models.zones import zone_or_default
 from distcron_app.operations import actions
 from distcron_app.queries.documents.audit import AUDIT_ENTRY
 from distcron_app.queries.documents.runs import RUN
 from distcron_app.queries.documents.schedules import (
+    OCCURRENCE,
     SCHEDULE,
     read_schedule_statuses,
     serialize_occurrence,
 )
 from distcron_app.queries.history.run_search import run_page, runs_matching
-from distcron_app.queries.json_schema import STRING, array, nullable, record
+from distcron_app.queries.json_schema import OBJECT, STRING, Schema, array, enum, nullable, record
 from distcron_app.queries.run_explanations.upcoming import upcoming_runs
 from distcron_app.queries.scheduling.duplicates import Duplicate
 from distcron_app.queries.scheduling.schedules import recent_changes
@@ -34,14 +36,7 @@ from distcron_app.transfer.upserts import SaveResult, upsert_schedule
 from distcron_app.views.api.endpoint import Endpoint
 from distcron_app.views.api.forms import ScheduleQuery
 from distcron_app.views.api.responses import ApiError, Problem, invalid_input, json_response
-from distcron_app.views.api.schedule_schemas import (
-    READ_ONLY_FIELDS,
-    SAVED,
-    SCHEDULE_DETAILS,
-    UPDATED,
-    schedule_body,
-)
-from distcron_app.views.api.schemas import Operation, form_schema, optional
+from distcron_app.views.api.schemas import Operation, field_schema, form_schema, optional
 from distcron_app.views.api.validation import field_problems
 
 _UPCOMING = 10
@@ -49,6 +44,59 @@ _RUNS = 5
 _CHANGES = 5
 _DUPLICATES = 20
 _EXAMPLE = {"job": "billing.close_invoices", "cron": "0 2 * * *"}
+# These fields appear in a schedule's ``settings``. An update may send them back, but not change
+# them.
+READ_ONLY_FIELDS = tuple(name for name in EDITABLE_FIELDS if name not in COLUMNS)
+# The response for a stored schedule. "schedule" and "settings" are optional, because they require
+# the view_schedule permission.
+_STORED = optional(record(key=STRING, etag=STRING), schedule=SCHEDULE, settings=OBJECT)
+SAVED = optional(_STORED, warnings=array(STRING))
+UPDATED = optional(SAVED, changed=array(STRING))
+SCHEDULE_DETAILS = optional(
+    record(_STORED["properties"], occurrences=array(OCCURRENCE), problems=array(STRING)),
+    runs=array(RUN),
+    changes=array(AUDIT_ENTRY),
+)
+
+
+def schedule_body(*required: str) -> Schema:
+    """Return the JSON Schema of the request body that creates or updates a schedule.
+
+    ``required`` names the required properties. If it includes "key", the body is for creation.
+    """
+    properties = {name: _column_schema(column) for name, column in COLUMNS.items()}
+    properties["job"] = STRING | {"description": "A job's name, or manage.py NAME OPTIONS."}
+    properties["starts"] = array(record(event=enum(*ChainLink.Event.values), key=STRING))
+    properties["reason"] = field_schema(ActionForm.base_fields["reason"])
+    if "key" in required:
+        properties["key"] = _column_schema(Schedule._meta.get_field("key")) | {
+            "pattern": "^[-a-zA-Z0-9_]+$"
+        }
+        properties["paused"] = {
+            "type": ["boolean", "string"],
+            "description": "Create the schedule paused. A string is the reason.",
+        }
+    else:
+        properties |= {name: {"readOnly": True} for name in READ_ONLY_FIELDS}
+    return {
+        "type": "object",
+        "properties": properties,
+        "required": list(required),
+        "additionalProperties": False,
+    }
+
+
+def _column_schema(column: Any) -> Schema:
+    if column.is_relation:
+        schema: Schema = STRING | {"description": "The name of a holiday calendar."}
+    elif isinstance(column, models.URLField):
+        # Pass assume_scheme to avoid a deprecation warning in Django 5.2.
+        schema = field_schema(column.formfield(assume_scheme="https"))
+    else:
+        schema = field_schema(column.formfield())
+    if column.choices and column.blank:
+        schema["enum"].append("")
+    return nullable(schema) if column.null else schema
 
 
 class ScheduleList(Endpoint):

@@ -372,7 +372,7 @@ def test_a_run_shows_node_token_result_error_and_earlier_attempts(admin: Client)
         run=run, number=1, node=node, fencing_token=40, ended_at=run.due_at, reason="node_died"
     )
     page = admin.get(reverse("admin:distcron_run_change", args=[run.pk])).text
-    for text in ("node-7", ">41<", "&quot;pages&quot;: 3", "Boom", ">40<"):
+    for text in ("node-7", ">41<", "&quot;pages&quot;: 3", "Boom", ">Attempt 1: 40<"):
         assert text in page
 
 

@@ -122,7 +122,8 @@ def test_a_node_that_is_gone_shows_nothing_of_its_last_load(admin: Client) -> No
     text = visible_text(page(admin, "node", "changelist"))
     assert "alive web-1" in text and "dead web-2" in text
     assert text.count("3 of 8") == text.count("4711") == text.count("host clock is off") == 1
-    assert "Loop lag" not in visible_text(page(admin, "node", "change", lapsed.pk))
+    details = visible_text(page(admin, "node", "change", lapsed.pk))
+    assert not any(each in details for each in ("3 of 8", "4,711", "host clock is off"))
 
 
 def test_the_admin_says_how_long_ago_as_the_dashboard_does(admin: Client) -> None:
@@ -150,10 +151,18 @@ def test_read_only_rows_offer_no_history(admin: Client) -> None:
 
 
 def test_a_run_shows_no_field_that_is_empty(admin: Client) -> None:
-    plain, failed = make_run(), make_run(state="failed", error="Boom", late=True)
-    for name in ("error_shown", "late_shown"):
-        assert f"field-{name}" not in page(admin, "run", "change", plain.pk)
-        assert f"field-{name}" in page(admin, "run", "change", failed.pk)
+    plain = make_run()
+    failed = make_run(state="failed", error="Boom", late=True, details={"a": 1})
+    for text in ('id="error"', "reported late", "field-details_shown"):
+        assert text not in page(admin, "run", "change", plain.pk)
+        assert text in page(admin, "run", "change", failed.pk)
+
+
+def test_the_details_do_not_link_to_a_dashboard_that_the_user_may_not_open(client: Client) -> None:
+    run = make_run(state="failed", error="Boom")
+    client.force_login(make_user("change_run", "run_schedule"))
+    html = page(client, "run", "change", run.pk)
+    assert "Boom" in html and "/cron/" not in html
 
 
 # --- tokens ----------------------------------------------------------------------------------

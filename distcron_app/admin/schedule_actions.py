@@ -152,7 +152,8 @@ class StartBackfill(AdminAction):
             self.action.check(options["user"], schedule)
             if not counts.get(schedule.pk):
                 return None
-            backfill = self.action.perform(schedule, **options | {"expected": counts[schedule.pk]})
+            confirmed: dict[str, Any] = options | {"expected": counts[schedule.pk]}
+            backfill = self.action.perform(schedule, **confirmed)
             self.created.append(backfill)
             count = backfill.planned
             text = ngettext(

@@ -24,7 +24,7 @@ def render(request: HttpRequest, row: Run | Attempt | Node, *, has_links: bool) 
     """Render the details. ``has_links`` is whether the user can open them in the dashboard."""
     page = RunPage()
     page.setup(request)
-    context = page.base_context() | {"is_in_admin": True}
+    context: dict[str, Any] = page.base_context() | {"is_in_admin": True}
     if isinstance(row, Run):
         context |= _of_run(page, row.pk)
     elif isinstance(row, Attempt):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import functools
 import json
 import zlib
 from collections import defaultdict
@@ -42,9 +41,6 @@ from distcron_app.transfer.plans import removed_schedules
 
 # A separate registry avoids clashes with the packages' models if they are installed.
 _TABLES = Apps()
-_text: Callable[..., Any] = functools.partial(models.TextField, null=True)
-_integer: Callable[..., Any] = functools.partial(models.IntegerField, null=True)
-_datetime: Callable[..., Any] = functools.partial(models.DateTimeField, null=True)
 # The combinations of values on which a source row is matched with a schedule, from the most to the
 # least certain. An id alone is not enough, because a rebuilt table reuses ids. The last four also
 # find schedules that were imported without ``imported_from``.
@@ -64,6 +60,18 @@ def _table(name: str, /, **fields: models.Field[Any, Any]) -> Any:
     meta = {"apps": _TABLES, "app_label": "distcron_others", "db_table": name, "managed": False}
     body = {"__module__": __name__, "Meta": type("Meta", (), meta), **fields}
     return type(name, (models.Model,), body)
+
+
+def _text() -> models.Field[Any, Any]:
+    return models.TextField(null=True)
+
+
+def _integer() -> models.Field[Any, Any]:
+    return models.IntegerField(null=True)
+
+
+def _datetime() -> models.Field[Any, Any]:
+    return models.DateTimeField(null=True)
 
 
 _PeriodicTask = _table(

@@ -23,7 +23,7 @@ from django.utils.translation import gettext_lazy
 from distcron_app.forms.chains import RUNS_AFTER
 from distcron_app.forms.overrides import RESET_PREFIX
 from distcron_app.forms.repeat import controls
-from distcron_app.forms.repeat.ends import END_FIELDS
+from distcron_app.forms.repeat.form import END_FIELDS
 from distcron_app.forms.repeat.layout import Layout
 from distcron_app.forms.schedule import ScheduleForm
 from distcron_app.models import DEFINED_FIELDS, OVERRIDABLE_FIELDS, Notification, Schedule

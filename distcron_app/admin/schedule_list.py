@@ -40,26 +40,22 @@ if TYPE_CHECKING:
     from distcron_app.admin import schedule_actions
     from distcron_app.admin.actions import AdminAction
     from distcron_app.operations import permissions
-    from distcron_app.queries.chains import dropped_children, lost_parents, parents
-    from distcron_app.queries.history import runs as run_queries
+    from distcron_app.queries.chains import lost_parents
     from distcron_app.queries.history import statistics
     from distcron_app.queries.scheduling import command_search, schedule_search
     from distcron_app.queries.scheduling import schedules as schedule_queries
     from distcron_app.transfer import documents
-    from distcron_app.views.charting import sparklines
+    from distcron_app.views import schedule_rows
 else:
     schedule_actions = deferred("distcron_app.admin.schedule_actions")
     command_search = deferred("distcron_app.queries.scheduling.command_search")
-    dropped_children = deferred("distcron_app.queries.chains.dropped_children")
     permissions = deferred("distcron_app.operations.permissions")
     lost_parents = deferred("distcron_app.queries.chains.lost_parents")
-    parents = deferred("distcron_app.queries.chains.parents")
-    run_queries = deferred("distcron_app.queries.history.runs")
     schedule_queries = deferred("distcron_app.queries.scheduling.schedules")
     schedule_search = deferred("distcron_app.queries.scheduling.schedule_search")
     statistics = deferred("distcron_app.queries.history.statistics")
     documents = deferred("distcron_app.transfer.documents")
-    sparklines = deferred("distcron_app.views.charting.sparklines")
+    schedule_rows = deferred("distcron_app.views.schedule_rows")
 
 
 # The buttons that every row shows. The other actions are in a menu.
@@ -71,30 +67,24 @@ _ICON = '<svg viewBox="0 0 16 16" aria-hidden="true"><path d="{}"/></svg>'
 class _ScheduleListRow:
     """The run history and actions that the list shows for one schedule."""
 
-    runs: Sequence[run_queries.BriefRun]
-    last: Run | None
+    history: schedule_rows.ScheduleRow
     failures: int
     is_failing: bool
     has_lost_parent: bool
     actions: Sequence[type[AdminAction]]
     may_view_runs: bool
     dashboard_url: str
-    dropped_id: int | None = None
 
     @property
     def active_state(self) -> SafeString | None:
         """Render the state of the newest claimed or running run, if there is one."""
-        active = next((run.state for run in self.runs if run.state in Run.ACTIVE_STATES), None)
-        return display.named_state(active, str(Run.State(active).label)) if active else None
-
-    @property
-    def streak(self) -> int:
-        """Return the number of consecutive failures."""
-        return statistics.count_consecutive_failures(self.runs)
+        active = self.history.active
+        return active and display.named_state(active, str(active.label))
 
     @property
     def failing_text(self) -> str:
-        return _("failed %d times in a row") % self.streak if self.streak > 1 else _("failed")
+        streak = self.history.failures
+        return _("failed %d times in a row") % streak if streak > 1 else _("failed")
 
 
 class ScheduleChangeList(OfferedChangeList):
@@ -124,23 +114,15 @@ class ScheduleChangeList(OfferedChangeList):
         super().get_results(request)
         schedules: list[Any] = list(self.result_list)
         ids = [schedule.pk for schedule in schedules]
-        runs, failures = run_queries.newest_runs(ids), statistics.recent_failures(ids)
+        failures = statistics.recent_failures(ids)
         failing = set(Schedule.objects.filter(pk__in=ids).failing().values_list("pk", flat=True))
-        parents.load_parents(schedules, self.root_queryset)
-        followers = [each.pk for each in schedules if each.distcron_parents]
-        dropped = dropped_children.find_dropped(followers)
-        last = run_queries.runs_by_id(
-            run_queries.last_outcome_id(newest, dropped.get(pk)) for pk, newest in runs.items()
-        )
-        last_of = {run.schedule_id: run for run in last.values()}
+        histories = schedule_rows.read_rows(schedules, self.root_queryset)
         lost = lost_parents.lost_parents_of(schedules)
         with_buttons = [] if self.is_popup else schedules
         offered = schedule_actions.offered_actions(self.model_admin, request, with_buttons)
-        for schedule in schedules:
+        for schedule, history in zip(schedules, histories, strict=True):
             schedule.row = _ScheduleListRow(
-                runs=runs.get(schedule.pk, ()),
-                last=last_of.get(schedule.pk),
-                dropped_id=dropped.get(schedule.pk),
+                history=history,
                 failures=failures.get(schedule.pk, 0),
                 is_failing=schedule.pk in failing,
                 has_lost_parent=schedule.pk in lost,
@@ -262,18 +244,18 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, base.ModelAdmin)
 
     @admin.display(description=gettext_lazy("Last run"), ordering=_NullsLast("last_run_id"))
     def last_run_listed(self, schedule: Any) -> str:
-        row, run = schedule.row, schedule.row.last
+        row, run = schedule.row, schedule.row.history.last
         if not run:
             return _("never")
         state = display.state(run)
-        if run.pk == row.dropped_id:
+        if row.history.is_last_dropped:
             state = display.named_state("dropped", pgettext("state", "runs dropped"))
         if row.may_view_runs:
             state = display.link(run, state, site=self.admin_site.name)
-        if row.is_failing and row.streak > 1:
+        if row.is_failing and row.history.failures > 1:
             markup = '<span class="distcron-bad" title="{}">\N{MULTIPLICATION SIGN}{}</span>'
             streak = self._failures_link(
-                schedule, format_html(markup, row.failing_text, row.streak)
+                schedule, format_html(markup, row.failing_text, row.history.failures)
             )
             state = format_html("{} {}", state, streak)
         if row.active_state and run.state not in Run.ACTIVE_STATES:
@@ -320,9 +302,9 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, base.ModelAdmin)
     # ScheduleChangeList.get_ordering_field() supplies the real ordering.
     @admin.display(description=gettext_lazy("recent runs"), ordering="failures")
     def runs_listed(self, schedule: Any) -> str:
-        median = statistics.median_duration_seconds(schedule.row.runs)
+        median = schedule.row.history.median_seconds
         content = [
-            sparklines.sparkline(schedule.row.runs),
+            schedule.row.history.chart,
             self._failures(schedule),
             "" if median is None else _("median %s") % format_duration(median),
         ]

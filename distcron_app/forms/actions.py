@@ -200,12 +200,16 @@ class ForcibleCancelForm(ActionForm):
         fields["reason"].required = True
 
 
-class PauseForm(ActionForm):
+class _UntilForm(ActionForm):
     until = UntilField()
+    until_help = _("Time zone: {zone}.")
 
     def prepare_fields(self, fields: dict[str, Any]) -> None:
-        note = _("A time in {zone} (a run due then is paused too), or blank to resume manually.")
-        fields["until"].set_zone(self.zone, note)
+        fields["until"].set_zone(self.zone, self.until_help)
+
+
+class PauseForm(_UntilForm):
+    until_help = _("A time in {zone} (a run due then is paused too), or blank to resume manually.")
 
     def describe_end(self) -> str:
         """Name a single schedule's first run after the entered end, or return ""."""
@@ -347,8 +351,8 @@ class RevertForm(ActionForm):
         fields["seen_version"].initial = self.schedules[0].version
 
 
-class MaintenanceForm(ActionForm):
-    until = UntilField()
+class MaintenanceForm(_UntilForm):
+    until_help = _("Enter a time in {zone}, or leave blank to end maintenance manually.")
     force = forms.BooleanField(
         label=_("Replace the current maintenance"),
         required=False,
@@ -356,25 +360,18 @@ class MaintenanceForm(ActionForm):
     )
 
     def prepare_fields(self, fields: dict[str, Any]) -> None:
+        super().prepare_fields(fields)
         if not Maintenance.objects.on().exists():
             del fields["force"]
-        note = _("Enter a time in {zone}, or leave blank to end maintenance manually.")
-        fields["until"].set_zone(self.zone, note)
 
 
-class PauseNodeForm(ActionForm):
-    until = UntilField()
+class PauseNodeForm(_UntilForm):
+    until_help = _("Enter a time in {zone}, or leave blank to resume manually.")
 
+
+class SilenceForm(_UntilForm):
     def prepare_fields(self, fields: dict[str, Any]) -> None:
-        note = _("Enter a time in {zone}, or leave blank to resume manually.")
-        fields["until"].set_zone(self.zone, note)
-
-
-class SilenceForm(ActionForm):
-    until = UntilField()
-
-    def prepare_fields(self, fields: dict[str, Any]) -> None:
-        fields["until"].set_zone(self.zone)
+        super().prepare_fields(fields)
         fields["until"].required = True
 
 

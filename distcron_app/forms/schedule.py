@@ -21,8 +21,8 @@ from distcron_app.forms import chains, commands
 from distcron_app.forms.arguments import format_json, merge_inputs
 from distcron_app.forms.base import BaseScheduleForm
 from distcron_app.forms.help_texts import CHOICE_HELP, MISSING_JOB_HELP, SHORT_HELP
+from distcron_app.forms.repeat.conversion import stored_controls
 from distcron_app.forms.repeat.layout import Layout
-from distcron_app.forms.repeat.opening import stored_controls
 from distcron_app.forms.timing import TIMING_FIELDS, TimingForm, first_valid_zone
 from distcron_app.forms.values import SpaceSeparatedChoiceField
 from distcron_app.forms.widgets import ExplainedSelect, JobSelect, PillSelectMultiple

@@ -17,9 +17,9 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.clock import utc_now
 from distcron_app.errors import TimetableError
-from distcron_app.forms.pickers import DateTimePicker, PickedDateTimeField
+from distcron_app.forms.fields import DateTimePicker, PickedDateTimeField
 from distcron_app.forms.repeat import controls
-from distcron_app.forms.repeat.ends import EndingRepeatForm, RunLimitInput
+from distcron_app.forms.repeat.form import EndingRepeatForm, RunLimitInput
 from distcron_app.forms.repeat.layout import Layout
 from distcron_app.forms.values import SET_BUTTON
 from distcron_app.forms.widgets import (

@@ -10,8 +10,8 @@ from urllib.parse import urlencode
 from django import forms
 
 from distcron_app.forms.repeat import controls
+from distcron_app.forms.repeat.conversion import repeat_controls
 from distcron_app.forms.repeat.layout import Layout
-from distcron_app.forms.repeat.opening import repeat_controls
 from distcron_app.forms.widgets import split_seconds
 from distcron_app.timetable.repeats import read_repeat
 

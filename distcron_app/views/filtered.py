@@ -17,8 +17,8 @@ from django.utils.html import format_html_join
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 
+from distcron_app.forms.fields import DateTimePicker
 from distcron_app.forms.filters import OneScheduleFilters, PagedFilters
-from distcron_app.forms.pickers import DateTimePicker
 from distcron_app.jobs import registry
 from distcron_app.jobs.commands.command_names import allowed_commands
 from distcron_app.jobs.workloads import SCHEDULES

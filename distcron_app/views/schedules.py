@@ -8,7 +8,6 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from django import forms
-from django.utils.safestring import SafeString
 from django.utils.translation import gettext_lazy as _
 
 from distcron_app.conf import get_config
@@ -35,8 +34,7 @@ from distcron_app.operations.permissions import (
     VIEW_LOCK,
 )
 from distcron_app.operations.reverts import can_revert
-from distcron_app.queries.chains.dropped_children import find_dropped
-from distcron_app.queries.chains.parents import as_parents, load_parents
+from distcron_app.queries.chains.parents import as_parents
 from distcron_app.queries.cluster.nodes import deployments_since
 from distcron_app.queries.history.durations import (
     RECENT_RUNS,
@@ -47,17 +45,11 @@ from distcron_app.queries.history.durations import (
 from distcron_app.queries.history.last_outcomes import health_of, read_last_outcomes
 from distcron_app.queries.history.run_search import PAGE_SIZE, RunListPage, run_page
 from distcron_app.queries.history.runs import (
-    BriefRun,
     count_queued,
-    last_outcome_id,
-    newest_runs,
     recent_runs,
-    runs_by_id,
 )
 from distcron_app.queries.history.statistics import (
-    count_consecutive_failures,
     daily_counts,
-    median_duration_seconds,
 )
 from distcron_app.queries.locks.report import lock_for_schedule
 from distcron_app.queries.locks.types import LockReport
@@ -80,10 +72,11 @@ from distcron_app.queries.scheduling.schedules import (
 from distcron_app.timetable.text.warnings import TimetableWarning
 from distcron_app.transfer.from_code.deploy_problems import problems_of
 from distcron_app.views.access import usable_admin_sites
-from distcron_app.views.charting import sparklines, trends
+from distcron_app.views.charting import trends
 from distcron_app.views.lookups import schedule_or_404
 from distcron_app.views.navigation import navigation_context
 from distcron_app.views.page import SLOW_POLL_SECONDS, Page
+from distcron_app.views.schedule_rows import read_rows
 from distcron_app.views.stalls import cached_verdicts
 
 _UPCOMING_COUNT = 3
@@ -108,44 +101,6 @@ _SETTINGS = {
 
 # The pages count matching schedules and queued runs only up to this number.
 _MAX_COUNT = 500
-
-
-@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class ScheduleRow:
-    """A row of the schedule list.
-
-    ``last`` is the run whose outcome the row shows. ``hindrance`` is the state that keeps the
-    schedule from running on time, such as "paused" or "blocked", or "" if there is none.
-    """
-
-    schedule: Schedule
-    hindrance: str
-    runs: Sequence[BriefRun]
-    last: Run | None
-    is_last_dropped: bool = False
-
-    @property
-    def active(self) -> Run.State | None:
-        """Return the state of the newest claimed or running run, or None."""
-        active = (run.state for run in self.runs if run.state in Run.ACTIVE_STATES)
-        return next(map(Run.State, active), None)
-
-    @property
-    def failures(self) -> int:
-        """Return the number of consecutive failures."""
-        return count_consecutive_failures(self.runs)
-
-    @property
-    def next_run_at(self) -> datetime | None:
-        return next_effective_run(self.schedule)
-
-    @property
-    def chart(self) -> SafeString:
-        return sparklines.sparkline(self.runs)
-
-    @property
-    def median_seconds(self) -> float | None:
-        return median_duration_seconds(self.runs)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -202,7 +157,7 @@ class SchedulesPage(Page):
         listed: Any = Schedule.objects.with_failing().select_related("calendar")
         if form.cleaned_data["sort"] == "duration":
             listed = with_longest_recent(listed)
-        rows = listed.in_bulk(ids[first:last])
+        rows, now = listed.in_bulk(ids[first:last]), self.membership.now
         in_admin = bool(
             admin_url("distcron_schedule_export", sites=usable_admin_sites(self.request))
         )
@@ -212,7 +167,10 @@ class SchedulesPage(Page):
             "default_zone": default_timezone(),
             "can_select": in_admin
             or any(map(self.request.user.has_perm, (RUN_SCHEDULE, PAUSE_SCHEDULE))),
-            "rows": self._rows([rows[pk] for pk in ids[first:last] if pk in rows], verdicts),
+            "rows": [
+                dataclasses.replace(row, hindrance=_hindrance(row.schedule, verdicts, now))
+                for row in read_rows([rows[pk] for pk in ids[first:last] if pk in rows])
+            ],
             "count": len(ids),
             "most": _MAX_COUNT,
             "previous": number - 1,
@@ -223,23 +181,6 @@ class SchedulesPage(Page):
             "by_next": form.query(sort="next"),
             "by_duration": form.query(sort="duration"),
         }
-
-    def _rows(self, schedules: Sequence[Schedule], verdicts: Verdicts) -> list[ScheduleRow]:
-        runs = newest_runs([schedule.pk for schedule in schedules], sparklines.SPARKLINE_RUNS)
-        load_parents(schedules)
-        dropped = find_dropped([each.pk for each in schedules if each.distcron_parents])
-        last = {pk: last_outcome_id(newest, dropped.get(pk)) for pk, newest in runs.items()}
-        listed = runs_by_id(last.values())
-        return [
-            ScheduleRow(
-                schedule=schedule,
-                hindrance=_hindrance(schedule, verdicts, self.membership.now),
-                runs=runs.get(schedule.pk, ()),
-                last=listed.get(last.get(schedule.pk, 0)),
-                is_last_dropped=last.get(schedule.pk) in dropped.values(),
-            )
-            for schedule in schedules
-        ]
 
 
 class SchedulePage(Page):

@@ -9,6 +9,7 @@ from typing import Any, ClassVar
 from django.db.models import QuerySet
 from django.http import Http404, HttpResponse
 from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
 
 from distcron_app.forms.actions import ActionForm
 from distcron_app.forms.failures import FailureGroupFilters, JobFailureFilters
@@ -85,32 +86,28 @@ class RetryJobFailures(_GroupView, RunBatchView):
         }
 
 
-class _SilenceView(_GroupView):
+class SilenceGroup(_GroupView):
+    action: ClassVar[actions.Action[..., Any]] = actions.SILENCE
+    template = "distcron_app/actions/silence.html"
+    success = gettext_lazy("Alerts for this error are silenced.")
+
     def get_target(self) -> tuple[Schedule, str] | tuple[FailureKey]:
         """Return the positional arguments for the action's ``perform()``."""
         return (self.schedule, self.fingerprint) if self.schedule else (self.filters.key(),)
 
-
-class SilenceGroup(_SilenceView):
-    action: ClassVar[actions.Action[..., Any]] = actions.SILENCE
-    template = "distcron_app/actions/silence.html"
-
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
         self.action.perform(*self.target, **options)
-        return self.finish(_("Alerts for this error are silenced."))
+        return self.finish(str(self.success))
 
 
 class SilenceJobFailures(SilenceGroup):
     action = actions.SILENCE_JOB
 
 
-class EndSilence(_SilenceView):
+class EndSilence(SilenceGroup):
     action: ClassVar[actions.Action[..., Any]] = actions.END_SILENCE
     template = "distcron_app/actions/end_silence.html"
-
-    def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
-        self.action.perform(*self.target, **options)
-        return self.finish(_("Alerts for this error are enabled again."))
+    success = gettext_lazy("Alerts for this error are enabled again.")
 
 
 class EndJobSilence(EndSilence):

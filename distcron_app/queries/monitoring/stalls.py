@@ -6,7 +6,6 @@ Every page, command, metric and alert takes its verdict from ``classify_schedule
 from __future__ import annotations
 
 import enum
-import functools
 from collections.abc import Collection, Mapping
 from datetime import datetime
 from typing import Any, NamedTuple
@@ -26,7 +25,7 @@ from distcron_app.queries.cluster.nodes import Membership
 from distcron_app.queries.monitoring.queue_lines import leading_run_ids
 from distcron_app.queries.waiting import causes, excuses
 from distcron_app.queries.waiting.causes import CAUSES, NotStarted, Skipped, Stall, Unclaimed
-from distcron_app.queries.waiting.obstacles import FullSlots, Obstacle, SlotUsage, obstacle_on_nodes
+from distcron_app.queries.waiting.obstacles import FullSlots, SlotUsage, obstacle_on_nodes
 
 _Suspects = dict[type[Stall], list[tuple[int, int]]]
 
@@ -278,11 +277,9 @@ def _add_obstacles(stalls: Mapping[int, Stall], members: Membership, config: Con
     if not (waiting and members.claiming):
         return
     slots = SlotUsage(members.claiming, config)
-    obstacle_of = functools.cache(functools.partial(obstacle_on_nodes, members, slots=slots))
     schedules = Schedule.objects.filter(pk_in(list(waiting))).order_by()
     for pk, own_job, own_queue in schedules.values_list("pk", "job", "queue"):
         stall = waiting[pk]
-        job, queue = stall.job or own_job, stall.queue or own_queue
-        stall.obstacle = obstacle_of(job, queue)
-        if stall.obstacle is Obstacle.FULL_SLOTS and (full := slots.blocking(job, queue)):
+        # Name these runs even if the node awaits its trigger, which may wait for them to end.
+        if full := slots.blocking(stall.job or own_job, stall.queue or own_queue):
             stall.full_slots, stall.run_id = full, full.first_run_id

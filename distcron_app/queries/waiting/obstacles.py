@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import enum
 import functools
 from collections import defaultdict
@@ -123,7 +124,10 @@ def why_not_started(work: Run | Schedule, members: Membership, now: datetime) ->
         level = work.lock_level if _is_strict(work.lock_level) else ""
         if level and not members.maintenance and foreign.held_up({work.pk: 0}):
             return Obstacle.FOREIGN_LOCK
-        slots = SlotUsage(members.claiming, get_config())
+        config = get_config()
+        if work.priority >= config.reserved_priority:
+            config = dataclasses.replace(config, reserved_slots=0)
+        slots = SlotUsage(members.claiming, config)
         return obstacle_on_nodes(members, work.job, work.queue, slots=slots, strict_level=level)
     schedule = work.schedule
     if copied and (work.parent_id or work.pk) <= copied.run:

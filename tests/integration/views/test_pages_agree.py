@@ -43,17 +43,37 @@ def test_a_schedule_that_has_caught_up_is_not_said_to_be_idle(admin_client, has_
     assert ("has not run since" in html) is not has_caught_up
 
 
-def test_explain_and_the_overview_agree_on_full_slots(admin_client):
+def late_behind_a_long_run(node, **options):
+    """Return an overdue schedule and its scheduled time, and take one of the node's slots."""
     now = database_now()
-    node = make_node(slots=1, running=0)
     make_past_run(make_schedule("hog"), "running", node=node, started_at=now - 2 * HOUR)
     at = (now - HOUR).replace(minute=0, second=0, microsecond=0)
-    late = make_schedule("late", cron="0 * * * *", timezone="UTC", created_at=at - HOUR)
+    late = make_schedule("late", cron="0 * * * *", timezone="UTC", created_at=at - HOUR, **options)
     type(late).objects.filter(pk=late.pk).update(next_run_at=at, created_at=at - HOUR)
     late.refresh_from_db()
+    return late, at
+
+
+def test_explain_and_the_overview_agree_on_full_slots(admin_client):
+    late, at = late_behind_a_long_run(make_node(slots=1, running=0))
 
     assert "All slots are taken" in admin_client.get("/cron/").text
-    assert explain_time(late, at, now=now).code == "due_busy"
+    assert explain_time(late, at, now=database_now()).code == "due_busy"
+
+
+def test_the_runs_that_keep_a_triggered_node_from_ending_are_named(admin_client, settings):
+    settings.DISTCRON = settings.DISTCRON | {"TRIGGER_INTERVAL_SECONDS": 60}
+    late_behind_a_long_run(make_node(slots=1, running=1, state="draining"))
+
+    assert "All slots are taken by these runs: 1 × Hog" in admin_client.get("/cron/").text
+
+
+@pytest.mark.parametrize(("priority", "code"), [(49, "due_busy"), (50, "due")])
+def test_a_reserved_slot_is_free_for_an_urgent_schedule(settings, priority, code):
+    settings.DISTCRON = settings.DISTCRON | {"RESERVED_SLOTS": 1}
+    late, at = late_behind_a_long_run(make_node(slots=2, running=1), priority=priority)
+
+    assert explain_time(late, at, now=database_now()).code == code
 
 
 @pytest.mark.usefixtures("use_tasks")

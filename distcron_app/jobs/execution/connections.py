@@ -1,7 +1,7 @@
 """Check a thread's database connections before and after each attempt.
 
 The connections of threads that a job has started are released once they have finished. Django
-leaves those to the garbage collector, which never returns it to a pool.
+leaves those to the garbage collector, which never returns them to a pool.
 
 Python drops a thread's local data before ``join()`` returns, and a finalizer in that data queues
 the thread's connections. A run therefore only has to check the queue, which never holds the

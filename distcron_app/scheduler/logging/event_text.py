@@ -8,7 +8,7 @@ from typing import Any
 
 from django.utils import formats
 from django.utils.translation import gettext as _
-from django.utils.translation import ngettext
+from django.utils.translation import gettext_lazy, ngettext
 
 from distcron_app.clock import Clock
 from distcron_app.scheduler.workers.events import describe_fault, describe_growth
@@ -16,6 +16,40 @@ from distcron_app.scheduler.workers.events import describe_fault, describe_growt
 Fields = Mapping[str, Any]
 
 _MAX_LISTED_RUNS = 10
+# The messages that only need their event's fields filled in.
+_MESSAGES = {
+    **dict.fromkeys(
+        ("stop_asked", "lease_lost", "over_limit"), gettext_lazy("stopping run %(run)s: %(cause)s")
+    ),
+    "stuck": gettext_lazy("run %(run)s ignored its timeout; killing its process"),
+    "worker_recycled": gettext_lazy("worker process %(pid)s recycled (%(cause)s)"),
+    "database_confirmed": gettext_lazy("database confirmed, the held work is released"),
+    "node_paused": gettext_lazy("node paused, no new runs will start here"),
+    "node_resumed": gettext_lazy("node resumed"),
+    "maintenance_on": gettext_lazy(
+        "maintenance mode on, no new runs will start: %(reason)s (%(by)s)"
+    ),
+    "maintenance_off": gettext_lazy("maintenance mode off, scheduling resumed"),
+    "retired": gettext_lazy("retired: a new node has taken over; runs left to finish: %(running)d"),
+    "restart_failed": gettext_lazy("the restart failed, so this node keeps running: %(error)s"),
+    "drain_asked": gettext_lazy("drain requested; see the audit log for details"),
+    "database_away": gettext_lazy("database unreachable, scheduling suspended: %(cause)s"),
+    "database_back": gettext_lazy("database connection restored"),
+    "locks_back": gettext_lazy("lock level %(level)s available again"),
+    "broker_back": gettext_lazy("Celery broker connection restored"),
+    "copied_work": "%(cause)s",
+    "database_error": "%(cause)s",
+    "locks_shared": "%(cause)s",
+}
+# These follow the key of the event's schedule.
+_SCHEDULE_MESSAGES = {
+    "stood_back": gettext_lazy("claimed by another node"),
+    "invalid": gettext_lazy("marked invalid; see the schedule page for the reason"),
+    "reactivated": gettext_lazy("reactivated: it is valid on this node"),
+    "replanned": gettext_lazy("rescheduled after a clock correction"),
+    "paused": gettext_lazy("paused automatically after repeated failures"),
+    "resumed": gettext_lazy("resumed: the pause has expired"),
+}
 
 
 def describe_lock_outage(level: str, cause: str, *, waits: bool) -> str:
@@ -45,13 +79,17 @@ def describe_broker_outage(cause: str) -> str:
 
 
 class EventFormatter:
-    """Has one ``_on_<event>`` method per event. Other events are shown as key=value pairs."""
+    """Words an event by a table or an ``_on_<event>`` method, or else as key=value pairs."""
 
     def __init__(self, clock: Clock, zone: tzinfo = UTC) -> None:
         self._clock = clock
         self._zone = zone
 
     def format(self, event: str, fields: Fields) -> str:
+        if event in _MESSAGES:
+            return str(_MESSAGES[event]) % fields
+        if event in _SCHEDULE_MESSAGES:
+            return _about_schedule(fields, str(_SCHEDULE_MESSAGES[event]))
         if describe := getattr(self, f"_on_{event}", None):
             return str(describe(fields))
         return " ".join([event, *(f"{name}={value}" for name, value in fields.items())])
@@ -89,14 +127,6 @@ class EventFormatter:
             fields["details"] or {}
         )
         return _about_run(fields, messages.get(fields["reason"], _("skipped: %(why)s")) % values)
-
-    def _on_stop_asked(self, fields: Fields) -> str:
-        return _("stopping run %(run)s: %(cause)s") % fields
-
-    _on_lease_lost = _on_over_limit = _on_stop_asked
-
-    def _on_stuck(self, fields: Fields) -> str:
-        return _("run %(run)s ignored its timeout; killing its process") % fields
 
     def _on_start_refused(self, fields: Fields) -> str:
         return _("not started, no longer owned by this node: %s") % _run_list(fields["runs"])
@@ -165,26 +195,6 @@ class EventFormatter:
         text = ngettext("deleted %d finished one-off", "deleted %d finished one-offs", count)
         return text % count
 
-    # Schedules
-
-    def _on_stood_back(self, fields: Fields) -> str:
-        return _about_schedule(fields, _("claimed by another node"))
-
-    def _on_invalid(self, fields: Fields) -> str:
-        return _about_schedule(fields, _("marked invalid; see the schedule page for the reason"))
-
-    def _on_reactivated(self, fields: Fields) -> str:
-        return _about_schedule(fields, _("reactivated: it is valid on this node"))
-
-    def _on_replanned(self, fields: Fields) -> str:
-        return _about_schedule(fields, _("rescheduled after a clock correction"))
-
-    def _on_paused(self, fields: Fields) -> str:
-        return _about_schedule(fields, _("paused automatically after repeated failures"))
-
-    def _on_resumed(self, fields: Fields) -> str:
-        return _about_schedule(fields, _("resumed: the pause has expired"))
-
     # Nodes and workers
 
     def _on_started(self, fields: Fields) -> str:
@@ -203,42 +213,12 @@ class EventFormatter:
     def _on_worker_died(self, fields: Fields) -> str:
         return _("%(cause)s; affected: %(runs)s") % {**fields, "runs": _run_list(fields["runs"])}
 
-    def _on_worker_recycled(self, fields: Fields) -> str:
-        return _("worker process %(pid)s recycled (%(cause)s)") % fields
-
     def _on_worker_broken(self, fields: Fields) -> str:
         cause = describe_fault(fields["fault"], fields["schedules"])
         return _("worker process %(pid)s gets no more runs: %(cause)s") % {**fields, "cause": cause}
 
     def _on_worker_growing(self, fields: Fields) -> str:
         return describe_growth(fields["pid"], fields["grown_mb"], fields["jobs"])
-
-    def _on_copied_work(self, fields: Fields) -> str:
-        return str(fields["cause"])
-
-    def _on_database_confirmed(self, fields: Fields) -> str:
-        return _("database confirmed, the held work is released")
-
-    def _on_node_paused(self, fields: Fields) -> str:
-        return _("node paused, no new runs will start here")
-
-    def _on_node_resumed(self, fields: Fields) -> str:
-        return _("node resumed")
-
-    def _on_maintenance_on(self, fields: Fields) -> str:
-        return _("maintenance mode on, no new runs will start: %(reason)s (%(by)s)") % fields
-
-    def _on_maintenance_off(self, fields: Fields) -> str:
-        return _("maintenance mode off, scheduling resumed")
-
-    def _on_retired(self, fields: Fields) -> str:
-        return _("retired: a new node has taken over; runs left to finish: %(running)d") % fields
-
-    def _on_restart_failed(self, fields: Fields) -> str:
-        return _("the restart failed, so this node keeps running: %(error)s") % fields
-
-    def _on_drain_asked(self, fields: Fields) -> str:
-        return _("drain requested; see the audit log for details")
 
     def _on_draining(self, fields: Fields) -> str:
         text = ngettext(
@@ -285,12 +265,6 @@ class EventFormatter:
     def _on_clock_stepped(self, fields: Fields) -> str:
         return _("the database clock jumped by %+d s") % round(float(fields["seconds"]))
 
-    def _on_database_error(self, fields: Fields) -> str:
-        return str(fields["cause"])
-
-    def _on_database_away(self, fields: Fields) -> str:
-        return _("database unreachable, scheduling suspended: %(cause)s") % fields
-
     def _on_alive_file_unwritable(self, fields: Fields) -> str:
         text = _(
             "cannot write %(path)s, so the liveness probe will fail: %(cause)s; "
@@ -298,17 +272,8 @@ class EventFormatter:
         )
         return text % fields
 
-    def _on_database_back(self, fields: Fields) -> str:
-        return _("database connection restored")
-
     def _on_locks_away(self, fields: Fields) -> str:
         return describe_lock_outage(fields["level"], fields["cause"], waits=fields["waits"])
-
-    def _on_locks_back(self, fields: Fields) -> str:
-        return _("lock level %(level)s available again") % fields
-
-    def _on_locks_shared(self, fields: Fields) -> str:
-        return str(fields["cause"])
 
     def _on_handed_over(self, fields: Fields) -> str:
         count: int = fields["count"]
@@ -319,9 +284,6 @@ class EventFormatter:
 
     def _on_broker_away(self, fields: Fields) -> str:
         return describe_broker_outage(fields["cause"])
-
-    def _on_broker_back(self, fields: Fields) -> str:
-        return _("Celery broker connection restored")
 
 
 def _about_schedule(fields: Fields, message: str) -> str:

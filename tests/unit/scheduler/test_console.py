@@ -17,6 +17,7 @@ from distcron_app.clock import Clock
 from distcron_app.lifecycle import SkippedRun
 from distcron_app.management.node.assembly import create_console
 from distcron_app.management.node.node_options import NodeOptions
+from distcron_app.scheduler.logging import event_text
 from distcron_app.scheduler.logging.console import JsonConsole, TextConsole
 from distcron_app.scheduler.logging.event_fields import skip_fields
 from distcron_app.scheduler.logging.event_text import EventFormatter
@@ -24,6 +25,7 @@ from tests.messages import assert_mentions
 
 NOON = datetime(2026, 1, 5, 12, tzinfo=UTC)
 EVENTS = [name.removeprefix("_on_") for name in dir(EventFormatter) if name.startswith("_on_")]
+EVENTS += [*event_text._MESSAGES, *event_text._SCHEDULE_MESSAGES]
 FIELDS = {
     **dict.fromkeys(("run", "attempt", "count", "running", "pid", "seconds"), 2),
     **dict.fromkeys(("schedule", "node", "level", "reason", "by", "cause", "error"), "a\nb"),

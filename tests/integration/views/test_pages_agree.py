@@ -10,7 +10,7 @@ from distcron_app.models import Run
 from distcron_app.queries.time_explanations.explain import explain_time
 from tests import sample_tasks as tasks
 from tests.factories import make_node, make_past_run, make_schedule
-from tests.integration.views.test_pages_tasks import ended, enqueue, pause, rows
+from tests.integration.views.task_pages import ended, enqueue, pause, rows
 
 pytestmark = pytest.mark.django_db
 HOUR = timedelta(hours=1)

@@ -13,7 +13,6 @@ from django.utils import timezone
 from distcron_app import job
 from distcron_app.database.instants import database_now
 from distcron_app.models import Run, Schedule
-from distcron_app.operations import pauses
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.history import run_search
 from distcron_app.queries.history.run_search import RunSearch
@@ -25,35 +24,14 @@ from distcron_app.queries.run_explanations.loading import read_explanation
 from distcron_app.testing import run_due
 from tests import sample_tasks as tasks
 from tests.factories import make_node, make_past_run, make_schedule, make_user
+from tests.integration.views.task_pages import ended, enqueue, pause, rows
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("use_tasks")]
 FORM = {"idempotency_key": "0123456789abcdef", "reason": "an incident"}
 
 
-def enqueue(task, *args, **kwargs):
-    task.enqueue(*args, **kwargs)
-    return Run.objects.latest("pk")
-
-
-def ended(task, state, *args):
-    run, now = enqueue(task, *args), database_now()
-    started_at = now - timedelta(seconds=2)
-    Run.objects.filter(pk=run.pk).update(
-        state=state, attempt=1, started_at=started_at, finished_at=now
-    )
-    return Run.objects.get(pk=run.pk)
-
-
 def listed(client, query=""):
     return [run.pk for run in client.get(f"/cron/runs/?{query}").context["page"].rows]
-
-
-def rows(client):
-    return {row.schedule.name: row for row, _cause in client.get("/cron/tasks/").context["rows"]}
-
-
-def pause(schedule):
-    pauses.pause([schedule], reason="an incident", actor="siti", via="cli")
 
 
 def act_on_matches(client, url):

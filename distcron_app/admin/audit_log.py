@@ -147,10 +147,16 @@ def _with_changes(entries: Iterable[Any]) -> Iterable[Any]:
 def _render_changes(entry: AuditEntry) -> str:
     """Render the changed fields and recorded details as a definition list, or else a dash."""
     changes = getattr(entry, "changes", None) or change_queries.read_changes([entry])[entry.pk]
-    differences = changes.differences(timezone.get_current_timezone(), entry.object_type)
+    # The entry of a backfill belongs to its schedule, but has the fields of the backfill.
+    kind = "backfill" if entry.verb == "backfill" else entry.object_type
+    differences = changes.differences(timezone.get_current_timezone(), kind)
     rows = [
-        (field, format_html("<del>{}</del> → ", before) if before else "", after or "–")
+        (field, before and format_html("<del>{}</del> → ", _marked(before)), _marked(after) or "–")
         for field, before, after in differences
     ]
     items = format_html_join("", "<dt>{}</dt><dd>{}<ins>{}</ins></dd>", rows)
     return format_html('<dl class="distcron-differences">{}</dl>', items) if rows else "–"
+
+
+def _marked(text: str) -> str:
+    return format_html("<code>{}</code>", text) if text.startswith(("{", "[")) else text

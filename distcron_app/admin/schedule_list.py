@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from distcron_app.queries.scheduling import schedules as schedule_queries
     from distcron_app.transfer import documents
     from distcron_app.views import schedule_rows
+    from distcron_app.views.schedule_rows import ScheduleRow
 else:
     schedule_actions = deferred("distcron_app.admin.schedule_actions")
     command_search = deferred("distcron_app.queries.scheduling.command_search")
@@ -67,7 +68,7 @@ _ICON = '<svg viewBox="0 0 16 16" aria-hidden="true"><path d="{}"/></svg>'
 class _ScheduleListRow:
     """The run history and actions that the list shows for one schedule."""
 
-    history: schedule_rows.ScheduleRow
+    history: ScheduleRow
     failures: int
     is_failing: bool
     has_lost_parent: bool
@@ -79,7 +80,7 @@ class _ScheduleListRow:
     def active_state(self) -> SafeString | None:
         """Render the state of the newest claimed or running run, if there is one."""
         active = self.history.active
-        return active and display.named_state(active, str(active.label))
+        return display.named_state(active, str(active.label)) if active else None
 
     @property
     def failing_text(self) -> str:

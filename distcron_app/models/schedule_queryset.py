@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 # A dump's runs may refer to a deleted schedule whose id belongs to another schedule in this
 # database. This offset is added to the id, so that the other schedule does not inherit the runs.
 FOREIGN_IDS = 2**52
-# ``Schedule.is_task`` as a filter.
+# The rows that hold the options and pauses of tasks.
 IS_OF_TASK = Q(job__startswith=JOB_PREFIX)
 _PLAN_RESULT = ("next_run_at", "planned_zones", "cron_canonical", "state", "state_reason")
 _BATCH_SIZE = 500
@@ -268,13 +268,6 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
     def of(self, workload: Workload) -> ScheduleQuerySet:
         """Return users' schedules, or the rows that hold the options and pauses of tasks."""
         return self.filter(IS_OF_TASK if workload is TASKS else ~IS_OF_TASK)
-
-    def tasks(self) -> ScheduleQuerySet:
-        """Return the rows that hold the options and pauses of tasks."""
-        return self.filter(IS_OF_TASK)
-
-    def without_tasks(self) -> ScheduleQuerySet:
-        return self.exclude(IS_OF_TASK)
 
     def are_restricted(self) -> bool:
         """Return whether the project or any schedule names environments. At most one query."""

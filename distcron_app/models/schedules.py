@@ -24,8 +24,7 @@ from distcron_app.db import atomic
 from distcron_app.errors import StaleVersion, TimetableError
 from distcron_app.jobs import registry
 from distcron_app.jobs.concurrency_keys import render_key
-from distcron_app.jobs.tasks.django_tasks import is_task_job
-from distcron_app.jobs.workloads import Workload, workload_of
+from distcron_app.jobs.workloads import TASKS, Workload, workload_of
 from distcron_app.language import gettext_lazy as _
 from distcron_app.lazy import deferred
 from distcron_app.models import normalization, replanning, schedule_validation
@@ -515,14 +514,9 @@ class Schedule(Policies):
         return workload_of(str(self.job))
 
     @property
-    def is_task(self) -> bool:
-        """Return whether this row holds a task's options and pause, and is no user's schedule."""
-        return is_task_job(str(self.job))
-
-    @property
     def is_generated(self) -> bool:
         """Return whether ``migrate`` creates this row in a new database."""
-        return self.is_in_code or self.is_task
+        return self.is_in_code or self.workload is TASKS
 
     @property
     def is_in_code(self) -> bool:
@@ -617,7 +611,7 @@ class Schedule(Policies):
         ``distcron_parents`` is loaded. If the timing is invalid, return the stored cron expression
         or the schedule type.
         """
-        if self.is_task:
+        if self.workload is TASKS:
             return str(_("When enqueued"))
         if self.distcron_parents is None:
             return self._times_in_words()

@@ -13,6 +13,7 @@ from django.db import OperationalError, close_old_connections, connection
 
 from distcron_app.clock import Clock
 from distcron_app.database.instants import database_now
+from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.models import Node, Run, Schedule
 from project.demo.failover import Failover, Minority
 from project.demo.schedules import HEARTBEAT
@@ -115,7 +116,7 @@ class Commentary:
         self._print(text, verdict.scheduled_at)
 
     def _report_outcomes(self) -> None:
-        others = Run.objects.without_tasks().exclude(schedule=self._heartbeat.pk)
+        others = Run.objects.of(SCHEDULES).exclude(schedule=self._heartbeat.pk)
         fresh = others.filter(pk__gt=self._last_run_id)
         self._unreported.update(fresh.values_list("pk", flat=True))
         self._last_run_id = max(self._unreported | {self._last_run_id})

@@ -6,6 +6,7 @@ from typing import Any
 
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
+from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.models import ChainLink, Run, Schedule
 
 HEARTBEAT = "heartbeat"
@@ -116,7 +117,7 @@ def seed(lock_level: str) -> int:
     for source, event, target in _LINKS:
         if target not in known:
             _link(source, event, target)
-    return Schedule.objects.without_tasks().count()
+    return Schedule.objects.of(SCHEDULES).count()
 
 
 def _link(source: str, event: str, target: str) -> None:

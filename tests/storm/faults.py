@@ -228,7 +228,8 @@ def reject_outcomes(host):
 
 EDIT = """
 import datetime
-for pk in Schedule.objects.without_tasks().values_list("pk", flat=True)[::7]:
+from distcron_app.jobs.workloads import SCHEDULES
+for pk in Schedule.objects.of(SCHEDULES).values_list("pk", flat=True)[::7]:
     schedule = Schedule.objects.get(pk=pk)
     schedule.ends_at = datetime.datetime.now(datetime.UTC) + datetime.timedelta(days=9)
     schedule.save()

@@ -33,7 +33,7 @@ from distcron_app.conf import Config
 from distcron_app.database.instants import database_now
 from distcron_app.errors import ScheduleBusy
 from distcron_app.jobs import registry
-from distcron_app.jobs.workloads import WORKLOADS
+from distcron_app.jobs.workloads import SCHEDULES, TASKS, WORKLOADS
 from distcron_app.lifecycle import ClaimedRun, Decision, Failure, Finished, nodes
 from distcron_app.lifecycle.nodes import NodeStats
 from distcron_app.lifecycle.task_runs import with_result_id
@@ -662,8 +662,8 @@ class Machine(RuleBasedStateMachine):
     def drain(self) -> None:
         """Without further faults, every open run finishes."""
         # Not a pause, which would hold the waiting runs.
-        Schedule.objects.without_tasks().update(state="exhausted", next_run_at=None)
-        Schedule.objects.tasks().update(state="active")
+        Schedule.objects.of(SCHEDULES).update(state="exhausted", next_run_at=None)
+        Schedule.objects.of(TASKS).update(state="active")
         for process in self.processes:
             self.expire_lease(process)
         self.processes = [Process(self.backend, self.clock)]
@@ -727,7 +727,7 @@ class TaskMachine(Machine):
     def act_on_task(self, pick: int, action: str) -> None:
         if action in ("pause", "resume"):
             getattr(self, action)(self.schedules.index(self.task_id))
-        elif ids := list(Run.objects.tasks().open().order_by("-pk").values_list("pk", flat=True)):
+        elif ids := list(Run.objects.of(TASKS).open().order_by("-pk").values_list("pk", flat=True)):
             run_id = ids[pick % len(ids)]
             lifecycle.request_cancel([run_id], cause="by siti")
             self.invariants_hold()
@@ -739,7 +739,7 @@ class TaskMachine(Machine):
     @rule(pick=PICK)
     def repair_clock(self, pick: int) -> None:
         """The waiting tasks were enqueued while the clock was an hour ahead."""
-        waiting = Run.objects.tasks().filter(state="queued", attempt=0)
+        waiting = Run.objects.of(TASKS).filter(state="queued", attempt=0)
         at_once = waiting.filter(pk__in=[pk for pk, after in self.calls.items() if not after])
         at_once.update(due_at=database_now() + timedelta(hours=1))
         lifecycle.rewind_open_runs()
@@ -747,15 +747,15 @@ class TaskMachine(Machine):
         self.tick(pick, capacity=4, starts=True)
 
     def edit(self, pick: int) -> None:
-        if not self.schedule(pick).is_task:
+        if self.schedule(pick).workload is SCHEDULES:
             super().edit(pick)
 
     def run_now(self, pick: int) -> None:
-        if not self.schedule(pick).is_task:
+        if self.schedule(pick).workload is SCHEDULES:
             super().run_now(pick)
 
     def claim_queued(self, process: Process, dispatcher: Dispatcher, capacity: int) -> None:
-        paused = Run.objects.tasks().filter(state="queued", schedule__state="paused")
+        paused = Run.objects.of(TASKS).filter(state="queued", schedule__state="paused")
         held = set(paused.exclude(reason=Run.Reason.AGAIN).values_list("pk", flat=True))
         before = set(process.owned)
         super().claim_queued(process, dispatcher, capacity)
@@ -771,7 +771,7 @@ class TaskMachine(Machine):
 
     @invariant()
     def only_committed_tasks_exist_and_none_is_dropped(self) -> None:
-        for run in Run.objects.tasks():
+        for run in Run.objects.of(TASKS):
             assert run.pk in self.calls, f"task {run.pk} was rolled back"
             assert run.state != "skipped", f"task {run.pk} was skipped: {run.reason}"
             assert run.state != "cancelled" or run.reason == "cancelled", f"task {run.pk}"

@@ -8,7 +8,7 @@ import pytest
 from django.db import OperationalError, ProgrammingError
 
 from distcron_app.database.instants import database_now
-from distcron_app.jobs.workloads import TASKS
+from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.models import Node, Run, Schedule
 from distcron_app.scheduler.workers.events import Broken
 from tests import sample_tasks
@@ -58,7 +58,7 @@ def test_a_schedule_starts_while_the_lane_for_tasks_fails(monkeypatch, caplog, e
         for _ in range(4):
             loop.scheduler._claim()
             loop.clock.ahead += 1
-    assert Run.objects.without_tasks().get().node_id == loop.node_id
+    assert Run.objects.of(SCHEDULES).get().node_id == loop.node_id
     # After its second failure, a slow lane leaves the time to the others.
     assert len(polls) == 2
     assert str(error) in alert(loop, monkeypatch)
@@ -66,7 +66,7 @@ def test_a_schedule_starts_while_the_lane_for_tasks_fails(monkeypatch, caplog, e
 
     loop.clock.ahead += 60
     loop.scheduler._claim()
-    assert Run.objects.tasks().get().node_id == loop.node_id
+    assert Run.objects.of(TASKS).get().node_id == loop.node_id
     assert str(error) not in alert(loop, monkeypatch)
 
 

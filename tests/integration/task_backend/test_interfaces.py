@@ -19,6 +19,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.errors import DistcronError
 from distcron_app.jobs import registry
 from distcron_app.jobs.tasks.django_tasks import CALL
+from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.models import (
     AuditEntry,
     ChainLink,
@@ -68,7 +69,7 @@ def site(use_tasks, settings, client):
     tasks.fail.enqueue()
     run_due(raise_errors=False)
     tasks.add.enqueue(1)
-    Schedule.objects.tasks().exclude(pk__in=Run.objects.values("schedule")).delete()
+    Schedule.objects.of(TASKS).exclude(pk__in=Run.objects.values("schedule")).delete()
     user = make_user(is_superuser=True)
     client.force_login(user)
     api = client_for(user)
@@ -146,7 +147,7 @@ def test_lists_have_only_schedules(site):
 
 
 def test_a_project_with_only_tasks_has_no_schedules_yet(site):
-    Schedule.objects.without_tasks().delete()
+    Schedule.objects.of(SCHEDULES).delete()
     cases = {
         "list": lambda site: cli("list"),
         "dashboard": lambda site: site.page("schedules"),

@@ -15,6 +15,7 @@ from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.db import atomic, db_alias
 from distcron_app.jobs import registry
+from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle.repairs.clock_steps import rewind_open_runs
 from distcron_app.lifecycle.repairs.unknown_jobs import UnknownJobRuns
 from distcron_app.locks import wakeup
@@ -157,7 +158,7 @@ def test_replacing_schedule_does_not_stop_a_task_with_its_key(use_tasks):
     )
     run_due(timedelta(seconds=6))
 
-    assert Run.objects.tasks().get().cancel_requested_at is None
+    assert Run.objects.of(TASKS).get().cancel_requested_at is None
 
 
 @pytest.mark.parametrize(
@@ -208,7 +209,7 @@ def test_scheduled_task_alerts_once(own_registry, scan, delivery, alerted):
     make_run(schedule, "queued", delivery=delivery)
     run_due()
 
-    assert Run.objects.tasks().get().state == "failed"
+    assert Run.objects.of(TASKS).get().state == "failed"
     assert scan() == [("failed", alerted)]
 
 
@@ -219,7 +220,7 @@ def test_scheduled_task_goes_before_other_tasks(own_registry):
     schedules.run_now("sum")
     run_due()
 
-    assert Run.objects.tasks().order_by("-priority").first().arguments["a"] == 2
+    assert Run.objects.of(TASKS).order_by("-priority").first().arguments["a"] == 2
 
 
 @pytest.mark.parametrize("attempt", [0, 1])

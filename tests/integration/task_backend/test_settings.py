@@ -12,6 +12,7 @@ from distcron_app import job, schedules
 from distcron_app.errors import JobError
 from distcron_app.jobs import registry
 from distcron_app.jobs.inspection import needs_process
+from distcron_app.jobs.workloads import TASKS
 from distcron_app.models import Run, Schedule
 from distcron_app.operations.link_plans import Link, LinkRequest, plan_links
 from distcron_app.operations.runs import run_now
@@ -190,7 +191,7 @@ def test_sync_leaves_tasks_alone():
     report = sync(SyncActor(actor="test"))
 
     assert ADD not in [entry.key for entry in report.entries]
-    assert Schedule.objects.tasks().values_list("state", "defined_in").get() == ("active", "")
+    assert Schedule.objects.of(TASKS).values_list("state", "defined_in").get() == ("active", "")
 
 
 def test_schedule_with_the_key_of_a_task_is_not_taken_over():

@@ -12,6 +12,7 @@ from django.utils import timezone
 
 from distcron_app import job
 from distcron_app.database.instants import database_now
+from distcron_app.jobs.workloads import TASKS
 from distcron_app.models import Run, Schedule
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.history import run_search
@@ -196,7 +197,7 @@ class TestOverview:
         overdue += [enqueue(tasks.fail), make_past_run(make_schedule(), "queued")]
         Run.objects.update(due_at=database_now() - timedelta(hours=1))
         Run.objects.filter(job__endswith="fail").update(attempt=1)
-        Schedule.objects.tasks().update(updated_at=database_now() - timedelta(days=1))
+        Schedule.objects.of(TASKS).update(updated_at=database_now() - timedelta(days=1))
         enqueue(tasks.add.using(priority=9, run_after=timezone.now() + timedelta(days=1)))
         enqueue(tasks.log_in)
 

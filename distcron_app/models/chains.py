@@ -13,7 +13,7 @@ from distcron_app.database.instants import InstantField
 from distcron_app.db import atomic
 from distcron_app.errors import ChainCycle
 from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
-from distcron_app.models.fields import HistoryKey
+from distcron_app.models.fields import LOOSE_KEY, HistoryKey
 from distcron_app.models.runs import Run
 from distcron_app.models.schedules import Schedule
 
@@ -148,24 +148,13 @@ class ChainStart(PrimaryModel):
         verbose_name=_("run"),
     )
     parent = models.ForeignKey(
-        Run,
-        on_delete=models.DO_NOTHING,
-        db_constraint=False,
-        db_index=False,
-        related_name="chain_starts",
-        verbose_name=_("parent run"),
+        Run, related_name="chain_starts", verbose_name=_("parent run"), **LOOSE_KEY
     )
     # The parent's attempt number. It is part of the unique constraint, because the parent ends a
     # second time after a manual retry.
     attempt = models.PositiveIntegerField(_("attempt"))
     schedule = HistoryKey(
-        Schedule,
-        on_delete=models.DO_NOTHING,
-        db_constraint=False,
-        db_index=False,
-        null=True,
-        related_name="+",
-        verbose_name=_("schedule"),
+        Schedule, null=True, related_name="+", verbose_name=_("schedule"), **LOOSE_KEY
     )
     parent_key = models.CharField(_("key"), max_length=100)
     state = models.CharField(_("state"), max_length=10, choices=Run.State.pairs)

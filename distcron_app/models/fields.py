@@ -16,6 +16,13 @@ from distcron_app.database.serialization import calling_serializer
 
 # The first part of a deleted schedule's natural key. The second is its id.
 DELETED = "deleted"
+# The options of a foreign key from a history row, which outlives the row that it refers to. If the
+# key needs an index, the model declares one.
+LOOSE_KEY: dict[str, Any] = {
+    "on_delete": models.DO_NOTHING,
+    "db_constraint": False,
+    "db_index": False,
+}
 _ID_PREFIX = "was:"
 _TEXT_PREFIX = "distcron:json:"
 # Matches text that an XML dump would damage: XML has no control characters and changes line ends,
@@ -152,4 +159,4 @@ else:
             return super().to_python(value)
 
 
-__all__ = ["HistoryKey", "KeptId"]
+__all__ = ["LOOSE_KEY", "HistoryKey", "KeptId"]

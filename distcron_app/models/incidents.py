@@ -9,7 +9,7 @@ from django.utils.translation import pgettext_lazy
 from distcron_app.conf.environments import STAMP_LENGTH
 from distcron_app.database.instants import InstantField
 from distcron_app.models.base import Choices, PrimaryModel
-from distcron_app.models.fields import HistoryKey
+from distcron_app.models.fields import LOOSE_KEY, HistoryKey
 from distcron_app.models.schedules import Schedule
 
 
@@ -74,9 +74,7 @@ class ParallelIncident(BaseIncident):
     """
 
     id = models.BigAutoField(primary_key=True)
-    schedule = HistoryKey(
-        Schedule, on_delete=models.DO_NOTHING, db_constraint=False, db_index=False, related_name="+"
-    )
+    schedule = HistoryKey(Schedule, related_name="+", **LOOSE_KEY)
 
     class Meta:
         default_permissions = ()

@@ -7,6 +7,11 @@ from typing import Any, cast
 from django.db import models
 
 
+def partial_index(name: str, fields: list[str], condition: models.Q) -> models.Index:
+    """Return an index of the rows that meet ``condition``. On MySQL it covers all rows."""
+    return models.Index(fields=fields, name=name, condition=condition)
+
+
 class UniqueIndex(models.Index):
     """A unique index, which covers all rows if the database has no partial indexes.
 

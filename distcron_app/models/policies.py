@@ -392,7 +392,9 @@ class Policies(PrimaryModel):
 
     def policy_problems(self) -> dict[str, list[Any]]:
         """Return the validation errors of the policies, by field."""
-        return _policy_errors(self)
+        errors = _range_errors(self) | _limit_errors(self) | _retry_errors(self)
+        problem = levels.level_problem(self.lock_level)
+        return errors | ({"lock_level": [problem]} if problem else {})
 
     def notify_problems(self) -> dict[str, list[Any]]:
         """Return the errors of the alert settings, by field. They do not prevent runs."""
@@ -420,13 +422,6 @@ def active_limit(overlap: str, max_active: int | None) -> int | None:
 def is_exclusive(overlap: str, max_active: int | None) -> bool:
     """Return whether these policies allow only one active run at a time."""
     return max_active == 1 or (max_active is None and overlap != Policies.Overlap.ALLOW)
-
-
-def _policy_errors(policies: Policies) -> dict[str, list[Any]]:
-    """Return the validation errors by field."""
-    errors = _range_errors(policies) | _limit_errors(policies) | _retry_errors(policies)
-    problem = levels.level_problem(policies.lock_level)
-    return errors | ({"lock_level": [problem]} if problem else {})
 
 
 def _range_errors(policies: Policies) -> dict[str, list[Any]]:

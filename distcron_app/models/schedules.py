@@ -33,6 +33,7 @@ from distcron_app.models.calendars import Calendar, default_timezone
 from distcron_app.models.deletions import DeletedSchedule
 from distcron_app.models.environments import HAS_OWN_ENVIRONMENTS
 from distcron_app.models.fields import KeptId
+from distcron_app.models.indexes import partial_index
 from distcron_app.models.normalization import normalized
 from distcron_app.models.policies import Policies
 from distcron_app.models.schedule_fields import (
@@ -318,31 +319,19 @@ class Schedule(Policies):
             models.Index(fields=["state", "next_run_at", "priority"], name="distcron_schedule_due"),
             # The following indexes are partial, so that a claim, which writes next_run_at, does not
             # have to update them for most schedules.
-            models.Index(
-                fields=["state", "-priority", "next_run_at"],
-                name="distcron_schedule_priority",
-                condition=Q(priority__gt=0),
+            partial_index(
+                "distcron_schedule_priority",
+                ["state", "-priority", "next_run_at"],
+                Q(priority__gt=0),
             ),
-            models.Index(
-                fields=["calendar"],
-                name="distcron_schedule_calendar",
-                condition=Q(calendar__isnull=False),
+            partial_index("distcron_schedule_calendar", ["calendar"], Q(calendar__isnull=False)),
+            partial_index(
+                "distcron_schedule_pause_end", ["paused_until"], Q(paused_until__isnull=False)
             ),
-            models.Index(
-                fields=["paused_until"],
-                name="distcron_schedule_pause_end",
-                condition=Q(paused_until__isnull=False),
+            partial_index(
+                "distcron_schedule_watched", ["auto_pause_after"], Q(auto_pause_after__isnull=False)
             ),
-            models.Index(
-                fields=["auto_pause_after"],
-                name="distcron_schedule_watched",
-                condition=Q(auto_pause_after__isnull=False),
-            ),
-            models.Index(
-                fields=["environments"],
-                name="distcron_schedule_limited",
-                condition=HAS_OWN_ENVIRONMENTS,
-            ),
+            partial_index("distcron_schedule_limited", ["environments"], HAS_OWN_ENVIRONMENTS),
         ]
         constraints = [
             models.UniqueConstraint(fields=["key"], name="distcron_schedule_key"),

@@ -7,6 +7,7 @@ from django.utils.translation import gettext_lazy as _
 
 from distcron_app.database.instants import InstantField
 from distcron_app.models.base import Choices, PrimaryModel
+from distcron_app.models.fields import LOOSE_KEY
 from distcron_app.models.nodes import Node
 
 # Bucket 0 counts start delays below 1 ms, and bucket n those in [2 ** (n - 1), 2 ** n) ms. The last
@@ -27,14 +28,7 @@ class RunTotal(PrimaryModel):
         DAY = "day", _("day")
 
     # No constraint, because totals outlive their node.
-    node = models.ForeignKey(
-        Node,
-        on_delete=models.DO_NOTHING,
-        db_constraint=False,
-        db_index=False,
-        related_name="totals",
-        verbose_name=_("node"),
-    )
+    node = models.ForeignKey(Node, related_name="totals", verbose_name=_("node"), **LOOSE_KEY)
     period = models.CharField(_("period"), max_length=6, choices=Period.pairs)
     start = InstantField(_("start"))
     succeeded = models.PositiveBigIntegerField(_("succeeded"), default=0)

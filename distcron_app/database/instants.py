@@ -7,7 +7,7 @@ checks compare these fields with ``DatabaseNow`` in SQL.
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, ClassVar
 from zoneinfo import ZoneInfo
 
 from django.db import connections, models
@@ -97,101 +97,73 @@ class DatabaseNow(models.Expression):
         return f"STRFTIME('{_SQLITE_FORMAT}', 'now', %s)", (f"{seconds:+.3f} seconds",)
 
 
-class Microseconds(models.Func):
+class _PortableFunc(models.Func):
+    """A function that has a template for each database vendor."""
+
+    templates: ClassVar[dict[str, str]]
+
+    def as_sql(self, compiler: Any, connection: Any, *args: Any, **options: Any) -> Any:
+        template = self.templates[connection.vendor]
+        sql, params = super().as_sql(compiler, connection, template=template, **options)
+        return sql, tuple(params) * template.count("%(expressions)s")
+
+
+class Microseconds(_PortableFunc):
     """Converts a datetime to microseconds since the epoch, which are much faster to fetch."""
 
     output_field = models.BigIntegerField()
-
-    def as_postgresql(
-        self, compiler: SQLCompiler, connection: BaseDatabaseWrapper, **options: Any
-    ) -> Any:
+    templates = {
         # DATE_PART returns a float, which is exact to the microsecond until 2106, and to the second
         # after that.
-        template = "(DATE_PART('epoch', %(expressions)s) * 1000000)::bigint"
-        return super().as_sql(compiler, connection, template=template, **options)
-
-    def as_mysql(
-        self, compiler: SQLCompiler, connection: BaseDatabaseWrapper, **options: Any
-    ) -> Any:
-        template = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', %(expressions)s)"
-        return super().as_sql(compiler, connection, template=template, **options)
-
-    def as_sqlite(
-        self, compiler: SQLCompiler, connection: BaseDatabaseWrapper, **options: Any
-    ) -> Any:
+        "postgresql": "(DATE_PART('epoch', %(expressions)s) * 1000000)::bigint",
+        "mysql": "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', %(expressions)s)",
         # STRFTIME rounds to milliseconds, so the fraction is taken from the text.
-        template = (
+        "sqlite": (
             "(STRFTIME('%%%%s', SUBSTR(%(expressions)s, 1, 19)) * 1000000"
             " + SUBSTR(%(expressions)s || '000000', 21, 6))"
-        )
-        sql, params = super().as_sql(compiler, connection, template=template, **options)
-        return sql, (*params, *params)
+        ),
+    }
 
 
-class UtcDay(models.Func):
+class UtcDay(_PortableFunc):
     """The UTC date of a datetime, regardless of the session's time zone."""
 
-    function = "DATE"
     output_field = models.DateField()
+    templates = {
+        "postgresql": "(%(expressions)s AT TIME ZONE 'UTC')::date",
+        "mysql": "DATE(%(expressions)s)",
+        "sqlite": "DATE(%(expressions)s)",
+    }
 
-    def as_postgresql(
-        self, compiler: SQLCompiler, connection: BaseDatabaseWrapper, **options: Any
-    ) -> Any:
-        template = "(%(expressions)s AT TIME ZONE 'UTC')::date"
-        return super().as_sql(compiler, connection, template=template, **options)
 
-
-class PeriodNumber(models.Func):
+class PeriodNumber(_PortableFunc):
     """The number of whole periods of ``seconds`` between the epoch and a datetime."""
 
     output_field = models.BigIntegerField()
+    templates = {
+        "postgresql": "FLOOR(EXTRACT(EPOCH FROM %(expressions)s) / %(seconds)s)::bigint",
+        "mysql": "(TIMESTAMPDIFF(SECOND, '1970-01-01', %(expressions)s) DIV %(seconds)s)",
+        "sqlite": "(CAST(STRFTIME('%%%%s', %(expressions)s) AS INTEGER) / %(seconds)s)",
+    }
 
     def __init__(self, column: str, *, seconds: int, **options: Any) -> None:
         super().__init__(column, seconds=int(seconds), **options)
 
-    def as_postgresql(
-        self, compiler: SQLCompiler, connection: BaseDatabaseWrapper, **options: Any
-    ) -> Any:
-        template = "FLOOR(EXTRACT(EPOCH FROM %(expressions)s) / %(seconds)s)::bigint"
-        return super().as_sql(compiler, connection, template=template, **options)
 
-    def as_mysql(
-        self, compiler: SQLCompiler, connection: BaseDatabaseWrapper, **options: Any
-    ) -> Any:
-        template = "(TIMESTAMPDIFF(SECOND, '1970-01-01', %(expressions)s) DIV %(seconds)s)"
-        return super().as_sql(compiler, connection, template=template, **options)
-
-    def as_sqlite(
-        self, compiler: SQLCompiler, connection: BaseDatabaseWrapper, **options: Any
-    ) -> Any:
-        template = "(CAST(STRFTIME('%%%%s', %(expressions)s) AS INTEGER) / %(seconds)s)"
-        return super().as_sql(compiler, connection, template=template, **options)
-
-
-class SecondsBetween(models.Func):
+class SecondsBetween(_PortableFunc):
     """The seconds from the first datetime to the second, or NULL if either is NULL."""
 
     arity = 2
     output_field = models.FloatField()
-
-    def as_postgresql(
-        self, compiler: SQLCompiler, connection: BaseDatabaseWrapper, **options: Any
-    ) -> Any:
-        template = "EXTRACT(EPOCH FROM -(%(expressions)s))::float8"
-        return super().as_sql(compiler, connection, template=template, arg_joiner=" - ", **options)
-
-    def as_mysql(
-        self, compiler: SQLCompiler, connection: BaseDatabaseWrapper, **options: Any
-    ) -> Any:
-        template = "(TIMESTAMPDIFF(MICROSECOND, %(expressions)s) / 1e6)"
-        return super().as_sql(compiler, connection, template=template, **options)
-
-    def as_sqlite(
-        self, compiler: SQLCompiler, connection: BaseDatabaseWrapper, **options: Any
-    ) -> Any:
+    templates = {
+        "postgresql": "EXTRACT(EPOCH FROM -(%(expressions)s))::float8",
+        "mysql": "(TIMESTAMPDIFF(MICROSECOND, %(expressions)s) / 1e6)",
         # SQLite stores datetimes as text. Django's function returns microseconds.
-        template = "(-django_timestamp_diff(%(expressions)s) / 1000000.0)"
-        return super().as_sql(compiler, connection, template=template, **options)
+        "sqlite": "(-django_timestamp_diff(%(expressions)s) / 1000000.0)",
+    }
+
+    def as_postgresql(self, compiler: Any, connection: Any, **options: Any) -> Any:
+        return self.as_sql(compiler, connection, arg_joiner=" - ", **options)
 
 
 NOW_SQL = {

@@ -19,7 +19,7 @@ from distcron_app.lifecycle.history.pruning_sql import among
 from distcron_app.lifecycle.policies.overlap import OpenRuns
 from distcron_app.models import Backfill, BackfillQuerySet, Run, Schedule
 from distcron_app.models.relations import has_relations, unprotected
-from distcron_app.models.runs import unindexed
+from distcron_app.models.runs import new_run, unindexed
 
 _CHUNK = 500  # rows per statement
 # The minimum gap between the due times of a backfill's runs. Without a rate limit, it keeps them in
@@ -47,14 +47,9 @@ def queue_backfill(
     key = schedule.scope(arguments)
     gap = max(backfill.pause, _TICK)
     rows = (
-        Run(
-            schedule=schedule,
-            schedule_name=schedule.name,
-            job=schedule.job,
+        new_run(
+            schedule,
             arguments=arguments,
-            delivery=schedule.delivery,
-            queue=schedule.queue,
-            priority=schedule.priority,
             concurrency_key=key,
             trigger=Run.Trigger.BACKFILL,
             triggered_by=backfill.by,
@@ -63,7 +58,6 @@ def queue_backfill(
             nominal_at=scheduled_at,
             effective_at=scheduled_at,
             due_at=start + index * gap,
-            state=Run.State.QUEUED,
         )
         for index, scheduled_at in enumerate(sorted(instants))
     )

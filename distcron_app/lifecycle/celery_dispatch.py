@@ -21,7 +21,7 @@ from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.prepared import execute_prepared
 from distcron_app.database.rowlocks import lock_available
 from distcron_app.db import atomic, connection
-from distcron_app.lifecycle.attempts.ownership import lock_owned
+from distcron_app.lifecycle.attempts.ownership import lock_owned, tokens_of
 from distcron_app.lifecycle.attempts.starting import NODE_IS_ALIVE, START_ASSIGNMENTS, start
 from distcron_app.lifecycle.claims.claim_loading import RUN_FIELDS, SCHEDULE_FIELDS, to_claimed_runs
 from distcron_app.lifecycle.new_code import SYNC_FIELDS
@@ -73,9 +73,8 @@ def mark_dispatched(runs: Sequence[ClaimedRun]) -> None:
 
     Runs that a worker has already started are left alone.
     """
-    tokens = {run.run_id: (run.fencing_token, run.owner_token) for run in runs}
     with atomic():
-        waiting = lock_owned(tokens, [Run.State.CLAIMED])
+        waiting = lock_owned(tokens_of(runs), [Run.State.CLAIMED])
         Run.objects.filter(pk__in=waiting).update(node=None, claimed_at=DatabaseNow())
 
 

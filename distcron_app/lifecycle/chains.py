@@ -36,7 +36,7 @@ from distcron_app.lifecycle.policies.overlap import (
 )
 from distcron_app.lifecycle.types import Finished
 from distcron_app.models import ChainLink, ChainStart, Run, Schedule
-from distcron_app.models.runs import IS_JITTER_PENDING
+from distcron_app.models.runs import IS_JITTER_PENDING, new_run
 from distcron_app.models.schedule_fields import PAUSE_FIELDS
 
 # This limit ends endless chains. Validation rejects cycles, but links that were written without
@@ -164,9 +164,7 @@ def _queue_next_level(run_ids: Collection[int], results: Mapping[int, str | None
         .only(*_PARENT_FIELDS)
         .order_by("pk")
     )
-    if not ended:
-        return []
-    triggers = _find_triggers(ended)
+    triggers = _find_triggers(ended) if ended else []
     if not triggers:
         return []
     follower_ids = {trigger.follower_id for trigger in triggers}
@@ -251,7 +249,6 @@ class _Trigger:
 class _FollowerRuns(NamedTuple):
     """A follower's open runs, and the id of the oldest active one."""
 
-    schedule_id: int
     runs: OpenRuns
     active_id: int | None
 
@@ -262,13 +259,13 @@ class _FollowerBatch:
     def __init__(
         self,
         followers: Mapping[int, Schedule],
-        follower_runs: Sequence[_FollowerRuns],
+        follower_runs: Mapping[int, _FollowerRuns],
         parent_ids: Collection[int],
         now: datetime,
     ) -> None:
         self._followers, self._parent_ids = followers, parent_ids
-        self._open_runs = {each.schedule_id: each.runs for each in follower_runs}
-        self._active = {each.schedule_id: each.active_id for each in follower_runs}
+        self._open_runs = {pk: each.runs for pk, each in follower_runs.items()}
+        self._active = {pk: each.active_id for pk, each in follower_runs.items()}
         self._now = now
         # The number of stored runs that wait, by follower and pacing schedule.
         self._paced: dict[tuple[int, int], int] = {}
@@ -284,7 +281,15 @@ class _FollowerBatch:
         schedule = self._followers.get(trigger.follower_id)
         if schedule is None:
             return
-        run = _new_run(schedule, trigger.parent, self._now)
+        run = new_run(
+            schedule,
+            arguments=schedule.arguments,
+            concurrency_key=schedule.scope(),
+            trigger=Run.Trigger.CHAIN,
+            parent=trigger.parent,
+            effective_at=trigger.parent.scheduled_time,
+            due_at=self._now,
+        )
         environment = trigger.environment
         if environment is not None:
             run.environment = environment.name or None
@@ -395,7 +400,7 @@ def _scope_of(schedule: Schedule) -> Scope:
     return Scope(schedule.pk, schedule.scope())
 
 
-def _follower_runs(followers: Iterable[Schedule]) -> list[_FollowerRuns]:
+def _follower_runs(followers: Iterable[Schedule]) -> dict[int, _FollowerRuns]:
     """Return the followers' open runs, using one query, or two with concurrency keys.
 
     A queued run that only needs a free slot counts as active, so that the result does not depend on
@@ -426,7 +431,7 @@ def _follower_runs(followers: Iterable[Schedule]) -> list[_FollowerRuns]:
     for group, row in counted.items():
         for scope in index.affected_by(group):
             rows.setdefault(scope.schedule_id, []).append(row)
-    return [_sum_follower_runs(pk, each) for pk, each in rows.items()]
+    return {pk: _sum_follower_runs(pk, each) for pk, each in rows.items()}
 
 
 def _sum_follower_runs(schedule_id: int, rows: Sequence[Mapping[str, Any]]) -> _FollowerRuns:
@@ -439,25 +444,7 @@ def _sum_follower_runs(schedule_id: int, rows: Sequence[Mapping[str, Any]]) -> _
         waiting=sum(row["waiting"] for row in rows),
         own_waiting=sum(row["waiting"] for row in rows if row["schedule_id"] == schedule_id),
     )
-    return _FollowerRuns(schedule_id, runs, active_id)
-
-
-def _new_run(schedule: Schedule, parent: Run, now: datetime) -> Run:
-    return Run(
-        schedule=schedule,
-        schedule_name=schedule.name,
-        job=schedule.job,
-        arguments=schedule.arguments,
-        delivery=schedule.delivery,
-        queue=schedule.queue,
-        priority=schedule.priority,
-        concurrency_key=schedule.scope(),
-        trigger=Run.Trigger.CHAIN,
-        parent=parent,
-        effective_at=parent.scheduled_time,
-        due_at=now,
-        state=Run.State.QUEUED,
-    )
+    return _FollowerRuns(runs, active_id)
 
 
 def _skip(run: Run, reason: str, details: dict[str, Any] | None = None) -> None:

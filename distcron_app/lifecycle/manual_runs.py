@@ -27,6 +27,7 @@ from distcron_app.lifecycle.policies.overlap import (
     overlap_action,
 )
 from distcron_app.models import Attempt, Run, Schedule, ended_attempt
+from distcron_app.models.runs import new_run
 from distcron_app.models.schedules import request_environment
 
 # If other runs block a new manual run, the error names one of them. At least this many queued runs
@@ -50,19 +51,13 @@ def queue_manual(
     active run, not counting queued backfill runs. With ``behind``, wait for that run instead,
     regardless of the queue limit.
     """
-    run = Run(
-        schedule=schedule,
-        schedule_name=schedule.name,
-        job=schedule.job,
+    run = new_run(
+        schedule,
         arguments=dict(schedule.arguments if arguments is None else arguments),
-        delivery=schedule.delivery,
-        queue=schedule.queue,
-        priority=schedule.priority,
         concurrency_key=schedule.scope(arguments),
         trigger=Run.Trigger.MANUAL,
         triggered_by=by,
         nominal_at=nominal_at,
-        state=Run.State.QUEUED,
     )
     if behind and schedule.active_limit is None:
         # Without a concurrency limit, no other run matters, so take no lock. A lock would keep

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 
 from django.db.models import QuerySet
 
@@ -14,12 +14,12 @@ from distcron_app.db import connection
 from distcron_app.lifecycle.arrays import (
     pk_in,
 )
-from distcron_app.lifecycle.types import Finished
+from distcron_app.lifecycle.types import ClaimedRun, Finished
 from distcron_app.models import Run
 
 
-def tokens_of(reports: Collection[Finished]) -> dict[int, tuple[int, str]]:
-    return {report.run_id: (report.fencing_token, report.owner_token) for report in reports}
+def tokens_of(runs: Iterable[ClaimedRun | Finished]) -> dict[int, tuple[int, str]]:
+    return {run.run_id: (run.fencing_token, run.owner_token) for run in runs}
 
 
 def lock_owned(tokens: Mapping[int, tuple[int, str]], states: list[str]) -> list[int]:

@@ -20,7 +20,7 @@ from distcron_app.lifecycle.arrays import (
     array_literal,
     force_index_scan,
 )
-from distcron_app.lifecycle.attempts.ownership import lock_owned_rows
+from distcron_app.lifecycle.attempts.ownership import lock_owned_rows, tokens_of
 from distcron_app.lifecycle.types import ClaimedRun
 from distcron_app.models import Node, Run, RunOutput
 
@@ -111,8 +111,7 @@ def _start_portable(runs: Sequence[ClaimedRun], node_id: UUID, new_token: str | 
     """Mark claimed runs as running in the caller's transaction, and return their ids."""
     if not _leased(node_id).rows():
         return set()
-    tokens = {run.run_id: (run.fencing_token, run.owner_token) for run in runs}
-    owned = lock_owned_rows(tokens, ["claimed"], columns=["attempt", "first_started_at"])
+    owned = lock_owned_rows(tokens_of(runs), ["claimed"], columns=["attempt", "first_started_at"])
     now, as_utc = database_now(), instant_reader()
     rows = {
         pk: ("running", node_id, attempt + 1, now, as_utc(first_started_at) or now, None, None)

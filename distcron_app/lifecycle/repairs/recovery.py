@@ -19,7 +19,7 @@ from distcron_app.db import atomic
 from distcron_app.errors import TimetableError
 from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle.attempts.output import store_attempts
-from distcron_app.lifecycle.attempts.ownership import lock_owned
+from distcron_app.lifecycle.attempts.ownership import lock_owned, tokens_of
 from distcron_app.lifecycle.chains import queue_followers, settled_losses
 from distcron_app.lifecycle.policies.admission import uncount
 from distcron_app.lifecycle.repairs.interruptions import report_interrupted
@@ -142,7 +142,7 @@ def adopt(runs: Sequence[ClaimedRun], node_id: UUID) -> None:
 
     Runs that were recovered in the meantime are left alone.
     """
-    tokens = {run.run_id: (run.fencing_token, run.owner_token) for run in runs}
+    tokens = tokens_of(runs)
     with atomic():
         running = lock_available(Run.objects.filter(pk__in=tokens, state=Run.State.RUNNING))
         candidates = running.order_by("pk").values_list("pk", "fencing_token", "owner_token")
@@ -159,7 +159,7 @@ def recover_owned(
     if a shutdown interrupted it, cancelled if it stopped on request. ``detail`` becomes the error
     text.
     """
-    tokens = {run.run_id: (run.fencing_token, run.owner_token) for run in runs}
+    tokens = tokens_of(runs)
     with atomic():
         rows = [
             run
@@ -174,12 +174,11 @@ def recover_owned(
 def requeue_disconnected(claim: ClaimedRun) -> Recovered:
     """Requeue a run whose transaction was lost, if ``can_recover``. Otherwise change nothing."""
     with atomic():
-        owned = lock_owned({claim.run_id: (claim.fencing_token, claim.owner_token)}, ["running"])
+        owned = lock_owned(tokens_of([claim]), ["running"])
         rows = list(Run.objects.filter(pk__in=owned))
         limits = _max_recoveries(rows)
         rows = [run for run in rows if can_recover(run, limits.get(run.schedule_id or 0, 0))]
-        reason = Run.Reason.CONNECTION_LOST
-        return _recover_runs(rows, reason, final_state=Run.State.FAILED, detail="")
+        return _recover_runs(rows, Run.Reason.CONNECTION_LOST, final_state=Run.State.FAILED)
 
 
 def release(schedule_id: int) -> Released:
@@ -214,13 +213,7 @@ def _release(schedule: Schedule, runs: QuerySet[Run]) -> Released:
     schedule.fencing_token += 1
     Schedule.objects.bulk_update([schedule], ["fencing_token"])
     rows = runs.select_for_update().filter(state__in=Run.ACTIVE_STATES).order_by("pk")
-    recovered = _recover_runs(
-        list(rows),
-        Run.Reason.RELEASED,
-        final_state=Run.State.LOST,
-        detail="",
-        fencing_token=schedule.fencing_token,
-    )
+    recovered = _recover_runs(list(rows), Run.Reason.RELEASED, fencing_token=schedule.fencing_token)
     return Released(fencing_token=schedule.fencing_token, runs=recovered)
 
 
@@ -365,8 +358,7 @@ def _recover_part(rows: Sequence[Run]) -> Recovered:
         ("", [run for run in rows if run.node_id not in killed]),
     ):
         if part:
-            reason = Run.Reason.NODE_DIED
-            recovered += _recover_runs(part, reason, final_state=Run.State.LOST, detail=detail)
+            recovered += _recover_runs(part, Run.Reason.NODE_DIED, detail=detail)
     return recovered
 
 
@@ -374,8 +366,8 @@ def _recover_runs(
     rows: Sequence[Run],
     reason: str,
     *,
-    final_state: str,
-    detail: str,
+    final_state: str = Run.State.LOST,
+    detail: str = "",
     fencing_token: int | None = None,
 ) -> Recovered:
     """Requeue interrupted runs, or end those that may not be repeated in ``final_state``.
@@ -391,8 +383,7 @@ def _recover_runs(
         if run.state == Run.State.CLAIMED:
             _requeue(run)
             requeued.append(run.pk)
-            continue
-        if can_recover(run, limits.get(run.schedule_id or 0, 0), reason=reason):
+        elif can_recover(run, limits.get(run.schedule_id or 0, 0), reason=reason):
             error = detail if reason == Run.Reason.NODE_DIED else ""
             attempts.append(ended_attempt(run, reason, now, error))
             run.recoveries += 1

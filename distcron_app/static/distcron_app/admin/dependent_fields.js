@@ -11,14 +11,16 @@ const isSet = (name) => !["", "0"].includes(value(name));
 const hasRetries = () => isSet("max_attempts") && value("max_attempts") !== "1";
 const hasTimeout = () => isSet("run_timeout_seconds") || isSet("total_timeout_seconds");
 const isScheduled = () => value("kind") !== "manual";
+const catchesUp = () => isScheduled() && value("misfire") === "run_all";
 const hasOwnStart = () => value("kind") === "once" || value(`${value("kind")}_frequency`) === "few";
 const followsLocalTime = () =>
   value("kind") === "interval" ? value("interval_frequency") === "period" : isScheduled() && value("kind") !== "once";
 
-// The condition for showing each row, by its first field.
+// The condition for showing each field's row. Fields that share a row are all listed, because Unfold splits it.
 const CONDITIONS = {
   starts_at_date: () => isSet("starts_at_date") || isSet("starts_at_time") || (isScheduled() && !hasOwnStart()),
   backoff: hasRetries,
+  backoff_delays: hasRetries,
   backoff_longest_seconds: hasRetries,
   backoff_jitter: hasRetries,
   retry_stops_at_next: () => hasRetries() && isScheduled(),
@@ -32,7 +34,8 @@ const CONDITIONS = {
   misfire: isScheduled,
   on_resume: isScheduled,
   catchup_window_seconds: () => isScheduled() && value("misfire") !== "skip",
-  catchup_max: () => isScheduled() && value("misfire") === "run_all",
+  catchup_max: catchesUp,
+  catchup_per_minute: catchesUp,
   memory_limit_mb: () => value("isolation") === "own",
   spread_by: () => isSet("spread_seconds"),
   spread_key: () => isSet("spread_seconds"),

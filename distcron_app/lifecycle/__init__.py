@@ -104,7 +104,6 @@ from distcron_app.lifecycle.types import (
     Claimed,
     ClaimedRun,
     Decision,
-    EndedAttempt,
     Failure,
     Finished,
     ScheduleSnapshot,

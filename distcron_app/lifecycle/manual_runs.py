@@ -18,6 +18,7 @@ from distcron_app.database.plans import IndexCondition, SortedExact
 from distcron_app.db import atomic, db_alias
 from distcron_app.errors import ScheduleBusy
 from distcron_app.lifecycle.attempts.output import store_attempts
+from distcron_app.lifecycle.attempts.ownership import requeue
 from distcron_app.lifecycle.policies.overlap import (
     Scope,
     ScopeIndex,
@@ -208,11 +209,10 @@ def _reset(run: Run, requested_in: str | None, due_at: datetime) -> None:
     else:
         run.reason = Run.Reason.AGAIN
         run.postpone(due_at)
-    run.state, run.error = Run.State.QUEUED, ""
-    run.owner_token, run.node_id, run.finished_at = "", None, None
+    requeue(run)
+    run.error, run.finished_at = "", None
     run.first_started_at, run.requested_in = None, requested_in
     run.cancel_requested_at, run.cancel_cause, run.late = None, "", False
-    run.progress_percent, run.progress_message, run.details = None, "", None
 
 
 _RETRY_FIELDS = (

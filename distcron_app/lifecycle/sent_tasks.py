@@ -13,7 +13,7 @@ from distcron_app.db import atomic
 from distcron_app.jobs.tasks.sent_tasks import SentTask
 from distcron_app.lifecycle.attempts.outcome import FinishResult, finish
 from distcron_app.lifecycle.attempts.output import store_output, store_problems
-from distcron_app.lifecycle.attempts.ownership import lock_owned
+from distcron_app.lifecycle.attempts.ownership import lock_owned, tokens_of
 from distcron_app.lifecycle.chains import queue_followers
 from distcron_app.lifecycle.repairs.interruptions import report_interrupted
 from distcron_app.lifecycle.types import Finished
@@ -28,9 +28,8 @@ def detach_sent(reports: Sequence[Finished]) -> list[Finished]:
     sent = {report.run_id: report for report in reports if report.result and _is_tracked(report)}
     if not sent:
         return []
-    tokens = {pk: (report.fencing_token, report.owner_token) for pk, report in sent.items()}
     with atomic():
-        owned = [sent[pk] for pk in lock_owned(tokens, [Run.State.RUNNING])]
+        owned = [sent[pk] for pk in lock_owned(tokens_of(sent.values()), [Run.State.RUNNING])]
         rows = [Run(pk=report.run_id, node=None, result=report.result) for report in owned]
         update_instances(rows, ["node_id", "result"])
         store_output(RunOutput(run_id=report.run_id, output=report.output) for report in owned)
@@ -48,7 +47,7 @@ def finish_sent(report: Finished) -> FinishResult | None:
     """Write a task's outcome. Return None if another node has already done so."""
     pk = report.run_id
     with atomic():
-        if not lock_owned({pk: (report.fencing_token, report.owner_token)}, [Run.State.RUNNING]):
+        if not lock_owned(tokens_of([report]), [Run.State.RUNNING]):
             return None
         rows = Run.objects.filter(pk=pk)
         if report.state != Run.State.LOST:

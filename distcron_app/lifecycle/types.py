@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 from distcron_app.conf import current_environment
-from distcron_app.jobs.context import ParentRun
+from distcron_app.jobs.context import EarlierAttempt, ParentRun
 
 # The states that may follow each state; "" stands for a new row.
 TRANSITIONS: dict[str, frozenset[str]] = {
@@ -138,17 +138,6 @@ class Decision(NamedTuple):
         return self.due_at is not None and self.due_at != self.run_at
 
 
-@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class EndedAttempt:
-    """A finished attempt, with its node, reason and last progress."""
-
-    number: int
-    node: str
-    reason: str
-    progress_percent: float | None
-    progress_message: str
-
-
 class ClaimedRun(NamedTuple):
     """A run that this node owns. ``state`` is "running" once its start is known to be stored."""
 
@@ -163,8 +152,8 @@ class ClaimedRun(NamedTuple):
     # The remaining fields are set only for a run that existed before this claim.
     recoveries: int = 0
     checkpoint: Any = None
-    # The latest finished attempt.
-    earlier: EndedAttempt | None = None
+    # The latest finished attempt, without its checkpoint.
+    earlier: EarlierAttempt | None = None
     # The run that triggered this one.
     parent: ParentRun | None = None
     # The ``exact_result`` of the run's ChainStart.

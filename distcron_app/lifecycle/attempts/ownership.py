@@ -1,4 +1,4 @@
-"""Lock the runs that a node still owns."""
+"""Lock the runs that a node still owns, and take runs away from their node."""
 
 from __future__ import annotations
 
@@ -16,6 +16,15 @@ from distcron_app.lifecycle.arrays import (
 )
 from distcron_app.lifecycle.types import ClaimedRun, Finished
 from distcron_app.models import Run
+
+# The fields that ``requeue`` clears.
+ATTEMPT_FIELDS = ("owner_token", "node_id", "progress_percent", "progress_message", "details")
+
+
+def requeue(run: Run) -> None:
+    """Make the run queued, without the owner and progress of its last attempt. Saves nothing."""
+    run.state, run.owner_token, run.node_id = Run.State.QUEUED, "", None
+    run.progress_percent, run.progress_message, run.details = None, "", None
 
 
 def tokens_of(runs: Iterable[ClaimedRun | Finished]) -> dict[int, tuple[int, str]]:

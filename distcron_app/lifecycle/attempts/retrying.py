@@ -15,7 +15,7 @@ from distcron_app.lifecycle.arrays import (
     pk_in,
 )
 from distcron_app.lifecycle.attempts.output import store_attempts
-from distcron_app.lifecycle.attempts.ownership import lock_owned, tokens_of
+from distcron_app.lifecycle.attempts.ownership import ATTEMPT_FIELDS, lock_owned, requeue, tokens_of
 from distcron_app.lifecycle.chains import settled_losses
 from distcron_app.lifecycle.policies.retries import RETRY_POLICY_FIELDS, decide_retry, retry_policy
 from distcron_app.lifecycle.types import Failure, Finished
@@ -40,11 +40,11 @@ def queue_retries(reports: Sequence[Finished]) -> dict[int, datetime]:
     runs = runs.order_by("pk")
     superseded = _superseded(runs) | settled_losses(runs)
     for run in runs:
-        due_at = _next_attempt_at(run, by_id[run.pk].failure, now)
+        report = by_id[run.pk]
+        due_at = _next_attempt_at(run, report.failure, now)
         if due_at is None or run.pk in superseded:
             continue
         retried[run.pk] = due_at
-        report = by_id[run.pk]
         attempt = ended_attempt(run, report.reason, now, report.error)
         attempt.output, attempt.traceback = report.output, report.traceback
         attempt.exception_class = report.exception_class or None
@@ -52,10 +52,9 @@ def queue_retries(reports: Sequence[Finished]) -> dict[int, datetime]:
             attempt.logged_error_count = report.logged_error_count
             attempt.first_logged_error = report.first_logged_error
         attempts.append(attempt)
-        run.state, run.reason = Run.State.QUEUED, Run.Reason.RETRY
+        requeue(run)
         run.postpone(due_at)
-        run.error, run.owner_token, run.node_id = by_id[run.pk].error, "", None
-        run.progress_percent, run.progress_message, run.details = None, "", None
+        run.reason, run.error = Run.Reason.RETRY, report.error
         run.finished_at = run.fingerprint = None
         rows.append(run)
     store_attempts(attempts)
@@ -122,15 +121,6 @@ _RETRY_INPUTS = (
     *("schedule__next_run_at", "schedule__environments", "schedule__total_timeout_seconds"),
 )
 _RETRY_FIELDS = (
-    "state",
-    "reason",
-    *Run.POSTPONED_FIELDS,
-    "error",
-    "owner_token",
-    "node_id",
-    "progress_percent",
-    "progress_message",
-    "details",
-    "finished_at",
-    "fingerprint",
+    *("state", "reason", *Run.POSTPONED_FIELDS, "error"),
+    *(*ATTEMPT_FIELDS, "finished_at", "fingerprint"),
 )

@@ -7,19 +7,17 @@ from uuid import UUID
 
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.exact_json import unpack
-from distcron_app.jobs.context import ParentRun
+from distcron_app.jobs.context import EarlierAttempt, ParentRun
 from distcron_app.lifecycle.chains import chain_starts
 from distcron_app.lifecycle.types import (
     SNAPSHOT_COLUMNS,
     ClaimedRun,
-    EndedAttempt,
     ScheduleSnapshot,
 )
 from distcron_app.models import (
     Attempt,
     ChainStart,
     Run,
-    RunQuerySet,
     Schedule,
 )
 
@@ -51,11 +49,6 @@ def committed_claims(owner_tokens: Collection[str], node_id: UUID) -> list[Claim
     rows = Run.objects.filter(
         owner_token__in=list(owner_tokens), node_id=node_id, state__in=Run.ACTIVE_STATES
     )
-    return claimed_runs(rows)
-
-
-def claimed_runs(rows: RunQuerySet) -> list[ClaimedRun]:
-    """Load active runs with the data needed to execute them."""
     return to_claimed_runs(rows.select_related("schedule"))
 
 
@@ -74,14 +67,14 @@ def _has_ended_attempts(run: Run) -> bool:
     return run.attempt > (1 if run.state == Run.State.RUNNING else 0)
 
 
-def _newest_attempts(run_ids: Sequence[int]) -> dict[int, EndedAttempt]:
+def _newest_attempts(run_ids: Sequence[int]) -> dict[int, EarlierAttempt]:
     """Return the latest finished attempt of each run, using at most one query."""
     if not run_ids:
         return {}
     rows = Attempt.objects.filter(run__in=inline_ids(run_ids)).order_by("fencing_token")
     columns = ("run", "number", "node__name", "reason", "progress_percent", "progress_message")
     return {
-        run_id: EndedAttempt(
+        run_id: EarlierAttempt(
             number=number,
             node=node or "",
             reason=reason,
@@ -104,7 +97,9 @@ def _parent_run(start: ChainStart) -> ParentRun:
     )
 
 
-def _to_claimed_run(run: Run, start: ChainStart | None, earlier: EndedAttempt | None) -> ClaimedRun:
+def _to_claimed_run(
+    run: Run, start: ChainStart | None, earlier: EarlierAttempt | None
+) -> ClaimedRun:
     schedule = run.schedule or Schedule()
     values = {name: getattr(schedule, column) for name, column in _FROM_SCHEDULE.items()}
     values |= {name: getattr(run, name) for name in _FROM_RUN}

@@ -19,7 +19,7 @@ from distcron_app.db import atomic
 from distcron_app.errors import TimetableError
 from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle.attempts.output import store_attempts
-from distcron_app.lifecycle.attempts.ownership import lock_owned, tokens_of
+from distcron_app.lifecycle.attempts.ownership import lock_owned, requeue, tokens_of
 from distcron_app.lifecycle.chains import queue_followers, settled_losses
 from distcron_app.lifecycle.policies.admission import uncount
 from distcron_app.lifecycle.repairs.interruptions import report_interrupted
@@ -100,7 +100,7 @@ def requeue_unstarted(runs: Sequence[ClaimedRun], *, cause: str = "") -> int:
                 run.started_at = None
                 run.first_started_at = run.first_started_at if run.attempt else None
             run.error = run.error if run.attempt else cause
-            _requeue(run)
+            requeue(run)
         _write(rows, "attempt", "started_at", "first_started_at")
     return len(rows)
 
@@ -381,13 +381,13 @@ def _recover_runs(
     attempts: list[Attempt] = []
     for run in rows:
         if run.state == Run.State.CLAIMED:
-            _requeue(run)
+            requeue(run)
             requeued.append(run.pk)
         elif can_recover(run, limits.get(run.schedule_id or 0, 0), reason=reason):
             error = detail if reason == Run.Reason.NODE_DIED else ""
             attempts.append(ended_attempt(run, reason, now, error))
             run.recoveries += 1
-            _requeue(run)
+            requeue(run)
             run.reason = Run.Reason.RECOVERY
             requeued.append(run.pk)
         else:
@@ -420,11 +420,6 @@ def _max_recoveries(rows: Sequence[Run]) -> dict[int, int]:
     if not started:
         return {}
     return dict(Schedule.objects.filter(pk__in=started).values_list("pk", "max_recoveries"))
-
-
-def _requeue(run: Run) -> None:
-    run.state, run.owner_token, run.node_id = Run.State.QUEUED, "", None
-    run.progress_percent, run.progress_message, run.details = None, "", None
 
 
 def _write(rows: Sequence[Run], *extra_fields: str) -> None:

@@ -10,7 +10,7 @@ from distcron_app.errors import JobError, RunTimedOut
 from distcron_app.jobs.context import EarlierAttempt
 from distcron_app.jobs.execution.failure_log import FailureRecord
 from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment, Outcome
-from distcron_app.lifecycle import ClaimedRun, EndedAttempt
+from distcron_app.lifecycle import ClaimedRun
 from distcron_app.models import Run, Schedule
 from distcron_app.scheduler.liveness.leases import LeaseRegistry
 
@@ -57,10 +57,10 @@ def build_assignment(
     )
 
 
-def _recovered_from(run: ClaimedRun, earlier: EndedAttempt) -> EarlierAttempt | None:
+def _recovered_from(run: ClaimedRun, earlier: EarlierAttempt) -> EarlierAttempt | None:
     if earlier.reason not in Run.INTERRUPTION_REASONS:
         return None
-    return EarlierAttempt(**dataclasses.asdict(earlier), checkpoint=run.checkpoint)
+    return dataclasses.replace(earlier, checkpoint=run.checkpoint)
 
 
 def log_failure(run: ClaimedRun, reason: str, error: str) -> None:

@@ -17,7 +17,7 @@ from distcron_app.lifecycle.arrays import (
 from distcron_app.lifecycle.attempts.output import store_attempts
 from distcron_app.lifecycle.attempts.ownership import ATTEMPT_FIELDS, lock_owned, requeue, tokens_of
 from distcron_app.lifecycle.chains import settled_losses
-from distcron_app.lifecycle.policies.retries import RETRY_POLICY_FIELDS, decide_retry, retry_policy
+from distcron_app.lifecycle.policies.retries import RETRY_POLICY_FIELDS, retry_policy, retry_time
 from distcron_app.lifecycle.types import Failure, Finished
 from distcron_app.models import Attempt, Run, Schedule, ended_attempt
 
@@ -91,17 +91,14 @@ def _next_attempt_at(run: Run, failure: Failure | None, now: datetime) -> dateti
     schedule = run.schedule
     if schedule is None or failure is None or run.cancel_requested_at is not None:
         return None
-    decision = decide_retry(
+    return retry_time(
         retry_policy(schedule),
+        failure,
         attempt=run.attempt - run.recoveries,
-        exceptions=failure.exceptions,
-        wanted_delay=failure.retry_seconds,
-        timed_out=failure.timed_out,
         now=now,
         next_run_at=schedule.next_run_at if schedule.runs_here else None,
         stop_at=_retry_deadline(run, schedule),
     )
-    return decision.due_at
 
 
 def _retry_deadline(run: Run, schedule: Schedule) -> datetime | None:

@@ -19,7 +19,7 @@ import dataclasses
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
-from typing import Any, Literal, TypeVar, get_args
+from typing import Any, Literal, get_args
 
 from django.db import OperationalError
 from django.db.backends.utils import truncate_name
@@ -34,7 +34,6 @@ from distcron_app.models import Attempt, RunOutput
 
 Period = Literal["day", "month"]
 PERIODS: tuple[Period, ...] = get_args(Period)
-Result = TypeVar("Result")
 
 PARTITIONS_AHEAD = 3
 # The first partition starts at least this far ahead, leaving time to validate the table.
@@ -282,7 +281,7 @@ def _convert_table(cursor: Any, start: datetime, planned: Sequence[Partition]) -
         cursor.execute(_FOREIGN_KEYS, [table])
         for (name,) in cursor.fetchall():
             cursor.execute(f'ALTER TABLE {table} DROP CONSTRAINT "{name}"')
-    next_id = _drop_identity(cursor, "distcron_run")
+    next_id = _drop_identity(cursor)
     cursor.execute("ALTER TABLE distcron_run RENAME TO distcron_run_rest")
     cursor.execute(
         "CREATE TABLE distcron_run (LIKE distcron_run_rest INCLUDING DEFAULTS "
@@ -319,7 +318,7 @@ def _join(cursor: Any, names: Sequence[str]) -> None:
     cursor.execute("ALTER TABLE distcron_run_default DETACH PARTITION distcron_run_rest")
     for name in ("distcron_run_late", *names):
         cursor.execute(f"INSERT INTO distcron_run_rest SELECT * FROM {name}")  # noqa: S608
-    next_id = _drop_identity(cursor, "distcron_run")
+    next_id = _drop_identity(cursor)
     cursor.execute("DROP TABLE distcron_run")
     cursor.execute("ALTER TABLE distcron_run_rest RENAME TO distcron_run")
     for own_name, name in indexes:
@@ -346,11 +345,11 @@ def _literal(at: datetime) -> str:
     return f"'{at.isoformat()}'"
 
 
-def _drop_identity(cursor: Any, table: str) -> int:
-    """Drop the table's id sequence and return its next value."""
-    cursor.execute("SELECT nextval(pg_get_serial_sequence(%s, 'id'))", [table])
+def _drop_identity(cursor: Any) -> int:
+    """Drop the runs table's id sequence and return its next value."""
+    cursor.execute("SELECT nextval(pg_get_serial_sequence('distcron_run', 'id'))")
     (next_id,) = cursor.fetchone()
-    cursor.execute(f"ALTER TABLE {table} ALTER id DROP IDENTITY")
+    cursor.execute("ALTER TABLE distcron_run ALTER id DROP IDENTITY")
     return int(next_id)
 
 
@@ -401,7 +400,7 @@ def _create(cursor: Any, planned: Iterable[Partition]) -> None:
 # --- locks ------------------------------------------------------------------------------------
 
 
-def with_table_lock(work: Callable[[Any], Result], *, tries: int = 1) -> Result:
+def with_table_lock(work: Callable[[Any], None], *, tries: int = 1) -> None:
     """Call ``work(cursor)`` in a transaction that locks the runs table exclusively.
 
     Raise PartitionsRefused after ``tries`` lock timeouts.
@@ -413,7 +412,8 @@ def with_table_lock(work: Callable[[Any], Result], *, tries: int = 1) -> Result:
                 lock_partitioning(cursor)
                 cursor.execute("SELECT set_config('lock_timeout', %s, true)", [_LOCK_TIMEOUT])
                 cursor.execute("LOCK TABLE ONLY distcron_run IN ACCESS EXCLUSIVE MODE")
-                return work(cursor)
+                work(cursor)
+            return
         except OperationalError as error:
             if sqlstate(error) not in _LOCK_FAILURES:
                 raise

@@ -5,11 +5,11 @@ from __future__ import annotations
 import dataclasses
 import logging
 import random
-from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
 
 from distcron_app.clock import backoff_seconds
 from distcron_app.errors import GiveUp
+from distcron_app.lifecycle.types import Failure
 from distcron_app.models import Schedule
 
 logger = logging.getLogger("distcron.lifecycle")
@@ -43,14 +43,6 @@ class RetryPolicy:
     on_timeout: bool = False
 
 
-@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class RetryDecision:
-    """The due time of the retry, or None with a reason code in ``why``."""
-
-    due_at: datetime | None
-    why: str = ""
-
-
 def retry_policy(schedule: Schedule) -> RetryPolicy:
     """Return a schedule's retry policy. Invalid stored delays disable retries."""
     attempts = schedule.max_attempts
@@ -77,42 +69,37 @@ def retry_policy(schedule: Schedule) -> RetryPolicy:
     )
 
 
-def decide_retry(
+def retry_time(
     policy: RetryPolicy,
+    failure: Failure,
     *,
     attempt: int,
-    exceptions: Sequence[str],
-    wanted_delay: float | None,
     now: datetime,
     next_run_at: datetime | None,
-    timed_out: bool = False,
-    stop_at: datetime | None = None,
-) -> RetryDecision:
-    """Decide whether and when to retry after attempt number ``attempt`` failed.
+    stop_at: datetime | None,
+) -> datetime | None:
+    """Return when to retry after attempt number ``attempt`` failed, or None to give up.
 
-    ``exceptions`` are the dotted names of the exception class and its bases. ``wanted_delay`` comes
-    from RetryLater and overrides backoff and jitter. No retry is scheduled at or after ``stop_at``.
+    The delay from RetryLater overrides backoff and jitter. No retry is due at or after ``stop_at``.
     """
-    if attempt >= policy.max_attempts:
-        return RetryDecision(due_at=None, why="attempts")
-    if timed_out and not policy.on_timeout:
-        return RetryDecision(due_at=None, why="timeout")
-    if not timed_out and not _is_retryable(policy, exceptions, requested=wanted_delay is not None):
-        return RetryDecision(due_at=None, why="exception")
-    if wanted_delay is None:
-        wanted_delay = random.uniform(*delay_range(policy, attempt))  # noqa: S311
-    due_at = now + timedelta(seconds=max(0.0, wanted_delay))
+    if attempt >= policy.max_attempts or not _is_retryable(policy, failure):
+        return None
+    delay = failure.retry_seconds
+    if delay is None:
+        delay = random.uniform(*delay_range(policy, attempt))  # noqa: S311
+    due_at = now + timedelta(seconds=max(0.0, delay))
     if policy.stop_at_next and next_run_at is not None and due_at >= next_run_at:
-        return RetryDecision(due_at=None, why="next_occurrence")
-    if stop_at is not None and due_at >= stop_at:
-        return RetryDecision(due_at=None, why="total_timeout")
-    return RetryDecision(due_at=due_at)
+        return None
+    return due_at if stop_at is None or due_at < stop_at else None
 
 
-def _is_retryable(policy: RetryPolicy, exceptions: Collection[str], *, requested: bool) -> bool:
-    if not policy.give_up_on.isdisjoint(exceptions):
+def _is_retryable(policy: RetryPolicy, failure: Failure) -> bool:
+    if failure.timed_out:
+        return policy.on_timeout
+    if not policy.give_up_on.isdisjoint(failure.exceptions):
         return False
-    return requested or not policy.retry_on or not policy.retry_on.isdisjoint(exceptions)
+    is_requested = failure.retry_seconds is not None
+    return is_requested or not policy.retry_on or not policy.retry_on.isdisjoint(failure.exceptions)
 
 
 def delay_range(policy: RetryPolicy, attempt: int) -> tuple[float, float]:

@@ -99,16 +99,16 @@ def test_attempt_is_limited_by_its_timeout_and_the_remaining_total(
 
 def test_timeout_is_retried_only_if_enabled() -> None:
     wanted = dataclasses.replace(POLICY, on_timeout=True)
-    assert retry_decision(timed_out=True).why == "timeout"
-    assert retry_decision(policy=wanted, timed_out=True).due_at == NOW + timedelta(seconds=10)
+    assert retry_decision(timed_out=True) is None
+    assert retry_decision(policy=wanted, timed_out=True) == NOW + timedelta(seconds=10)
     # The error filters do not apply to timeouts.
     filtered = dataclasses.replace(wanted, give_up_on=frozenset(ERROR))
-    assert retry_decision(policy=filtered, timed_out=True).due_at is not None
+    assert retry_decision(policy=filtered, timed_out=True) is not None
 
 
 def test_no_attempt_starts_after_the_total_timeout() -> None:
-    assert retry_decision(stop_at=NOW + timedelta(seconds=10)).why == "total_timeout"
-    assert retry_decision(stop_at=NOW + timedelta(seconds=11)).due_at is not None
+    assert retry_decision(stop_at=NOW + timedelta(seconds=10)) is None
+    assert retry_decision(stop_at=NOW + timedelta(seconds=11)) is not None
 
 
 # --- cancellation and outcomes -----------------------------------------------------------

@@ -608,9 +608,7 @@ def test_no_json_crashes_a_typed_parameter(value):
         *(int, float, Decimal, date, datetime, Size, list[datetime], bool | None),
         *(UUID, time, dict[str, timedelta]),
     ):
-        described = registry._build_job(
-            _annotated(annotation), "test.typed", None, None, convert=True
-        )
+        described = registry._build_job(_annotated(annotation), "test.typed", convert=True)
         try:
             described.check({"value": value})
         except InvalidArguments as error:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
-from distcron_app.lifecycle.policies.retries import RetryDecision, RetryPolicy, decide_retry
+from distcron_app.lifecycle.policies.retries import RetryPolicy, retry_time
+from distcron_app.lifecycle.types import Failure
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 POLICY = RetryPolicy(
@@ -21,12 +22,16 @@ ERROR = ("builtins.TimeoutError", "builtins.OSError", "builtins.Exception")
 
 
 def retry_decision(
-    attempt: int = 1, policy: RetryPolicy = POLICY, **given: object
-) -> RetryDecision:
-    facts: dict[str, object] = {
-        "exceptions": ERROR,
-        "wanted_delay": None,
-        "now": NOW,
-        "next_run_at": None,
-    }
-    return decide_retry(policy, attempt=attempt, **facts | given)  # type: ignore[arg-type]
+    attempt: int = 1,
+    policy: RetryPolicy = POLICY,
+    *,
+    exceptions: tuple[str, ...] = ERROR,
+    wanted_delay: float | None = None,
+    timed_out: bool = False,
+    next_run_at: datetime | None = None,
+    stop_at: datetime | None = None,
+) -> datetime | None:
+    failure = Failure(exceptions=exceptions, retry_seconds=wanted_delay, timed_out=timed_out)
+    return retry_time(
+        policy, failure, attempt=attempt, now=NOW, next_run_at=next_run_at, stop_at=stop_at
+    )

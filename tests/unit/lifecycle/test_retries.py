@@ -7,13 +7,12 @@ from datetime import timedelta
 
 import pytest
 
-from distcron_app.lifecycle.policies.retries import RetryDecision
 from tests.unit.lifecycle.retry_decisions import NOW, POLICY, retry_decision
 
 
 def delay(attempt: int, **changes: object) -> float:
     policy = dataclasses.replace(POLICY, **changes)  # type: ignore[arg-type]
-    due_at = retry_decision(attempt, policy).due_at
+    due_at = retry_decision(attempt, policy)
     assert due_at is not None
     return (due_at - NOW).total_seconds()
 
@@ -47,8 +46,8 @@ def test_jitter_stays_within_its_bounds_and_varies(jitter: str, low: float) -> N
 
 
 def test_last_attempt_is_not_retried() -> None:
-    assert retry_decision(4).due_at is not None
-    assert retry_decision(5) == RetryDecision(due_at=None, why="attempts")
+    assert retry_decision(4) is not None
+    assert retry_decision(5) is None
 
 
 @pytest.mark.parametrize(
@@ -67,25 +66,23 @@ def test_filters_match_the_error_and_its_bases(
     policy = dataclasses.replace(
         POLICY, retry_on=frozenset(retry_on), give_up_on=frozenset(give_up_on)
     )
-    assert (retry_decision(1, policy).due_at is not None) is again
+    assert (retry_decision(1, policy) is not None) is again
 
 
 def test_give_up_overrides_the_filters() -> None:
     names = ("distcron_app.errors.GiveUp", "builtins.Exception")
-    assert retry_decision(exceptions=names) == RetryDecision(due_at=None, why="exception")
+    assert retry_decision(exceptions=names) is None
 
 
 def test_retry_later_overrides_backoff_and_retry_on() -> None:
     policy = dataclasses.replace(POLICY, retry_on=frozenset({"builtins.ValueError"}), jitter="full")
     found = retry_decision(1, policy, wanted_delay=90.0)
-    assert found.due_at == NOW + timedelta(seconds=90)
+    assert found == NOW + timedelta(seconds=90)
 
 
 def test_retries_can_stop_at_the_next_occurrence() -> None:
     policy = dataclasses.replace(POLICY, stop_at_next=True)
     soon, later = NOW + timedelta(seconds=10), NOW + timedelta(seconds=11)
-    assert retry_decision(1, policy, next_run_at=soon) == RetryDecision(
-        due_at=None, why="next_occurrence"
-    )
-    assert retry_decision(1, policy, next_run_at=later).due_at == soon
-    assert retry_decision(1, policy, next_run_at=None).due_at == soon
+    assert retry_decision(1, policy, next_run_at=soon) is None
+    assert retry_decision(1, policy, next_run_at=later) == soon
+    assert retry_decision(1, policy, next_run_at=None) == soon

@@ -114,10 +114,8 @@ class AddMissingIndex(migrations.AddIndex):
         from_state: ProjectState,
         to_state: ProjectState,
     ) -> None:
-        model, connection = (
-            to_state.apps.get_model(app_label, self.model_name),
-            schema_editor.connection,
-        )
+        model = to_state.apps.get_model(app_label, self.model_name)
+        connection = schema_editor.connection
         if not schema_editor.collect_sql and self.allow_migrate_model(connection.alias, model):
             with connection.cursor() as cursor:
                 existing = connection.introspection.get_constraints(cursor, model._meta.db_table)

@@ -177,39 +177,30 @@ def _to_int(value: object, _type: ValueType) -> int:
 
 def _to_float(value: object, _type: ValueType) -> float:
     if isinstance(value, int | float) and not isinstance(value, bool):
-        try:
+        with contextlib.suppress(OverflowError):
             return float(value)
-        except OverflowError:
-            pass
     raise ValueError(_("must be a number such as 2.5, got %s.") % short_repr(value))
 
 
 def _to_decimal(value: object, _type: ValueType) -> decimal.Decimal:
     if isinstance(value, int | float | str) and not isinstance(value, bool):
-        try:
-            number = decimal.Decimal(str(value))
-        except decimal.InvalidOperation:
-            number = decimal.Decimal("NaN")
-        if number.is_finite():
-            return number
+        with contextlib.suppress(decimal.InvalidOperation):
+            if (number := decimal.Decimal(str(value))).is_finite():
+                return number
     raise ValueError(_('must be a decimal number such as "12.50", got %s.') % short_repr(value))
 
 
 def _to_date(value: object, _type: ValueType) -> datetime.date:
-    try:
+    with contextlib.suppress(ValueError):
         return datetime.date.fromisoformat(_to_str(value, _type))
-    except ValueError:
-        pass
     raise ValueError(_('must be a date such as "2026-01-31", got %s.') % short_repr(value))
 
 
 def _to_datetime(value: object, _type: ValueType) -> datetime.datetime:
-    try:
+    with contextlib.suppress(ValueError):
         parsed = datetime.datetime.fromisoformat(_to_str(value, _type))
-    except ValueError:
-        parsed = datetime.datetime.min  # noqa: DTZ901 - naive, so refused below
-    if parsed.utcoffset() is not None:
-        return parsed
+        if parsed.utcoffset() is not None:
+            return parsed
     raise ValueError(
         _('must be a date and time with an offset such as "2026-01-31T08:00:00+07:00", got %s.')
         % short_repr(value)
@@ -290,25 +281,16 @@ def _to_record(value: object, type_: ValueType) -> object:
     for name, each in data.items():
         if name not in known:
             allowed = ", ".join(known) or _("none")
-            raise ValueError(
-                _("%(name)s: unknown field. Allowed: %(allowed)s.")
-                % {
-                    "name": short_repr(name),
-                    "allowed": allowed,
-                }
-            )
+            message = _("%(name)s: unknown field. Allowed: %(allowed)s.")
+            raise ValueError(message % {"name": short_repr(name), "allowed": allowed})
         try:
             converted[name] = known[name].type.convert(each)
         except ValueError as error:
             raise ValueError(f"{name}: {error}") from error
-    missing = next((each.name for each in type_.fields if _is_missing(each, data)), None)
-    if missing is not None:
-        raise ValueError(f"{missing}: " + _("is required."))
+    for field in type_.fields:
+        if field.is_required and field.name not in data:
+            raise ValueError(f"{field.name}: " + _("is required."))
     return type_.factory(**converted)
-
-
-def _is_missing(parameter: Parameter, data: Mapping[str, object]) -> bool:
-    return parameter.is_required and parameter.name not in data
 
 
 _CONVERTERS: dict[str, Callable[[Any, ValueType], Any]] = {

@@ -254,17 +254,10 @@ def _object_columns(target: models.Model | type[models.Model] | str) -> dict[str
     if isinstance(target, str):
         return {"object_type": "lock", "object_id": target[:40], "object_label": target[:200]}
     if isinstance(target, type):
-        label = str(target._meta.verbose_name_plural)
-        return {
-            "object_type": target._meta.model_name or "",
-            "object_id": "",
-            "object_label": label,
-        }
-    return {
-        "object_type": target._meta.model_name or "",
-        "object_id": str(target.pk),
-        "object_label": str(target)[:200],
-    }
+        pk, label = "", str(target._meta.verbose_name_plural)
+    else:
+        pk, label = str(target.pk), str(target)[:200]
+    return {"object_type": target._meta.model_name or "", "object_id": pk, "object_label": label}
 
 
 def _truncate(value: Any) -> str:

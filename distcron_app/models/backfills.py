@@ -17,6 +17,7 @@ from distcron_app.database.instants import InstantField
 from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
 from distcron_app.models.environments import starts_here
 from distcron_app.models.fields import HistoryKey
+from distcron_app.models.indexes import partial_index
 from distcron_app.models.schedules import Schedule
 
 
@@ -162,11 +163,7 @@ class Backfill(PrimaryModel):
         ordering = ["-id"]
         # Access is governed by the permissions of schedules and runs.
         default_permissions = ()
-        indexes = [
-            models.Index(
-                fields=["state"], name="distcron_backfill_active", condition=Q(state="active")
-            )
-        ]
+        indexes = [partial_index("distcron_backfill_active", ["state"], Q(state="active"))]
         constraints = [
             models.CheckConstraint(
                 name="distcron_backfill_state",

@@ -19,8 +19,9 @@ from distcron_app.jobs.tasks.django_tasks import is_task_job
 from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
 from distcron_app.models.deletions import DeletedSchedule
 from distcron_app.models.environments import is_own_alert, runs_elsewhere, runs_here, unless_label
-from distcron_app.models.fields import HistoryKey
+from distcron_app.models.fields import LOOSE_KEY, HistoryKey
 from distcron_app.models.incidents import Incident
+from distcron_app.models.indexes import partial_index
 from distcron_app.models.schedules import Schedule
 
 
@@ -130,13 +131,9 @@ class Notification(PrimaryModel):
     # notification.
     FAILURE_EVENTS = (Event.FAILED, Event.LOST)
 
+    # The unique constraint's index begins with this column.
     schedule = HistoryKey(
-        Schedule,
-        on_delete=models.DO_NOTHING,
-        db_constraint=False,
-        db_index=False,  # the unique constraint's index begins with this column
-        related_name="notifications",
-        verbose_name=_("schedule"),
+        Schedule, related_name="notifications", verbose_name=_("schedule"), **LOOSE_KEY
     )
     event = models.CharField(_("event"), max_length=10, choices=Event.pairs)
     # For a notification about a stalled schedule, the kind of problem: invalid, overdue or blocked.
@@ -182,11 +179,7 @@ class Notification(PrimaryModel):
         default_permissions = ()
         indexes = [
             models.Index(fields=["due_at"], name="distcron_notification_due"),
-            models.Index(
-                fields=["schedule"],
-                name="distcron_notification_open",
-                condition=Q(ended_at__isnull=True),
-            ),
+            partial_index("distcron_notification_open", ["schedule"], Q(ended_at__isnull=True)),
         ]
         constraints = [
             models.UniqueConstraint(

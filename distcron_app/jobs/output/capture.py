@@ -21,7 +21,7 @@ import os
 import re
 import sys
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, TextIO
 
 from distcron_app.database.exact_json import UNSTORABLE
@@ -104,12 +104,8 @@ class OutputBuffer:
         if not self._total:
             return ""
         with self.lock:
-            head, tail, total, lines = (
-                bytes(self._head),
-                bytes(self._tail),
-                self._total,
-                self._lines,
-            )
+            head, tail = bytes(self._head), bytes(self._tail)
+            total, lines = self._total, self._lines
         if total == len(head) + len(tail) and total <= self._head_limit + self._tail_limit:
             return (head + tail).decode()
         # Ignore decoding errors, because the two cut edges may hold part of a character.
@@ -344,10 +340,6 @@ class _Router(io.TextIOBase):
         elif self.original is not None:
             self.original.write(text)
         return len(text)
-
-    def writelines(self, lines: Iterable[str]) -> None:  # type: ignore[override]
-        for line in lines:
-            self.write(line)
 
     def flush(self) -> None:
         if _active_buffer() is None and self.original is not None:

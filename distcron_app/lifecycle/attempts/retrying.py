@@ -7,13 +7,9 @@ from datetime import datetime, timedelta
 
 from django.db.models import OuterRef
 
-from distcron_app.database.bulk import (
-    update_instances,
-)
+from distcron_app.database.bulk import update_instances
 from distcron_app.database.instants import database_now
-from distcron_app.lifecycle.arrays import (
-    pk_in,
-)
+from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.attempts.output import store_attempts
 from distcron_app.lifecycle.attempts.ownership import ATTEMPT_FIELDS, lock_owned, requeue, tokens_of
 from distcron_app.lifecycle.chains import settled_losses

@@ -9,17 +9,8 @@ from distcron_app.database.bulk import inline_ids
 from distcron_app.database.exact_json import unpack
 from distcron_app.jobs.context import EarlierAttempt, ParentRun
 from distcron_app.lifecycle.chains import chain_starts
-from distcron_app.lifecycle.types import (
-    SNAPSHOT_COLUMNS,
-    ClaimedRun,
-    ScheduleSnapshot,
-)
-from distcron_app.models import (
-    Attempt,
-    ChainStart,
-    Run,
-    Schedule,
-)
+from distcron_app.lifecycle.types import SNAPSHOT_COLUMNS, ClaimedRun, ScheduleSnapshot
+from distcron_app.models import Attempt, ChainStart, Run, Schedule
 
 # The ScheduleSnapshot fields that a run stores itself. They are read from the run, because the
 # schedule may have been edited since the run was created.

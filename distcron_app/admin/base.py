@@ -25,7 +25,7 @@ from django.urls import URLPattern
 from distcron_app.admin.lookups import OfferedLookupsMixin
 from distcron_app.admin.permissions import AnyAdmin
 from distcron_app.admin.tenants import PublicSchemaMixin
-from distcron_app.jobs.tasks.call_privacy import reader, shown_to
+from distcron_app.jobs.task_calls import reader, shown_to
 from distcron_app.lazy import deferred
 from distcron_app.models.relations import related_rows
 from distcron_app.views.routing import decorated

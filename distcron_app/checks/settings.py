@@ -29,8 +29,8 @@ from distcron_app.errors import ConfigurationError, TimetableError
 from distcron_app.jobs import registry
 from distcron_app.jobs.checks import definition_problem
 from distcron_app.jobs.middleware import SENTRY, import_factory
-from distcron_app.jobs.tasks.celery_app import selected_app
-from distcron_app.jobs.tasks.sent_tasks import is_allowed
+from distcron_app.jobs.sending.celery_app import selected_app
+from distcron_app.jobs.sending.sent_tasks import is_allowed
 from distcron_app.lazy import deferred
 from distcron_app.models import Schedule
 

@@ -12,7 +12,7 @@ from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapProp
 from distcron_app import __version__
 from distcron_app.jobs.middleware import AttemptResult, GetResult, JobAttempt, awaits_task
 from distcron_app.jobs.output.notes import write_trace_id
-from distcron_app.jobs.tasks.sent_tasks import SentTask, current_traceparent
+from distcron_app.jobs.sending.sent_tasks import SentTask, current_traceparent
 
 if TYPE_CHECKING:
     from distcron_app.lifecycle import Finished

@@ -40,7 +40,7 @@ from distcron_app.jobs.commands.command_parser import describe_command
 from distcron_app.jobs.conversion import TEXT_KINDS, Parameter, ValueType, to_json
 from distcron_app.jobs.registry import Job
 from distcron_app.jobs.secrets.masking import MASK
-from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK, allowed_tasks
+from distcron_app.jobs.sending.celery_tasks import CELERY_TASK, allowed_tasks
 from distcron_app.parsing.arguments import ambiguity, parse_argument
 from distcron_app.parsing.instants import read_instant
 from distcron_app.parsing.numbers import AmbiguousNumber

@@ -20,8 +20,7 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.conversion import to_json
 from distcron_app.jobs.secrets.masking import MASK, SHORTEST_MASKED_VALUE
 from distcron_app.jobs.secrets.secret_patterns import has_secret_word
-from distcron_app.jobs.tasks.call_privacy import conceals_calls
-from distcron_app.jobs.tasks.django_tasks import CALL
+from distcron_app.jobs.task_calls import CALL, conceals_calls
 
 MAX_KEY_LENGTH = 200
 _HASH_LENGTH = 32

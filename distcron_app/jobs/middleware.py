@@ -30,9 +30,9 @@ from django.utils.translation import gettext as _
 from distcron_app.conf import get_config
 from distcron_app.jobs import registry
 from distcron_app.jobs.context import JobContext
+from distcron_app.jobs.sending.sent_tasks import SentTask
 from distcron_app.jobs.signature import call_signature
-from distcron_app.jobs.tasks.django_tasks import CALL
-from distcron_app.jobs.tasks.sent_tasks import SentTask
+from distcron_app.jobs.task_calls import CALL
 
 logger = logging.getLogger("distcron.runner")
 

@@ -8,7 +8,7 @@ from typing import Any
 from distcron_app.errors import UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.jobs.commands.command_names import is_command, stored_job
-from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
+from distcron_app.jobs.sending.celery_tasks import CELERY_TASK
 
 JobReference = str | Callable[..., Any] | registry.DjangoTask
 

@@ -15,7 +15,7 @@ from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
 from distcron_app.jobs import registry
-from distcron_app.jobs.tasks.django_tasks import JOB_PREFIX
+from distcron_app.jobs.task_calls import is_task_job
 
 if TYPE_CHECKING:
     from django_stubs_ext import StrOrPromise
@@ -106,7 +106,7 @@ def in_use() -> list[Workload]:
 
 def workload_of(job: str) -> Workload:
     """Return the workload of the job with this name."""
-    return TASKS if job.startswith(JOB_PREFIX) else SCHEDULES
+    return TASKS if is_task_job(job) else SCHEDULES
 
 
 def workload_of_trigger(trigger: str) -> Workload:

@@ -23,7 +23,7 @@ from django.db.models.lookups import GreaterThanOrEqual
 from distcron_app.clock import EPOCH
 from distcron_app.database.instants import DatabaseNow, InstantField, UtcDay
 from distcron_app.database.plans import IndexCondition
-from distcron_app.jobs.tasks.django_tasks import JOB_PREFIX
+from distcron_app.jobs.task_calls import JOB_PREFIX
 from distcron_app.jobs.workloads import TASKS
 
 # How long the failure or missed run of a finished schedule, or the failure of a task, needs

@@ -15,7 +15,7 @@ from django.db.models.lookups import Exact, Regex
 from distcron_app.database.text_matching import ExactText
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
 from distcron_app.jobs.commands.command_names import PREFIX, command_label
-from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
+from distcron_app.jobs.sending.celery_tasks import CELERY_TASK
 
 TARGET_LENGTH = 255
 # Shells, interpreters and wrappers run whatever their arguments name. The arguments may be secret,

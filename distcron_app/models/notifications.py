@@ -14,8 +14,8 @@ from distcron_app.clock import EPOCH
 from distcron_app.conf import Environment, current_environment
 from distcron_app.conf.environments import STAMP_LENGTH
 from distcron_app.database.instants import DatabaseNow, InstantField
-from distcron_app.jobs.tasks.call_privacy import conceals_calls, without_message
-from distcron_app.jobs.tasks.django_tasks import is_task_job
+from distcron_app.jobs.task_calls import conceals_calls, without_message
+from distcron_app.jobs.workloads import workload_of
 from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
 from distcron_app.models.deletions import DeletedSchedule
 from distcron_app.models.environments import is_own_alert, runs_elsewhere, runs_here, unless_label
@@ -219,7 +219,7 @@ class Notification(PrimaryModel):
     def shown_run_error(self) -> str:
         """Return the error that the notification reports, as the reader may see it."""
         error: str = self.facts.get("error") or ""
-        is_concealed = is_task_job(self.facts.get("job") or "") and conceals_calls()
+        is_concealed = workload_of(self.facts.get("job") or "").has_calls and conceals_calls()
         return without_message(error) if is_concealed else error
 
 

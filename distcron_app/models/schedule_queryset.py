@@ -20,7 +20,7 @@ from distcron_app.conf import Environment, current_environment
 from distcron_app.database.bulk import update_rows
 from distcron_app.database.instants import DatabaseNow, InstantField, database_now
 from distcron_app.db import atomic
-from distcron_app.jobs.tasks.django_tasks import JOB_PREFIX
+from distcron_app.jobs.task_calls import JOB_PREFIX
 from distcron_app.jobs.workloads import SCHEDULES, TASKS, Workload
 from distcron_app.models import normalization, replanning
 from distcron_app.models.base import PrimaryQuerySet

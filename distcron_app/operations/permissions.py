@@ -13,7 +13,7 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
 from distcron_app.jobs.conversion import to_json
 from distcron_app.jobs.defined import all_definitions
-from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
+from distcron_app.jobs.sending.celery_tasks import CELERY_TASK
 from distcron_app.models import Schedule
 
 if TYPE_CHECKING:

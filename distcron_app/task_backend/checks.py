@@ -14,7 +14,7 @@ from django.utils.translation import gettext as _
 from distcron_app import conf
 from distcron_app.formatting import field_error
 from distcron_app.jobs.checks import definition_problem
-from distcron_app.jobs.tasks.sent_tasks import is_allowed
+from distcron_app.jobs.sending.sent_tasks import is_allowed
 from distcron_app.models import Schedule
 from distcron_app.task_backend import registration, task_jobs
 from distcron_app.task_backend.options import Options, queue_problem

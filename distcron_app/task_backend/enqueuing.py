@@ -19,7 +19,7 @@ from distcron_app.db import atomic, connection
 from distcron_app.jobs import registry
 from distcron_app.jobs.concurrency_keys import render_key
 from distcron_app.jobs.context import current_context
-from distcron_app.jobs.tasks.django_tasks import CALL, NOT_DEFAULT, TENANT
+from distcron_app.jobs.task_calls import CALL, NOT_DEFAULT, TENANT
 from distcron_app.lazy import deferred
 from distcron_app.lifecycle import task_runs
 from distcron_app.models import Schedule

@@ -21,7 +21,7 @@ from distcron_app.errors import JobError
 from distcron_app.jobs import registry
 from distcron_app.jobs.output import capture
 from distcron_app.jobs.secrets.masking import masker
-from distcron_app.jobs.tasks.django_tasks import tenant_of
+from distcron_app.jobs.task_calls import tenant_of
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.models import Run
 from distcron_app.task_backend import execution, results

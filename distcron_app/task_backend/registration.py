@@ -19,12 +19,12 @@ from django.utils.module_loading import module_has_submodule
 from django.utils.translation import gettext as _
 
 from distcron_app.conf.config import get_setting
-from distcron_app.jobs import registry
+from distcron_app.jobs import registry, task_calls
 from distcron_app.jobs.conversion import Parameter, ValueType
 from distcron_app.jobs.definitions import Definition
+from distcron_app.jobs.sending import django_tasks
+from distcron_app.jobs.sending.sent_tasks import is_allowed
 from distcron_app.jobs.signature import Signature, call_signature
-from distcron_app.jobs.tasks import django_tasks
-from distcron_app.jobs.tasks.sent_tasks import is_allowed
 from distcron_app.lazy import deferred
 from distcron_app.task_backend.framework import UnusableBackport
 from distcron_app.task_backend.options import Options, queue_problem, read_options
@@ -151,7 +151,7 @@ def _register(task: Any) -> None:
         name: is_secret for job in senders for name, is_secret in job.declared_secrets.items()
     }
     job = jobs[path] = TaskJob(
-        name=django_tasks.JOB_PREFIX + label,
+        name=task_calls.JOB_PREFIX + label,
         function=_job_function(task),
         after_attempt=deferred("distcron_app.task_backend.execution:end_attempt"),
         after_interruption=deferred("distcron_app.task_backend.interruptions:send_finished"),
@@ -160,7 +160,7 @@ def _register(task: Any) -> None:
         is_async=inspect.iscoroutinefunction(task.func),
         source=f"{task.func.__module__}:{code.co_firstlineno}",
         permission=next((job.permission for job in senders if job.permission), None),
-        declared_secrets=secrets | {django_tasks.CALL: False},
+        declared_secrets=secrets | {task_calls.CALL: False},
         schedules=(Definition(columns=_columns(task, label)),),
         task=task,
         outer=outer,

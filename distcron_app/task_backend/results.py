@@ -8,7 +8,7 @@ from typing import Any
 from distcron_app.database import tenants
 from distcron_app.errors import JobError, RunStopped, RunTimedOut, UnknownJob
 from distcron_app.jobs import registry
-from distcron_app.jobs.tasks.django_tasks import tenant_of
+from distcron_app.jobs.task_calls import tenant_of
 from distcron_app.lifecycle.task_runs import with_result_id
 from distcron_app.models import Attempt, Run, RunOutput, RunQuerySet, ended_attempt
 from distcron_app.task_backend import calls

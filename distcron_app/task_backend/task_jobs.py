@@ -8,8 +8,7 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from distcron_app.jobs import registry
-from distcron_app.jobs.tasks import django_tasks
+from distcron_app.jobs import registry, task_calls
 
 # A key in a stored call; see ``TaskJob.mark_call()``.
 _FITS_INNER = "fits_inner"
@@ -53,7 +52,7 @@ class TaskJob(registry.Job):
 
     def refuses_call(self, arguments: Mapping[str, Any]) -> bool:
         try:
-            call = arguments[django_tasks.CALL]
+            call = arguments[task_calls.CALL]
             if _FITS_INNER in call and not self._fits(self.inner, call):
                 return True
             return not self._fits(self.outer, call)

@@ -15,8 +15,8 @@ from distcron_app.jobs.commands.shell_environment import (
     is_allowed_variable,
 )
 from distcron_app.jobs.secrets.masking import masked_arguments
-from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
-from distcron_app.jobs.tasks.sent_tasks import is_allowed
+from distcron_app.jobs.sending.celery_tasks import CELERY_TASK
+from distcron_app.jobs.sending.sent_tasks import is_allowed
 from distcron_app.transfer.crontab.wrappers import WRAPPER_PROGRAMS
 from distcron_app.transfer.importer import ImportEntry
 

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
 from distcron_app.clock import Clock
-from distcron_app.jobs.tasks.call_privacy import conceals_calls
+from distcron_app.jobs.task_calls import conceals_calls
 from distcron_app.language import site_language
 
 T = TypeVar("T")

@@ -15,7 +15,7 @@ from django.http import HttpRequest, HttpResponseBase, StreamingHttpResponse
 
 from distcron_app.forms.filters import RunListFilters
 from distcron_app.jobs import registry
-from distcron_app.jobs.tasks.call_privacy import shown_to
+from distcron_app.jobs.task_calls import shown_to
 from distcron_app.models import Run
 from distcron_app.queries.history.run_search import PAGE_SIZE, RunSearch
 from distcron_app.queries.run_explanations.states import node_name

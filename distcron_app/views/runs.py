@@ -14,7 +14,7 @@ from django.utils.translation import gettext as _
 from distcron_app.errors import ConfigurationError
 from distcron_app.forms.filters import RunListFilters
 from distcron_app.jobs.concurrency_keys import masked_key
-from distcron_app.jobs.tasks.sent_tasks import SentTask
+from distcron_app.jobs.sending.sent_tasks import SentTask
 from distcron_app.lifecycle import audit
 from distcron_app.models import Attempt, Run, RunOutput
 from distcron_app.operations import actions

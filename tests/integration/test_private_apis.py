@@ -40,7 +40,7 @@ from distcron_app.jobs import inspection
 from distcron_app.jobs.commands import command_line, command_parser
 from distcron_app.jobs.execution import connections as job_connections
 from distcron_app.jobs.output import capture
-from distcron_app.jobs.tasks import celery_app
+from distcron_app.jobs.sending import celery_app
 from distcron_app.locks import redis_clients
 from distcron_app.locks.session import LockSession
 from distcron_app.models import Run, Schedule

@@ -11,7 +11,7 @@ from django.db import connection, transaction
 from distcron_app import JobContext, cron, current_context, job, schedules
 from distcron_app.database.instants import database_now
 from distcron_app.errors import InvalidArguments, UnknownJob
-from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
+from distcron_app.jobs.sending.celery_tasks import CELERY_TASK
 from distcron_app.locks import lock
 from distcron_app.models import ChainLink, Node, Run, Schedule
 from distcron_app.operations.maintenance import begin_maintenance

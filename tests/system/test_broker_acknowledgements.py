@@ -12,7 +12,7 @@ from kombu import Queue
 from distcron_app import lifecycle
 from distcron_app.conf import get_config
 from distcron_app.errors import BrokerAway
-from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
+from distcron_app.jobs.sending.celery_tasks import CELERY_TASK
 from distcron_app.lifecycle.nodes import SINGLE_SHARD
 from distcron_app.locks.levels import get_level
 from distcron_app.models import Run
@@ -129,7 +129,7 @@ def test_a_kafka_outage_alerts_and_the_run_stays_queued(make_app, make_publisher
 
 @pytest.mark.django_db
 def test_a_task_without_an_acknowledgement_fails_its_run(server, make_app, settings, monkeypatch):
-    monkeypatch.setattr("distcron_app.jobs.tasks.celery_tasks._TIMEOUT_SECONDS", 2)
+    monkeypatch.setattr("distcron_app.jobs.sending.celery_tasks._TIMEOUT_SECONDS", 2)
     app = make_app(server.url)
     # Declaring a queue would wait for the server first.
     app.conf.task_queues = [Queue("celery", no_declare=True)]

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from django.utils.translation import gettext as _
 
 from distcron_app.conf import Config
-from distcron_app.jobs.tasks import celery_app
+from distcron_app.jobs.sending import celery_app
 from distcron_app.queries.findings import PROBLEM, WARNING, Finding
 
 

@@ -34,11 +34,11 @@ _RUNNER_MODULES = re.compile(
     r"|asgiref|asyncio|concurrent\.futures)"
     r"(\.|$)"
 )
-# Matches the subpackage in the names of distcron's own modules, such as "tasks." in
-# "distcron_app.jobs.tasks.celery_tasks". Stored failure fingerprints do not include that part, so
+# Matches the subpackage in the names of distcron's own modules, such as "sending." in
+# "distcron_app.jobs.sending.celery_tasks". Stored failure fingerprints do not include that part, so
 # it is removed from new fingerprints to make them match.
 _GROUP = re.compile(
-    r"(?<=^distcron_app\.jobs\.)(commands|execution|output|secrets|tasks)\."
+    r"(?<=^distcron_app\.jobs\.)(commands|execution|output|secrets|sending)\."
     r"|(?<=^distcron_app\.queries\.)(chains|cluster|history|monitoring|scheduling)\."
     r"|(?<=^distcron_app\.transfer\.)(crontab|from_code|other_schedulers)\."
     r"|(?<=^distcron_app\.scheduler\.workers\.)(fork_safety|worker_side)\."

@@ -14,7 +14,7 @@ from django.db.models import F
 from distcron_app.conf import get_config
 from distcron_app.database.bulk import inline_ids, update_instances
 from distcron_app.jobs import registry
-from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
+from distcron_app.jobs.sending.celery_tasks import CELERY_TASK
 from distcron_app.lifecycle.types import SkippedRun
 from distcron_app.models import Run, Schedule
 

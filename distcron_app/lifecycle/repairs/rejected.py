@@ -15,7 +15,7 @@ from distcron_app.database.rejections import escaped, rejection, write_apart
 from distcron_app.database.rowlocks import lock_available
 from distcron_app.db import atomic
 from distcron_app.jobs.execution.error_text import ERROR_LENGTH
-from distcron_app.jobs.tasks.sent_tasks import SentTask
+from distcron_app.jobs.sending.sent_tasks import SentTask
 from distcron_app.lifecycle.types import ClaimedRun, Finished
 from distcron_app.models import Run
 

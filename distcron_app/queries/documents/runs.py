@@ -8,7 +8,7 @@ from typing import Any
 
 from distcron_app.jobs.commands.command_names import command_line
 from distcron_app.jobs.registry import masked_arguments
-from distcron_app.jobs.tasks.django_tasks import CALL
+from distcron_app.jobs.task_calls import CALL
 from distcron_app.models import Attempt, Node, Run, RunOutput
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.history.runs import read_run

@@ -22,7 +22,7 @@ from django.db.models.lookups import In
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.plans import Derived, IndexCondition, SortedExact, read_ids
 from distcron_app.database.text_matching import contains
-from distcron_app.jobs.tasks.call_privacy import conceals_calls
+from distcron_app.jobs.task_calls import conceals_calls
 from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle.task_runs import with_result_id
 from distcron_app.models import Run, RunQuerySet, Schedule

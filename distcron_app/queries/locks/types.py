@@ -11,7 +11,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.jobs.secrets.masking import MASK
-from distcron_app.jobs.tasks.call_privacy import conceals_calls
+from distcron_app.jobs.task_calls import conceals_calls
 from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle.nodes import ALIVE
 from distcron_app.locks.base import LockInfo, named_lock_name

@@ -18,18 +18,14 @@ from django.utils.translation import ngettext
 
 from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.jobs.execution import caveats
-from distcron_app.jobs.tasks.django_tasks import CALL
-from distcron_app.jobs.tasks.sent_tasks import SentTask
+from distcron_app.jobs.sending.sent_tasks import SentTask
+from distcron_app.jobs.task_calls import CALL
 from distcron_app.lifecycle.attempts.output import CAVEATS
 from distcron_app.models import Attempt, ChainStart, Node, Run, Schedule
 from distcron_app.models.nodes import KILLED_IN_DRAIN
 from distcron_app.queries.chains.dropped_children import DROPPED_ADVICE
 from distcron_app.queries.cluster.nodes import worked_side_by_side
-from distcron_app.queries.history.shutdowns import (
-    shutdown_advice,
-    translate_error,
-    was_killed,
-)
+from distcron_app.queries.history.shutdowns import shutdown_advice, translate_error, was_killed
 from distcron_app.queries.run_explanations.maintenance import MaintenancePeriod
 from distcron_app.queries.run_explanations.output import escape_control_characters
 from distcron_app.queries.run_explanations.stopping import describe_edited_limits, describe_stopping

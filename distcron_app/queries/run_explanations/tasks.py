@@ -9,7 +9,7 @@ from typing import Any
 from distcron_app.jobs import registry
 from distcron_app.jobs.output.capture import clean_text
 from distcron_app.jobs.secrets.secret_patterns import MASK
-from distcron_app.jobs.tasks.django_tasks import CALL
+from distcron_app.jobs.task_calls import CALL
 from distcron_app.models import Run
 
 # An argument can have a megabyte, and an open run's page is polled.

@@ -24,7 +24,7 @@ from distcron_app.database.compiled import Placeholder
 from distcron_app.database.instants import InstantField
 from distcron_app.database.plans import IndexCondition
 from distcron_app.errors import TimetableError
-from distcron_app.jobs.tasks.django_tasks import CALL, NOT_DEFAULT
+from distcron_app.jobs.task_calls import CALL, NOT_DEFAULT
 from distcron_app.jobs.workloads import TASKS
 from distcron_app.lazy import deferred
 from distcron_app.lifecycle.arrays import pk_in

@@ -17,7 +17,7 @@ from typing import Any
 from django.utils.translation import gettext as _
 
 from distcron_app.errors import BrokerAway
-from distcron_app.jobs.tasks.celery_app import broker_address, broker_connection, selected_app
+from distcron_app.jobs.sending.celery_app import broker_address, broker_connection, selected_app
 
 TASK_NAME = "distcron.execute"
 

@@ -13,7 +13,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.exact_json import same_value
 from distcron_app.errors import TimetableError
-from distcron_app.jobs.tasks.django_tasks import CALL, is_task_job
+from distcron_app.jobs.task_calls import CALL, is_task_job
 from distcron_app.lifecycle import ClaimedRun, pk_in
 from distcron_app.lifecycle.new_code import awaits_other_code, is_newly_synced, refuses_arguments
 from distcron_app.models import Node, Run, Schedule

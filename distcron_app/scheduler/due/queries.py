@@ -30,7 +30,7 @@ from distcron_app.database.instants import DatabaseNow, Microseconds
 from distcron_app.database.text_matching import ExactText
 from distcron_app.db import connection
 from distcron_app.jobs import registry
-from distcron_app.jobs.tasks.django_tasks import CALL
+from distcron_app.jobs.task_calls import CALL
 from distcron_app.lifecycle.arrays import array_literal, pk_in
 from distcron_app.lifecycle.claims.definitions import DEFINITION_DIGEST
 from distcron_app.models import (

@@ -15,7 +15,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.rejections import Settle, write_apart
 from distcron_app.jobs.execution.runner import Outcome
-from distcron_app.jobs.tasks.django_tasks import is_task_job
+from distcron_app.jobs.task_calls import is_task_job
 from distcron_app.jobs.workloads import workload_of
 from distcron_app.lifecycle import ClaimedRun, Failure, Finished, FinishResult, Recovered
 from distcron_app.lifecycle.history.totals import NodeTotals

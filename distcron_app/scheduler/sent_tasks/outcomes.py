@@ -16,9 +16,9 @@ from distcron_app.jobs.execution import error_text, results
 from distcron_app.jobs.execution.caveats import RESULT_CUT
 from distcron_app.jobs.output.capture import clean_text
 from distcron_app.jobs.secrets.masking import find_secrets, secrets_masker
-from distcron_app.jobs.tasks import celery_tasks, django_tasks
-from distcron_app.jobs.tasks.celery_app import project_app
-from distcron_app.jobs.tasks.sent_tasks import SentTask, TaskOutcome
+from distcron_app.jobs.sending import celery_tasks, django_tasks
+from distcron_app.jobs.sending.celery_app import project_app
+from distcron_app.jobs.sending.sent_tasks import SentTask, TaskOutcome
 from distcron_app.lifecycle import Failure, Finished
 from distcron_app.lifecycle.attempts.execution import timeout_at
 from distcron_app.models import Run

@@ -16,9 +16,9 @@ from django.utils.translation import gettext as _
 from distcron_app.conf import get_config
 from distcron_app.errors import TimetableError
 from distcron_app.jobs.arguments import json_problem
-from distcron_app.jobs.tasks.celery_app import project_app
-from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK, EXTRA_OPTIONS
-from distcron_app.jobs.tasks.sent_tasks import is_allowed
+from distcron_app.jobs.sending.celery_app import project_app
+from distcron_app.jobs.sending.celery_tasks import CELERY_TASK, EXTRA_OPTIONS
+from distcron_app.jobs.sending.sent_tasks import is_allowed
 from distcron_app.models import Schedule
 from distcron_app.private_apis import has_private
 from distcron_app.timetable.translation import from_celery

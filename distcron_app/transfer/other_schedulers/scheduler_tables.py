@@ -22,7 +22,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.db import atomic
 from distcron_app.errors import TimetableError
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
-from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
+from distcron_app.jobs.sending.celery_tasks import CELERY_TASK
 from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.models import AuditEntry, Schedule
 from distcron_app.transfer.allowlists import missing_entries

@@ -14,7 +14,7 @@ from typing import Any
 from django.apps import apps
 
 from distcron_app.database.exact_json import same_value
-from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
+from distcron_app.jobs.sending.celery_tasks import CELERY_TASK
 from distcron_app.lifecycle import audit
 from distcron_app.models import AuditEntry, Schedule
 from distcron_app.operations.actor import Actor

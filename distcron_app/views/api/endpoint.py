@@ -16,7 +16,7 @@ from django.views import View
 from django.views.decorators.csrf import csrf_exempt
 
 from distcron_app.forms.actions import ActionForm, action_form, action_form_class
-from distcron_app.jobs.tasks.call_privacy import shown_to
+from distcron_app.jobs.task_calls import shown_to
 from distcron_app.models import Schedule
 from distcron_app.models.schedule_batches import in_transaction
 from distcron_app.operations import actions

@@ -11,7 +11,7 @@ from celery import Celery
 from django.core.checks import run_checks
 
 from distcron_app.conf import get_config
-from distcron_app.jobs.tasks.celery_app import project_app
+from distcron_app.jobs.sending.celery_app import project_app
 from distcron_app.locks.levels import get_backend
 from distcron_app.management.node.assembly import print_banner
 from distcron_app.scheduler.celery.broker import Broker

@@ -5,7 +5,7 @@ from celery import Celery, _state
 from django.urls import reverse
 
 from distcron_app import cron, job, lifecycle, once, schedules
-from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
+from distcron_app.jobs.sending.celery_tasks import CELERY_TASK
 from distcron_app.models import Node, Run, Schedule
 from distcron_app.queries.run_explanations.states import explain_run
 from distcron_app.queries.scheduling.dropped_work import (

@@ -33,7 +33,7 @@ from distcron_app.db import atomic, connection
 from distcron_app.errors import ScheduleBusy
 from distcron_app.jobs import registry
 from distcron_app.jobs.context import current_context
-from distcron_app.jobs.tasks.django_tasks import CALL
+from distcron_app.jobs.task_calls import CALL
 from distcron_app.notifications import incidents, outbox, scanner
 from distcron_app.queries.scheduling.forecast import build_forecast
 from distcron_app.testing import FrozenClock, frozen_clock

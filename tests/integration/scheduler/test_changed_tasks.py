@@ -8,7 +8,7 @@ import pytest
 
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
-from distcron_app.jobs.tasks.django_tasks import CALL
+from distcron_app.jobs.task_calls import CALL
 from distcron_app.locks.base import new_owner_token
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Node, Run, Schedule

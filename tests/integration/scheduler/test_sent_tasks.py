@@ -22,8 +22,8 @@ from distcron_app.errors import InvalidArguments
 from distcron_app.jobs import registry
 from distcron_app.jobs.context import EarlierAttempt
 from distcron_app.jobs.execution.runner import execute
-from distcron_app.jobs.tasks.celery_tasks import CELERY_TASK
-from distcron_app.jobs.tasks.sent_tasks import SentTask
+from distcron_app.jobs.sending.celery_tasks import CELERY_TASK
+from distcron_app.jobs.sending.sent_tasks import SentTask
 from distcron_app.models import Node, Run, Schedule
 from distcron_app.scheduler.runs.assignments import build_assignment
 from distcron_app.scheduler.sent_tasks import tracker

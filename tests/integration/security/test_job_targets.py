@@ -3,7 +3,7 @@
 import pytest
 from celery import Celery
 
-from distcron_app.jobs.tasks import celery_tasks
+from distcron_app.jobs.sending import celery_tasks
 from distcron_app.models import Run
 from tests.factories import VIEWS, make_schedule, make_user
 from tests.integration.security.edits import PERIOD, Person

@@ -17,7 +17,7 @@ from distcron_app import lifecycle
 from distcron_app.errors import RunStopped
 from distcron_app.jobs import registry
 from distcron_app.jobs.secrets import masking
-from distcron_app.jobs.tasks.django_tasks import CALL
+from distcron_app.jobs.task_calls import CALL
 from distcron_app.models import Run, RunOutput
 from distcron_app.task_backend import Backend, calls
 from distcron_app.task_backend.framework import InvalidTask, update

@@ -18,7 +18,7 @@ from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.errors import DistcronError
 from distcron_app.jobs import registry
-from distcron_app.jobs.tasks.django_tasks import CALL
+from distcron_app.jobs.task_calls import CALL
 from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.models import (
     AuditEntry,

@@ -12,7 +12,7 @@ from django.urls import NoReverseMatch, reverse
 import distcron_app
 from distcron_app import urls
 from distcron_app.database.instants import database_now
-from distcron_app.jobs.tasks.call_privacy import conceals_calls, shown_to
+from distcron_app.jobs.task_calls import conceals_calls, shown_to
 from distcron_app.locks.base import new_owner_token, scope_lock_name
 from distcron_app.locks.levels import get_backend
 from distcron_app.models import Attempt, Notification, Run

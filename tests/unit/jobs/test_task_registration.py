@@ -4,7 +4,7 @@ import pytest
 
 from distcron_app import job
 from distcron_app.jobs import registry
-from distcron_app.jobs.tasks import django_tasks
+from distcron_app.jobs.sending import django_tasks
 
 
 def refund(card: str) -> None:

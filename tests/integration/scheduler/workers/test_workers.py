@@ -28,7 +28,7 @@ from distcron_app.clock import Clock
 from distcron_app.jobs import registry
 from distcron_app.jobs.context import ParentRun
 from distcron_app.jobs.execution.runner import Assignment
-from distcron_app.jobs.tasks.django_tasks import JOB_PREFIX
+from distcron_app.jobs.task_calls import JOB_PREFIX
 from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.platforms.origin import Invocation
 from distcron_app.scheduler.celery.jobs import CeleryJobs

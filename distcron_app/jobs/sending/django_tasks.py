@@ -1,8 +1,7 @@
 """Adapt a task of Django's tasks framework, or of its backport django-tasks, to a job.
 
-A job that ``@job`` makes from a task enqueues it on any backend. With distcron as the backend, each
-task also has a job that executes it. ``task_backend`` registers those, and this module has the few
-names by which the rest of the app knows them.
+A job that ``@job`` makes from a task enqueues it on any backend. The job that executes a task on
+distcron's own backend is another one; see ``jobs.task_calls``.
 """
 
 from __future__ import annotations
@@ -10,47 +9,20 @@ from __future__ import annotations
 import functools
 import inspect
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from importlib import import_module
 from types import ModuleType
-from typing import Any, NamedTuple
+from typing import Any
 
 from django.apps import apps
 from django.utils.module_loading import module_has_submodule
 
 from distcron_app.errors import JobError
 from distcron_app.jobs.conversion import to_json
+from distcron_app.jobs.sending.sent_tasks import SentTask, TaskOutcome, is_allowed
 from distcron_app.jobs.signature import call_signature
-from distcron_app.jobs.tasks.sent_tasks import SentTask, TaskOutcome, is_allowed
 
-# Begins the name of a job that executes a task. No other job can have a colon in its name.
-JOB_PREFIX = "task:"
-# The key in the arguments of a task's run that holds the exact call. The other keys are a copy of
-# the task's arguments by name, for display, masking and concurrency keys.
-CALL = "distcron:call"
-# The key in a call that is set if its environment was not among DEFAULT_ENVIRONMENTS.
-NOT_DEFAULT = "not_default"
-# The key in a call that identifies its caller's tenant, in a project with django-tenants.
-TENANT = "tenant"
 _FRAMEWORKS = ("django.tasks.base", "django_tasks.base")
-
-
-class TaskReturn(NamedTuple):
-    """What a task's job returns: the task's return value, and the same as JSON text."""
-
-    value: Any
-    text: str
-
-
-def is_task_job(name: str) -> bool:
-    """Return whether the job of this name executes a task, so that only enqueue() may start it."""
-    return name.startswith(JOB_PREFIX)
-
-
-def tenant_of(arguments: Mapping[str, Any]) -> Mapping[str, str] | None:
-    """Return the reference to the tenant that has enqueued a task's run, if it has one."""
-    call = arguments.get(CALL)
-    return call.get(TENANT) if isinstance(call, Mapping) else None
 
 
 def is_task(value: object) -> bool:

@@ -1,4 +1,7 @@
-"""The rule for who may see the data of a task's calls.
+"""How the calls of distcron's task backend are stored, and who may see their data.
+
+``task_backend`` registers a job for each task. This module has the few names by which the rest of
+the app knows those jobs.
 
 Code passes a task whatever its request had, such as a password reset link, so a call's arguments
 need ``view_output``. So does what may repeat them: the result, checkpoint, concurrency key,
@@ -13,15 +16,42 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, NamedTuple
 
 from distcron_app.jobs.secrets.secret_patterns import MASK
 
+# Begins the name of a job that executes a task. No other job can have a colon in its name.
+JOB_PREFIX = "task:"
+# The key in the arguments of a task's run that holds the exact call. The other keys are a copy of
+# the task's arguments by name, for display, masking and concurrency keys.
+CALL = "distcron:call"
+# The key in a call that is set if its environment was not among DEFAULT_ENVIRONMENTS.
+NOT_DEFAULT = "not_default"
+# The key in a call that identifies its caller's tenant, in a project with django-tenants.
+TENANT = "tenant"
 # The request whose response is being built. Its user is read late, because the API sets it late.
 reader: ContextVar[Any] = ContextVar("distcron_reader", default=None)
 _EXCEPTION_TYPE = re.compile(r"\S+: ")
+
+
+class TaskReturn(NamedTuple):
+    """What a task's job returns: the task's return value, and the same as JSON text."""
+
+    value: Any
+    text: str
+
+
+def is_task_job(name: str) -> bool:
+    """Return whether the job of this name executes a task, so that only enqueue() may start it."""
+    return name.startswith(JOB_PREFIX)
+
+
+def tenant_of(arguments: Mapping[str, Any]) -> Mapping[str, str] | None:
+    """Return the reference to the tenant that has enqueued a task's run, if it has one."""
+    call = arguments.get(CALL)
+    return call.get(TENANT) if isinstance(call, Mapping) else None
 
 
 @contextlib.contextmanager

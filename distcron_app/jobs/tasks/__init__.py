@@ -1,1 +1,0 @@
-"""Celery and Django tasks as jobs."""

@@ -31,9 +31,9 @@ from django.utils.functional import Promise
 from django.utils.translation import gettext as _
 
 from distcron_app.database.bulk import batches
+from distcron_app.database.connection import atomic, reserve_write
 from distcron_app.database.error_kinds import lock_advice
 from distcron_app.database.instants import database_now
-from distcron_app.db import atomic, reserve_write
 from distcron_app.errors import InvalidArguments, InvalidBackfill, UnknownJob
 from distcron_app.jobs.arguments import json_problem
 from distcron_app.jobs.commands.command_names import command_label, is_command, parse_command
@@ -41,11 +41,11 @@ from distcron_app.jobs.conversion import short_repr, to_json
 from distcron_app.jobs.definitions import Definition, ScheduleOptions, default_key, option_values
 from distcron_app.jobs.references import JobReference, name_to_save
 from distcron_app.jobs.registry import NAME_LENGTH
-from distcron_app.lazy import deferred
 from distcron_app.models import Run, Schedule
 from distcron_app.models.relations import called_by_project
 from distcron_app.models.schedule_validation import TaskRefused
 from distcron_app.models.zones import zone_or_default
+from distcron_app.runtime.lazy import deferred
 from distcron_app.transfer.applying import Changes, InvalidEntries, apply_entries
 
 if TYPE_CHECKING:

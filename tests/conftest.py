@@ -10,7 +10,7 @@ import pytest
 from django.db import connection, connections
 from hypothesis import HealthCheck, settings
 
-from distcron_app.db import is_separate
+from distcron_app.database.connection import is_separate
 from distcron_app.jobs import registry
 from tests.code import Code
 from tests.management.commands.flush import remember_initial_rows

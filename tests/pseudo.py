@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from django.utils.translation import trans_real
 
-from distcron_app import language
+from distcron_app.text import language
 
 __all__ = ["OTHER", "use_pseudo_language"]
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from django.test import TransactionTestCase
 
-from distcron_app.db import connection
+from distcron_app.database.connection import connection
 
 TESTS = Path(__file__).parent
 QUICK = "quick"

@@ -21,12 +21,9 @@ from django.utils.translation import gettext_lazy
 from distcron_app.admin import base, display
 from distcron_app.admin.navigation import DashboardLinksMixin
 from distcron_app.admin.permissions import AnyAdmin
-from distcron_app.admin.read_only import (
-    CappedPaginator,
-    LargeTableMixin,
-)
-from distcron_app.lazy import deferred
+from distcron_app.admin.read_only import CappedPaginator, LargeTableMixin
 from distcron_app.models import AuditEntry
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     from distcron_app.lifecycle import audit

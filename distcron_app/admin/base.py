@@ -26,8 +26,8 @@ from distcron_app.admin.lookups import OfferedLookupsMixin
 from distcron_app.admin.permissions import AnyAdmin
 from distcron_app.admin.tenants import PublicSchemaMixin
 from distcron_app.jobs.task_calls import reader, shown_to
-from distcron_app.lazy import deferred
 from distcron_app.models.relations import related_rows
+from distcron_app.runtime.lazy import deferred
 from distcron_app.views.routing import decorated
 
 if TYPE_CHECKING:

@@ -12,8 +12,8 @@ from django.http import HttpRequest
 
 from distcron_app.admin import base
 from distcron_app.clock import utc_now
-from distcron_app.lazy import deferred
 from distcron_app.models import Calendar, CalendarEntry
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     from distcron_app.forms.calendars import EntryForm

@@ -25,10 +25,10 @@ from distcron_app.admin.calendar_days import DayPage, EntryInline, entries_of_re
 from distcron_app.admin.navigation import DashboardLinksMixin
 from distcron_app.admin.permissions import visible_rows
 from distcron_app.clock import utc_now
-from distcron_app.db import atomic, on_commit
-from distcron_app.language import WEEKDAYS_ABBR
-from distcron_app.lazy import deferred
+from distcron_app.database.connection import atomic, on_commit
 from distcron_app.models import Calendar, CalendarEntry, Schedule
+from distcron_app.runtime.lazy import deferred
+from distcron_app.text.language import WEEKDAYS_ABBR
 
 if TYPE_CHECKING:
     from distcron_app.admin import calendar_import

@@ -23,8 +23,8 @@ from django.utils.translation import gettext_lazy
 from distcron_app.admin import base, display
 from distcron_app.admin.permissions import permission_test, visible_rows
 from distcron_app.errors import ChainCycle
-from distcron_app.lazy import deferred
 from distcron_app.models import ChainGraph, ChainLink, Schedule
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     from distcron_app.forms import chains as picker

@@ -16,10 +16,10 @@ from django.utils.translation import pgettext
 
 from distcron_app.clock import utc_now
 from distcron_app.conf import routes
-from distcron_app.formatting import format_relative, state_icon
-from distcron_app.lazy import deferred
 from distcron_app.models import Schedule
 from distcron_app.models.zones import zone_or_default
+from distcron_app.runtime.lazy import deferred
+from distcron_app.text.formatting import format_relative, state_icon
 
 if TYPE_CHECKING:
     from distcron_app.queries.run_explanations import output

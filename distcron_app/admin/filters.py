@@ -14,10 +14,10 @@ from django.utils.functional import Promise
 
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import DatabaseNow
-from distcron_app.language import gettext_lazy
-from distcron_app.lazy import deferred
 from distcron_app.models import Node, Schedule, ScheduleQuerySet
 from distcron_app.models.job_targets import job_name
+from distcron_app.runtime.lazy import deferred
+from distcron_app.text.language import gettext_lazy
 
 if TYPE_CHECKING:
     from distcron_app.queries.cluster import nodes

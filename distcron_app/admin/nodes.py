@@ -13,9 +13,9 @@ from distcron_app.admin import base, display
 from distcron_app.admin.audit_log import AuditHistoryMixin
 from distcron_app.admin.read_only import DetailsMixin, ReadOnlyMixin
 from distcron_app.database.instants import DatabaseNow
-from distcron_app.language import gettext_lazy
-from distcron_app.lazy import deferred
 from distcron_app.models import Node
+from distcron_app.runtime.lazy import deferred
+from distcron_app.text.language import gettext_lazy
 
 if TYPE_CHECKING:
     from django.utils.safestring import SafeString

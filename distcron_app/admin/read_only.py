@@ -16,7 +16,7 @@ from distcron_app.admin.lookups import OfferedChangeList
 from distcron_app.admin.navigation import DashboardLinksMixin
 from distcron_app.admin.permissions import AnyAdmin
 from distcron_app.conf.routes import in_site
-from distcron_app.lazy import deferred
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     from distcron_app.views import admin_details

@@ -13,15 +13,11 @@ from django.utils.translation import gettext as _
 
 from distcron_app.admin import base, display
 from distcron_app.admin.audit_log import AuditHistoryMixin
-from distcron_app.admin.read_only import (
-    COUNT_LIMIT,
-    DetailsMixin,
-    LargeTableMixin,
-)
-from distcron_app.formatting import format_attempt, format_duration, format_logged_errors
-from distcron_app.language import gettext_lazy
-from distcron_app.lazy import deferred
+from distcron_app.admin.read_only import COUNT_LIMIT, DetailsMixin, LargeTableMixin
 from distcron_app.models import Attempt, Run
+from distcron_app.runtime.lazy import deferred
+from distcron_app.text.formatting import format_attempt, format_duration, format_logged_errors
+from distcron_app.text.language import gettext_lazy
 
 if TYPE_CHECKING:
     from django.utils.safestring import SafeString

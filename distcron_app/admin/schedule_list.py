@@ -29,12 +29,12 @@ from distcron_app.admin import base, display, filters
 from distcron_app.admin.audit_log import AuditHistoryMixin
 from distcron_app.admin.lookups import OfferedChangeList
 from distcron_app.admin.navigation import DashboardLinksMixin
-from distcron_app.formatting import format_duration, format_logged_errors, zone_to_name
-from distcron_app.language import gettext_lazy
-from distcron_app.lazy import deferred
 from distcron_app.models import Run, Schedule
 from distcron_app.models.schedule_fields import SEARCHED_FIELDS
 from distcron_app.queries.scheduling.reasons import translate_reason
+from distcron_app.runtime.lazy import deferred
+from distcron_app.text.formatting import format_duration, format_logged_errors, zone_to_name
+from distcron_app.text.language import gettext_lazy
 
 if TYPE_CHECKING:
     from distcron_app.admin import schedule_actions

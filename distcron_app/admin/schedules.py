@@ -36,10 +36,10 @@ from distcron_app.database.instants import database_now
 from distcron_app.errors import TimetableError
 from distcron_app.jobs.commands.command_names import shown_name
 from distcron_app.jobs.workloads import SCHEDULES, TASKS
-from distcron_app.language import gettext_lazy
-from distcron_app.lazy import deferred
 from distcron_app.models import DEFINED_FIELDS, Run, Schedule
 from distcron_app.queries.scheduling.reasons import translate_reason
+from distcron_app.runtime.lazy import deferred
+from distcron_app.text.language import gettext_lazy
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractUser

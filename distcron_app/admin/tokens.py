@@ -21,9 +21,9 @@ from distcron_app.admin.audit_log import AuditHistoryMixin
 from distcron_app.admin.base import ProtectionMixin
 from distcron_app.clock import utc_now
 from distcron_app.conf.routes import page_url
-from distcron_app.lazy import deferred
 from distcron_app.models import ApiToken
 from distcron_app.models.users import other_user_alias, with_users
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     from django.db.models import QuerySet

@@ -16,9 +16,8 @@ from django.utils.module_loading import import_string
 from django.utils.translation import gettext as _
 
 from distcron_app.conf import Config, get_config
-from distcron_app.db import db_alias
+from distcron_app.database.connection import db_alias
 from distcron_app.errors import ConfigurationError
-from distcron_app.lazy import deferred
 from distcron_app.locks.levels import level_problem
 from distcron_app.locks.lock_directory import directory_problem
 from distcron_app.locks.redis_clients import (
@@ -28,6 +27,7 @@ from distcron_app.locks.redis_clients import (
     is_url,
     setting_name,
 )
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     from django_redis import client as django_redis_client

@@ -24,15 +24,15 @@ from distcron_app import conf
 from distcron_app.conf.email_backend import sender
 from distcron_app.conf.environments import normalize_environments, unnamed_fix, unnamed_problem
 from distcron_app.database.atomicity import setting_problem
-from distcron_app.db import is_separate, other_alias
+from distcron_app.database.connection import is_separate, other_alias
 from distcron_app.errors import ConfigurationError, TimetableError
 from distcron_app.jobs import registry
 from distcron_app.jobs.checks import definition_problem
 from distcron_app.jobs.middleware import SENTRY, import_factory
 from distcron_app.jobs.sending.celery_app import selected_app
 from distcron_app.jobs.sending.sent_tasks import is_allowed
-from distcron_app.lazy import deferred
 from distcron_app.models import Schedule
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     from distcron_app.checks import locks

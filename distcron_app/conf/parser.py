@@ -96,7 +96,7 @@ def parse_settings(given: object) -> tuple[Config, list[ConfigurationError]]:
         )
         return Config(), [problem]
     # Imported here because declaring a job must not load the database layer.
-    from distcron_app.db import db_alias
+    from distcron_app.database.connection import db_alias
 
     values: dict[str, Any] = {"lock_database": db_alias(), "notify": _default_recipients()}
     errors: list[ConfigurationError] = []

@@ -15,7 +15,7 @@ from urllib.parse import quote
 
 from django.urls import NoReverseMatch, get_resolver, get_urlconf, reverse
 
-from distcron_app.language import in_site_language as _in_site_language
+from distcron_app.text.language import in_site_language as _in_site_language
 
 _current_site: ContextVar[str] = ContextVar("distcron_admin_site", default="")
 

@@ -16,7 +16,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.conf.environments import environment_name, environments_problem
 from distcron_app.errors import ConfigurationError
-from distcron_app.lazy import deferred
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     from redis import connection as redis_connection

@@ -6,7 +6,7 @@ from django.apps import apps
 from django.db import connections, router
 from django.utils.translation import gettext as _
 
-from distcron_app.db import connection, db_alias, is_separate
+from distcron_app.database.connection import connection, db_alias, is_separate
 
 
 def setting_problem() -> str:

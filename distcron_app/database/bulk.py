@@ -17,8 +17,8 @@ from django.db import connections
 from django.db.models import JSONField, Model
 from django.db.models.expressions import RawSQL
 
+from distcron_app.database.connection import connection, db_alias
 from distcron_app.database.instants import InstantField
-from distcron_app.db import connection, db_alias
 
 T = TypeVar("T")
 Row = Sequence[Any]

@@ -21,7 +21,7 @@ from django.db.backends.signals import connection_created
 
 from distcron_app.clock import Clock
 from distcron_app.database.pooler import brief_connection
-from distcron_app.private_apis import has_private
+from distcron_app.runtime.private_apis import has_private
 
 _ACTIVE = 1  # PQTRANS_ACTIVE, in both psycopg and psycopg2
 _SECOND_CONNECTION_SECONDS = 1

@@ -17,10 +17,10 @@ from django.core.exceptions import EmptyResultSet
 from django.db import connections
 from django.db.models import Expression, Field, Model, QuerySet, Value
 
+from distcron_app.database.connection import db_alias
 from distcron_app.database.instants import NOW_SQL, decode_now
 from distcron_app.database.plans import force_index
 from distcron_app.database.rowlocks import skip_locked_sql
-from distcron_app.db import db_alias
 
 # The number of argument combinations that are cached for each decorated function.
 _CACHE_SIZE = 256

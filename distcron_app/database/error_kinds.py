@@ -19,7 +19,7 @@ from django.db.migrations.executor import MigrationExecutor
 from django.db.migrations.recorder import MigrationRecorder
 from django.utils.translation import gettext as _
 
-from distcron_app.db import database_option, db_alias
+from distcron_app.database.connection import database_option, db_alias
 
 # The SQLSTATE prefixes of an outage: connection, authentication, unknown database, too many
 # connections, shutdown, and session ended by a timeout.

@@ -26,9 +26,9 @@ from django.db.backends.signals import connection_created
 from django.dispatch import receiver
 
 from distcron_app.clock import Clock
+from distcron_app.database.connection import db_alias, is_separate
 from distcron_app.database.identity import READ_ONLY_SQL, primary_identity
 from distcron_app.database.limits import interrupt
-from distcron_app.db import db_alias, is_separate
 
 logger = logging.getLogger("distcron.database")
 

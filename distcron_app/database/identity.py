@@ -6,8 +6,8 @@ import os
 
 from django.db import DatabaseError
 
+from distcron_app.database.connection import atomic, connection
 from distcron_app.database.error_kinds import is_outage, is_rejection
-from distcron_app.db import atomic, connection
 
 # Identify a server by its start time, because nothing stored tells it from a copy. A copy has the
 # same data, and a server on a copied disk even has the same server id.

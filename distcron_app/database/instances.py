@@ -14,7 +14,7 @@ from django.db.models import Model, QuerySet
 from django.db.models.signals import post_save, pre_save
 
 from distcron_app.database.bulk import batches, insert_instances, update_rows
-from distcron_app.db import connection, db_alias
+from distcron_app.database.connection import connection, db_alias
 
 
 class Update(NamedTuple):

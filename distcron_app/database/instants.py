@@ -15,8 +15,8 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.models.sql.compiler import SQLCompiler
 from django.utils import timezone
 
+from distcron_app.database.connection import db_alias
 from distcron_app.database.serialization import calling_serializer
-from distcron_app.db import db_alias
 
 if TYPE_CHECKING:
     _DateTimeField = models.DateTimeField[Any, Any]

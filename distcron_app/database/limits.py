@@ -21,8 +21,8 @@ from typing import Any
 from django.db import DEFAULT_DB_ALIAS, connections  # noqa: TID251
 from django.db.backends.signals import connection_created
 
+from distcron_app.database.connection import atomic, db_alias
 from distcron_app.database.pooler import is_direct
-from distcron_app.db import atomic, db_alias
 
 CONNECT_TIMEOUT_SECONDS = 3
 _MYSQL_TIMEOUT_SECONDS = 15

@@ -21,8 +21,8 @@ from django.db.migrations.state import ProjectState
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
+from distcron_app.database.connection import atomic
 from distcron_app.database.error_kinds import is_deadlock, is_lock_timeout
-from distcron_app.db import atomic
 
 T = TypeVar("T")
 

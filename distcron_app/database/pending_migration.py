@@ -10,8 +10,8 @@ from typing import TypeVar
 from django.db import Error
 from django.utils.translation import gettext as _
 
+from distcron_app.database.connection import atomic, connection, database_option
 from distcron_app.database.error_kinds import is_missing_migration, unapplied_migrations
-from distcron_app.db import atomic, connection, database_option
 
 _T = TypeVar("_T")
 

@@ -10,10 +10,10 @@ from contextvars import ContextVar
 from django.core.exceptions import SynchronousOnlyOperation
 from django.db import Error, connections
 
+from distcron_app.database.connection import db_alias
 from distcron_app.database.error_kinds import is_read_only
 from distcron_app.database.failover import follow_primary
 from distcron_app.database.limits import response_deadline
-from distcron_app.db import db_alias
 
 _turn: ContextVar[tuple[KeptConnection, contextlib.ExitStack] | None] = ContextVar(
     "kept_connection", default=None

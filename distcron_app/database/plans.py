@@ -12,7 +12,7 @@ from django.db import connections
 from django.db.models import BooleanField, CharField, ExpressionWrapper, Func, Q, QuerySet, Subquery
 from django.db.models.lookups import Exact, In, StartsWith
 
-from distcron_app.db import atomic, connection
+from distcron_app.database.connection import atomic, connection
 
 # The first table of a subquery, and its alias.
 _TABLE = re.compile(r" FROM `\w+`( `?[A-Z]+\d+`?)?")

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 from django.db.models import Model, QuerySet
 
 from distcron_app.database.bulk import batches, inline_ids
-from distcron_app.db import atomic, connection
+from distcron_app.database.connection import atomic, connection
 
 Rows = TypeVar("Rows", bound=QuerySet[Any, Any])
 

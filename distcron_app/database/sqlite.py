@@ -14,7 +14,7 @@ from typing import Any
 
 from django.db import DEFAULT_DB_ALIAS, Error, connections  # noqa: TID251
 
-from distcron_app.db import db_alias, reserve_write
+from distcron_app.database.connection import db_alias, reserve_write
 
 # The timeout lets the transactions of parallel jobs take turns, and ends before a node's watchdog
 # would take the wait for a hang.

@@ -19,7 +19,7 @@ from django.core.exceptions import PermissionDenied
 from django.db import DEFAULT_DB_ALIAS, connection, connections  # noqa: TID251 - as django-tenants
 from django.utils.translation import gettext as _
 
-from distcron_app.db import is_separate
+from distcron_app.database.connection import is_separate
 from distcron_app.errors import JobError
 
 # Stands for the public schema, which needs no row in the tenants' table.

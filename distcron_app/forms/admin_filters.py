@@ -15,7 +15,7 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext_lazy
 
 from distcron_app.forms.list_filters import ActiveFilter
-from distcron_app.language import gettext as _
+from distcron_app.text.language import gettext as _
 
 
 class _MoreFilters:

@@ -24,11 +24,11 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.arguments import DuplicateKey, json_error, json_problem, parse_json
 from distcron_app.jobs.secrets.masking import mask_problem
 from distcron_app.jobs.secrets.restoring import ExposedSecret
-from distcron_app.language import gettext_lazy
-from distcron_app.lazy import deferred
 from distcron_app.models import AuditEntry, Schedule
 from distcron_app.operations.permissions import job_permission
-from distcron_app.private_apis import has_private
+from distcron_app.runtime.lazy import deferred
+from distcron_app.runtime.private_apis import has_private
+from distcron_app.text.language import gettext_lazy
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractUser

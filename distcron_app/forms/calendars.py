@@ -9,10 +9,10 @@ from django.utils.translation import gettext as _
 
 from distcron_app.clock import utc_now
 from distcron_app.forms.widgets import DayInput, WeekdaysInput, ZoneInput
-from distcron_app.language import gettext_lazy
 from distcron_app.models import Calendar, CalendarEntry
 from distcron_app.parsing import calendars as sources
 from distcron_app.parsing import fields as parsed
+from distcron_app.text.language import gettext_lazy
 from distcron_app.timetable.events import Listing
 from distcron_app.timetable.ical_source import MAX_FILE
 

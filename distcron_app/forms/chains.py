@@ -20,8 +20,8 @@ from django.utils.text import Truncator
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.lazy import deferred
 from distcron_app.models import ChainLink, Schedule
+from distcron_app.runtime.lazy import deferred
 from distcron_app.timetable.text.phrases import join_or
 
 if TYPE_CHECKING:

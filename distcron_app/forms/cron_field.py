@@ -11,7 +11,7 @@ from django.core.validators import MaxLengthValidator
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext_lazy as _
 
-from distcron_app.lazy import deferred
+from distcron_app.runtime.lazy import deferred
 from distcron_app.timetable.limits import MAX_CRON_INPUT, MAX_CRON_TEXT
 
 if TYPE_CHECKING:

@@ -17,11 +17,11 @@ from distcron_app.database.exact_json import same_value
 from distcron_app.database.instants import database_now
 from distcron_app.errors import InvalidArguments, UnknownJob
 from distcron_app.jobs import registry
-from distcron_app.language import gettext_lazy as _
 from distcron_app.models import Schedule
 from distcron_app.models.schedule_validation import TaskRefused, check_run_arguments
 from distcron_app.parsing import fields as parsed
 from distcron_app.parsing.instants import MAX_DATETIME_LENGTH, read_end, read_instant, read_relative
+from distcron_app.text.language import gettext_lazy as _
 from distcron_app.timetable.text.phrases import DAY_END, DAY_START
 
 if TYPE_CHECKING:

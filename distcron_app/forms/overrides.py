@@ -14,8 +14,8 @@ from distcron_app.forms.arguments import format_json, merge_inputs
 from distcron_app.forms.base import BaseScheduleForm, PartialModelForm
 from distcron_app.forms.help_texts import SHORT_HELP
 from distcron_app.forms.timing import first_valid_zone
-from distcron_app.lazy import deferred
 from distcron_app.models import OVERRIDABLE_FIELDS, Schedule
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     from distcron_app.lifecycle import audit

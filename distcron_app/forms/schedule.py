@@ -30,11 +30,11 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
 from distcron_app.jobs.commands.command_names import allowed_commands
 from distcron_app.jobs.sending.celery_tasks import CELERY_TASK
-from distcron_app.lazy import deferred
 from distcron_app.locks.levels import level_names
 from distcron_app.models import DEFINED_FIELDS, POLICY_FIELDS, Notification, Schedule, normalization
 from distcron_app.models.policies import ALERT_AFTER_ERRORS
 from distcron_app.operations.permissions import key_permissions
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     from django.db import models

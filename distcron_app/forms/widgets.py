@@ -18,9 +18,9 @@ from django.utils.translation import gettext_lazy as _
 from distcron_app.clock import utc_now
 from distcron_app.errors import TimetableError
 from distcron_app.forms.help_texts import MISSING_JOB_HELP
-from distcron_app.language import WEEKDAYS_ABBR
 from distcron_app.parsing.durations import parse_seconds
 from distcron_app.parsing.fields import SecondsField
+from distcron_app.text.language import WEEKDAYS_ABBR
 from distcron_app.timetable.text.phrases import describe_zone
 from distcron_app.timetable.zones import parse_zone, zone, zone_names
 

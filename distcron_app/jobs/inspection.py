@@ -20,7 +20,7 @@ from typing import Any
 from distcron_app.errors import UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.jobs.execution.error_text import is_library
-from distcron_app.private_apis import warn_missing
+from distcron_app.runtime.private_apis import warn_missing
 
 _PROCESS_WIDE = {
     "signal": {"signal", "alarm", "setitimer", "set_wakeup_fd"},

@@ -15,7 +15,7 @@ from django.db.backends.utils import CursorWrapper
 from django.db.models import Q
 
 from distcron_app.database.bulk import inline_ids
-from distcron_app.db import connection
+from distcron_app.database.connection import connection
 
 # For up to this many ids, the planner uses the primary key index without being forced to.
 _SEQSCAN_THRESHOLD = 20

@@ -16,9 +16,9 @@ from django.db import models
 from django.utils.text import capfirst
 
 from distcron_app.database import instances
+from distcron_app.database.connection import atomic, on_commit, other_alias
 from distcron_app.database.exact_json import same_value
 from distcron_app.database.tenants import refuse_tenant_user
-from distcron_app.db import atomic, on_commit, other_alias
 from distcron_app.jobs import registry
 from distcron_app.models import EDITABLE_FIELDS, AuditEntry, Schedule
 from distcron_app.models.wakeups import wake_host_on_commit

@@ -11,9 +11,9 @@ from django.db import models
 from django.db.models import Exists, OuterRef
 
 from distcron_app.database.compiled import compiled
+from distcron_app.database.connection import atomic, connection
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.rowlocks import first_unlocked
-from distcron_app.db import atomic, connection
 from distcron_app.lifecycle.cancel import request_cancel
 from distcron_app.lifecycle.history.pruning_sql import among
 from distcron_app.lifecycle.policies.overlap import OpenRuns

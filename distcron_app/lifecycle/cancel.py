@@ -7,8 +7,8 @@ from collections.abc import Collection
 from typing import Any
 
 from distcron_app.database.bulk import batches, update_rows
+from distcron_app.database.connection import atomic
 from distcron_app.database.instants import database_now
-from distcron_app.db import atomic
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.attempts.execution import EXECUTION, FORCED_STOP, Limits
 from distcron_app.lifecycle.types import ClaimedRun

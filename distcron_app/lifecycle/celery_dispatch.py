@@ -17,10 +17,10 @@ from distcron_app.clock import utc_now
 from distcron_app.conf import Environment, current_environment, get_config
 from distcron_app.conf.environments import EVERYWHERE
 from distcron_app.database.compiled import Placeholder, compiled
+from distcron_app.database.connection import atomic, connection
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.prepared import execute_prepared
 from distcron_app.database.rowlocks import lock_available
-from distcron_app.db import atomic, connection
 from distcron_app.lifecycle.attempts.ownership import lock_owned, tokens_of
 from distcron_app.lifecycle.attempts.starting import NODE_IS_ALIVE, START_ASSIGNMENTS, start
 from distcron_app.lifecycle.claims.claim_loading import RUN_FIELDS, SCHEDULE_FIELDS, to_claimed_runs

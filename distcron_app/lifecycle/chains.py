@@ -16,9 +16,9 @@ from django.db.models import Count, Exists, Min, OuterRef, Q
 
 from distcron_app.conf import Environment, current_environment
 from distcron_app.database.bulk import batches, id_list, inline_ids, insert_instances
+from distcron_app.database.connection import connection
 from distcron_app.database.instants import database_now
 from distcron_app.database.text_matching import ExactText
-from distcron_app.db import connection
 from distcron_app.jobs.execution.results import exact_text
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.policies import catching_up

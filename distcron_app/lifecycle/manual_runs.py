@@ -13,9 +13,9 @@ from django.db.models import BigIntegerField, F, QuerySet
 from distcron_app.conf import current_environment
 from distcron_app.database import instances
 from distcron_app.database.compiled import Placeholder, compiled
+from distcron_app.database.connection import atomic, db_alias
 from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.database.plans import IndexCondition, SortedExact
-from distcron_app.db import atomic, db_alias
 from distcron_app.errors import ScheduleBusy
 from distcron_app.lifecycle.attempts.output import store_attempts
 from distcron_app.lifecycle.attempts.ownership import requeue

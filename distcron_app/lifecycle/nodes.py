@@ -22,9 +22,9 @@ import distcron_app
 from distcron_app.conf import Config, current_environment, get_config
 from distcron_app.conf.digests import settings_digests
 from distcron_app.database.compiled import compiled
+from distcron_app.database.connection import atomic
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.rowlocks import lock_available, locked_keys
-from distcron_app.db import atomic
 from distcron_app.jobs import registry
 from distcron_app.lifecycle.node_controls import project_directory
 from distcron_app.lifecycle.unsynced import find_unsynced

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from distcron_app.database.bulk import update_instances
-from distcron_app.db import atomic
+from distcron_app.database.connection import atomic
 from distcron_app.jobs.sending.sent_tasks import SentTask
 from distcron_app.lifecycle.attempts.outcome import FinishResult, finish
 from distcron_app.lifecycle.attempts.output import store_output, store_problems

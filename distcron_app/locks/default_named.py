@@ -10,8 +10,8 @@ from datetime import timedelta
 from django.apps import apps
 from django.db import Error
 
+from distcron_app.database.connection import connection
 from distcron_app.database.instants import database_now
-from distcron_app.db import connection
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks.base import Lease, LockBackend
 from distcron_app.locks.combined import CombinedLockBackend

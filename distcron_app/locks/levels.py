@@ -20,7 +20,6 @@ from distcron_app.conf import STANDARD, Config, get_config
 from distcron_app.conf.config import is_testing
 from distcron_app.conf.validators import STRICT_PARTS
 from distcron_app.errors import ConfigurationError
-from distcron_app.lazy import deferred
 from distcron_app.locks.base import LockBackend
 from distcron_app.locks.breaker import CircuitBreaker
 from distcron_app.locks.combined import CombinedLockBackend
@@ -28,6 +27,7 @@ from distcron_app.locks.database import DatabaseLockBackend
 from distcron_app.locks.memory import MemoryLockBackend, NoLockBackend
 from distcron_app.locks.redis_clients import get_timeouts, setting_name
 from distcron_app.platforms import after_fork
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     from distcron_app.locks import default_named, project_files, redis

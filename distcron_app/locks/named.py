@@ -36,22 +36,17 @@ from django.utils.translation import gettext as _
 from distcron_app.clock import Clock
 from distcron_app.conf import STANDARD, get_config
 from distcron_app.database.cancellation import may_have_left_statement
-from distcron_app.errors import (
-    ConfigurationError,
-    LeaseLost,
-    LockNotAcquired,
-    LockUnavailable,
-)
-from distcron_app.lazy import deferred
+from distcron_app.errors import ConfigurationError, LeaseLost, LockNotAcquired, LockUnavailable
 from distcron_app.locks import orphans
 from distcron_app.locks.base import Lease, LockBackend, named_lock_name, new_owner_token
 from distcron_app.locks.levels import get_named_level
 from distcron_app.platforms import after_fork
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
-    from distcron_app import lock_signals
+    from distcron_app import signals
 else:
-    lock_signals = deferred("distcron_app.lock_signals")
+    signals = deferred("distcron_app.signals")
 
 logger = logging.getLogger("distcron.locks")
 
@@ -250,7 +245,7 @@ class NamedLock:
                 if self.busy == "raise":
                     raise
                 logger.info("lock_busy name=%r holder=%r skipped=1", self.name, error.holder)
-                lock_signals.lock_skipped.send(sender=None)
+                signals.lock_skipped.send(sender=None)
                 return None  # type: ignore[return-value]
             try:
                 return function(*args, **kwargs)
@@ -358,7 +353,7 @@ class NamedLock:
             timer = threading.Timer(held._hold_left_ms() / 1000, successor._release_now)
             # A fresh node waits for a job's process to exit, so at the default level, the hold
             # would keep the run active and could make it time out.
-            answers = lock_signals.hold_outlasts_block.send(sender=None)
+            answers = signals.hold_outlasts_block.send(sender=None)
             is_job = self.level == STANDARD and any(answer for _receiver, answer in answers)
             timer.name, timer.daemon = "distcron-lock-hold", is_job or not self.hold_at_least
             timer.start()
@@ -378,7 +373,7 @@ class NamedLock:
         held._backend.disconnect_if_idle()
         if held.lost:
             logger.warning("lock_left_after_loss name=%r cause=%r", held.name, held.cause)
-            lock_signals.lock_lost.send(sender=None)
+            signals.lock_lost.send(sender=None)
 
 
 class _Renewer:

@@ -19,7 +19,7 @@ from urllib.parse import quote, unquote, urlsplit
 from django.conf import settings
 
 from distcron_app.conf import Config
-from distcron_app.db import connection
+from distcron_app.database.connection import connection
 from distcron_app.locks.file import FileLockBackend
 from distcron_app.platforms import IS_POSIX, files
 

@@ -23,9 +23,9 @@ from django.core.signals import setting_changed
 from django.utils.module_loading import import_string
 from django.utils.translation import gettext as _
 
-from distcron_app.lazy import deferred
 from distcron_app.platforms import after_fork
-from distcron_app.private_apis import has_private
+from distcron_app.runtime.lazy import deferred
+from distcron_app.runtime.private_apis import has_private
 
 if TYPE_CHECKING:
     import redis

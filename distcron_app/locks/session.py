@@ -22,7 +22,7 @@ from distcron_app.database.failover import current_primary, is_outdated
 from distcron_app.database.identity import SERVER_SQL
 from distcron_app.database.pooler import shut_down
 from distcron_app.errors import LockUnavailable
-from distcron_app.private_apis import has_private
+from distcron_app.runtime.private_apis import has_private
 
 BACKEND = "database"
 APPLICATION = "distcron-lock"

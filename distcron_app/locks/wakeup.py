@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any
 
 from distcron_app.clock import Clock, backoff_seconds
 from distcron_app.conf import Config, get_config
-from distcron_app.lazy import deferred
 from distcron_app.locks.redis_clients import get_client
 from distcron_app.locks.wakeup_pipes import ANY_CHANGE, NEW_TASK, wake_host
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     import redis

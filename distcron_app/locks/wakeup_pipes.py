@@ -22,7 +22,7 @@ import uuid
 from collections.abc import Callable, Collection
 
 from distcron_app.conf.config import get_valid_config
-from distcron_app.db import database_name
+from distcron_app.database.connection import database_name
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks.lock_directory import prepare_directory
 from distcron_app.platforms import IS_POSIX

@@ -11,9 +11,9 @@ from django.utils.translation import pgettext_lazy
 from distcron_app.clock import utc_now
 from distcron_app.database.instants import InstantField
 from distcron_app.database.tenants import refuse_tenant_user
-from distcron_app.language import gettext_lazy as _
 from distcron_app.models.base import Choices, PrimaryModel
 from distcron_app.models.users import UserKey
+from distcron_app.text.language import gettext_lazy as _
 
 
 class AuditEntry(PrimaryModel):

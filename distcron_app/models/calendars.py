@@ -19,15 +19,15 @@ from django.core.exceptions import ValidationError
 from django.db import models
 from django.db.models import Q
 
+from distcron_app.database.connection import atomic
 from distcron_app.database.serialization import calling_serializer
-from distcron_app.db import atomic
 from distcron_app.errors import TimetableError
-from distcron_app.language import gettext_lazy as _
-from distcron_app.lazy import deferred
 from distcron_app.models.base import PrimaryModel, PrimaryQuerySet
 from distcron_app.models.fields import KeptId, from_dump, to_dump
 from distcron_app.models.relations import related_rows
 from distcron_app.models.zones import zone_or_default
+from distcron_app.runtime.lazy import deferred
+from distcron_app.text.language import gettext_lazy as _
 
 if TYPE_CHECKING:
     from distcron_app.timetable import calendars as calendar_rules

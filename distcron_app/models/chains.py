@@ -9,8 +9,8 @@ from django.core.exceptions import ValidationError
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 
+from distcron_app.database.connection import atomic
 from distcron_app.database.instants import InstantField
-from distcron_app.db import atomic
 from distcron_app.errors import ChainCycle
 from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
 from distcron_app.models.fields import LOOSE_KEY, HistoryKey

@@ -11,8 +11,8 @@ from django.db import models
 
 from distcron_app.conf import Environment
 from distcron_app.database.bulk import batches, inline_ids
+from distcron_app.database.connection import reserve_write
 from distcron_app.database.instants import InstantField, database_now
-from distcron_app.db import reserve_write
 from distcron_app.models.base import PrimaryModel, PrimaryQuerySet
 from distcron_app.models.environments import runs_here
 

@@ -16,7 +16,7 @@ from django.db import connections, models
 from django.db.models import Max, Model
 from django.db.models.functions import Cast
 
-from distcron_app.db import on_commit, other_alias
+from distcron_app.database.connection import on_commit, other_alias
 from distcron_app.models.audit import AuditEntry
 from distcron_app.models.calendars import Calendar, CalendarEntry
 from distcron_app.models.deletions import DeletedSchedule

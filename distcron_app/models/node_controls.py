@@ -6,8 +6,8 @@ from django.db import models
 from django.db.models import OuterRef, Q
 
 from distcron_app.database.instants import DatabaseNow, InstantField
-from distcron_app.language import gettext_lazy as _
 from distcron_app.models.base import PrimaryModel, PrimaryQuerySet
+from distcron_app.text.language import gettext_lazy as _
 
 
 class NodeRestart(PrimaryModel):

@@ -12,10 +12,10 @@ from django.utils.translation import gettext_noop
 
 from distcron_app.conf import current_environment
 from distcron_app.database.instants import DatabaseNow, InstantField
-from distcron_app.language import gettext_lazy as _
-from distcron_app.lazy import deferred
 from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
 from distcron_app.models.node_controls import NodePause
+from distcron_app.runtime.lazy import deferred
+from distcron_app.text.language import gettext_lazy as _
 
 if TYPE_CHECKING:
     from distcron_app.locks import wakeup_pipes

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any
 from django.db.models import Case, F, IntegerField, Q, When
 
 from distcron_app.conf.environments import join_environments, normalize_environments
-from distcron_app.lazy import deferred
 from distcron_app.models.policies import DEFAULT_MAX_QUEUED
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     from distcron_app.parsing import durations

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from django.db import models
 
-from distcron_app.language import gettext_lazy as _
 from distcron_app.models.base import PrimaryModel
+from distcron_app.text.language import gettext_lazy as _
 
 
 class Origin(PrimaryModel):

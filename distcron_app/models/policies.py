@@ -11,8 +11,8 @@ from django.utils.translation import gettext_lazy as _
 
 from distcron_app.conf import STANDARD, get_config
 from distcron_app.conf.recipients import events_problem, recipients_problem
-from distcron_app.lazy import deferred
 from distcron_app.models.base import Choices, PrimaryModel
+from distcron_app.runtime.lazy import deferred
 from distcron_app.timetable.limits import DEFAULT_CATCHUP_MAX
 
 if TYPE_CHECKING:

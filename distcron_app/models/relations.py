@@ -20,7 +20,7 @@ from django.db.models.deletion import Collector
 from django.db.models.signals import post_delete, pre_delete
 
 from distcron_app.database.bulk import batches
-from distcron_app.db import db_alias
+from distcron_app.database.connection import db_alias
 
 Model = type[models.Model]
 # A model and a primary key.

@@ -20,8 +20,8 @@ from django.dispatch import Signal
 from distcron_app.clock import EPOCH
 from distcron_app.conf import get_config
 from distcron_app.errors import TimetableError
-from distcron_app.lazy import deferred
 from distcron_app.models.schedule_fields import PLANNING_FIELDS
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     from distcron_app.models.schedules import Schedule

@@ -10,9 +10,9 @@ from django.db.models import prefetch_related_objects
 
 from distcron_app.database import instances
 from distcron_app.database.bulk import batches, inline_ids
+from distcron_app.database.connection import atomic, connection
 from distcron_app.database.error_kinds import is_deadlock
 from distcron_app.database.instants import database_now
-from distcron_app.db import atomic, connection
 from distcron_app.models import replanning
 from distcron_app.models.schedules import Schedule
 from distcron_app.models.wakeups import wake_nodes_on_commit

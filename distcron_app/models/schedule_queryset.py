@@ -18,8 +18,8 @@ from django.db.models.lookups import IsNull
 
 from distcron_app.conf import Environment, current_environment
 from distcron_app.database.bulk import update_rows
+from distcron_app.database.connection import atomic
 from distcron_app.database.instants import DatabaseNow, InstantField, database_now
-from distcron_app.db import atomic
 from distcron_app.jobs.task_calls import JOB_PREFIX
 from distcron_app.jobs.workloads import SCHEDULES, TASKS, Workload
 from distcron_app.models import normalization, replanning

@@ -18,15 +18,13 @@ from distcron_app.clock import utc_now
 from distcron_app.conf import current_environment
 from distcron_app.conf.environments import unnamed_problem
 from distcron_app.conf.routes import page_url
+from distcron_app.database.connection import atomic
 from distcron_app.database.exact_json import same_value
 from distcron_app.database.instants import InstantField, database_now
-from distcron_app.db import atomic
 from distcron_app.errors import StaleVersion, TimetableError
 from distcron_app.jobs import registry
 from distcron_app.jobs.concurrency_keys import render_key
 from distcron_app.jobs.workloads import TASKS, Workload, workload_of
-from distcron_app.language import gettext_lazy as _
-from distcron_app.lazy import deferred
 from distcron_app.models import normalization, replanning, schedule_validation
 from distcron_app.models.base import Choices
 from distcron_app.models.calendars import Calendar, default_timezone
@@ -46,6 +44,8 @@ from distcron_app.models.schedule_fields import (
 from distcron_app.models.schedule_queryset import ScheduleQuerySet
 from distcron_app.models.timetables import calendar_of, skipped_days, timetable_of
 from distcron_app.models.wakeups import wake_nodes_on_commit
+from distcron_app.runtime.lazy import deferred
+from distcron_app.text.language import gettext_lazy as _
 from distcron_app.timetable.limits import MAX_CRON_TEXT
 
 if TYPE_CHECKING:

@@ -10,9 +10,9 @@ from uuid import UUID
 from django.utils.translation import gettext_lazy as _
 
 from distcron_app.errors import TimetableError
-from distcron_app.lazy import deferred
 from distcron_app.models.calendars import exclusions_of
 from distcron_app.models.schedule_fields import TIMETABLE_FIELDS
+from distcron_app.runtime.lazy import deferred
 from distcron_app.timetable.limits import MAX_CRON_LINES
 
 if TYPE_CHECKING:

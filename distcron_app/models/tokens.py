@@ -9,9 +9,9 @@ from django.db import models
 
 from distcron_app.clock import utc_now
 from distcron_app.database.instants import InstantField
-from distcron_app.language import gettext_lazy as _
 from distcron_app.models.base import PrimaryModel
 from distcron_app.models.users import UserKey
+from distcron_app.text.language import gettext_lazy as _
 
 
 class ApiToken(PrimaryModel):

@@ -12,8 +12,8 @@ from django.db import models
 from django.db.models.fields.related_descriptors import ForwardManyToOneDescriptor
 from django.db.models.signals import class_prepared, post_delete
 
+from distcron_app.database.connection import atomic, on_commit, other_alias
 from distcron_app.database.tenants import has_tenant_users, uses_tenants
-from distcron_app.db import atomic, on_commit, other_alias
 from distcron_app.models.base import M
 
 if TYPE_CHECKING:

@@ -16,9 +16,15 @@ from django.db import Error, connections
 from django.utils.translation import gettext_lazy
 
 from distcron_app.clock import Clock
-from distcron_app.db import atomic, connection, db_alias, on_commit, on_commit_first
-from distcron_app.lazy import deferred
+from distcron_app.database.connection import (
+    atomic,
+    connection,
+    db_alias,
+    on_commit,
+    on_commit_first,
+)
 from distcron_app.models.nodes import Node
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     from distcron_app.locks import wakeup, wakeup_pipes

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from django.conf import settings
 
 from distcron_app.errors import TimetableError
-from distcron_app.lazy import deferred
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     from distcron_app.timetable import zones

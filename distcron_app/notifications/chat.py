@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from django.conf import settings
 from django.utils.translation import ngettext
 
-from distcron_app.language import in_own_language
+from distcron_app.text.language import in_own_language
 
 _MAX_LINES = 50
 _MAX_CAUSE_LENGTH = 500

@@ -18,9 +18,8 @@ from django.db.models import OuterRef, Q, QuerySet
 from distcron_app.conf import Config, Environment, current_environment
 from distcron_app.conf.recipients import resolve_events, resolve_recipients
 from distcron_app.database.compiled import compiled
+from distcron_app.database.connection import atomic
 from distcron_app.database.instants import DatabaseNow, database_now
-from distcron_app.db import atomic
-from distcron_app.language import in_own_language
 from distcron_app.models import (
     Incident,
     Notification,
@@ -44,6 +43,7 @@ from distcron_app.notifications.scanner import (
 from distcron_app.queries.cluster.nodes import Membership, read_membership
 from distcron_app.queries.monitoring.stalls import classify_schedules, may_have_stalls
 from distcron_app.queries.waiting.causes import CAUSES, Stall
+from distcron_app.text.language import in_own_language
 
 Event = Notification.Event
 

@@ -21,12 +21,12 @@ from django.utils.translation import gettext_lazy, ngettext, ngettext_lazy
 from distcron_app.conf import Config
 from distcron_app.conf.routes import page_url
 from distcron_app.jobs.workloads import workload_of
-from distcron_app.language import in_own_language
 from distcron_app.models import Incident, Node, Notification, Run
 from distcron_app.models.zones import zone_or_default
 from distcron_app.notifications.chat import ChatLine, as_slack, digest
 from distcron_app.queries.history.shutdowns import translate_error
 from distcron_app.queries.run_explanations.output import escape_control_characters
+from distcron_app.text.language import in_own_language
 
 Event = Notification.Event
 Problem = Incident.Problem

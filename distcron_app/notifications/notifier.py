@@ -19,10 +19,10 @@ from django.utils.translation import gettext as _
 from distcron_app.clock import Clock, utc_now
 from distcron_app.conf import Config, Environment, current_environment
 from distcron_app.database.compiled import compiled
+from distcron_app.database.connection import connection
 from distcron_app.database.limits import response_deadline
 from distcron_app.database.persistent_connection import KeptConnection
 from distcron_app.database.rejections import cause_of
-from distcron_app.db import connection
 from distcron_app.models import Node, Notification
 from distcron_app.notifications.events import STABLE_AFTER, has_recipients
 from distcron_app.notifications.incidents import check_incidents, is_check_due

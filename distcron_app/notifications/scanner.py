@@ -21,9 +21,8 @@ from django.utils.translation import gettext as _
 from distcron_app.conf import Config, Environment, current_environment
 from distcron_app.database.bulk import inline_ids, update_rows
 from distcron_app.database.compiled import compiled
+from distcron_app.database.connection import atomic, connection, db_alias
 from distcron_app.database.instants import DatabaseNow, database_now
-from distcron_app.db import atomic, connection, db_alias
-from distcron_app.language import in_own_language
 from distcron_app.lifecycle.repairs.labels import remove_label
 from distcron_app.models import (
     DeletedSchedule,
@@ -46,6 +45,7 @@ from distcron_app.notifications.events import (
     has_recipients,
 )
 from distcron_app.queries.chains.dropped_children import DROPPED_ADVICE
+from distcron_app.text.language import in_own_language
 
 logger = logging.getLogger("distcron.notifications")
 

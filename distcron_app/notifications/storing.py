@@ -8,8 +8,8 @@ from typing import Any
 
 from django.db.models import QuerySet
 
+from distcron_app.database.connection import atomic
 from distcron_app.database.rejections import escaped, rejection, write_apart
-from distcron_app.db import atomic
 from distcron_app.models import Notification
 from distcron_app.models.incidents import BaseIncident
 

@@ -18,9 +18,9 @@ from django.db.models import F
 from django.utils.translation import gettext as _
 
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
-from distcron_app.language import in_own_language
 from distcron_app.models import Attempt, Notification, Run, RunOutput
 from distcron_app.queries.run_explanations.output import escape_control_characters
+from distcron_app.text.language import in_own_language
 
 logger = logging.getLogger("distcron.notifications")
 

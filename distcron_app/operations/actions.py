@@ -16,7 +16,6 @@ from django.db.models import QuerySet
 from django.utils.functional import Promise
 from django.utils.translation import ngettext_lazy
 
-from distcron_app.language import gettext_lazy as _
 from distcron_app.lifecycle import audit
 from distcron_app.models import Backfill, Run, Schedule
 from distcron_app.operations import (
@@ -42,6 +41,7 @@ from distcron_app.queries.scheduling.related_rows import (
     deleted_with,
     deleted_with_each,
 )
+from distcron_app.text.language import gettext_lazy as _
 
 P = ParamSpec("P")
 R = TypeVar("R")

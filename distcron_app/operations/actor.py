@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any, NotRequired, TypedDict, TypeVar
 from django.db import IntegrityError
 from django.utils.translation import gettext as _
 
+from distcron_app.database.connection import atomic
 from distcron_app.database.instants import database_now
 from distcron_app.database.tenants import refuse_tenant_user
-from distcron_app.db import atomic
-from distcron_app.lazy import deferred
 from distcron_app.models import AuditEntry
 from distcron_app.models.wakeups import wake_nodes_on_commit
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser

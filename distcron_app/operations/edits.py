@@ -14,19 +14,13 @@ from django.db.models.signals import post_delete, pre_delete
 from django.utils.translation import gettext as _
 
 from distcron_app import lifecycle
+from distcron_app.database.connection import atomic, connection
 from distcron_app.database.instants import database_now
-from distcron_app.db import atomic, connection
 from distcron_app.lifecycle import audit
 from distcron_app.models import DEFINED_FIELDS, Schedule, ScheduleQuerySet
 from distcron_app.models.relations import ignoring_receivers, protected_ids, related_rows
 from distcron_app.models.schedule_validation import require_action
-from distcron_app.operations.actor import (
-    Actor,
-    Authorship,
-    Request,
-    idempotent,
-    identify,
-)
+from distcron_app.operations.actor import Actor, Authorship, Request, idempotent, identify
 from distcron_app.operations.links import outgoing_text
 from distcron_app.operations.pauses import Locked, StateChange, change_in_batches
 from distcron_app.operations.permissions import key_permissions

@@ -10,7 +10,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.database import instances
 from distcron_app.database.bulk import batches, update_rows
-from distcron_app.db import atomic
+from distcron_app.database.connection import atomic
 from distcron_app.lifecycle import audit
 from distcron_app.models import ChainGraph, ChainLink, Schedule
 from distcron_app.operations.actor import Actor

@@ -10,19 +10,13 @@ from django.utils.translation import gettext as _
 
 from distcron_app import lifecycle
 from distcron_app.conf import STANDARD
-from distcron_app.db import atomic
+from distcron_app.database.connection import atomic
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks import wakeup
 from distcron_app.locks.base import is_scope_lock, schedule_id_of, scope_lock_name
 from distcron_app.locks.levels import get_level
 from distcron_app.models import Run, Schedule
-from distcron_app.operations.actor import (
-    Actor,
-    Request,
-    audit_key,
-    identify,
-    previous_result,
-)
+from distcron_app.operations.actor import Actor, Request, audit_key, identify, previous_result
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)

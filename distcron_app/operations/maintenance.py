@@ -12,8 +12,8 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple, Unpack
 
 from distcron_app.conf import current_environment
+from distcron_app.database.connection import atomic
 from distcron_app.database.instants import database_now
-from distcron_app.db import atomic
 from distcron_app.lifecycle import audit, copies
 from distcron_app.models import AuditEntry, Maintenance, Origin
 from distcron_app.operations.actor import (

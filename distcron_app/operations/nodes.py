@@ -8,7 +8,7 @@ from typing import Any, Literal, Unpack
 
 from django.utils.translation import gettext as _
 
-from distcron_app.db import atomic
+from distcron_app.database.connection import atomic
 from distcron_app.errors import NodeGone
 from distcron_app.lifecycle import audit, node_controls, nodes
 from distcron_app.models import Node, NodeRestart

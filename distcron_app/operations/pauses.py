@@ -10,18 +10,13 @@ from typing import Unpack
 
 from django.utils.translation import gettext as _
 
+from distcron_app.database.connection import atomic
 from distcron_app.database.instants import database_now
-from distcron_app.db import atomic
 from distcron_app.models import AuditEntry, Schedule
 from distcron_app.models.replanning import occurrences
 from distcron_app.models.schedule_batches import ROWS_PER_TRANSACTION, lock_schedules
 from distcron_app.models.wakeups import wake_nodes_on_commit
-from distcron_app.operations.actor import (
-    Actor,
-    Request,
-    check_until,
-    identify,
-)
+from distcron_app.operations.actor import Actor, Request, check_until, identify
 from distcron_app.operations.backfills import BackfillPlan, BackfillRequest, backfill, plan_backfill
 from distcron_app.operations.saving import Write, prepare_write, save_with_audit, snapshot_before
 from distcron_app.timetable.rules import Span

@@ -7,7 +7,7 @@ from typing import Literal, Unpack
 
 from distcron_app import lifecycle
 from distcron_app.database.bulk import MAX_ROWS
-from distcron_app.db import atomic
+from distcron_app.database.connection import atomic
 from distcron_app.lifecycle import Partition
 from distcron_app.lifecycle.history import one_offs
 from distcron_app.models import Run, Schedule

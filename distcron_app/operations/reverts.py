@@ -9,19 +9,15 @@ from django.core.exceptions import ValidationError
 from django.utils.translation import gettext as _
 
 from distcron_app.errors import CannotRevert, StaleVersion
-from distcron_app.formatting import field_error
 from distcron_app.jobs import registry
 from distcron_app.jobs.secrets.masking import MASK
 from distcron_app.jobs.secrets.restoring import ExposedSecret
 from distcron_app.lifecycle import audit
 from distcron_app.models import DEFINED_FIELDS, OVERRIDABLE_FIELDS, AuditEntry, Calendar, Schedule
-from distcron_app.operations.actor import (
-    Request,
-    idempotent,
-    identify,
-)
+from distcron_app.operations.actor import Request, idempotent, identify
 from distcron_app.operations.links import link_new_parents
 from distcron_app.operations.saving import keep_arguments, prepare_write, save_with_audit
+from distcron_app.text.formatting import field_error
 
 # "overridden" may be in the entry too. It is not restored, but recomputed from the other fields.
 _REVERTIBLE_FIELDS = {*DEFINED_FIELDS, "overridden"}

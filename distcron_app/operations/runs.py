@@ -14,8 +14,8 @@ from django.utils.translation import gettext as _
 
 from distcron_app import lifecycle
 from distcron_app.database.bulk import batches
+from distcron_app.database.connection import atomic
 from distcron_app.database.instants import database_now
-from distcron_app.db import atomic
 from distcron_app.errors import JobError, RunMovedOn, ScheduleBusy
 from distcron_app.jobs import registry
 from distcron_app.lifecycle import audit
@@ -27,13 +27,7 @@ from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.models.schedule_batches import in_transaction
 from distcron_app.models.schedule_validation import check_run_arguments
 from distcron_app.models.wakeups import wake_nodes_on_commit
-from distcron_app.operations.actor import (
-    Actor,
-    InvalidInput,
-    Request,
-    idempotent,
-    identify,
-)
+from distcron_app.operations.actor import Actor, InvalidInput, Request, idempotent, identify
 from distcron_app.queries.history.reruns import find_repeated
 from distcron_app.queries.run_explanations.stopping import forced_stop_refusal
 

@@ -14,14 +14,14 @@ from typing import TYPE_CHECKING, Any
 from django.core.exceptions import ValidationError
 
 from distcron_app.database.bulk import update_rows
+from distcron_app.database.connection import atomic
 from distcron_app.database.exact_json import same_value
-from distcron_app.db import atomic
 from distcron_app.jobs import registry
-from distcron_app.lazy import deferred
 from distcron_app.models import DEFINED_FIELDS, EDITABLE_FIELDS, Schedule
 from distcron_app.models.schedule_validation import known_valid_fields
 from distcron_app.operations import permissions
 from distcron_app.operations.actor import Actor
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     from distcron_app.lifecycle import audit

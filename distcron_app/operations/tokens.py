@@ -11,8 +11,8 @@ from django.db.models import Q
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import utc_now
+from distcron_app.database.connection import atomic
 from distcron_app.database.tenants import has_tenant_permissions, refuse_tenant_user
-from distcron_app.db import atomic
 from distcron_app.lifecycle import audit
 from distcron_app.models import ApiToken
 from distcron_app.models.users import with_users

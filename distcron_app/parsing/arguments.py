@@ -8,11 +8,11 @@ from datetime import tzinfo
 from django.utils.duration import duration_iso_string
 from django.utils.formats import get_format
 
-from distcron_app.language import site_language
 from distcron_app.parsing.dates import parse_date
 from distcron_app.parsing.datetimes import parse_datetime, parse_instant, parse_time
 from distcron_app.parsing.durations import parse_duration
 from distcron_app.parsing.numbers import AmbiguousNumber, parse_boolean, parse_integer, parse_number
+from distcron_app.text.language import site_language
 
 
 def parse_argument(kind: str, text: str, default_zone: tzinfo) -> object | None:

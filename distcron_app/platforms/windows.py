@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from distcron_app.clock import Clock
-from distcron_app.lazy import Deferred
+from distcron_app.runtime.lazy import Deferred
 
 KILLED = "killed"
 SHELL_EXAMPLE = "cmd /c '...'"

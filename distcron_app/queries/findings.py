@@ -6,7 +6,7 @@ import dataclasses
 from collections.abc import Iterator, Sequence
 from typing import Self, TypedDict, Unpack
 
-from distcron_app.language import gettext_lazy
+from distcron_app.text.language import gettext_lazy
 
 OK = "ok"
 WARNING = "warning"  # degraded, or at risk

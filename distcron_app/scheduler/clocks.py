@@ -9,9 +9,9 @@ from datetime import datetime, timedelta
 
 from distcron_app import lifecycle
 from distcron_app.clock import Clock
+from distcron_app.database.connection import atomic
 from distcron_app.database.instants import database_now
 from distcron_app.database.rowlocks import lock_available
-from distcron_app.db import atomic
 from distcron_app.lifecycle import nodes
 from distcron_app.models import Schedule
 

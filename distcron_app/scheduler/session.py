@@ -13,7 +13,7 @@ from uuid import UUID
 from distcron_app import lifecycle
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
-from distcron_app.db import atomic
+from distcron_app.database.connection import atomic
 from distcron_app.jobs.execution.placement import Placement
 from distcron_app.jobs.workloads import workload_of
 from distcron_app.lifecycle import ClaimedRun, nodes

@@ -21,13 +21,13 @@ from distcron_app.jobs.execution.error_text import with_statement_hint
 from distcron_app.lifecycle import ClaimedRun, nodes
 from distcron_app.lifecycle.repairs.recovery import can_recover
 from distcron_app.models import Run, Schedule
+from distcron_app.platforms.stop_signals import EXIT_DRAIN_TIMEOUT, EXIT_INTERRUPTED
 from distcron_app.scheduler.liveness.health import NodeHealth
 from distcron_app.scheduler.runs.assignments import killed_after_timeout, log_failure
 from distcron_app.scheduler.runs.outcome_writer import FLUSH_SECONDS
 from distcron_app.scheduler.runs.supervisor import RunSupervisor
 from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.workers.node_side.pool import ProcessPool
-from distcron_app.stop_signals import EXIT_DRAIN_TIMEOUT, EXIT_INTERRUPTED
 
 # After the drain period, a node has this long to stop its jobs and to record that.
 _EXIT_SECONDS = 15.0

@@ -26,11 +26,11 @@ from django.utils.translation import gettext as _
 from distcron_app import lifecycle
 from distcron_app.conf import get_config
 from distcron_app.database.atomicity import atomicity_problem
+from distcron_app.database.connection import atomic, connection, db_alias
 from distcron_app.database.error_kinds import is_outage, is_read_only
 from distcron_app.database.failover import tied_to
 from distcron_app.database.identity import SERVER_SQL
 from distcron_app.database.sqlite import reserving_writes
-from distcron_app.db import atomic, connection, db_alias
 from distcron_app.errors import LockNotAcquired, NotCommitted
 from distcron_app.jobs.context import JobContext
 from distcron_app.jobs.execution.runner import Assignment, OutcomeFields, error_fields

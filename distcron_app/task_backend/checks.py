@@ -12,13 +12,13 @@ from django.urls import get_resolver
 from django.utils.translation import gettext as _
 
 from distcron_app import conf
-from distcron_app.formatting import field_error
 from distcron_app.jobs.checks import definition_problem
 from distcron_app.jobs.sending.sent_tasks import is_allowed
 from distcron_app.models import Schedule
 from distcron_app.task_backend import registration, task_jobs
 from distcron_app.task_backend.options import Options, queue_problem
 from distcron_app.task_backend.task_jobs import TaskJob
+from distcron_app.text.formatting import field_error
 from distcron_app.transfer.task_schedules import task_schedule
 
 

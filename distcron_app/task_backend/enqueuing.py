@@ -15,15 +15,15 @@ from django.utils.translation import gettext as _
 from distcron_app.clock import utc_now
 from distcron_app.conf import current_environment
 from distcron_app.database import tenants
-from distcron_app.db import atomic, connection
+from distcron_app.database.connection import atomic, connection
 from distcron_app.jobs import registry
 from distcron_app.jobs.concurrency_keys import render_key
 from distcron_app.jobs.context import current_context
 from distcron_app.jobs.task_calls import CALL, NOT_DEFAULT, TENANT
-from distcron_app.lazy import deferred
 from distcron_app.lifecycle import task_runs
 from distcron_app.models import Schedule
 from distcron_app.models.wakeups import announce_task_on_commit
+from distcron_app.runtime.lazy import deferred
 from distcron_app.task_backend import calls, registration, task_jobs, transactions
 from distcron_app.task_backend.framework import has_receivers, invalid_task, signals_named
 from distcron_app.task_backend.options import queue_problem

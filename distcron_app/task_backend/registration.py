@@ -25,7 +25,7 @@ from distcron_app.jobs.definitions import Definition
 from distcron_app.jobs.sending import django_tasks
 from distcron_app.jobs.sending.sent_tasks import is_allowed
 from distcron_app.jobs.signature import Signature, call_signature
-from distcron_app.lazy import deferred
+from distcron_app.runtime.lazy import deferred
 from distcron_app.task_backend.framework import UnusableBackport
 from distcron_app.task_backend.options import Options, queue_problem, read_options
 from distcron_app.task_backend.task_jobs import TaskJob, jobs

@@ -11,7 +11,13 @@ from typing import Any
 
 from django.db import connections
 
-from distcron_app.db import db_alias, is_in_test_case, is_separate, on_commit, on_commit_first
+from distcron_app.database.connection import (
+    db_alias,
+    is_in_test_case,
+    is_separate,
+    on_commit,
+    on_commit_first,
+)
 
 logger = logging.getLogger("distcron.tasks")
 

@@ -24,7 +24,15 @@ from django.utils.translation import gettext as _
 
 from distcron_app.conf.routes import admin_url, page_url, period_query
 from distcron_app.errors import UnknownJob
-from distcron_app.formatting import (
+from distcron_app.jobs import registry
+from distcron_app.jobs.commands import command_names
+from distcron_app.jobs.output.redraws import apply_redraws
+from distcron_app.models import Run
+from distcron_app.models.zones import zone_or_default
+from distcron_app.queries.history.shutdowns import translate_error
+from distcron_app.queries.scheduling.reasons import translate_reason
+from distcron_app.runtime.lazy import deferred
+from distcron_app.text.formatting import (
     LATENESS_LABELS,
     STATE_ICONS,
     format_approximate,
@@ -36,20 +44,8 @@ from distcron_app.formatting import (
     split_command,
     state_icon,
 )
-from distcron_app.jobs import registry
-from distcron_app.jobs.commands import command_names
-from distcron_app.jobs.output.redraws import apply_redraws
-from distcron_app.language import page_language, site_language
-from distcron_app.lazy import deferred
-from distcron_app.models import Run
-from distcron_app.models.zones import zone_or_default
-from distcron_app.queries.history.shutdowns import translate_error
-from distcron_app.queries.scheduling.reasons import translate_reason
-from distcron_app.timetable.text.phrases import (
-    data_size,
-    format_day,
-    group_digits,
-)
+from distcron_app.text.language import page_language, site_language
+from distcron_app.timetable.text.phrases import data_size, format_day, group_digits
 
 if TYPE_CHECKING:
     from distcron_app.lifecycle import nodes as node_states

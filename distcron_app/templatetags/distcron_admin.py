@@ -10,7 +10,7 @@ from django.urls import NoReverseMatch
 
 from distcron_app.conf.routes import in_site, page_url
 from distcron_app.database.tenants import has_tenant_permissions
-from distcron_app.lazy import deferred
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     from distcron_app.database import pending_migration

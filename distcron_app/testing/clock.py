@@ -17,8 +17,8 @@ from django.db.models import QuerySet
 from django.utils import timezone
 
 from distcron_app.clock import Clock
+from distcron_app.database.connection import connection
 from distcron_app.database.instants import NOW_SQL, database_now
-from distcron_app.db import connection
 from distcron_app.models import Schedule, ScheduleQuerySet
 from distcron_app.models.replanning import TICK
 from distcron_app.models.schedule_fields import PLAN_FIELDS

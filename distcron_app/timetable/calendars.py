@@ -13,7 +13,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.clock import EPOCH
 from distcron_app.errors import TimetableError
-from distcron_app.language import WEEKDAYS
+from distcron_app.text.language import WEEKDAYS
 from distcron_app.timetable import zone_walk
 from distcron_app.timetable.events import Event
 from distcron_app.timetable.kinds import MICROSECOND, Timetable, WallTimetable, as_utc, parts

@@ -20,13 +20,13 @@ from django.core.exceptions import ValidationError
 from django.utils.translation import gettext as _
 
 from distcron_app.database.bulk import batches, lock_rows
+from distcron_app.database.connection import reserve_write
 from distcron_app.database.instants import database_now
 from distcron_app.database.rowlocks import lock_numbers
-from distcron_app.db import reserve_write
 from distcron_app.jobs.workloads import SCHEDULES
-from distcron_app.lazy import deferred
 from distcron_app.models import ChainGraph, Schedule
 from distcron_app.models.replanning import may_have_expired
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     from distcron_app.models.schedule_batches import in_transaction

@@ -20,9 +20,8 @@ from django.db import models
 from django.db.models import QuerySet
 from django.utils.translation import gettext as _
 
-from distcron_app.db import atomic
+from distcron_app.database.connection import atomic
 from distcron_app.errors import TimetableError
-from distcron_app.formatting import field_error
 from distcron_app.jobs.option_names import suggest_option
 from distcron_app.lifecycle import audit
 from distcron_app.models import OVERRIDABLE_FIELDS, Calendar, CalendarEntry, Schedule
@@ -30,6 +29,7 @@ from distcron_app.operations.link_plans import LOST_SUFFIX
 from distcron_app.parsing.numbers import parse_boolean
 from distcron_app.queries.chains.parents import hidden_parents
 from distcron_app.queries.scheduling.schedules import read_chains
+from distcron_app.text.formatting import field_error
 from distcron_app.timetable.events import Event
 from distcron_app.timetable.limits import MAX_CRON_TEXT
 from distcron_app.timetable.text.warnings import cron_warnings

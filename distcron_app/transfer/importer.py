@@ -18,7 +18,6 @@ from distcron_app.database.bulk import update_rows
 from distcron_app.database.instants import database_now
 from distcron_app.database.rejections import cause_of
 from distcron_app.errors import StaleVersion, TimetableError
-from distcron_app.formatting import field_error
 from distcron_app.jobs import registry
 from distcron_app.jobs.arguments import json_problem
 from distcron_app.jobs.commands.command_names import (
@@ -46,6 +45,7 @@ from distcron_app.queries.scheduling.consequences import (
     describe_replaced_recipients,
 )
 from distcron_app.queries.scheduling.duplicates import COMPARED_FIELDS
+from distcron_app.text.formatting import field_error
 from distcron_app.timetable.grammar import MAX_TEXT
 from distcron_app.timetable.zones import zone
 from distcron_app.transfer.by_key import read_by_key, write_in_parts

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from django.db import IntegrityError
 from django.utils.translation import gettext as _
 
-from distcron_app.db import atomic
+from distcron_app.database.connection import atomic
 from distcron_app.jobs import registry
 from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle import audit

@@ -11,9 +11,9 @@ from django.db import models
 from django.utils.translation import gettext as _
 
 from distcron_app.conf.environments import join_environments
+from distcron_app.database.connection import connection
 from distcron_app.database.exact_json import UNSTORABLE
 from distcron_app.database.instants import InstantField
-from distcron_app.db import connection
 from distcron_app.errors import TimetableError
 from distcron_app.jobs import registry
 from distcron_app.jobs.conversion import Parameter, ValueType, short_repr

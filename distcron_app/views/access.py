@@ -19,7 +19,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.conf.routes import admin_sites, admin_url, in_site
 from distcron_app.database.tenants import refuse_tenant_user
-from distcron_app.language import in_site_language
+from distcron_app.text.language import in_site_language
 
 if TYPE_CHECKING:
     from django.contrib.admin import AdminSite

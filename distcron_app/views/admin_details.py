@@ -10,10 +10,10 @@ from django.template.loader import render_to_string
 from django.utils.translation import gettext as _
 
 import distcron_app
-from distcron_app.language import in_page_language
 from distcron_app.models import Attempt, Node, Run
 from distcron_app.operations.permissions import VIEW_OUTPUT
 from distcron_app.queries.history.runs import read_run
+from distcron_app.text.language import in_page_language
 from distcron_app.views.lookups import run_not_found
 from distcron_app.views.nodes import node_row
 from distcron_app.views.runs import RunPage

@@ -15,10 +15,10 @@ from django.views.decorators.http import require_safe
 from distcron_app.database.error_kinds import is_missing_migration, is_outage
 from distcron_app.database.instants import database_now
 from distcron_app.database.pending_migration import migration_advice
-from distcron_app.language import in_own_language
 from distcron_app.models import Schedule
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring.badges import badge, feed, is_signed
+from distcron_app.text.language import in_own_language
 from distcron_app.views.access import sessionless
 from distcron_app.views.stalls import cached_verdicts
 

@@ -10,7 +10,7 @@ from typing import Any, Generic, TypeVar
 
 from distcron_app.clock import Clock
 from distcron_app.jobs.task_calls import conceals_calls
-from distcron_app.language import site_language
+from distcron_app.text.language import site_language
 
 T = TypeVar("T")
 

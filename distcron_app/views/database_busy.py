@@ -12,7 +12,7 @@ from django.template.loader import render_to_string
 
 from distcron_app.database.error_kinds import is_sqlite_locked, lock_advice
 from distcron_app.database.sqlite import reserving_writes
-from distcron_app.language import in_page_language
+from distcron_app.text.language import in_page_language
 
 logger = logging.getLogger("distcron.views")
 

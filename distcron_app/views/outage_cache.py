@@ -18,7 +18,7 @@ from django.conf import settings
 from django.http import HttpRequest
 
 from distcron_app.clock import Clock
-from distcron_app.language import site_language
+from distcron_app.text.language import site_language
 
 # Snapshots expire, because older data is of little use. The user may also have signed out through
 # another web process, which cannot clear this process's snapshots.

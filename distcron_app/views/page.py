@@ -32,9 +32,9 @@ from distcron_app.conf import get_config
 from distcron_app.database.error_kinds import is_contention, is_missing_migration, is_outage
 from distcron_app.errors import ConfigurationError
 from distcron_app.jobs.task_calls import shown_to
-from distcron_app.language import in_page_language, in_site_language, page_language
 from distcron_app.models.zones import zone_or_default
 from distcron_app.queries.cluster.nodes import Membership, read_membership
+from distcron_app.text.language import in_page_language, in_site_language, page_language
 from distcron_app.views import access, outage_cache
 from distcron_app.views.cache import CacheEntry, clear_caches
 from distcron_app.views.database_busy import busy_page

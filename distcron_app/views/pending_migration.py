@@ -11,7 +11,7 @@ from django.template.response import SimpleTemplateResponse
 from django.utils.cache import add_never_cache_headers
 
 from distcron_app.database.pending_migration import attempt, is_pending, migrate_command
-from distcron_app.language import in_page_language
+from distcron_app.text.language import in_page_language
 
 logger = logging.getLogger("distcron.views")
 

@@ -10,8 +10,8 @@ from django.http import HttpRequest, JsonResponse
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_safe
 
+from distcron_app.database.connection import connection
 from distcron_app.database.error_kinds import is_outage, log_failure
-from distcron_app.db import connection
 from distcron_app.views.access import sessionless
 
 __all__ = ["live", "ready"]

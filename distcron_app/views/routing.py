@@ -9,7 +9,7 @@ from typing import Any
 
 from django.urls import ResolverMatch, URLPattern, path
 
-from distcron_app import lazy
+from distcron_app.runtime import lazy
 
 _View = Callable[..., Any]
 

@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 
 import django
 
-from distcron_app.stop_signals import StopCounter
+from distcron_app.platforms.stop_signals import StopCounter
 from project.demo.lock_backends import NoServer, choose_locks, free_port
 from project.demo.postgres import NoDatabase, find_programs, start_postgres
 from project.demo.processes import START_SECONDS, Processes, install_stop_signals, wait_until

@@ -257,7 +257,7 @@ def test_task_commits_and_rolls_back_with_its_caller(make_shop, separate):
     host.shell("""
         from contextlib import suppress
         from django.db import transaction
-        from distcron_app.db import db_alias
+        from distcron_app.database.connection import db_alias
         from shop.tasks import echo
 
         with suppress(ZeroDivisionError), transaction.atomic():

@@ -10,8 +10,8 @@ from django.utils import translation
 
 from distcron_app.checks.doctor import database
 from distcron_app.clock import Clock
+from distcron_app.database.connection import connection
 from distcron_app.database.persistent_connection import KeptConnection
-from distcron_app.db import connection
 from distcron_app.locks.levels import close_backends
 from distcron_app.views.cache import clear_caches
 from tests.clock import FrozenClock

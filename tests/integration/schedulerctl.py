@@ -20,8 +20,8 @@ from jsonschema import Draft202012Validator, FormatChecker
 
 from distcron_app import lifecycle
 from distcron_app.conf import Config
+from distcron_app.database.connection import connection
 from distcron_app.database.instants import database_now
-from distcron_app.db import connection
 from distcron_app.lifecycle import nodes
 from distcron_app.locks.base import new_owner_token
 from distcron_app.management.cli.subcommands.schema import document_schemas

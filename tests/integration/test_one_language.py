@@ -18,14 +18,15 @@ from django.test import Client
 from django.urls import reverse
 from django.utils import translation
 
-from distcron_app import language, schedules
+from distcron_app import schedules
 from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
-from distcron_app.formatting import format_approximate
 from distcron_app.models import AuditEntry, Notification, Run, Schedule
 from distcron_app.notifications.messages import compose
 from distcron_app.parsing.arguments import ambiguity
 from distcron_app.queries.monitoring.badges import signature
+from distcron_app.text import language
+from distcron_app.text.formatting import format_approximate
 from distcron_app.views.database_busy import busy_page
 from distcron_app.views.page import unavailable
 from distcron_app.views.pending_migration import migration_page

@@ -31,7 +31,7 @@ from django.db.backends.postgresql.base import DatabaseWrapper
 from django.db.utils import ConnectionHandler
 from packaging.version import Version
 
-from distcron_app import job, private_apis
+from distcron_app import job
 from distcron_app.database.compiled import Compiled
 from distcron_app.database.query_caches import exclude_from_query_caches
 from distcron_app.database.reuse import hooks
@@ -44,6 +44,7 @@ from distcron_app.jobs.sending import celery_app
 from distcron_app.locks import redis_clients
 from distcron_app.locks.session import LockSession
 from distcron_app.models import Run, Schedule
+from distcron_app.runtime import private_apis
 from distcron_app.scheduler.celery import pool_job
 from distcron_app.scheduler.liveness import watchdog
 from distcron_app.scheduler.logging import log_files

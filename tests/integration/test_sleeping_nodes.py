@@ -12,8 +12,8 @@ from django.core.management.sql import emit_post_migrate_signal
 
 from distcron_app import schedules
 from distcron_app.conf import get_config
+from distcron_app.database.connection import atomic, connection, db_alias, on_commit
 from distcron_app.database.instants import database_now
-from distcron_app.db import atomic, connection, db_alias, on_commit
 from distcron_app.lifecycle import nodes
 from distcron_app.locks.wakeup_pipes import read_pipes
 from distcron_app.management.parent.alert_sender import plan_alarm

@@ -15,8 +15,8 @@ ROOT = Path(__file__).resolve().parents[2]
 
 # A package stands for all of its modules.
 START_UP = {
-    *("apps", "clock", "errors", "formatting", "language", "lazy", "private_apis"),
-    *("admin", "conf", "database", "db", "jobs", "models", "platforms", "urls"),
+    *("apps", "clock", "errors", "runtime", "text"),
+    *("admin", "conf", "database", "jobs", "models", "platforms", "urls"),
     "checks.settings",
     *(
         "queries.scheduling.reasons",
@@ -108,7 +108,8 @@ def test_importing_schedules_in_models_stays_light(tmp_path: Path) -> None:
 
 def test_preload_imports_all_that_schedules_uses_in_a_job(tmp_path: Path) -> None:
     job = """
-from distcron_app import cron, lazy
+from distcron_app import cron
+from distcron_app.runtime import lazy
 from distcron_app.models import Schedule
 lazy.preload()
 before = set(sys.modules)
@@ -167,7 +168,8 @@ def test_first_use_from_many_threads_gets_whole_modules(tmp_path: Path) -> None:
     race = """
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from distcron_app import lazy, urls
+from distcron_app import urls
+from distcron_app.runtime import lazy
 
 uses = [lambda route=route: lazy.resolve(route.callback) for route in urls.urlpatterns]
 for path in ("operations.runs:run_now", "transfer.crontab.crontabs:read_crontab"):
@@ -197,7 +199,9 @@ assert not translated, translated
 
 
 def test_preload_imports_what_jobs_use_but_no_pages(tmp_path: Path) -> None:
-    modules = imported(f"{WEB_PROCESS}\nfrom distcron_app import lazy\nlazy.preload()", tmp_path)
+    modules = imported(
+        f"{WEB_PROCESS}\nfrom distcron_app.runtime import lazy\nlazy.preload()", tmp_path
+    )
     assert modules >= {"croniter", "redis"}
     assert app_modules(modules) >= {
         "lifecycle.pauses",

@@ -31,7 +31,7 @@ from typing import Any, Self
 import tzdata
 
 from distcron_app.lifecycle.types import TRANSITIONS
-from distcron_app.stop_signals import REPEAT_SECONDS
+from distcron_app.platforms.stop_signals import REPEAT_SECONDS
 from tests.services import wait_for
 from tests.services.postgres import PostgresCluster
 from tests.services.proxy import TcpProxy

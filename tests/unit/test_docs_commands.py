@@ -14,8 +14,8 @@ import pytest
 from django.core.management import CommandError, load_command_class
 from django.utils import translation
 
-from distcron_app.formatting import split_command
 from distcron_app.management.cli.output.console import wrap
+from distcron_app.text.formatting import split_command
 from tests.docs import PAGES, ROOT
 
 COMMAND = "(?:schedulerctl|runscheduler|locked)"

@@ -1,7 +1,7 @@
 """Durations at the boundaries between units, and state icons."""
 
-from distcron_app.formatting import STATE_ICONS, format_approximate, format_duration
 from distcron_app.models import Run, Schedule
+from distcron_app.text.formatting import STATE_ICONS, format_approximate, format_duration
 
 
 def test_rounding_carries_into_the_next_unit():

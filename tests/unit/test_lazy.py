@@ -16,11 +16,12 @@ from django.contrib.admindocs.views import extract_views_from_urlpatterns
 from django.urls import URLPattern, get_resolver, resolve, reverse
 
 import distcron_app
-from distcron_app import lazy, schedules, urls
+from distcron_app import schedules, urls
 from distcron_app.admin import ScheduleAdmin
 from distcron_app.forms.schedule import ScheduleForm
 from distcron_app.models import Schedule
 from distcron_app.queries.scheduling import cron_preview
+from distcron_app.runtime import lazy
 from distcron_app.views import probes
 from distcron_app.views.api.runs import RunList
 

@@ -6,7 +6,7 @@ import pytest
 
 from distcron_app.clock import Clock
 from distcron_app.management.cli.output.progress import defer_interrupt
-from distcron_app.stop_signals import StopCounter
+from distcron_app.platforms.stop_signals import StopCounter
 
 
 @pytest.fixture

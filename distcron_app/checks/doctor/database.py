@@ -27,12 +27,9 @@ from distcron_app.checks.doctor.database_rules import (
 )
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
-from distcron_app.database.error_kinds import (
-    describe_failure,
-    is_outage,
-)
+from distcron_app.database.connection import atomic, db_alias
+from distcron_app.database.error_kinds import describe_failure, is_outage
 from distcron_app.database.pooler import is_direct, shares_sessions
-from distcron_app.db import atomic, db_alias
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks.levels import adds_database_lock
 from distcron_app.locks.session import LockSession

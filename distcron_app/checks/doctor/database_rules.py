@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from django.utils import formats
 from django.utils.translation import gettext as _
 
-from distcron_app.db import database_option
+from distcron_app.database.connection import database_option
 from distcron_app.queries.findings import Finding
 from distcron_app.timetable.text.phrases import group_digits
 

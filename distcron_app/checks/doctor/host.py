@@ -11,10 +11,10 @@ from pathlib import Path
 from django.utils.translation import gettext as _
 
 from distcron_app.conf import Config
-from distcron_app.formatting import format_duration
 from distcron_app.locks.project_files import files_directory
 from distcron_app.platforms import IS_POSIX
 from distcron_app.queries.findings import Finding
+from distcron_app.text.formatting import format_duration
 from distcron_app.timetable.text.phrases import group_digits
 
 _MIN_FREE_BYTES = 100 * 1024 * 1024

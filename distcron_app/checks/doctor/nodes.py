@@ -13,7 +13,7 @@ from django.utils.translation import ngettext
 from distcron_app.clock import Clock
 from distcron_app.conf import STANDARD, Config, setting_errors
 from distcron_app.conf.defaults import CLOCK_OFFSET_ALERT_MS
-from distcron_app.db import database_name
+from distcron_app.database.connection import database_name
 from distcron_app.errors import ConfigurationError, LockUnavailable
 from distcron_app.lifecycle.nodes import computed_state
 from distcron_app.locks.base import LockBackend, LockInfo, is_run_lock

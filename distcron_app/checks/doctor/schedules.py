@@ -12,8 +12,8 @@ from django.utils.translation import gettext as _
 from distcron_app.checks.doctor.environments import check_environment, check_stranded_tasks
 from distcron_app.conf import Config
 from distcron_app.database.bulk import inline_ids
+from distcron_app.database.connection import is_separate
 from distcron_app.database.instants import DatabaseNow, database_now
-from distcron_app.db import is_separate
 from distcron_app.errors import LockUnavailable
 from distcron_app.jobs import registry
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND

@@ -16,13 +16,13 @@ from django.utils.translation import gettext as _
 
 from distcron_app.conf import Config
 from distcron_app.conf.defaults import CANCEL_GRACE_SECONDS
-from distcron_app.formatting import format_duration
 from distcron_app.jobs import registry
 from distcron_app.models import Node, Schedule
 from distcron_app.parsing.durations import parse_duration
 from distcron_app.queries.cluster.versions import shorten_names
 from distcron_app.queries.findings import PROBLEM, WARNING, Finding
 from distcron_app.queries.history.durations import with_longest_recent
+from distcron_app.text.formatting import format_duration
 
 _COMMAND = "runscheduler"
 _SUPERVISOR_PATHS = (

@@ -15,7 +15,7 @@ from distcron_app.database.reuse.postgresql import Psycopg2Session, PsycopgSessi
 from distcron_app.database.reuse.session import Session
 from distcron_app.database.reuse.sqlite import SQLiteSession
 from distcron_app.database.sqlite_turns import TurnTaker
-from distcron_app.private_apis import has_private
+from distcron_app.runtime.private_apis import has_private
 
 logger = logging.getLogger("distcron.runner")
 

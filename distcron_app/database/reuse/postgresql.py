@@ -16,7 +16,7 @@ from typing import Any
 
 from distcron_app.database.pooler import brief_connection, is_direct, shares_sessions
 from distcron_app.database.reuse.session import Session
-from distcron_app.private_apis import has_private
+from distcron_app.runtime.private_apis import has_private
 
 # The steps of DISCARD ALL, spelled out. DISCARD ALL itself cannot share a round trip with other
 # statements, and would also drop the cached plans of foreign keys and functions.

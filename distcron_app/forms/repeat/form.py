@@ -18,10 +18,10 @@ from distcron_app.forms.repeat.conversion import stored_controls, to_columns
 from distcron_app.forms.repeat.layout import Layout
 from distcron_app.forms.widgets import GridSelectMultiple, KindSelect, TimeOfDayInput, TimesInput
 from distcron_app.forms.widgets import PillSelectMultiple as Pills
-from distcron_app.language import MONTHS_3, WEEKDAYS, WEEKDAYS_ABBR
 from distcron_app.models import Schedule
 from distcron_app.models.schedule_fields import TIMETABLE_FIELDS
 from distcron_app.parsing import fields as parsed
+from distcron_app.text.language import MONTHS_3, WEEKDAYS, WEEKDAYS_ABBR
 from distcron_app.timetable.grammar import MAX_BEFORE_LAST
 from distcron_app.timetable.repeats import LAST, MAX_TIMES, have_same_times
 

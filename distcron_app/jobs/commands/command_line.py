@@ -19,7 +19,7 @@ from django.db import connections
 from django.utils.translation import gettext as _
 
 from distcron_app.jobs.output import capture
-from distcron_app.private_apis import has_private
+from distcron_app.runtime.private_apis import has_private
 
 # These options are dropped, because they would let a schedule editor load any code in the worker or
 # in its child processes.

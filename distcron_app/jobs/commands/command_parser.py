@@ -24,7 +24,7 @@ from django.utils.translation import gettext as _
 from distcron_app.conf import get_config
 from distcron_app.jobs.commands.command_line import load_command, reads_command_line
 from distcron_app.jobs.secrets.masking import MASK, find_secrets, mask
-from distcron_app.private_apis import has_private
+from distcron_app.runtime.private_apis import has_private
 
 logger = logging.getLogger("distcron.jobs")
 

@@ -24,14 +24,14 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 
 from distcron_app.clock import Clock
+from distcron_app.database.connection import is_separate
 from distcron_app.database.error_kinds import is_read_only
 from distcron_app.database.failover import close_if_outdated, is_demoted, retire_connections
 from distcron_app.database.reuse.hooks import ConnectionHooks, hooks_of
 from distcron_app.database.reuse.idle import IdleSessions
-from distcron_app.db import is_separate
 from distcron_app.errors import RunStopped
 from distcron_app.jobs.context import JobContext, current_context
-from distcron_app.private_apis import has_private
+from distcron_app.runtime.private_apis import has_private
 
 logger = logging.getLogger("distcron.runner")
 # The connections of finished threads, each with the id of the process that opened it and the

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Generic, TypeVar
 
-from distcron_app.private_apis import MethodPatch
+from distcron_app.runtime.private_apis import MethodPatch
 
 T = TypeVar("T")
 _Values = dict["AttemptVar[Any]", Any]

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from distcron_app.lazy import deferred
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     import psutil

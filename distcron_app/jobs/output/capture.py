@@ -29,7 +29,7 @@ from distcron_app.errors import RunStopped
 from distcron_app.jobs.execution import inheritance
 from distcron_app.jobs.output import log_emails
 from distcron_app.jobs.output.descriptors import DescriptorCapture, detach_standard_streams
-from distcron_app.private_apis import MethodPatch, has_private
+from distcron_app.runtime.private_apis import MethodPatch, has_private
 
 # Characters encoded at a time, so that one huge write needs no huge copy.
 _SLICE_LENGTH = 65_536

@@ -20,7 +20,7 @@ from django.apps import apps
 
 from distcron_app.conf.config import get_valid_config
 from distcron_app.jobs.secrets.secret_patterns import MASK, SecretSpan, is_secret_name
-from distcron_app.lazy import deferred
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     from django.core import management

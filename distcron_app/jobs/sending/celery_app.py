@@ -13,7 +13,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.conf import get_config
 from distcron_app.errors import ConfigurationError
-from distcron_app.private_apis import has_private
+from distcron_app.runtime.private_apis import has_private
 
 # The timeout options of each transport type. Celery sets none of them, so a silent connection would
 # block forever.

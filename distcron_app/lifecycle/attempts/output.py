@@ -10,9 +10,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from distcron_app.database.bulk import batches, inline_ids, insert_instances, update_instances
+from distcron_app.database.connection import atomic, connection
 from distcron_app.database.exact_json import pack
 from distcron_app.database.instants import DatabaseNow
-from distcron_app.db import atomic, connection
 from distcron_app.lifecycle.attempts.ownership import lock_owned
 from distcron_app.lifecycle.types import Finished
 from distcron_app.models import Attempt, Run, RunOutput

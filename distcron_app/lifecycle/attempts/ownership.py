@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from django.db.models import QuerySet
 
 from distcron_app.database.bulk import Row, lock_rows
-from distcron_app.db import connection
+from distcron_app.database.connection import connection
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.types import ClaimedRun, Finished
 from distcron_app.models import Run

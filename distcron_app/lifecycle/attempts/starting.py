@@ -10,8 +10,8 @@ from django.db.models import QuerySet
 
 from distcron_app.database.bulk import inline_ids, instant_reader, update_rows
 from distcron_app.database.compiled import compiled
+from distcron_app.database.connection import atomic, connection
 from distcron_app.database.instants import database_now
-from distcron_app.db import atomic, connection
 from distcron_app.lifecycle.arrays import array_literal, force_index_scan
 from distcron_app.lifecycle.attempts.ownership import lock_owned_rows, tokens_of
 from distcron_app.lifecycle.types import ClaimedRun

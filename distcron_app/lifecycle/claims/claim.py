@@ -14,7 +14,7 @@ from datetime import timedelta
 from uuid import UUID
 
 from distcron_app.database.bulk import inline_ids, update_instances
-from distcron_app.db import atomic, connection
+from distcron_app.database.connection import atomic, connection
 from distcron_app.lifecycle.claims import claim_portable, claim_postgres
 from distcron_app.lifecycle.policies import catching_up
 from distcron_app.lifecycle.policies.overlap import lock_scopes

@@ -23,7 +23,7 @@ from distcron_app.database.bulk import (
     row_reader,
     update_rows,
 )
-from distcron_app.db import connection
+from distcron_app.database.connection import connection
 from distcron_app.lifecycle.chains import followed_schedules, queue_followers
 from distcron_app.lifecycle.claims.definitions import definition_digest_sql
 from distcron_app.lifecycle.nodes import claim_time

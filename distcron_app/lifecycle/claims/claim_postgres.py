@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from uuid import UUID
 
 from distcron_app.conf import current_environment
-from distcron_app.db import connection
+from distcron_app.database.connection import connection
 from distcron_app.lifecycle.arrays import array_literal, datetime_array_literal
 from distcron_app.lifecycle.claims.definitions import definition_digest_sql
 from distcron_app.lifecycle.types import ClaimedRun, Decision

@@ -13,7 +13,7 @@ from django.db.models import Q
 
 from distcron_app.conf import current_environment
 from distcron_app.database.bulk import update_instances
-from distcron_app.db import atomic, connection
+from distcron_app.database.connection import atomic, connection
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.backfills import active_counts, backfill_may_start
 from distcron_app.lifecycle.chains import queue_followers

@@ -13,8 +13,8 @@ from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
+from distcron_app.database.connection import connection
 from distcron_app.database.instants import InstantField, database_now
-from distcron_app.db import connection
 from distcron_app.lifecycle.history.partitions import partitions
 from distcron_app.lifecycle.history.pruning_sql import (
     RUN_VERSION,

@@ -9,9 +9,9 @@ from django.db import models
 from django.db.models import Exists, Min, OuterRef, Q
 
 from distcron_app.conf import get_config
+from distcron_app.database.connection import atomic
 from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.database.rowlocks import lock_available
-from distcron_app.db import atomic
 from distcron_app.lifecycle.history.retention import Retention, one_off_retention
 from distcron_app.models import (
     ChainLink,

@@ -12,8 +12,8 @@ from collections.abc import Callable, Sequence
 from datetime import datetime
 from typing import Any
 
+from distcron_app.database.connection import atomic, connection
 from distcron_app.database.instants import database_now
-from distcron_app.db import atomic, connection
 from distcron_app.lifecycle.history.partitions import (
     REFERENCING_TABLES,
     Partition,

@@ -26,9 +26,9 @@ from django.db.backends.utils import truncate_name
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
+from distcron_app.database.connection import atomic, connection
 from distcron_app.database.error_kinds import sqlstate
 from distcron_app.database.instants import database_now
-from distcron_app.db import atomic, connection
 from distcron_app.errors import PartitionsRefused
 from distcron_app.models import Attempt, RunOutput
 

@@ -14,7 +14,7 @@ from collections.abc import Collection, Mapping
 
 from django.db.backends.utils import CursorWrapper
 
-from distcron_app.db import atomic, connection
+from distcron_app.database.connection import atomic, connection
 from distcron_app.lifecycle.history.expired_runs import count_expired, next_schedules, searches
 from distcron_app.lifecycle.history.pruning_sql import (
     RUN_VERSION,

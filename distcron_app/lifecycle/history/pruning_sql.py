@@ -13,8 +13,8 @@ from collections.abc import Iterable, Iterator
 
 from django.db.backends.utils import CursorWrapper
 
+from distcron_app.database.connection import connection
 from distcron_app.database.plans import without_jit
-from distcron_app.db import connection
 from distcron_app.lifecycle.arrays import array_literal
 from distcron_app.models import Run
 

@@ -21,7 +21,7 @@ from uuid import UUID
 from django.db.models import Count, Q, QuerySet, Sum
 
 from distcron_app.clock import Clock
-from distcron_app.db import atomic, connection
+from distcron_app.database.connection import atomic, connection
 from distcron_app.models import LAG_BUCKETS, RunTotal
 from distcron_app.models.relations import unprotected
 

@@ -17,9 +17,9 @@ from django.db import models
 
 from distcron_app.database.bulk import inline_ids, update_instances
 from distcron_app.database.compiled import compiled
+from distcron_app.database.connection import connection
 from distcron_app.database.plans import Unindexed
 from distcron_app.database.text_matching import ExactText
-from distcron_app.db import connection
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.models import Run, RunQuerySet, Schedule, ScopeLock, scope_bucket
 from distcron_app.models.policies import DEFAULT_MAX_QUEUED

@@ -11,8 +11,8 @@ from datetime import date, datetime, timedelta
 
 from django.db.models import F, OuterRef, Q
 
+from distcron_app.database.connection import atomic
 from distcron_app.database.instants import database_now
-from distcron_app.db import atomic
 from distcron_app.models import Attempt, Run, RunDay, Schedule, ScheduleQuerySet
 from distcron_app.models.relations import unprotected
 from distcron_app.timetable import rules

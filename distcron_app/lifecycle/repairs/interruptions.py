@@ -6,7 +6,7 @@ import functools
 from collections.abc import Iterable, Sequence
 
 from distcron_app import signals
-from distcron_app.db import on_commit
+from distcron_app.database.connection import on_commit
 from distcron_app.jobs import registry
 from distcron_app.jobs.execution.failure_log import FailureRecord
 from distcron_app.jobs.workloads import TASKS

@@ -13,9 +13,9 @@ from django.db.models import QuerySet
 from distcron_app.conf import Environment, current_environment
 from distcron_app.database.bulk import update_instances
 from distcron_app.database.compiled import compiled
+from distcron_app.database.connection import atomic
 from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.database.rowlocks import first_unlocked, first_unlocked_of, lock_available
-from distcron_app.db import atomic
 from distcron_app.errors import TimetableError
 from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle.attempts.output import store_attempts

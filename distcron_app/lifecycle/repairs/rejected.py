@@ -10,10 +10,10 @@ from django.core.serializers.json import DjangoJSONEncoder
 from django.db.models import QuerySet
 from django.utils.translation import gettext as _
 
+from distcron_app.database.connection import atomic
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.rejections import escaped, rejection, write_apart
 from distcron_app.database.rowlocks import lock_available
-from distcron_app.db import atomic
 from distcron_app.jobs.execution.error_text import ERROR_LENGTH
 from distcron_app.jobs.sending.sent_tasks import SentTask
 from distcron_app.lifecycle.types import ClaimedRun, Finished

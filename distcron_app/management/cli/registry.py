@@ -17,7 +17,6 @@ from django.utils.functional import lazy
 from django.utils.translation import gettext as _
 
 from distcron_app.conf.suggestions import close_names
-from distcron_app.language import gettext_lazy
 from distcron_app.management.cli.arguments import (
     HelpFormatter,
     SubcommandParser,
@@ -26,6 +25,7 @@ from distcron_app.management.cli.arguments import (
 )
 from distcron_app.management.cli.output.console import Console, wrap
 from distcron_app.queries.json_schema import Schemas
+from distcron_app.text.language import gettext_lazy
 
 GROUPS = (
     (gettext_lazy("Inspect schedules"), ("list", "show", "next", "explain", "forecast")),

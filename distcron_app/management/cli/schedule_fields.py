@@ -16,7 +16,6 @@ from django.utils.translation import gettext as _
 
 from distcron_app.database.instants import InstantField, database_now
 from distcron_app.errors import InvalidArguments, TimetableError
-from distcron_app.formatting import format_relative
 from distcron_app.jobs import registry
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.jobs.conversion import TEXT_KINDS, Parameter
@@ -36,6 +35,7 @@ from distcron_app.queries.scheduling.schedules import (
     next_effective_run,
     no_run_warning,
 )
+from distcron_app.text.formatting import format_relative
 from distcron_app.timetable.limits import MAX_CRON_LINES
 from distcron_app.timetable.rules import build
 from distcron_app.timetable.text.warnings import cron_warnings

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 
 from django.utils.translation import gettext as _
 
-from distcron_app.lazy import deferred
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.console import Console
 from distcron_app.models import wakeups
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     from distcron_app.queries.cluster import node_warnings, nodes

@@ -29,7 +29,7 @@ from distcron_app.management.cli.exits import (
 )
 from distcron_app.management.cli.watchdog import CommandWatchdog
 from distcron_app.platforms import IS_POSIX
-from distcron_app.stop_signals import STOP_SIGNALS, StopCounter
+from distcron_app.platforms.stop_signals import STOP_SIGNALS, StopCounter
 
 # Shell conventions: exit codes for a command that cannot start, and the offset for signals.
 _NOT_FOUND, _NOT_EXECUTABLE, _SIGNALLED = 127, 126, 128

@@ -19,12 +19,12 @@ from distcron_app.conf import Config, clean_queues, consistency_errors, get_conf
 from distcron_app.conf.config import get_valid_config
 from distcron_app.errors import ConfigurationError
 from distcron_app.jobs.checks import definitions_tolerated
-from distcron_app.lazy import deferred
 from distcron_app.platforms import IS_POSIX, native, signals_named
+from distcron_app.platforms.stop_signals import exit_on_stop_signals
+from distcron_app.runtime.lazy import deferred
 from distcron_app.scheduler.logging.log_relay import LogRelay
 from distcron_app.scheduler.workers.spawning import import_urlconf, run_if_worker
 from distcron_app.scheduler.workers.worker_signals import do_nothing
-from distcron_app.stop_signals import exit_on_stop_signals
 
 # These imports are deferred, because a spawned worker also imports this module and needs none of
 # them.

@@ -30,15 +30,13 @@ from distcron_app.checks.doctor.shutdown import server_stop_seconds
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.conf.config import get_valid_config
+from distcron_app.database.connection import connection, database_option, db_alias
 from distcron_app.database.error_kinds import describe_failure, unapplied_migrations
 from distcron_app.database.instants import database_now
 from distcron_app.database.limits import limit_connections, response_deadline
-from distcron_app.db import connection, database_option, db_alias
 from distcron_app.errors import LockUnavailable
-from distcron_app.formatting import format_relative
 from distcron_app.jobs import registry
 from distcron_app.jobs.workloads import SCHEDULES
-from distcron_app.lazy import preload
 from distcron_app.lifecycle import nodes
 from distcron_app.locks.base import LockBackend
 from distcron_app.locks.database import pooling_problem
@@ -59,6 +57,7 @@ from distcron_app.management.parent.sleeper import describe_sleep
 from distcron_app.models import Schedule
 from distcron_app.notifications.node_alerts import find_audiences
 from distcron_app.queries.findings import OK
+from distcron_app.runtime.lazy import preload
 from distcron_app.scheduler.hot_restart import ParentLink
 from distcron_app.scheduler.liveness.database_wait import wait_for_database
 from distcron_app.scheduler.liveness.watchdog import EXIT_DEPENDENCY_DOWN, Watchdog
@@ -74,6 +73,7 @@ from distcron_app.scheduler.workers.node_side.fresh_pool import FreshPool
 from distcron_app.scheduler.workers.node_side.pool import ProcessPool
 from distcron_app.scheduler.workers.node_side.startup import start_workers
 from distcron_app.scheduler.workers.spawning import worker_command
+from distcron_app.text.formatting import format_relative
 from distcron_app.transfer.from_code.deploy_problems import (
     DeployProblem,
     find_problems,

@@ -6,7 +6,7 @@ import signal
 from typing import TYPE_CHECKING, Any, Literal
 
 from distcron_app.management.parent.plan import Plan
-from distcron_app.stop_signals import EXIT_DRAIN_TIMEOUT, EXIT_INTERRUPTED
+from distcron_app.platforms.stop_signals import EXIT_DRAIN_TIMEOUT, EXIT_INTERRUPTED
 
 if TYPE_CHECKING:
     from distcron_app.management.parent import system

@@ -19,8 +19,8 @@ from distcron_app.management.parent.nodes import NodeSupervisor
 from distcron_app.management.parent.plan import Plan
 from distcron_app.management.parent.server import STOPPED_CODES, ServerSupervisor
 from distcron_app.management.parent.service import ServiceRelay
+from distcron_app.platforms.stop_signals import EXIT_INTERRUPTED, StopCounter
 from distcron_app.scheduler.workers.processes import adopt_orphans
-from distcron_app.stop_signals import EXIT_INTERRUPTED, StopCounter
 
 if TYPE_CHECKING:
     from distcron_app.management.parent.sources import SourceWatcher

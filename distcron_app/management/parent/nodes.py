@@ -19,7 +19,7 @@ from distcron_app.management.parent.plan import HotRestartPlan, Plan
 from distcron_app.management.parent.sleeper import Sleeper
 from distcron_app.platforms.origin import Invocation
 from distcron_app.platforms.releases import ReleaseLink
-from distcron_app.stop_signals import EXIT_DRAIN_TIMEOUT
+from distcron_app.platforms.stop_signals import EXIT_DRAIN_TIMEOUT
 
 if TYPE_CHECKING:
     from distcron_app.management.parent import system

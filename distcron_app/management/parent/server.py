@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Literal
 from distcron_app.clock import Clock
 from distcron_app.management.parent.plan import ParentLog
 from distcron_app.platforms.origin import Invocation
-from distcron_app.stop_signals import STOP_SIGNALS
+from distcron_app.platforms.stop_signals import STOP_SIGNALS
 
 if TYPE_CHECKING:
     from distcron_app.management.parent import system

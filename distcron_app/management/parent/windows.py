@@ -19,8 +19,8 @@ from typing import Any
 from distcron_app.management.parent import lifeline
 from distcron_app.platforms import signals_named
 from distcron_app.platforms.origin import Invocation
+from distcron_app.platforms.stop_signals import EXIT_INTERRUPTED
 from distcron_app.platforms.windows import Interrupt, ProcessTree
-from distcron_app.stop_signals import EXIT_INTERRUPTED
 
 _STATUS_CONTROL_C_EXIT = 0xC000013A
 

@@ -13,14 +13,14 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.utils.translation import pgettext
 
-from distcron_app.formatting import LATENESS_LABELS
-from distcron_app.lazy import deferred
 from distcron_app.models import Schedule
 from distcron_app.models.predictions import Prediction
 from distcron_app.queries.chains.dropped_children import find_dropped
 from distcron_app.queries.history.last_outcomes import read_last_outcomes
 from distcron_app.queries.history.runs import newest_runs
 from distcron_app.queries.history.statistics import count_consecutive_failures
+from distcron_app.runtime.lazy import deferred
+from distcron_app.text.formatting import LATENESS_LABELS
 
 if TYPE_CHECKING:
     import icalendar

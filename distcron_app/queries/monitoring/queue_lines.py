@@ -16,9 +16,9 @@ from typing import Any, NamedTuple
 from django.db.models import Case, Max, Min, OuterRef, Q, QuerySet, Value
 
 from distcron_app.database.compiled import compiled, first_rows
+from distcron_app.database.connection import connection
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.plans import ByIndex, Opaque
-from distcron_app.db import connection
 from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.models import Run, Schedule
 from distcron_app.models.runs import QUEUE_INDEX, unindexed

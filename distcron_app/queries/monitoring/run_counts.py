@@ -21,9 +21,9 @@ from typing import Any
 
 from django.db.models import Case, Count, Max, Q, Sum, Value, When
 
+from distcron_app.database.connection import atomic
 from distcron_app.database.instants import DatabaseNow, SecondsBetween, database_now
 from distcron_app.database.plans import rarely
-from distcron_app.db import atomic
 from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.models import Run, RunQuerySet, Schedule, ScheduleCounts, ScheduleQuerySet
 from distcron_app.models.runs import unindexed

@@ -15,8 +15,8 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.conf import Config, current_environment, get_config
 from distcron_app.database.compiled import Compiled, Placeholder, compiled
+from distcron_app.database.connection import connection
 from distcron_app.database.plans import without_jit
-from distcron_app.db import connection
 from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle.arrays import array_literal, pk_in
 from distcron_app.models import Incident, Node, Run, Schedule

@@ -5,9 +5,9 @@ from __future__ import annotations
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from distcron_app.formatting import format_duration
 from distcron_app.lifecycle.policies.retries import RetryPolicy, delay_range, retry_policy
 from distcron_app.models import Schedule
+from distcron_app.text.formatting import format_duration
 from distcron_app.timetable.text.phrases import join_and
 
 _MAX_LISTED_WAITS = 6

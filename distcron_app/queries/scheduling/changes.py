@@ -11,10 +11,10 @@ from django.core.exceptions import ValidationError
 
 from distcron_app.database.exact_json import same_value
 from distcron_app.errors import TimetableError
-from distcron_app.language import gettext as _
 from distcron_app.lifecycle import audit
 from distcron_app.models import TIMETABLE_FIELDS, AuditEntry, Schedule
 from distcron_app.queries.run_explanations.output import escape_control_characters
+from distcron_app.text.language import gettext as _
 
 _SENTENCE_INPUTS = (*TIMETABLE_FIELDS, "ends_at", "max_runs")
 # The timing fields that the sentence describes in full. They get no rows of their own if the

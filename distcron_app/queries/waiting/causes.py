@@ -26,7 +26,6 @@ from distcron_app.database.plans import IndexCondition
 from distcron_app.errors import TimetableError
 from distcron_app.jobs.task_calls import CALL, NOT_DEFAULT
 from distcron_app.jobs.workloads import TASKS
-from distcron_app.lazy import deferred
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.attempts.execution import timeout_at
 from distcron_app.models import ChainLink, Incident, Node, Run, RunQuerySet, Schedule
@@ -38,6 +37,7 @@ from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.queries.waiting import excuses
 from distcron_app.queries.waiting.obstacles import FullSlots, Obstacle
 from distcron_app.queries.waiting.unsynced import unsynced_schedules
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     from django_stubs_ext import StrOrPromise

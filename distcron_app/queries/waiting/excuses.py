@@ -15,8 +15,8 @@ from django.db.models.functions import Coalesce
 
 from distcron_app.conf import Config
 from distcron_app.database.bulk import inline_ids
+from distcron_app.database.connection import connection
 from distcron_app.database.plans import Derived
-from distcron_app.db import connection
 from distcron_app.errors import TimetableError
 from distcron_app.jobs.workloads import TASKS, WORKLOADS, Workload, workload_of
 from distcron_app.lifecycle.arrays import pk_in

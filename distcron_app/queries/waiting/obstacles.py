@@ -17,11 +17,11 @@ from distcron_app.conf import Config, get_config
 from distcron_app.errors import ConfigurationError
 from distcron_app.jobs import registry
 from distcron_app.jobs.workloads import SCHEDULES, Workload, workload_of
-from distcron_app.lazy import deferred
 from distcron_app.lifecycle.copies import read_copied_work
 from distcron_app.locks.levels import get_level
 from distcron_app.models import Node, Run, Schedule
 from distcron_app.queries.cluster.nodes import Membership
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     from distcron_app.queries.locks import foreign

@@ -25,10 +25,10 @@ from django.db import DatabaseError, InterfaceError
 from distcron_app import lifecycle
 from distcron_app.clock import Clock, backoff_seconds, utc_now
 from distcron_app.conf import Config, get_config
+from distcron_app.database.connection import connection
 from distcron_app.database.error_kinds import log_failure
 from distcron_app.database.failover import close_if_outdated, follow_primary
 from distcron_app.database.limits import response_deadline
-from distcron_app.db import connection
 from distcron_app.errors import ConfigurationError, LockUnavailable, NotYet
 from distcron_app.jobs import registry
 from distcron_app.jobs.execution.runner import Outcome

@@ -15,7 +15,7 @@ from distcron_app.database.cancellation import cancel_own_statements
 from distcron_app.errors import RunStopped
 from distcron_app.jobs.context import JobContext
 from distcron_app.platforms import IS_POSIX
-from distcron_app.private_apis import has_private
+from distcron_app.runtime.private_apis import has_private
 from distcron_app.scheduler.workers.processes import ProcessTable, kill_all, thread_children
 
 _STOPPED_BY = "an interrupt"

@@ -19,10 +19,10 @@ from django.db import DatabaseError, InterfaceError
 from distcron_app import lifecycle
 from distcron_app.clock import Clock, backoff_seconds
 from distcron_app.conf import Config
+from distcron_app.database.connection import connection
 from distcron_app.database.error_kinds import log_failure
 from distcron_app.database.failover import follow_primary
 from distcron_app.database.limits import response_deadline
-from distcron_app.db import connection
 from distcron_app.errors import BrokerAway
 from distcron_app.lifecycle import CeleryMessage, Claimed, ClaimedRun
 from distcron_app.lifecycle.celery_dispatch import mark_not_resent

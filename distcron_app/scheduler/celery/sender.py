@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 from distcron_app.conf import current_environment
+from distcron_app.database.connection import connection
 from distcron_app.database.identity import database_identity
 from distcron_app.database.instants import database_now
-from distcron_app.db import connection
 from distcron_app.models import Node, Schedule
 
 _HEADER = "distcron_sender"

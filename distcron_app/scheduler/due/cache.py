@@ -12,18 +12,14 @@ from collections.abc import Collection, Mapping
 from typing import Any
 
 from django.db.backends.base.base import BaseDatabaseWrapper
-from django.db.models import (
-    Func,
-    QuerySet,
-    TextField,
-)
+from django.db.models import Func, QuerySet, TextField
 from django.db.models.functions import Cast
 from django.db.models.sql.compiler import SQLCompiler
 
 from distcron_app.clock import Clock
 from distcron_app.database.compiled import Placeholder, compiled
+from distcron_app.database.connection import connection
 from distcron_app.database.instants import InstantField, Microseconds
-from distcron_app.db import connection
 from distcron_app.jobs.concurrency_keys import render_key
 from distcron_app.lifecycle import ScheduleSnapshot, array_literal, pk_in
 from distcron_app.lifecycle.claims.definitions import DEFINITION_DIGEST, RULE_COLUMNS

@@ -26,9 +26,9 @@ from django.db.models.lookups import Exact
 from distcron_app.conf import Environment
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.compiled import Compiled, Placeholder, compiled
+from distcron_app.database.connection import connection
 from distcron_app.database.instants import DatabaseNow, Microseconds
 from distcron_app.database.text_matching import ExactText
-from distcron_app.db import connection
 from distcron_app.jobs import registry
 from distcron_app.jobs.task_calls import CALL
 from distcron_app.lifecycle.arrays import array_literal, pk_in

@@ -16,7 +16,7 @@ from typing import Any
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.database.compiled import Compiled
-from distcron_app.db import connection
+from distcron_app.database.connection import connection
 from distcron_app.jobs import registry
 from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle.policies.overlap import Scope, active_runs

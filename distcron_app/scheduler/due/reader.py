@@ -19,7 +19,7 @@ from django.db.models import QuerySet
 from distcron_app.clock import EPOCH, Clock
 from distcron_app.conf import Config, Environment, current_environment
 from distcron_app.database.compiled import Compiled, compiled, have_rows
-from distcron_app.db import connection
+from distcron_app.database.connection import connection
 from distcron_app.jobs import registry
 from distcron_app.lifecycle.nodes import Shard
 from distcron_app.models import Schedule

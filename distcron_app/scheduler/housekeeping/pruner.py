@@ -16,10 +16,10 @@ from collections.abc import Callable, Iterator, Mapping
 from django.db import DatabaseError, InterfaceError
 
 from distcron_app.clock import Clock
+from distcron_app.database.connection import connection
 from distcron_app.database.error_kinds import is_contention
 from distcron_app.database.failover import follow_primary
 from distcron_app.database.limits import response_deadline
-from distcron_app.db import connection
 from distcron_app.lifecycle import prune_backfills
 from distcron_app.lifecycle.history.expired_runs import Search, next_schedules, searches
 from distcron_app.lifecycle.history.pruning import delete_runs

@@ -14,10 +14,10 @@ from distcron_app import lifecycle
 from distcron_app.clock import Clock
 from distcron_app.conf import Config, Environment, current_environment
 from distcron_app.database.compiled import compiled
+from distcron_app.database.connection import atomic
 from distcron_app.database.instants import database_now
 from distcron_app.database.rejections import escaped, rejection, write_apart
 from distcron_app.database.rowlocks import first_unlocked, lock_available
-from distcron_app.db import atomic
 from distcron_app.errors import ConfigurationError, UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.jobs.background_validation import is_undecided

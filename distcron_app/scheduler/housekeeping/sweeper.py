@@ -25,10 +25,10 @@ from distcron_app import lifecycle, signals
 from distcron_app.clock import Clock
 from distcron_app.conf import Config, Environment, current_environment, get_config
 from distcron_app.database.compiled import compiled
+from distcron_app.database.connection import connection
 from distcron_app.database.instants import database_now
 from distcron_app.database.limits import response_deadline
 from distcron_app.database.rowlocks import first_unlocked, first_unlocked_of
-from distcron_app.db import connection
 from distcron_app.errors import PartitionsRefused
 from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.lifecycle import Recovered, nodes

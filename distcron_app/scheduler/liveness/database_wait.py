@@ -13,9 +13,9 @@ from uuid import UUID
 from django.db import DatabaseError, InterfaceError
 
 from distcron_app.clock import Clock
+from distcron_app.database.connection import atomic, connection
 from distcron_app.database.error_kinds import is_contention, is_outage, is_unwritable
 from distcron_app.database.limits import short_sqlite_waits
-from distcron_app.db import atomic, connection
 from distcron_app.models import Node
 from distcron_app.scheduler.liveness.systemd import LivenessNotifier
 from distcron_app.scheduler.logging.console import EventLog

@@ -10,6 +10,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock, backoff_seconds
 from distcron_app.conf.defaults import CLOCK_OFFSET_ALERT_MS
+from distcron_app.database.connection import connection
 from distcron_app.database.error_kinds import (
     describe_failure,
     is_contention,
@@ -17,7 +18,6 @@ from distcron_app.database.error_kinds import (
     is_unwritable,
 )
 from distcron_app.database.rejections import escaped
-from distcron_app.db import connection
 from distcron_app.errors import ConfigurationError
 from distcron_app.models import Node
 from distcron_app.scheduler.claiming.lock_gate import REMEMBER_SECONDS, Sharing

@@ -21,10 +21,10 @@ from django.db import DatabaseError, InterfaceError
 
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
+from distcron_app.database.connection import connection
 from distcron_app.database.error_kinds import is_lock_timeout
 from distcron_app.database.failover import follow_primary
 from distcron_app.database.limits import RESPONSE_SECONDS, response_deadline
-from distcron_app.db import connection
 from distcron_app.jobs.execution.memory import resident_mb
 from distcron_app.lifecycle import nodes
 from distcron_app.lifecycle.nodes import NodeStats

@@ -19,15 +19,15 @@ from collections.abc import Callable
 from typing import Any, Self
 
 from distcron_app.clock import Clock
-from distcron_app.private_apis import has_private
-from distcron_app.scheduler.logging.console import EventLog
-from distcron_app.stop_signals import (
+from distcron_app.platforms.stop_signals import (
     EXIT_DRAIN_TIMEOUT,
     EXIT_INTERRUPTED,
     STOP_SIGNALS,
     StopCounter,
     exit_now,
 )
+from distcron_app.runtime.private_apis import has_private
+from distcron_app.scheduler.logging.console import EventLog
 
 EXIT_BROKEN = 1
 EXIT_DEPENDENCY_DOWN = 6

@@ -15,9 +15,9 @@ from typing import Any, Protocol, TypeVar
 from django.utils.translation import ngettext
 
 from distcron_app.clock import Clock
-from distcron_app.formatting import escape_controls, escape_json_controls
 from distcron_app.scheduler.logging.event_text import EventFormatter, Fields
 from distcron_app.scheduler.logging.log_records import are_failures_unhandled, shortened
+from distcron_app.text.formatting import escape_controls, escape_json_controls
 from distcron_app.timetable.zones import zone
 
 T = TypeVar("T")

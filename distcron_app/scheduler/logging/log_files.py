@@ -16,7 +16,7 @@ import os
 import stat
 from logging.handlers import TimedRotatingFileHandler, WatchedFileHandler
 
-from distcron_app.private_apis import has_private
+from distcron_app.runtime.private_apis import has_private
 
 # These errors are ignored, and the handler keeps its stream. They occur if the new file is not
 # writable, or the stream is not an open file.

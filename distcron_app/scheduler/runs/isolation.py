@@ -14,8 +14,8 @@ from typing import Any
 from django.db.models import QuerySet
 
 from distcron_app.database.compiled import compiled
+from distcron_app.database.connection import atomic
 from distcron_app.database.instants import database_now
-from distcron_app.db import atomic
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
 from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment
 from distcron_app.jobs.inspection import needs_process

@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from distcron_app.clock import Clock
-from distcron_app.lazy import deferred
+from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     import psutil

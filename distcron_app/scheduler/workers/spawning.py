@@ -12,7 +12,6 @@ import django
 from django.conf import settings
 
 from distcron_app.conf.config import get_valid_config
-from distcron_app.lazy import preload
 from distcron_app.platforms import IS_POSIX, native
 from distcron_app.platforms.origin import (
     Invocation,
@@ -20,6 +19,7 @@ from distcron_app.platforms.origin import (
     original_invocation,
     python_command,
 )
+from distcron_app.runtime.lazy import preload
 from distcron_app.scheduler.workers.fork_server.server import SPAWN_VARIABLE, WorkerKind
 from distcron_app.scheduler.workers.wire import WorkerOptions
 from distcron_app.scheduler.workers.worker_side.dedicated import DedicatedWorker

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 
 from distcron_app.jobs.context import EarlierAttempt, ParentRun
 from distcron_app.jobs.execution.runner import Assignment, Outcome, Transact
-from distcron_app.lazy import deferred
+from distcron_app.runtime.lazy import deferred
 
 # Most runs need only the basic fields, so the optional ones are omitted if all have their defaults.
 _BASIC_ASSIGNMENT = (

@@ -15,7 +15,7 @@ from datetime import datetime
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext, pgettext
 
-from distcron_app.language import in_own_language
+from distcron_app.text.language import in_own_language
 from distcron_app.timetable import kinds
 from distcron_app.timetable import zones as time_zones
 from distcron_app.timetable.calendars import Excluding

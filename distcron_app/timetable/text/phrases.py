@@ -11,7 +11,7 @@ from django.utils import formats
 from django.utils.translation import get_language, ngettext, pgettext
 from django.utils.translation import gettext as _
 
-from distcron_app.language import MONTHS, WEEKDAYS, in_own_language
+from distcron_app.text.language import MONTHS, WEEKDAYS, in_own_language
 
 P = ParamSpec("P")
 T = TypeVar("T")

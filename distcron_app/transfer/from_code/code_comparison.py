@@ -10,7 +10,6 @@ from django.utils.translation import gettext as _
 
 from distcron_app.database.exact_json import same_value
 from distcron_app.errors import InvalidArguments
-from distcron_app.formatting import field_error
 from distcron_app.jobs.defined import defined_keys
 from distcron_app.jobs.definitions import default_key
 from distcron_app.jobs.secrets.restoring import ExposedSecret
@@ -18,6 +17,7 @@ from distcron_app.models import DEFINED_FIELDS, Schedule
 from distcron_app.models.code_changes import changed_fields
 from distcron_app.operations.link_plans import LinkPlan
 from distcron_app.operations.saving import keep_arguments
+from distcron_app.text.formatting import field_error
 from distcron_app.transfer.from_code.code_schedules import CodeSchedule
 
 SyncOutcome = Literal[

@@ -19,7 +19,6 @@ from django.utils.translation import gettext as _
 
 from distcron_app import conf
 from distcron_app.errors import InvalidArguments, TimetableError
-from distcron_app.formatting import field_error
 from distcron_app.jobs import registry
 from distcron_app.jobs.checks import definition_problem
 from distcron_app.jobs.conversion import to_json
@@ -28,6 +27,7 @@ from distcron_app.jobs.definitions import default_name
 from distcron_app.models import DEFINED_FIELDS, Calendar, ChainLink, Schedule
 from distcron_app.models.code_changes import split_calendar_start
 from distcron_app.operations.saving import validate_schedule
+from distcron_app.text.formatting import field_error
 from distcron_app.timetable.rules import build
 
 if TYPE_CHECKING:

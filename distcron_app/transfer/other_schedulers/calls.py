@@ -21,7 +21,7 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.arguments import json_problem
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.jobs.conversion import to_json
-from distcron_app.private_apis import has_private
+from distcron_app.runtime.private_apis import has_private
 
 MAX_ARGUMENTS_LENGTH = 65_536
 _CALL_COMMAND = "django.core.management.call_command"

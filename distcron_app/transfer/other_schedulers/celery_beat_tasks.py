@@ -20,7 +20,7 @@ from distcron_app.jobs.sending.celery_app import project_app
 from distcron_app.jobs.sending.celery_tasks import CELERY_TASK, EXTRA_OPTIONS
 from distcron_app.jobs.sending.sent_tasks import is_allowed
 from distcron_app.models import Schedule
-from distcron_app.private_apis import has_private
+from distcron_app.runtime.private_apis import has_private
 from distcron_app.timetable.translation import from_celery
 from distcron_app.transfer.other_schedulers.calls import (
     Draft,

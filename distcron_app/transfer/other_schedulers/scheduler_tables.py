@@ -18,8 +18,8 @@ from django.utils.translation import gettext as _
 
 from distcron_app.clock import utc_now
 from distcron_app.database.bulk import batches, lock_rows, update_rows
+from distcron_app.database.connection import atomic
 from distcron_app.database.instants import database_now
-from distcron_app.db import atomic
 from distcron_app.errors import TimetableError
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND
 from distcron_app.jobs.sending.celery_tasks import CELERY_TASK

@@ -12,7 +12,7 @@ from django.utils import timezone
 from django.utils.translation import gettext as _
 
 from distcron_app.conf import get_config
-from distcron_app.db import database_option, db_alias, is_separate
+from distcron_app.database.connection import database_option, db_alias, is_separate
 from distcron_app.locks import wakeup, wakeup_pipes
 from distcron_app.models import Node, Schedule, wakeups
 from distcron_app.transfer.from_code.deploy_problems import (

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, NoReturn
 from django.utils.translation import gettext as _
 
 from distcron_app.database.bulk import batches
+from distcron_app.database.connection import atomic
 from distcron_app.database.instants import database_now
-from distcron_app.db import atomic
 from distcron_app.lifecycle import audit
 from distcron_app.models import DEFINED_FIELDS, OVERRIDABLE_FIELDS, Calendar, Run, Schedule
 from distcron_app.models.schedule_batches import lock_schedules

@@ -9,11 +9,11 @@ from django.http import HttpRequest, HttpResponse
 from distcron_app.conf.routes import page_url
 from distcron_app.errors import InvalidBackfill, ScheduleBusy
 from distcron_app.forms.actions import ActionForm
-from distcron_app.language import in_page_language
 from distcron_app.models import Schedule
 from distcron_app.operations import actions
 from distcron_app.operations.actor import InvalidInput
 from distcron_app.operations.batches import Batch
+from distcron_app.text.language import in_page_language
 from distcron_app.views.actions.flow import BatchConfirmation, Confirmation, Target
 from distcron_app.views.lookups import schedule_or_404
 from distcron_app.views.page import Page

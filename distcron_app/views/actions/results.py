@@ -16,7 +16,6 @@ from django.utils.translation import gettext as _
 from distcron_app.errors import BackfillMovedOn, InvalidBackfill, JobError, ScheduleBusy
 from distcron_app.forms.actions import PauseForm
 from distcron_app.forms.arguments import options_warning
-from distcron_app.language import in_own_language
 from distcron_app.models import Run, Schedule
 from distcron_app.operations import actions, selections
 from distcron_app.operations.backfills import BackfillPlan, BackfillRequest
@@ -28,6 +27,7 @@ from distcron_app.queries.run_explanations.backfills import (
 from distcron_app.queries.scheduling.consequences import describe_pause_end
 from distcron_app.queries.scheduling.duplicates import find_duplicates
 from distcron_app.queries.scheduling.reasons import translate_reason
+from distcron_app.text.language import in_own_language
 from distcron_app.views.page import add_message
 
 # A result message: its django.contrib.messages level and its text.

@@ -10,7 +10,6 @@ from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.urls import get_resolver
 from django.utils import translation
 
-from distcron_app import lazy
 from distcron_app.operations.backfill_document import BACKFILL_PLAN
 from distcron_app.queries.documents.audit import AUDIT_ENTRY
 from distcron_app.queries.documents.backfills import BACKFILL
@@ -21,6 +20,7 @@ from distcron_app.queries.documents.nodes import NODE
 from distcron_app.queries.documents.runs import RUN
 from distcron_app.queries.documents.schedules import OCCURRENCE, SCHEDULE
 from distcron_app.queries.json_schema import INTEGER, JSON_VERSION, STRING, Schema, record
+from distcron_app.runtime import lazy
 from distcron_app.views.api import idempotency
 from distcron_app.views.api.endpoint import Endpoint, PublicEndpoint
 from distcron_app.views.api.responses import STATUS_BY_CODE

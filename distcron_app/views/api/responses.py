@@ -31,12 +31,12 @@ from distcron_app.errors import (
     StaleVersion,
     UnknownJob,
 )
-from distcron_app.formatting import field_error
 from distcron_app.jobs.secrets.masking import mask, masked_data
 from distcron_app.models import Schedule
 from distcron_app.operations import actions
 from distcron_app.operations.actor import InvalidInput
 from distcron_app.queries.json_schema import json_document
+from distcron_app.text.formatting import field_error
 
 # Clients depend on these codes. Add new ones, but do not rename them.
 STATUS_BY_CODE = {

@@ -17,10 +17,10 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 
 from distcron_app.conf.routes import daily_runs_urls, page_url
-from distcron_app.formatting import format_approximate, format_duration
 from distcron_app.models import Deployment, Run
 from distcron_app.queries.history.durations import PeriodMedian
 from distcron_app.queries.history.statistics import DayCounts
+from distcron_app.text.formatting import format_approximate, format_duration
 from distcron_app.timetable.text.phrases import format_day
 
 # A run is slow if it takes longer than this multiple of the median.

@@ -25,7 +25,7 @@ from shop.html import Document
 
 from distcron_app import __version__, models
 from distcron_app.clock import utc_now
-from distcron_app.db import atomic, connection
+from distcron_app.database.connection import atomic, connection
 from distcron_app.locks import lock
 from distcron_app.locks.base import named_lock_name
 from distcron_app.management.cli.registry import NAMES, load_subcommand

@@ -16,7 +16,7 @@ from django.db.models.functions import Concat
 
 import distcron_app
 from distcron_app import models, schedules
-from distcron_app.db import atomic, connection
+from distcron_app.database.connection import atomic, connection
 from distcron_app.models import AuditEntry, Run, Schedule
 from distcron_app.models.node_controls import NodePause
 from distcron_app.operations import actions

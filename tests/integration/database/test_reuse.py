@@ -12,11 +12,11 @@ from django.db import DatabaseError, connection, connections, transaction
 from django.db.backends.signals import connection_created
 from django.db.utils import ConnectionHandler
 
-from distcron_app import private_apis
 from distcron_app.clock import Clock
 from distcron_app.database.reuse import hooks
 from distcron_app.jobs.context import use_context
 from distcron_app.jobs.execution import connections as job_connections
+from distcron_app.runtime import private_apis
 from distcron_app.scheduler.workers.fork_safety import forking
 from tests.services import HOST, wait_for
 from tests.services.hosted import KeylessProxy, OwnIdProxy

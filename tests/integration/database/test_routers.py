@@ -10,7 +10,7 @@ from django.db import connections
 from django.db.backends.dummy.base import DatabaseWrapper
 
 from distcron_app.checks.settings import check_delivery
-from distcron_app.db import db_alias, other_alias
+from distcron_app.database.connection import db_alias, other_alias
 from distcron_app.models import Calendar, Run, Schedule
 from tests.factories import make_run, make_schedule
 

@@ -12,7 +12,7 @@ from django.urls import reverse
 
 from distcron_app import job, schedules
 from distcron_app.clock import utc_now
-from distcron_app.db import atomic
+from distcron_app.database.connection import atomic
 from distcron_app.jobs.execution.runner import Assignment
 from distcron_app.models import Calendar, Schedule
 from distcron_app.scheduler.transactional import run_in_transaction

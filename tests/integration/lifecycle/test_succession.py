@@ -5,7 +5,7 @@ import itertools
 import pytest
 
 from distcron_app import lifecycle
-from distcron_app.db import connection
+from distcron_app.database.connection import connection
 from distcron_app.models import ChainLink, Run
 from tests.factories import make_node, make_schedule
 from tests.integration.lifecycle.attempts import failed, start_next_attempt, started

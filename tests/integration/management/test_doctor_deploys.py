@@ -19,7 +19,7 @@ from distcron_app.checks.doctor.shutdown import check_long_jobs
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
 from distcron_app.conf.routes import page_url
-from distcron_app.db import db_alias
+from distcron_app.database.connection import db_alias
 from distcron_app.models import Schedule
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.cluster.old_code import find_old_code

@@ -9,9 +9,9 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from django.core.management.base import OutputWrapper
 
-from distcron_app.formatting import format_relative
 from distcron_app.management.cli.output import console, times
 from distcron_app.management.cli.output.console import Cell, Column, Console, OutputOptions, Stream
+from distcron_app.text.formatting import format_relative
 
 NOW = datetime(2027, 3, 13, 12, 0, tzinfo=UTC)
 

@@ -29,7 +29,7 @@ from distcron_app import (
 )
 from distcron_app.conf import get_config
 from distcron_app.database.compiled import Compiled
-from distcron_app.db import atomic, connection
+from distcron_app.database.connection import atomic, connection
 from distcron_app.errors import ScheduleBusy
 from distcron_app.jobs import registry
 from distcron_app.jobs.context import current_context

@@ -14,7 +14,7 @@ from typing import Any
 
 from distcron_app import models
 from distcron_app.conf import get_config
-from distcron_app.db import connection
+from distcron_app.database.connection import connection
 from distcron_app.lifecycle import nodes
 from distcron_app.locks.wakeup_pipes import PipeListener
 from distcron_app.notifications import pings, wake_times

@@ -7,7 +7,7 @@ from django.db import OperationalError
 from django.test.utils import CaptureQueriesContext
 
 from distcron_app.clock import Clock
-from distcron_app.db import connection
+from distcron_app.database.connection import connection
 from distcron_app.lifecycle.node_controls import request_restart
 from distcron_app.models import AuditEntry, Node, NodeRestart, Run
 from distcron_app.operations.runs import cancel_run

@@ -12,8 +12,8 @@ from distcron_app import job, lifecycle, schedules
 from distcron_app.checks.doctor.schedules import check_schedules
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
+from distcron_app.database.connection import atomic, db_alias
 from distcron_app.database.instants import database_now
-from distcron_app.db import atomic, db_alias
 from distcron_app.jobs import registry
 from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle.repairs.clock_steps import rewind_open_runs

@@ -9,7 +9,7 @@ from django.db import connections, transaction
 from django.db.utils import ConnectionHandler
 from django.utils import timezone
 
-from distcron_app.db import atomic, db_alias
+from distcron_app.database.connection import atomic, db_alias
 from distcron_app.locks import wakeup
 from distcron_app.models import Run
 from distcron_app.task_backend import transactions

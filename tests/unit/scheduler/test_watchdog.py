@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
+from distcron_app.platforms.stop_signals import EXIT_DRAIN_TIMEOUT, EXIT_INTERRUPTED
 from distcron_app.scheduler.liveness.watchdog import EXIT_BROKEN, Watchdog
-from distcron_app.stop_signals import EXIT_DRAIN_TIMEOUT, EXIT_INTERRUPTED
 from tests.clock import ManualClock
 
 # The module's objects are destroyed after the interpreter has restored the default handlers.

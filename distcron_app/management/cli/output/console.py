@@ -20,11 +20,11 @@ from django.conf import settings
 from django.core.management.base import OutputWrapper
 from django.utils.translation import gettext as _
 
-from distcron_app.db import atomic, connection
-from distcron_app.formatting import escape_controls, escape_json_controls, split_command
-from distcron_app.lazy import deferred
+from distcron_app.database.connection import atomic, connection
 from distcron_app.management.cli.exits import REFUSED, Exit
 from distcron_app.queries.json_schema import json_document
+from distcron_app.runtime.lazy import deferred
+from distcron_app.text.formatting import escape_controls, escape_json_controls, split_command
 
 if TYPE_CHECKING:
     import wcwidth

@@ -18,7 +18,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.management.cli.exits import Exit
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.console import Console
-from distcron_app.stop_signals import StopCounter
+from distcron_app.platforms.stop_signals import StopCounter
 from distcron_app.timetable.text.phrases import group_digits
 
 if TYPE_CHECKING:

@@ -8,12 +8,12 @@ from typing import Any
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
-from distcron_app.formatting import format_attempt, format_duration, format_logged_errors
 from distcron_app.management.cli.output import states, times
 from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.models import Run
 from distcron_app.queries.documents.runs import RUN
 from distcron_app.queries.run_explanations.states import node_label
+from distcron_app.text.formatting import format_attempt, format_duration, format_logged_errors
 
 # When a run is followed, its stored output may be truncated between two reads. To find where to
 # continue, search the new output for this many characters from the end of the text that was already

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from distcron_app.formatting import state_icon
 from distcron_app.lifecycle.nodes import STATE_LABELS
 from distcron_app.management.cli.output.console import Cell
 from distcron_app.models import Run, Schedule
+from distcron_app.text.formatting import state_icon
 
 
 def cell(state: str, label: object) -> Cell:

@@ -6,10 +6,10 @@ from datetime import UTC, datetime, tzinfo
 
 from django.utils.translation import gettext as _
 
-from distcron_app.formatting import format_approximate
 from distcron_app.models.zones import zone_or_default
 from distcron_app.parsing.datetimes import parse_datetime, to_utc
 from distcron_app.parsing.instants import read_relative
+from distcron_app.text.formatting import format_approximate
 from distcron_app.timetable.text.phrases import format_day
 
 _MINUTE, _HOUR, _DAY = 60, 3_600, 86_400

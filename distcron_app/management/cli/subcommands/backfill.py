@@ -8,7 +8,6 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
-from distcron_app.formatting import format_approximate
 from distcron_app.jobs import registry
 from distcron_app.management.cli.arguments import add_change_flags, integer_between
 from distcron_app.management.cli.exits import usage_errors
@@ -34,6 +33,7 @@ from distcron_app.queries.run_explanations.backfills import (
     describe_backfill_pace,
 )
 from distcron_app.queries.scheduling.dropped_work import describe_skipping_followers
+from distcron_app.text.formatting import format_approximate
 from distcron_app.timetable.zones import zone
 
 HELP = gettext_lazy("Run a schedule for a past date range.")

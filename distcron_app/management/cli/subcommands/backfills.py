@@ -11,7 +11,6 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
 from distcron_app.database.instants import database_now
-from distcron_app.formatting import format_approximate
 from distcron_app.management.cli.arguments import add_actions, add_change_flags, object_id
 from distcron_app.management.cli.exits import NOT_FOUND, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize, find_schedule
@@ -23,6 +22,7 @@ from distcron_app.operations import actions
 from distcron_app.queries.documents.backfills import BACKFILL, serialize_backfill
 from distcron_app.queries.json_schema import BOOLEAN, COUNT, Schemas, array, record
 from distcron_app.queries.run_explanations.backfills import describe_backfill_pace
+from distcron_app.text.formatting import format_approximate
 
 HELP = gettext_lazy("List, inspect or cancel backfills.")
 EXAMPLES = ("--all", "--schedule invoice-close --json")

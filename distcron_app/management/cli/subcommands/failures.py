@@ -10,7 +10,6 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.database.instants import database_now
-from distcron_app.formatting import format_relative
 from distcron_app.management.cli.arguments import add_since
 from distcron_app.management.cli.lookup import find_schedule, since_option
 from distcron_app.management.cli.output import times
@@ -28,6 +27,7 @@ from distcron_app.queries.history.failures import (
     with_silences,
 )
 from distcron_app.queries.json_schema import STRING, Schemas, array, nullable, record
+from distcron_app.text.formatting import format_relative
 
 HELP = gettext_lazy("List failures grouped by error, for each schedule or job.")
 EXAMPLES = ("--by-job", "invoice-close --since 2h --json")

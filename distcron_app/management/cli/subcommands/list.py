@@ -10,12 +10,6 @@ from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, pgettext
 
-from distcron_app.formatting import (
-    format_duration,
-    format_logged_errors,
-    format_relative,
-    zone_to_name,
-)
 from distcron_app.jobs.commands.command_names import shown_name
 from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.management.cli.arguments import add_exact_job, add_shared_filters, schedule_state
@@ -32,6 +26,12 @@ from distcron_app.queries.documents.schedules import (
 from distcron_app.queries.json_schema import Schemas, array, record
 from distcron_app.queries.monitoring.tasks import TaskLoad, read_task_loads
 from distcron_app.queries.scheduling.reasons import translate_reason
+from distcron_app.text.formatting import (
+    format_duration,
+    format_logged_errors,
+    format_relative,
+    zone_to_name,
+)
 
 HELP = gettext_lazy("List schedules with their state, last result and next run.")
 EXAMPLES = ("--failing", "--job demo --json", "--tasks")

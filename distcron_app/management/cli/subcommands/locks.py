@@ -13,7 +13,6 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.database.instants import database_now
-from distcron_app.formatting import format_approximate, format_duration
 from distcron_app.locks.base import named_lock_name
 from distcron_app.locks.levels import level_problem
 from distcron_app.management.cli.arguments import (
@@ -48,6 +47,7 @@ from distcron_app.queries.locks.report import (
     matching_locks,
 )
 from distcron_app.queries.locks.types import EXPIRES, HEALTHY, STUCK, HeldLock, LockReport
+from distcron_app.text.formatting import format_approximate, format_duration
 
 HELP = gettext_lazy("List, inspect or release locks.")
 EXAMPLES = ("--wide", "--level standard --json")

@@ -15,7 +15,6 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.clock import Clock
-from distcron_app.formatting import format_relative
 from distcron_app.management.cli.arguments import add_count, add_timezone
 from distcron_app.management.cli.exits import USAGE, Exit, usage_errors
 from distcron_app.management.cli.lookup import find_schedule
@@ -40,6 +39,7 @@ from distcron_app.queries.run_explanations.upcoming import (
     upcoming_runs,
 )
 from distcron_app.queries.scheduling.schedules import schedule_warnings
+from distcron_app.text.formatting import format_relative
 from distcron_app.timetable.text.warnings import (
     TimetableWarning,
     spelling_warnings,

@@ -11,7 +11,6 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.database.instants import database_now
-from distcron_app.formatting import format_relative
 from distcron_app.management.cli.arguments import add_watch
 from distcron_app.management.cli.exits import FAILED, Exit
 from distcron_app.management.cli.output import states, times
@@ -29,6 +28,7 @@ from distcron_app.queries.cluster.nodes import (
 from distcron_app.queries.cluster.retired_nodes import finishing_runs, name_runs
 from distcron_app.queries.documents.nodes import NODE_LIST, NODE_WARNINGS, serialize_node
 from distcron_app.queries.json_schema import Schemas
+from distcron_app.text.formatting import format_relative
 
 HELP = gettext_lazy("List nodes; exit 1 if none is alive.")
 EXAMPLES = ("", "--all --json")

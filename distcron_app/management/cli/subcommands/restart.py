@@ -13,8 +13,8 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.clock import Clock
+from distcron_app.database.connection import atomic, connection
 from distcron_app.database.limits import response_deadline
-from distcron_app.db import atomic, connection
 from distcron_app.management.cli.arguments import add_change_flags, seconds
 from distcron_app.management.cli.exits import FAILED, TIMED_OUT, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize, find_nodes

@@ -12,7 +12,6 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.clock import Clock
 from distcron_app.errors import ScheduleBusy
-from distcron_app.formatting import format_approximate
 from distcron_app.management.cli.arguments import add_change_flags, add_pairs, add_wait
 from distcron_app.management.cli.exits import (
     FAILED,
@@ -34,6 +33,7 @@ from distcron_app.operations import actions
 from distcron_app.parsing.instants import read_instant
 from distcron_app.queries.documents.runs import RUN
 from distcron_app.queries.json_schema import BOOLEAN, Schemas, record
+from distcron_app.text.formatting import format_approximate
 from distcron_app.timetable.zones import zone
 
 HELP = gettext_lazy("Run a schedule now.")

@@ -13,7 +13,6 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.errors import TimetableError
-from distcron_app.formatting import format_duration, format_logged_errors, format_relative
 from distcron_app.jobs.commands.command_names import command_line
 from distcron_app.jobs.registry import masked_arguments
 from distcron_app.lifecycle import audit
@@ -53,6 +52,7 @@ from distcron_app.queries.run_explanations.tasks import task_call
 from distcron_app.queries.run_explanations.upcoming import upcoming_runs
 from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.queries.scheduling.schedules import recent_changes
+from distcron_app.text.formatting import format_duration, format_logged_errors, format_relative
 from distcron_app.transfer.from_code.deploy_problems import problems_of
 
 HELP = gettext_lazy("Show the details of a schedule or run.")

@@ -14,9 +14,8 @@ from django.utils.translation import gettext_lazy, ngettext, pgettext
 
 import distcron_app
 from distcron_app.clock import Clock
+from distcron_app.database.connection import connection
 from distcron_app.database.instants import database_now
-from distcron_app.db import connection
-from distcron_app.formatting import LATENESS_LABELS
 from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.lifecycle.nodes import ALIVE, computed_state
 from distcron_app.lifecycle.unsynced import find_unsynced
@@ -53,6 +52,7 @@ from distcron_app.queries.monitoring.health import (
 )
 from distcron_app.queries.monitoring.stalls import Lateness
 from distcron_app.queries.waiting.causes import Stranded, Unsynced
+from distcron_app.text.formatting import LATENESS_LABELS
 
 HELP = gettext_lazy("Show a health summary; exit 1 if unhealthy.")
 EXAMPLES = ("", "--scheduler-only --json")

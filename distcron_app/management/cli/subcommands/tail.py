@@ -13,7 +13,6 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
 
 from distcron_app.clock import Clock
-from distcron_app.formatting import format_duration
 from distcron_app.jobs.output.output_lines import LEVELS, level_of
 from distcron_app.jobs.output.redraws import last_states
 from distcron_app.management.cli.arguments import add_count, add_since
@@ -32,6 +31,7 @@ from distcron_app.queries.documents.runs import RUN
 from distcron_app.queries.history.run_search import with_schedule_and_node
 from distcron_app.queries.json_schema import INTEGER, STRING, Schemas, array, enum, nullable, record
 from distcron_app.queries.run_explanations.output import escape_control_characters
+from distcron_app.text.formatting import format_duration
 
 HELP = gettext_lazy("Show or follow recent runs with their output.")
 EXAMPLES = ("mail-digest --since 1h --level warning", "88122 --follow")

@@ -10,7 +10,6 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.database.instants import database_now
-from distcron_app.formatting import format_relative
 from distcron_app.management.cli.arguments import (
     add_actions,
     add_change_flags,
@@ -38,6 +37,7 @@ from distcron_app.queries.json_schema import (
     record,
 )
 from distcron_app.queries.scheduling.related_rows import describe_rows
+from distcron_app.text.formatting import format_relative
 
 HELP = gettext_lazy("List, create or revoke API tokens.")
 EXAMPLES = ('create siti --name "deploy script" --until +90d', "--json")

@@ -35,7 +35,7 @@ from django.db import connections
 
 from distcron_app.clock import Clock
 from distcron_app.jobs.execution.error_text import is_library
-from distcron_app.private_apis import has_private, warn_missing
+from distcron_app.runtime.private_apis import has_private, warn_missing
 from distcron_app.scheduler.workers.fork_safety.renewal import (
     IdleLoop,
     InputFile,

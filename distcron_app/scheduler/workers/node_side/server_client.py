@@ -9,8 +9,8 @@ import socket
 from typing import TYPE_CHECKING, Any, Protocol
 
 from distcron_app.jobs.output import capture
-from distcron_app.lazy import deferred
 from distcron_app.platforms.origin import Invocation, python_command
+from distcron_app.runtime.lazy import deferred
 from distcron_app.scheduler.workers import processes
 from distcron_app.scheduler.workers.events import PoolBroken, UnsafeToFork
 from distcron_app.scheduler.workers.fork_safety import forking

@@ -24,7 +24,7 @@ from distcron_app.jobs.context import LEASE_LOST
 from distcron_app.jobs.execution import stop_signal
 from distcron_app.jobs.execution.runner import Assignment, Outcome
 from distcron_app.jobs.output import capture
-from distcron_app.private_apis import has_private
+from distcron_app.runtime.private_apis import has_private
 from distcron_app.scheduler.workers import worker_signals
 from distcron_app.scheduler.workers.fork_safety.forking import join_threads
 from distcron_app.scheduler.workers.wire import WorkerOptions

@@ -7,7 +7,7 @@ import socket
 from distcron_app.jobs.context import JobContext
 from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment
 from distcron_app.jobs.output import capture
-from distcron_app.lazy import resolve
+from distcron_app.runtime.lazy import resolve
 from distcron_app.scheduler.workers.fork_safety import forking
 from distcron_app.scheduler.workers.fork_safety.forking import join_threads
 from distcron_app.scheduler.workers.wire import WorkerOptions

@@ -12,8 +12,8 @@ from django.utils.translation import gettext as _
 from distcron_app.jobs.context import JobContext
 from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment
 from distcron_app.jobs.output import capture
-from distcron_app.lazy import resolve
 from distcron_app.platforms import windows
+from distcron_app.runtime.lazy import resolve
 from distcron_app.scheduler.workers.fork_safety.forking import join_threads
 from distcron_app.scheduler.workers.wire import WorkerOptions
 from distcron_app.scheduler.workers.worker_side.fresh_worker import final_output

@@ -11,7 +11,7 @@ from django.utils import formats
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext, pgettext_lazy
 
-from distcron_app.language import in_own_language
+from distcron_app.text.language import in_own_language
 
 _MINUTE, _HOUR, _DAY, _WEEK = 60, 3_600, 86_400, 604_800
 _MONTH, _YEAR = 30.44 * _DAY, 365.25 * _DAY

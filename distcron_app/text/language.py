@@ -27,7 +27,7 @@ from django.utils.functional import lazy
 if TYPE_CHECKING:
     from django.utils.functional import _StrPromise
 
-_CATALOGUE = Path(__file__).parent / "locale/id/LC_MESSAGES/django.mo"
+_CATALOGUE = Path(__file__).parents[1] / "locale/id/LC_MESSAGES/django.mo"
 # Matches the strings that identify a translation of distcron: four words or more, or a phrase about
 # runs or schedules. A project's catalogue could contain any other string by chance.
 _DISTINCTIVE = re.compile(r"(\w+\W+){3}\w|^(?=.*\w \w).*\b(runs?|schedules?|cron)\b", re.IGNORECASE)

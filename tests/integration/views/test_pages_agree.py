@@ -1,5 +1,6 @@
 """Pages that show the same work give the same account of it."""
 
+import re
 from datetime import timedelta
 
 import pytest
@@ -41,6 +42,12 @@ def test_a_schedule_that_has_caught_up_is_not_said_to_be_idle(admin_client, has_
 
     assert ("too old to catch up" in html) is has_caught_up
     assert ("has not run since" in html) is not has_caught_up
+
+
+def test_the_empty_overview_asks_for_a_node_only_if_there_is_none(admin_client):
+    assert "Start a node" in admin_client.get("/cron/").text
+    make_node()
+    assert "Start a node" not in admin_client.get("/cron/").text
 
 
 def late_behind_a_long_run(node, **options):
@@ -101,3 +108,20 @@ class TestTasks:
 
         assert admin_client.get(run.schedule.get_absolute_url()).context["health"] == health
         assert rows(admin_client)["tests.sample_tasks.add"].needs_attention is (health == "failed")
+
+    def test_a_tasks_page_has_the_actions_of_its_row(self, admin_client):
+        url = ended(tasks.add, "failed", 1).schedule.get_absolute_url()
+        ended(tasks.add, "succeeded", 1)
+        assert "Cancel waiting runs" not in admin_client.get(url).text
+        enqueue(tasks.add, 1)
+
+        html = admin_client.get(url).text
+
+        assert "Some calls have failed" in html and "no longer in the code" not in html
+        links = re.compile(r"/cron/runs/matching/\w+/\?schedule_id=[^\"]+")
+        assert len(links.findall(html)) == 2
+        assert links.findall(html) == links.findall(admin_client.get("/cron/tasks/").text)
+
+    def test_a_tasks_page_says_that_it_has_left_the_code(self, admin_client):
+        gone = make_schedule("gone", job="task:shop.gone", kind="manual", cron="")
+        assert "no longer in the code" in admin_client.get(gone.get_absolute_url()).text

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 from django.apps import apps
 from django.db import models
 from django.utils.text import capfirst
+from django.utils.translation import gettext as _
 
 from distcron_app.database import instances
 from distcron_app.database.connection import atomic, on_commit, other_alias
@@ -191,12 +192,14 @@ def differences(
     except LookupError:
         columns = []  # locks have no model
     fields = {field.name: field for field in columns}
+    labels = {"run": _("run"), "runs": _("runs"), "backfill": _("backfill")}
+    labels |= {field.name: str(field.verbose_name) for field in columns}
     # Mask the values again, because an entry may be older than the rule that makes one of them
     # secret.
     before, after = masked(before), masked(after)
     rows = (
         Difference(
-            capfirst(str(fields[name].verbose_name if name in fields else name.replace("_", " "))),
+            capfirst(labels.get(name, name.replace("_", " "))),
             _format_value(fields.get(name), before.get(name), place),
             _format_value(fields.get(name), after.get(name), place),
         )

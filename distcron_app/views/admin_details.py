@@ -14,9 +14,12 @@ from distcron_app.models import Attempt, Node, Run
 from distcron_app.operations.permissions import VIEW_OUTPUT
 from distcron_app.queries.history.runs import read_run
 from distcron_app.text.language import in_page_language
+from distcron_app.views.charting.run_line import run_line
 from distcron_app.views.lookups import run_not_found
 from distcron_app.views.nodes import node_row
 from distcron_app.views.runs import RunPage
+
+_VIEWING_VERBS = ("view", "change")
 
 
 @in_page_language()
@@ -47,7 +50,11 @@ def _of_run(page: RunPage, run_id: int) -> dict[str, Any]:
     if run is None:
         raise run_not_found(run_id)
     texts = [(_("output"), text.output)] if has_output and text else []
-    return page.details(run, attempts, text) | {"details_template": page.region, "texts": texts}
+    context = page.details(run, attempts, text) | {"details_template": page.region, "texts": texts}
+    # In the admin, attempts are objects of their own, which either permission lets a user view.
+    if not any(page.request.user.has_perm(f"distcron.{verb}_attempt") for verb in _VIEWING_VERBS):
+        context |= {"attempts": (), "attempts_chart": run_line(run, (), page.membership.now)}
+    return context
 
 
 def _of_attempt(attempt: Attempt) -> dict[str, Any]:

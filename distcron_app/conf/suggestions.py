@@ -8,6 +8,7 @@ a hint needs a known synonym, a missing or different unit, or a single typo.
 from __future__ import annotations
 
 import difflib
+import operator
 import re
 from collections.abc import Collection, Iterable
 
@@ -83,7 +84,12 @@ def close_names(text: str, names: Iterable[str]) -> list[str]:
 
     difflib's fixed cutoff would accept more differences in a longer name.
     """
-    as_long = [name for name in names if abs(len(name) - len(text)) <= 1]
-    return (
-        difflib.get_close_matches(text, as_long, cutoff=(len(text) - 1) / len(text)) if text else []
-    )
+    near = [name for name in names if _has_close_letters(text, name)]
+    return difflib.get_close_matches(text, near, cutoff=(len(text) - 1) / len(text)) if text else []
+
+
+def _has_close_letters(text: str, name: str) -> bool:
+    """Rule out one omitted and another added letter, which difflib rates like a replaced one."""
+    if len(text) != len(name):
+        return abs(len(text) - len(name)) == 1
+    return sorted(text) == sorted(name) or sum(map(operator.ne, text, name)) == 1

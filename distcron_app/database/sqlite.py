@@ -3,7 +3,7 @@
 Django begins a deferred transaction by default. Once it has read, its first write fails at once
 if another connection is writing, whatever the timeout, and a node writes all the time. So the
 default becomes IMMEDIATE. If a project chooses DEFERRED, distcron's own writes still wait, through
-``db.atomic()`` and ``reserving_writes()``.
+``database.connection.atomic()`` and ``reserving_writes()``.
 """
 
 from __future__ import annotations

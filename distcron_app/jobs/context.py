@@ -4,8 +4,8 @@ The job's thread shares the context with the thread that monitors its lease, so 
 thread-safe. In a worker process, threads started by a job inherit ``current_context()``; see
 ``inheritance``.
 
-This package cannot import the models, so the app supplies the query for a schedule's history at
-start-up.
+A context can also read its schedule's history. This package cannot import the models, so the app
+supplies that query at start-up.
 """
 
 from __future__ import annotations

@@ -3,8 +3,9 @@
 Only a node knows the code that it runs, so it stores these schedules in ``Node.unsynced``.
 ``queries.waiting.unsynced`` decides which of them are stalls.
 
-A date counts as defined only if its module spells it out, and does not compute it from the clock.
-Comparing two imports cannot show this, because nodes that start together compute the same "today".
+A date in a definition is compared only if its module spells it out, since the module could also
+compute it from the clock. Comparing two imports cannot tell the two apart, because nodes that start
+together compute the same "today".
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Normalization of schedule values to the form in which they are stored and compared.
 
-By default, a one-off waits instead of being skipped. The explicit choice is stored as
-``max_queued=0``, so all code that writes a schedule adds ``implied_limit()`` to its values.
+One value is implied by others. By default, a one-off that overlaps another run waits instead of
+being skipped. An explicit choice to skip it is stored as ``max_queued=0``, so all code that writes
+a schedule adds ``implied_limit()`` to its values.
 """
 
 from __future__ import annotations

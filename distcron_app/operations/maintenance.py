@@ -1,4 +1,4 @@
-"""Start and end maintenance mode, in which no node claims runs, or end a copied database's hold.
+"""Start and end maintenance mode, in which no node claims runs, and confirm a copied database.
 
 Each start adds a hold, and the mode lasts until the last hold ends, so a deploy script cannot cut
 short an operator's maintenance or another deploy's. Nodes read only the ``Maintenance`` row, which

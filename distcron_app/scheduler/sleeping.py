@@ -8,10 +8,10 @@ It claims and executes like any node. Once its next work is far enough away, it:
 
 Every wake-up is therefore either handled before step 2 or still in the pipe.
 
-The node stays awake while a deploy may be replacing another container. A stranger is a node that
-shares a queue with this one, but has no wake-up pipe on this host. Changes on the stranger's host
-wake only the stranger, and nothing notifies this node when the stranger stops and leaves that work
-behind.
+A stranger is a node that shares a queue with this one, but has no wake-up pipe on this host, such
+as the container that a deploy is replacing. Changes on the stranger's host wake only the stranger,
+and nothing notifies this node when the stranger stops and leaves that work behind. The node
+therefore stays awake while such a deploy may be under way.
 
 A change that is not timed reaches a sleeping node as a wake-up. For each kind of timed work, a
 function in ``WORK`` returns the earliest time, which may be in the past, or None. It errs on the

@@ -1,9 +1,9 @@
 """Reset PostgreSQL sessions, with psycopg or psycopg2.
 
-Once a custom setting, such as ``app.tenant``, has been assigned, even in a transaction that rolls
-back, it reads as "" instead of NULL until the session ends. The server does not list these
-settings, so they are found in the text of statements and of stored functions. A false match only
-costs a new connection.
+A custom setting, such as ``app.tenant``, cannot be reset. Once it has been assigned, even in a
+transaction that rolls back, it reads as "" instead of NULL until the session ends. The server does
+not list these settings, so they are found in the text of statements and of stored functions. A
+false match only costs a new connection.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Store the output, progress and checkpoints of runs and attempts, without changing a state.
 
-``tokens`` maps run ids to (fencing token, owner token). Runs that are no longer running with those
-tokens are ignored.
+The functions for running runs take ``tokens``, which maps run ids to (fencing token, owner token).
+They ignore the runs that are no longer running with those tokens.
 """
 
 from __future__ import annotations

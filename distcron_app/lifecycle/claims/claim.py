@@ -1,8 +1,8 @@
-"""Claim due schedules.
+"""Claim due schedules, and record the scheduled times that they skip.
 
-A misfire is marked if it loses work although none of the user's policies asked for that, and then
-raises an alert. The mark is set when the run is skipped, so later edits do not change it, and the
-misfires that early releases stored have none.
+A misfire is marked as missed if it loses work although none of the user's policies asked for that,
+and then raises an alert. The mark is set when the run is skipped, so later edits do not change it,
+and the misfires that early releases stored have none.
 """
 
 from __future__ import annotations

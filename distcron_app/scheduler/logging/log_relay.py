@@ -1,8 +1,8 @@
 """Put pipes in the place of a node's standard output and error, and relay them to ``LogWriter``.
 
 The workers inherit the pipes, which are always read. So no write to a standard stream blocks or
-fails in any process of the node, whatever happens to the real streams. A thread writes to those, so
-that a full disk or an unread pipe cannot stop the node.
+fails in any process of the node, whatever happens to the real streams. ``LogWriter`` writes to the
+real streams in a thread, so that a full disk or an unread pipe cannot stop the node.
 """
 
 from __future__ import annotations

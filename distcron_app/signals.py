@@ -28,15 +28,6 @@ run_lost = Signal()
 node_dead = Signal()
 schedule_paused = Signal()
 
-# The rest are internal. They go from ``locks`` to ``jobs``, which do not import each other.
-# Sent in the thread that leaves a ``lock()`` block whose lock was lost.
-lock_lost = Signal()
-# Sent in the thread whose call is skipped, because its ``lock(busy="skip")`` is taken.
-lock_skipped = Signal()
-# Sent in the thread that leaves a block whose database lock must stay held. A receiver returns True
-# if that thread works for a job.
-hold_outlasts_block = Signal()
-
 
 def emit(signal: Signal, **kwargs: Any) -> None:
     """Send ``signal``. Exceptions from receivers are logged, not raised."""

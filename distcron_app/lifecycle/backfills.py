@@ -16,10 +16,11 @@ from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.rowlocks import first_unlocked
 from distcron_app.lifecycle.cancel import request_cancel
 from distcron_app.lifecycle.history.pruning_sql import among
+from distcron_app.lifecycle.policies.admission import new_run
 from distcron_app.lifecycle.policies.overlap import OpenRuns
 from distcron_app.models import Backfill, BackfillQuerySet, Run, Schedule
 from distcron_app.models.relations import has_relations, unprotected
-from distcron_app.models.runs import new_run, unindexed
+from distcron_app.models.runs import unindexed
 
 _CHUNK = 500  # rows per statement
 # The minimum gap between the due times of a backfill's runs. Without a rate limit, it keeps them in

@@ -22,7 +22,7 @@ from distcron_app.database.text_matching import ExactText
 from distcron_app.jobs.execution.results import exact_text
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.policies import catching_up
-from distcron_app.lifecycle.policies.admission import admit, uncount
+from distcron_app.lifecycle.policies.admission import admit, new_run, uncount
 from distcron_app.lifecycle.policies.overlap import (
     BY_POLICY,
     OVERLAP_FIELDS,
@@ -36,7 +36,7 @@ from distcron_app.lifecycle.policies.overlap import (
 )
 from distcron_app.lifecycle.types import Finished
 from distcron_app.models import ChainLink, ChainStart, Run, Schedule
-from distcron_app.models.runs import IS_JITTER_PENDING, new_run
+from distcron_app.models.runs import IS_JITTER_PENDING
 from distcron_app.models.schedule_fields import PAUSE_FIELDS
 
 # This limit ends endless chains. Validation rejects cycles, but links that were written without

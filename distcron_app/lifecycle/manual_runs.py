@@ -19,6 +19,7 @@ from distcron_app.database.plans import IndexCondition, SortedExact
 from distcron_app.errors import ScheduleBusy
 from distcron_app.lifecycle.attempts.output import store_attempts
 from distcron_app.lifecycle.attempts.ownership import requeue
+from distcron_app.lifecycle.policies.admission import new_run
 from distcron_app.lifecycle.policies.overlap import (
     Scope,
     ScopeIndex,
@@ -28,7 +29,6 @@ from distcron_app.lifecycle.policies.overlap import (
     overlap_action,
 )
 from distcron_app.models import Attempt, Run, Schedule, ended_attempt
-from distcron_app.models.runs import new_run
 from distcron_app.models.schedules import request_environment
 
 # If other runs block a new manual run, the error names one of them. At least this many queued runs

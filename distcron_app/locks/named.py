@@ -245,7 +245,7 @@ class NamedLock:
                 if self.busy == "raise":
                     raise
                 logger.info("lock_busy name=%r holder=%r skipped=1", self.name, error.holder)
-                signals.lock_skipped.send(sender=None)
+                lock_signals.lock_skipped.send(sender=None)
                 return None  # type: ignore[return-value]
             try:
                 return function(*args, **kwargs)
@@ -353,7 +353,7 @@ class NamedLock:
             timer = threading.Timer(held._hold_left_ms() / 1000, successor._release_now)
             # A fresh node waits for a job's process to exit, so at the default level, the hold
             # would keep the run active and could make it time out.
-            answers = signals.hold_outlasts_block.send(sender=None)
+            answers = lock_signals.hold_outlasts_block.send(sender=None)
             is_job = self.level == STANDARD and any(answer for _receiver, answer in answers)
             timer.name, timer.daemon = "distcron-lock-hold", is_job or not self.hold_at_least
             timer.start()
@@ -373,7 +373,7 @@ class NamedLock:
         held._backend.disconnect_if_idle()
         if held.lost:
             logger.warning("lock_left_after_loss name=%r cause=%r", held.name, held.cause)
-            signals.lock_lost.send(sender=None)
+            lock_signals.lock_lost.send(sender=None)
 
 
 class _Renewer:

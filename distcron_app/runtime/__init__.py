@@ -1,1 +1,1 @@
-"""How distcron uses the interpreter: imports on first use, and guarded private APIs."""
+"""How distcron's code is wired: imports on first use, private APIs and internal signals."""

@@ -122,7 +122,7 @@ def _overrides_need_site_language() -> bool:
 
 @functools.cache
 def _has_overrides(*folders: str) -> bool:
-    others = (app for app in apps.get_app_configs() if app.name != __package__)
+    others = (app for app in apps.get_app_configs() if app.name != "distcron_app")
     roots = (*folders, *(f"{app.path}/templates" for app in others))
     return any(Path(root, "distcron_app").is_dir() for root in roots)
 

@@ -18,7 +18,7 @@ from distcron_app.conf import Config
 from distcron_app.jobs.definitions import Options
 from distcron_app.management.cli import exits
 from distcron_app.management.cli.subcommands.schema import document_schemas
-from distcron_app.scheduler.logging import console
+from distcron_app.scheduler.logging import console, event_text
 from distcron_app.views.api import openapi
 
 PACKAGE = Path(distcron_app.__file__).parent
@@ -211,6 +211,7 @@ def routes():
 def events():
     for _name, reporter in inspect.getmembers(console, inspect.isclass):
         yield from (f"event {name[4:]}" for name in dir(reporter) if name.startswith("_on_"))
+    yield from (f"event {name}" for name in event_text._MESSAGES | event_text._SCHEDULE_MESSAGES)
 
 
 def identifiers():

@@ -229,7 +229,7 @@ def test_compose_allows_prometheus() -> None:
     (secret,) = COMPOSE["services"]["prometheus"]["secrets"]
     assert job["authorization"]["credentials_file"] == f"/run/secrets/{secret}"
     token = variable("docker/.env.example", COMPOSE["secrets"][secret]["environment"])
-    assert consistency_errors(Config(metrics_token=token)) == []
+    assert list(consistency_errors(Config(metrics_token=token))) == []
 
 
 def test_kubernetes_allows_prometheus() -> None:
@@ -243,7 +243,7 @@ def test_kubernetes_allows_prometheus() -> None:
     selected = yaml.safe_load((folder / "network.yaml").read_text())["spec"]["podSelector"]
     assert selected["matchLabels"].items() <= service["spec"]["selector"].items()
     token = variable("kubernetes/secret.env.example", "DISTCRON_METRICS_TOKEN")
-    assert consistency_errors(Config(metrics_token=token)) == []
+    assert list(consistency_errors(Config(metrics_token=token))) == []
 
 
 def test_compose_builds_the_image_for_each_service_that_has_it() -> None:

@@ -10,7 +10,7 @@ from typing import Any
 from distcron_app.database.sqlite_turns import measured_runs
 from distcron_app.jobs.context import current_context
 from distcron_app.jobs.output.capture import write
-from distcron_app.signals import hold_outlasts_block, lock_lost, lock_skipped
+from distcron_app.runtime.lock_signals import hold_outlasts_block, lock_lost, lock_skipped
 
 LOCK_LOST = "lock_lost"
 LOCK_SKIPPED = "lock_skipped"

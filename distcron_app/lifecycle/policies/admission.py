@@ -112,3 +112,17 @@ def uncount(skipped: Iterable[Run], now: datetime) -> None:
             if schedule.next_run_at is not None:
                 schedule.reactivate()
     update_instances(schedules, COUNT_FIELDS)
+
+
+def new_run(schedule: Schedule, **fields: Any) -> Run:
+    """Return an unsaved, queued run with the values that it copies from its schedule."""
+    return Run(
+        schedule=schedule,
+        schedule_name=schedule.name,
+        job=schedule.job,
+        delivery=schedule.delivery,
+        queue=schedule.queue,
+        priority=schedule.priority,
+        state=Run.State.QUEUED,
+        **fields,
+    )

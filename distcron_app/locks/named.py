@@ -44,9 +44,9 @@ from distcron_app.platforms import after_fork
 from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
-    from distcron_app import signals
+    from distcron_app.runtime import lock_signals
 else:
-    signals = deferred("distcron_app.signals")
+    lock_signals = deferred("distcron_app.runtime.lock_signals")
 
 logger = logging.getLogger("distcron.locks")
 

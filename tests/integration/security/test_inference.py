@@ -7,6 +7,7 @@ import time
 from itertools import zip_longest
 
 import pytest
+from django.core import signing
 
 from distcron_app import job
 from distcron_app.clock import Clock
@@ -30,10 +31,18 @@ pytestmark = pytest.mark.django_db
 SECRETS = ("hunter22", "zebra-crossing-7")
 # CSRF tokens, idempotency keys, row versions, times from a running clock, and ETags of those.
 VOLATILE = re.compile(
+    r':\w{6}:[\w-]{43}(?=")|'  # the time and signature of a signed value, but not its content
     r'name="(csrfmiddlewaretoken|idempotency_key|seen_version)" value="\w+"|\b\d+(\.\d+)? m?s\b'
     r'|"(ttl|age|ping)_ms": [\d.]+|<(meter|progress)[^>]*>|data-dc-etag="[^"]*"|"etag": \S+'
     r'|"distcron-relative">[^<]*'
 )
+SHOWN = re.compile(r'name="shown" value="([^"]+)"')
+
+
+def without_versions(field):
+    """Return what a confirmation carries, without the rows' versions."""
+    subjects = signing.loads(field[1], salt="distcron.shown")
+    return str({name: re.sub(r" \d+$", "", state) for name, state in subjects.items()})
 
 
 @job(name="tests.copy_ledger", secret=["card"])
@@ -64,7 +73,7 @@ def read(client, urls):
     for url in urls:
         response = client.get(url)
         assert response.status_code == 200, url
-        pages[url] = VOLATILE.sub("", response.getvalue().decode())
+        pages[url] = VOLATILE.sub("", SHOWN.sub(without_versions, response.getvalue().decode()))
     return pages
 
 

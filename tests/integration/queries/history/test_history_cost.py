@@ -30,7 +30,9 @@ LIMITS = (
 # In the short history, a page may not be full yet.
 SLACK_ROWS = 500
 # These may read all failures or retries, or all runs of one schedule, but no others.
-PARTLY_BOUNDED = r"=failed|schedule=\S+&state|since=\S+&schedule|/runs/failing/$|/attempt/$"
+PARTLY_BOUNDED = r"=failed|schedule=\S+&state|since=\S+&schedule|/attempt/$"
+# A failed run's details, in the dashboard and in the admin, say how often its error has recurred.
+PARTLY_BOUNDED += r"|/runs/failing/$|/run/failing/change/$"
 if connection.vendor == "postgresql":
     # It finds the failing schedules in the index of failures.
     PARTLY_BOUNDED += r"|^/cron/$|dashboard|/health|metrics|scrape"

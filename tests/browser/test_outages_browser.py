@@ -40,7 +40,8 @@ class Site:
             with urlopen(f"{self.url}{path}", timeout=20) as answer:
                 return int(answer.status)
         except HTTPError as error:
-            return error.code
+            with error:
+                return error.code
 
 
 @pytest.fixture(scope="module")

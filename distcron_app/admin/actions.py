@@ -40,7 +40,7 @@ from distcron_app.operations import actions
 from distcron_app.operations.actor import InvalidInput
 from distcron_app.operations.batches import Batch, parse_ids
 from distcron_app.operations.selections import select_schedules
-from distcron_app.views.actions.flow import BatchConfirmation, Subjects, states_of
+from distcron_app.views.actions.flow import BatchConfirmation, Subjects
 from distcron_app.views.actions.results import (
     change_schedules,
     why_unchanged,
@@ -180,7 +180,7 @@ class AdminAction(BatchConfirmation):
         return self.own_refusals() | denied
 
     def subjects(self) -> Subjects:
-        return states_of(self.schedules[:_MAX_LISTED_SCHEDULES])
+        return self.schedule_subjects(self.schedules[:_MAX_LISTED_SCHEDULES])
 
     # --- the flow ---
 

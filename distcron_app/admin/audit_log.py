@@ -5,12 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
-from django.apps import apps
 from django.contrib import admin
 from django.contrib.admin.utils import unquote
 from django.contrib.admin.views.main import PAGE_VAR, ChangeList
 from django.core.exceptions import PermissionDenied
-from django.db import models
 from django.http import HttpRequest, HttpResponse
 from django.template.response import TemplateResponse
 from django.utils import timezone
@@ -23,6 +21,7 @@ from distcron_app.admin.navigation import DashboardLinksMixin
 from distcron_app.admin.permissions import AnyAdmin
 from distcron_app.admin.read_only import CappedPaginator, LargeTableMixin
 from distcron_app.models import AuditEntry
+from distcron_app.models.audit import model_of
 from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
@@ -102,17 +101,17 @@ class AuditEntryAdmin(DashboardLinksMixin, LargeTableMixin, base.ModelAdmin):
 
     @admin.display(description=gettext_lazy("object type"))
     def type_shown(self, entry: AuditEntry) -> str:
-        model = _model_of(entry)
+        model = model_of(entry.object_type)
         return entry.object_type if model is None else str(model._meta.verbose_name)
 
     @admin.display(description=gettext_lazy("object"))
     def object_shown(self, entry: AuditEntry) -> str:
-        model = _model_of(entry)
+        model = model_of(entry.object_type)
         may_exist = bool(entry.object_id) and entry.verb != "delete"
         if model is None or not may_exist:
-            return entry.object_label
+            return entry.shown_label
         row = model(pk=model._meta.pk.to_python(entry.object_id))
-        return display.link(row, entry.object_label, site=self.admin_site.name)
+        return display.link(row, entry.shown_label, site=self.admin_site.name)
 
     @admin.display(description=gettext_lazy("changes"))
     def difference(self, entry: AuditEntry) -> str:
@@ -123,14 +122,6 @@ class AuditEntryAdmin(DashboardLinksMixin, LargeTableMixin, base.ModelAdmin):
     @admin.display(description=gettext_lazy("changes"))
     def differences_shown(self, entry: AuditEntry) -> str:
         return _render_changes(entry)
-
-
-def _model_of(entry: AuditEntry) -> type[models.Model] | None:
-    """Return the model of the entry's object, or None for a lock, which has no model."""
-    try:
-        return apps.get_model("distcron", entry.object_type)
-    except LookupError:
-        return None
 
 
 def _with_changes(entries: Iterable[Any]) -> Iterable[Any]:
@@ -144,9 +135,7 @@ def _with_changes(entries: Iterable[Any]) -> Iterable[Any]:
 def _render_changes(entry: AuditEntry) -> str:
     """Render the changed fields and recorded details as a definition list, or else a dash."""
     changes = getattr(entry, "changes", None) or change_queries.read_changes([entry])[entry.pk]
-    # The entry of a backfill belongs to its schedule, but has the fields of the backfill.
-    kind = "backfill" if entry.verb == "backfill" else entry.object_type
-    differences = changes.differences(timezone.get_current_timezone(), kind)
+    differences = changes.differences(timezone.get_current_timezone(), entry.fields_type)
     rows = [
         (field, before and format_html("<del>{}</del> → ", _marked(before)), _marked(after) or "–")
         for field, before, after in differences

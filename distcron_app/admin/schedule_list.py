@@ -17,6 +17,7 @@ from django.core.exceptions import PermissionDenied
 from django.db.models import F, OrderBy, QuerySet
 from django.http import HttpRequest, HttpResponse
 from django.http.response import HttpResponseBase
+from django.template.response import TemplateResponse
 from django.utils import timezone
 from django.utils.html import format_html, format_html_join
 from django.utils.http import urlencode
@@ -29,7 +30,7 @@ from distcron_app.admin import base, display, filters
 from distcron_app.admin.audit_log import AuditHistoryMixin
 from distcron_app.admin.lookups import OfferedChangeList
 from distcron_app.admin.navigation import DashboardLinksMixin
-from distcron_app.models import Run, Schedule
+from distcron_app.models import Maintenance, Run, Schedule
 from distcron_app.models.schedule_fields import SEARCHED_FIELDS
 from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.runtime.lazy import deferred
@@ -72,6 +73,7 @@ class _ScheduleListRow:
     failures: int
     is_failing: bool
     has_lost_parent: bool
+    maintenance: Maintenance | None
     actions: Sequence[type[AdminAction]]
     may_view_runs: bool
     dashboard_url: str
@@ -119,6 +121,7 @@ class ScheduleChangeList(OfferedChangeList):
         failing = set(Schedule.objects.filter(pk__in=ids).failing().values_list("pk", flat=True))
         histories = schedule_rows.read_rows(schedules, self.root_queryset)
         lost = lost_parents.lost_parents_of(schedules)
+        maintenance = Maintenance.objects.on().first()
         with_buttons = [] if self.is_popup else schedules
         offered = schedule_actions.offered_actions(self.model_admin, request, with_buttons)
         for schedule, history in zip(schedules, histories, strict=True):
@@ -127,6 +130,7 @@ class ScheduleChangeList(OfferedChangeList):
                 failures=failures.get(schedule.pk, 0),
                 is_failing=schedule.pk in failing,
                 has_lost_parent=schedule.pk in lost,
+                maintenance=maintenance,
                 actions=offered.get(schedule.pk, ()),
                 dashboard_url=""
                 if self.is_popup
@@ -279,6 +283,8 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, base.ModelAdmin)
         at = schedule_queries.next_effective_run(schedule)
         is_elsewhere = schedule.timezone != timezone.get_current_timezone_name()
         time = display.instant(at, display.display_zone(schedule), has_zone=is_elsewhere)
+        if at and row and row.maintenance and row.maintenance.holds(at):
+            time = _("Held by maintenance mode.")
         if schedule.state == Schedule.State.ACTIVE:
             return time
         reason = translate_reason(schedule.state_reason)
@@ -389,11 +395,23 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, base.ModelAdmin)
     @admin.action(description=gettext_lazy("Export"), permissions=["view"])
     def export_selected(self, request: HttpRequest, chosen: QuerySet[Schedule]) -> HttpResponse:
         """Return a file for ``schedulerctl import``, with secrets masked."""
-        schedules = [each for each in chosen.select_related("calendar") if not each.is_in_code]
+        schedules = list(chosen.select_related("calendar"))
         # Refuse the whole export if the user may not view one of the schedules. A file that
         # silently lacked some could be mistaken for a complete one.
         if not all(self.has_view_or_change_permission(request, each) for each in schedules):
             raise PermissionDenied
+        in_code = [each for each in schedules if each.is_in_code]
+        schedules = [each for each in schedules if not each.is_in_code]
+        data = request.POST or request.GET
+        if in_code and "partial" not in data:
+            context = {
+                **base.page_context(self, request, _("Export")),
+                "in_code": in_code,
+                "others": len(schedules),
+                "selection": list(data.lists()),
+                "list_url": display.admin_url(Schedule, "changelist", site=self.admin_site.name),
+            }
+            return TemplateResponse(request, "admin/distcron/schedule/export.html", context)
         document = {
             "version": documents.VERSION,
             **documents.export_document(

@@ -163,30 +163,13 @@ class RunNowForm(ActionForm):
 
 
 class RetryForm(ActionForm):
-    """The options of a retry.
+    """The options of a retry. ``use_current`` chooses the schedule's current job and arguments."""
 
-    ``changed`` is the run's schedule if its job or arguments now differ from the run's. The user
-    can then choose the current ones. In that case, ``use_current`` posts the schedule version that
-    the page showed, and the form is invalid if the schedule has been edited again.
-    """
-
-    use_current = forms.IntegerField(required=False)
-
-    def __init__(self, *args: Any, changed: Schedule | None, **kwargs: Any) -> None:
-        self._changed = changed
-        super().__init__(*args, **kwargs)
+    use_current = forms.BooleanField(required=False)
 
     def visible_fields(self) -> list[forms.BoundField]:
         """Omit ``use_current``, which the page renders together with the arguments."""
         return [self["reason"]]
-
-    def clean(self) -> None:
-        version = self.cleaned_data.get("use_current")
-        is_stale = self._changed is None or version != self._changed.version
-        if "use_current" in self.errors or (version is not None and is_stale):
-            raise ValidationError(
-                _("The schedule has changed since this page was loaded. Check the arguments again.")
-            )
 
 
 class ForcibleCancelForm(ActionForm):

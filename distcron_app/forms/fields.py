@@ -20,7 +20,7 @@ from distcron_app.jobs import registry
 from distcron_app.models import Schedule
 from distcron_app.models.schedule_validation import TaskRefused, check_run_arguments
 from distcron_app.parsing import fields as parsed
-from distcron_app.parsing.instants import MAX_DATETIME_LENGTH, read_end, read_instant, read_relative
+from distcron_app.parsing.instants import MAX_DATETIME_LENGTH, read_end, read_instant, read_until
 from distcron_app.text.language import gettext_lazy as _
 from distcron_app.timetable.text.phrases import DAY_END, DAY_START
 
@@ -163,7 +163,7 @@ class UntilField(_Zoned, PickedDateTimeField):
     def clean(self, value: Any) -> datetime | None:
         if of_day := time_alone(value):
             try:
-                return read_relative(of_day, self.zone, now=database_now(), direction=1)
+                return read_until(of_day, self.zone, now=database_now())
             except ValueError as error:
                 raise ValidationError(str(error)) from error
         with timezone.override(self.zone):

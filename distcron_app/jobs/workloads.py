@@ -44,6 +44,8 @@ class Workload:
     already_paused: StrOrPromise
     not_paused: StrOrPromise
     while_paused: StrOrPromise
+    retry_while_paused: StrOrPromise
+    retry_effects: StrOrPromise
     defined_in_code: StrOrPromise
     # Takes "key" and "place".
     delete_in_code: StrOrPromise
@@ -73,6 +75,12 @@ SCHEDULES = Workload(
     already_paused=_("The schedule is already paused."),
     not_paused=_("The schedule is not paused, so there is nothing to resume."),
     while_paused=_("No scheduled runs start until the schedule is resumed."),
+    retry_while_paused=_("The schedule is paused, but this run will still start."),
+    retry_effects=_(
+        "Each run gets one more attempt with its original arguments, even if its schedule is "
+        "paused. The schedule's concurrency limit applies. Until the retries finish, new scheduled "
+        "runs follow its overlap policy."
+    ),
     defined_in_code=_("This schedule is defined in code. Remove it there, or pause it."),
     delete_in_code=_("schedule %(key)r: defined in code (%(place)s). Remove it there first."),
     changed=ngettext_lazy("%d schedule changed.", "%d schedules changed."),
@@ -91,6 +99,11 @@ TASKS = Workload(
     already_paused=_("The task is already paused."),
     not_paused=_("The task is not paused."),
     while_paused=_("Waiting runs are held until the task is resumed."),
+    retry_while_paused=_("The task is paused, but this call will still start."),
+    retry_effects=_(
+        "Each call gets one more attempt with its original arguments, even if its task is paused. "
+        "The task's concurrency limit applies."
+    ),
     defined_in_code=_("This task is defined in code. Remove it there, or pause it."),
     delete_in_code=_("task %(key)r: defined in code (%(place)s). Remove it there first."),
     deletion_note=_("Deleting a task cancels its waiting runs."),
@@ -107,6 +120,11 @@ def in_use() -> list[Workload]:
 def workload_of(job: str) -> Workload:
     """Return the workload of the job with this name."""
     return TASKS if is_task_job(job) else SCHEDULES
+
+
+def has_left_code(job: str) -> bool:
+    """Return whether the job is that of a task that the code no longer has."""
+    return is_task_job(job) and not registry.task_source(job)
 
 
 def workload_of_trigger(trigger: str) -> Workload:

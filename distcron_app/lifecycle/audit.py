@@ -13,15 +13,19 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from django.apps import apps
 from django.db import models
+from django.utils import translation
 from django.utils.text import capfirst
 from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
 
 from distcron_app.database import instances
 from distcron_app.database.connection import atomic, on_commit, other_alias
 from distcron_app.database.exact_json import same_value
 from distcron_app.database.tenants import refuse_tenant_user
 from distcron_app.jobs import registry
-from distcron_app.models import EDITABLE_FIELDS, AuditEntry, Schedule
+from distcron_app.models import EDITABLE_FIELDS, AuditEntry, Maintenance, Run, Schedule
+from distcron_app.models.audit import model_of
+from distcron_app.models.node_controls import NodePause
 from distcron_app.models.wakeups import wake_host_on_commit
 
 if TYPE_CHECKING:
@@ -35,6 +39,27 @@ Via = Literal["admin", "dashboard", "cli", "api", "scheduler", "code"]
 # Fields that are left out of an entry's changes, because they would repeat its actor and time.
 _BOOKKEEPING = frozenset({"state_by", "state_at"})
 _MAX_VALUE_LENGTH = 200
+# The labels of the details that are not fields.
+_LABELS = {
+    "after_attempt": gettext_lazy("after attempt"),
+    "asked": gettext_lazy("asked to stop"),
+    "backfill": gettext_lazy("backfill"),
+    "cancelled": gettext_lazy("cancelled"),
+    "deleted": gettext_lazy("deleted"),
+    "drain_seconds": gettext_lazy("drain period (seconds)"),
+    "failure": gettext_lazy("error type"),
+    "holds": gettext_lazy("maintenance periods"),
+    "keys": gettext_lazy("keys"),
+    "lock": gettext_lazy("lock"),
+    "lost": gettext_lazy("lost"),
+    "outcome": gettext_lazy("outcome"),
+    "recipients": gettext_lazy("recipients"),
+    "requeued": gettext_lazy("queued again"),
+    "run": gettext_lazy("run"),
+    "runs": gettext_lazy("runs"),
+    "target": gettext_lazy("command, program or task"),
+    "environment": gettext_lazy("environment"),
+}
 _PLAIN = frozenset({str, int, bool, dict, type(None)})
 
 
@@ -187,19 +212,16 @@ def differences(
     object_type: str = "schedule",
 ) -> list[Difference]:
     """Return the changed fields in the active language, with times in the zone ``place``."""
-    try:
-        columns = apps.get_model("distcron", object_type)._meta.concrete_fields
-    except LookupError:
-        columns = []  # locks have no model
-    fields = {field.name: field for field in columns}
-    labels = {"run": _("run"), "runs": _("runs"), "backfill": _("backfill")}
-    labels |= {field.name: str(field.verbose_name) for field in columns}
+    # An action's options are named like the fields of the rows that it writes.
+    sources: list[Any] = [NodePause, Run, *filter(None, [model_of(object_type)])]
+    fields = {field.name: field for model in sources for field in model._meta.concrete_fields}
+    labels = {name: field.verbose_name for name, field in fields.items()} | _LABELS
     # Mask the values again, because an entry may be older than the rule that makes one of them
     # secret.
     before, after = masked(before), masked(after)
     rows = (
         Difference(
-            capfirst(labels.get(name, name.replace("_", " "))),
+            capfirst(str(labels.get(name, name.replace("_", " ")))),
             _format_value(fields.get(name), before.get(name), place),
             _format_value(fields.get(name), after.get(name), place),
         )
@@ -211,6 +233,8 @@ def differences(
 def _format_value(field: Any, value: Any, zone: tzinfo) -> str:
     if value in (None, "", {}, []):
         return ""
+    if isinstance(value, bool):
+        return _("yes") if value else _("no")
     if field is not None and field.flatchoices:
         return str(dict(field.flatchoices).get(value, value))
     if isinstance(field, models.DateTimeField):
@@ -236,11 +260,34 @@ def entries_matching(
     if pk.isdigit():
         entries = entries.filter(object_type=kind, object_id=pk)
     elif target:
-        entries = entries.filter(object_label__icontains=target)
+        entries = entries.filter(label_contains(target))
     if actor:
         entries = entries.filter(actor__icontains=actor)
     exact = {"verb": verb, "via": via, "at__gte": since, "at__lte": until}
     return entries.filter(**{name: value for name, value in exact.items() if value})
+
+
+def existing(entries: Sequence[AuditEntry]) -> list[AuditEntry]:
+    """Return the entries whose object still exists, with one query for each type."""
+    found = set()
+    for kind in {entry.object_type for entry in entries}:
+        ids = [each.object_id for each in entries if each.object_type == kind and each.object_id]
+        if model := model_of(kind):
+            rows = model._default_manager.filter(pk__in=ids).values_list("pk", flat=True)
+            found |= {(kind, str(pk)) for pk in rows}
+    return [entry for entry in entries if (entry.object_type, entry.object_id) in found]
+
+
+def label_contains(text: str) -> models.Q:
+    """Match the entries whose ``shown_label`` has the text, in English or the active language."""
+    kinds = set()
+    for language in (None, translation.get_language()):
+        with translation.override(language):
+            for model in apps.get_app_config("distcron").get_models():
+                if text.lower() in str(model._meta.verbose_name_plural).lower():
+                    kinds.add(model._meta.model_name)
+    is_unnamed = models.Q(object_id="") | models.Q(object_type="maintenance")
+    return models.Q(object_label__icontains=text) | models.Q(is_unnamed, object_type__in=kinds)
 
 
 def _log_message(entry: AuditEntry) -> str:
@@ -256,10 +303,13 @@ def _log_message(entry: AuditEntry) -> str:
 def _object_columns(target: models.Model | type[models.Model] | str) -> dict[str, str]:
     if isinstance(target, str):
         return {"object_type": "lock", "object_id": target[:40], "object_label": target[:200]}
-    if isinstance(target, type):
-        pk, label = "", str(target._meta.verbose_name_plural)
+    if isinstance(target, type | Maintenance):
+        # Store the English name, so that an entry is the same whichever language its user had.
+        with translation.override(None):
+            label = str(target._meta.verbose_name_plural)
     else:
-        pk, label = str(target.pk), str(target)[:200]
+        label = str(target)[:200]
+    pk = "" if isinstance(target, type) else str(target.pk)
     return {"object_type": target._meta.model_name or "", "object_id": pk, "object_label": label}
 
 

@@ -130,11 +130,11 @@ def queue_retries(
 ) -> dict[int, Run | ScheduleBusy]:
     """Queue one more attempt of each of these distinct runs, at a user's request.
 
-    This does not reset the retry limit. Omit a run that is not failed, cancelled or lost, that
+    This does not reset the retry limit. Omit a run that is not ``retryable()``, that
     ended after ``ended_by``, or whose schedule was deleted. A run at the concurrency limit gets a
     ScheduleBusy instead, unless ``behind`` is set.
     """
-    retryable = Run.objects.filter(state__in=Run.RETRYABLE_STATES).order_by("pk")
+    retryable = Run.objects.retryable().order_by("pk")
     keys = dict(retryable.filter(pk__in=run_ids).values_list("pk", "concurrency_key"))
     with atomic():
         lock_scopes(keys.values(), wait=True)
@@ -204,7 +204,7 @@ def _keep_attempts(runs: Collection[Run], now: datetime) -> None:
 
 
 def _reset(run: Run, requested_in: str | None, due_at: datetime) -> None:
-    if run.workload.has_calls and run.attempt == 0 and run.due_at > due_at:
+    if run.is_deferred_beyond(due_at):
         run.reason = Run.Reason.DEFERRED  # The task was cancelled before its ``run_after``.
     else:
         run.reason = Run.Reason.AGAIN

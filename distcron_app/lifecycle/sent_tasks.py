@@ -16,6 +16,7 @@ from distcron_app.lifecycle.attempts.output import store_output, store_problems
 from distcron_app.lifecycle.attempts.ownership import lock_owned, tokens_of
 from distcron_app.lifecycle.chains import queue_followers
 from distcron_app.lifecycle.repairs.interruptions import report_interrupted
+from distcron_app.lifecycle.task_runs import with_result_id
 from distcron_app.lifecycle.types import Finished
 from distcron_app.models import Run, RunOutput
 
@@ -51,11 +52,7 @@ def finish_sent(report: Finished) -> FinishResult | None:
             return None
         rows = Run.objects.filter(pk=pk)
         if report.state != Run.State.LOST:
-            # ``result`` still holds the reference to the sent task. Clear it, or the run would keep
-            # it if it is retried.
-            rows.update(result=None)
-            output = RunOutput.objects.filter(run=pk).values_list("output", flat=True).first()
-            return finish([report._replace(output=(output or "") + report.output)])
+            return finish([report._replace(output=_take_over(pk) + report.output)])
         rows.update(
             state=report.state,
             reason=report.reason,
@@ -65,3 +62,19 @@ def finish_sent(report: Finished) -> FinishResult | None:
         )
         report_interrupted(list(rows), ())
         return FinishResult(accepted=frozenset({pk}), followers_skipped=queue_followers([pk]))
+
+
+def _take_over(run_id: int) -> str:
+    """Replace the run's reference to its task with a link, and return the output of both.
+
+    Only a task on distcron's own backend has a run to link to. The reference must go, or the run
+    would keep it as its result if it is retried.
+    """
+    rows = Run.objects.filter(pk=run_id)
+    result, details, output = rows.values_list("result", "details", "text__output").get()
+    sent = SentTask.from_result(result)
+    task = with_result_id(sent and sent.task_id).values_list("pk", "text__output")
+    for pk, task_output in task:
+        details, output = (details or {}) | {Run.TASK_RUN: pk}, (output or "") + (task_output or "")
+    rows.update(result=None, details=details)
+    return output or ""

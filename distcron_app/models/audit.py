@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from django.apps import apps
 from django.conf import settings
 from django.db import models
 from django.utils.translation import pgettext_lazy
@@ -82,6 +83,18 @@ class AuditEntry(PrimaryModel):
     def __str__(self) -> str:
         return f"{self.actor}: {self.get_verb_display()} {self.object_label}"
 
+    @property
+    def shown_label(self) -> str:
+        """Return the object's name. An object without one is named in the active language."""
+        is_unnamed = not self.object_id or self.object_type == "maintenance"
+        model = model_of(self.object_type) if is_unnamed else None
+        return str(model._meta.verbose_name_plural) if model else self.object_label
+
+    @property
+    def fields_type(self) -> str:
+        """Return the type whose fields the entry has. A backfill's entry names its schedule."""
+        return "backfill" if self.verb == self.Verb.BACKFILL else self.object_type
+
     def save(self, *args: Any, **options: Any) -> None:
         """Save the entry, or raise PermissionDenied for the user of a tenant.
 
@@ -91,3 +104,8 @@ class AuditEntry(PrimaryModel):
         if self.user_id is not None:
             refuse_tenant_user()
         super().save(*args, **options)
+
+
+def model_of(object_type: str) -> type[models.Model] | None:
+    """Return the model of an entry's object, or None for a lock."""
+    return apps.all_models["distcron"].get(object_type)

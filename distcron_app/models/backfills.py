@@ -44,6 +44,11 @@ class BackfillProgress:
         return self.total - self.open
 
     @property
+    def failed(self) -> int:
+        """Return how many runs have failed or were lost."""
+        return self.states.get("failed", 0) + self.states.get("lost", 0)
+
+    @property
     def pruned(self) -> int:
         """Return how many runs were deleted from the history."""
         return max(0, self.total - sum(self.states.values()))
@@ -180,6 +185,12 @@ class Backfill(PrimaryModel):
     def progress(self) -> BackfillProgress:
         """Return this backfill's runs counted by state, using two queries."""
         return Backfill.objects.filter(pk=self.pk).progress()[self.pk]
+
+    def verdict(self, progress: BackfillProgress) -> tuple[str, str]:
+        """Return the state to show and its label, which is "failed" if it ended with a failure."""
+        if self.state == self.State.DONE and progress.failed:
+            return "failed", str(_("failed"))
+        return self.state, self.get_state_display()
 
     @property
     def pause(self) -> timedelta:

@@ -16,6 +16,7 @@ from distcron_app.database.text_matching import ExactText
 from distcron_app.jobs.builtin import MANAGEMENT_COMMAND, SHELL_COMMAND
 from distcron_app.jobs.commands.command_names import PREFIX, command_label
 from distcron_app.jobs.sending.celery_tasks import CELERY_TASK
+from distcron_app.jobs.task_calls import JOB_PREFIX
 
 TARGET_LENGTH = 255
 # Shells, interpreters and wrappers run whatever their arguments name. The arguments may be secret,
@@ -62,6 +63,11 @@ def job_name() -> Case:
 def has_target(target: str) -> Exact:
     """Return the condition for the runs with exactly this target."""
     return Exact(ExactText(job_target()), ExactText(Value(target)))
+
+
+def without_prefix(label: str) -> str:
+    """Return the label of a job for display: for a task, its dotted path."""
+    return label.removeprefix(JOB_PREFIX)
 
 
 def job_label(job: str, target: str) -> str:

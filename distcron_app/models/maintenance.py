@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import datetime
+
 from django.db import models
 from django.db.models import Q
 from django.utils.translation import gettext
@@ -40,3 +42,7 @@ class Maintenance(PrimaryModel):
 
     def __str__(self) -> str:
         return gettext("maintenance")
+
+    def holds(self, at: datetime) -> bool:
+        """Return whether a run that is due at this time waits for the end of the maintenance."""
+        return self.until is None or at < self.until

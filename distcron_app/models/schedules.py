@@ -503,6 +503,11 @@ class Schedule(Policies):
         return workload_of(str(self.job))
 
     @property
+    def handle(self) -> str:
+        """Return what a user types in a command: the key, or a task's dotted path."""
+        return self.name if self.workload.has_calls else self.key
+
+    @property
     def is_generated(self) -> bool:
         """Return whether ``migrate`` creates this row in a new database."""
         return self.is_in_code or self.workload is TASKS

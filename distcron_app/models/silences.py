@@ -10,8 +10,9 @@ from django.utils.translation import gettext_lazy as _
 
 from distcron_app.clock import utc_now
 from distcron_app.database.instants import InstantField
+from distcron_app.jobs.workloads import has_left_code
 from distcron_app.models.base import PrimaryModel
-from distcron_app.models.job_targets import TARGET_LENGTH, job_label
+from distcron_app.models.job_targets import TARGET_LENGTH, job_label, without_prefix
 from distcron_app.models.schedules import Schedule
 
 
@@ -29,7 +30,11 @@ class FailureKey(NamedTuple):
     @property
     def label(self) -> str:
         """Return the name of the job for display."""
-        return job_label(self.job, self.target)
+        return without_prefix(job_label(self.job, self.target))
+
+    @property
+    def has_left_code(self) -> bool:
+        return has_left_code(self.job)
 
     @property
     def query(self) -> str:

@@ -28,7 +28,7 @@ from distcron_app.jobs.workloads import TASKS, workload_of_trigger
 from distcron_app.models import DeletedSchedule, Notification, Run, RunQuerySet, Schedule
 from distcron_app.models.environments import is_own_run
 from distcron_app.models.failing import latest_outcome
-from distcron_app.models.runs import IS_AWAITED_TASK, IS_TASK, unindexed
+from distcron_app.models.runs import IS_TASK, unindexed
 from distcron_app.notifications import failed_calls
 from distcron_app.notifications.dropped_times import among_catch_ups, span_of
 from distcron_app.notifications.streaks import reportable_failures
@@ -393,7 +393,7 @@ class _Search:
 
     def _failed_run_ids(self) -> list[int]:
         """Return the failed and lost runs, and the skipped runs that count as failures."""
-        failed = self._ended_runs().filter(state__in=Run.BROKEN_STATES).exclude(IS_AWAITED_TASK)
+        failed = self._ended_runs(triggers=Run.ALERTING_TRIGGERS).failures()
         # A one-off with overlap="skip" and max_queued above 0 is meant to wait for other runs, so
         # count an overlap skip as a failure. It was skipped only because its queue was full.
         waiting = self._schedules.filter(
@@ -402,22 +402,18 @@ class _Search:
         # If a one-off's time passes during a pause, a resume with catch-up records it as skipped
         # and runs it in a backfill instead. The result of that backfill run then counts, not the
         # skip.
-        siblings = Run.objects.filter(schedule=OuterRef("schedule"))
-        stand_in = siblings.filter(
-            trigger=Run.Trigger.BACKFILL, nominal_at=OuterRef("scheduled_at")
+        stand_in = Run.objects.filter(
+            schedule=OuterRef("schedule"),
+            trigger=Run.Trigger.BACKFILL,
+            nominal_at=OuterRef("scheduled_at"),
         )
-        paused = siblings.filter(reason=Run.Reason.PAUSED, scheduled_at=OuterRef("nominal_at"))
-        is_dropped = Q(state=Run.State.SKIPPED, trigger__in=Run.AUTOMATIC_TRIGGERS) & (
+        is_dropped = (
             Q(reason__in=[Run.Reason.MISFIRE, Run.Reason.EXPIRED])
             | Q(Exists(waiting), reason=Run.Reason.OVERLAP)
             | Q(~Exists(stand_in), reason=Run.Reason.PAUSED, trigger=Run.Trigger.TIMETABLE)
         )
-        is_failed_stand_in = Q(
-            Exists(paused), trigger=Run.Trigger.BACKFILL, state__in=Run.BROKEN_STATES
-        )
-        one_offs = self._ended_runs(Q(kind=Schedule.Kind.ONCE), triggers=Run.Trigger.values).filter(
-            unindexed(is_dropped | is_failed_stand_in),
-            state__in=(Run.State.SKIPPED, *Run.BROKEN_STATES),
+        one_offs = self._ended_runs(Q(kind=Schedule.Kind.ONCE)).filter(
+            unindexed(is_dropped), state=Run.State.SKIPPED
         )
         missed = self._ended_runs().filter(state=Run.State.SKIPPED).missed()
         others = (runs.values_list("pk") for runs in (one_offs, missed, self._left_unreported()))
@@ -485,7 +481,7 @@ class _Search:
         # A task's success can be older than the last scan, because it waits for ``STABLE_AFTER``.
         since = min(self._since, *(last for _first, last in spans.values()))
         succeeded = runs.filter(state=Run.State.SUCCEEDED, finished_at__gte=since)
-        failed = runs.filter(state__in=Run.BROKEN_STATES, trigger__in=Run.AUTOMATIC_TRIGGERS)
+        failed = runs.filter(state__in=Run.BROKEN_STATES, trigger__in=Run.ALERTING_TRIGGERS)
         latest = Run.objects.filter(pk=latest_outcome(Run, OuterRef(OuterRef("pk")), is_own_run()))
         schedules = (
             self._schedules.filter(pk__in=inline_ids(spans))

@@ -22,6 +22,7 @@ from distcron_app.conf import Config
 from distcron_app.conf.routes import page_url
 from distcron_app.jobs.workloads import workload_of
 from distcron_app.models import Incident, Node, Notification, Run
+from distcron_app.models.job_targets import without_prefix
 from distcron_app.models.zones import zone_or_default
 from distcron_app.notifications.chat import ChatLine, as_slack, digest
 from distcron_app.queries.history.shutdowns import translate_error
@@ -309,10 +310,11 @@ class _EventFormatter:
             # Suggest no command for an unsynced schedule. The error text already has the one to
             # run, and "schedulerctl show" may not find the schedule.
             return ""
+        handle = self._data["name" if self.workload.has_calls else "key"]
         if self.event in Problem.values:
-            return f"python manage.py schedulerctl show {self._run or self._data['key']}"
+            return f"python manage.py schedulerctl show {self._run or handle}"
         if self.event == Event.PAUSED:
-            return f"python manage.py schedulerctl resume {self._data['key']}"
+            return f"python manage.py schedulerctl resume {handle}"
         if self.event in (Event.LATE, Event.LOST) or self._data.get("state") == Run.State.SKIPPED:
             # Suggest "show", which explains the reason, because the run may have no output to tail.
             return f"python manage.py schedulerctl show {self._run}"
@@ -336,7 +338,7 @@ class _OutageFormatter:
         names = {each.row.schedule_id: each.name for each in events}
         self._examples = list(names.values())[:_MAX_EXAMPLES]
         self._others = len(names) - len(self._examples)
-        self._job = _one_line(first.row.job_label)[:_MAX_NAME_LENGTH]
+        self._job = _one_line(without_prefix(first.row.job_label))[:_MAX_NAME_LENGTH]
         self._template = f"%(name)s: {_OUTAGE_COUNTS[first.topic] % len(names)}"
         # Link to the failures page only for failed or lost runs. A missed run alerts as failed, but
         # is not on that page.

@@ -63,7 +63,7 @@ def find_audiences(queues: Sequence[str], failed_at: datetime | None = None) -> 
     schedules = Schedule.objects.here().exclude(notify__in=["", NOBODY])
     if queues:
         schedules = schedules.filter(queue__in=queues)
-    can_alert = Q(trigger__in=Run.AUTOMATIC_TRIGGERS) | Q(schedule__kind=Schedule.Kind.ONCE)
+    can_alert = Q(trigger__in=Run.ALERTING_TRIGGERS) | Q(schedule__kind=Schedule.Kind.ONCE)
     queued = Run.objects.here().filter(can_alert, state=Run.State.QUEUED, schedule__in=schedules)
     planned = schedules.filter(state=Schedule.State.ACTIVE, next_run_at__isnull=False)
     sources: list[tuple[Any, str]] = [

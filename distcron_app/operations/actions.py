@@ -359,7 +359,7 @@ RETRY_RUN = BulkAction(
     permission=permissions.RUN_SCHEDULE,
     extra_permissions=_job_permissions,
     view_permission=permissions.VIEW_RUNS,
-    applies_to=lambda run: run.state in Run.RETRYABLE_STATES,
+    applies_to=lambda run: run.is_retryable,
     step=steps.retry,
     rows=_runs,
     states=Run.RETRYABLE_STATES,
@@ -440,6 +440,7 @@ RESUME_NODE = Action(
     label=_("Resume node"),
     operation=nodes.resume_node,
     permission=permissions.DRAIN_NODE,
+    applies_to=lambda pause: pause.pk is not None,
 )
 BEGIN_MAINTENANCE = Action(
     label=_("Start maintenance"),

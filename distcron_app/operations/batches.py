@@ -45,12 +45,14 @@ class Batch:
 
     ids: list[int]
     total: int = 0
-    # These two fields keep the action away from objects that changed after the user selected them.
+    is_by_filter: bool = False
+    # These fields keep the action away from objects that changed after the user selected them.
     # ``latest`` is the newest end of a run, or state change of a schedule, in the selection. A
     # retry skips runs that ended later. A resume skips pauses that began later, or whose reason is
-    # not ``pause_reason`` if that is set.
+    # not ``pause_reason`` if that is set. A cancellation with ``only_queued`` spares started runs.
     latest: datetime | None = None
     pause_reason: str = ""
+    only_queued: bool = False
     step_size: int = _FIRST_STEP
     changed: int = 0
     unchanged: int = 0
@@ -99,18 +101,6 @@ class Batch:
             for name, value in values.items()
         }
         return fields | self.form_fields()
-
-    @property
-    def is_by_filter(self) -> bool:
-        """Whether a filter selected the objects.
-
-        It is in ``notes``, where a web process of 0.9.0 reads it during an upgrade.
-        """
-        return bool(self.notes.get("by_filter"))
-
-    @is_by_filter.setter
-    def is_by_filter(self, value: bool) -> None:
-        self.notes["by_filter"] = value
 
     @property
     def done(self) -> int:

@@ -11,7 +11,7 @@ from django.utils.translation import gettext as _
 from distcron_app import lifecycle
 from distcron_app.conf import STANDARD
 from distcron_app.database.connection import atomic
-from distcron_app.errors import LockUnavailable
+from distcron_app.errors import LockUnavailable, RunMovedOn
 from distcron_app.locks import wakeup
 from distcron_app.locks.base import is_scope_lock, schedule_id_of, scope_lock_name
 from distcron_app.locks.levels import get_level
@@ -52,7 +52,9 @@ class LockRelease:
         return _("The lock is released.") if self.was_held else _("The lock was no longer held.")
 
 
-def release_lock(name: str, *, level: str = STANDARD, **by: Unpack[Request]) -> LockRelease:
+def release_lock(
+    name: str, *, level: str = STANDARD, run: Run | None = None, **by: Unpack[Request]
+) -> LockRelease:
     """Release a lock by its full name, regardless of its holder.
 
     For a schedule's lock, the schedule's own level overrides ``level``. The active runs of the
@@ -60,7 +62,8 @@ def release_lock(name: str, *, level: str = STANDARD, **by: Unpack[Request]) -> 
     start nor finish them. The node notices on the wake-up message or its next sweep.
 
     Blocks for one call to the backend. Raise ValueError without a reason, and ConfigurationError
-    for an unknown level.
+    for an unknown level. ``run`` is the holder that the user has confirmed; raise RunMovedOn if
+    that attempt has ended.
     """
     author = identify(**by, requires_reason=True)
     key = author.key("release_lock:" + name)
@@ -71,11 +74,13 @@ def release_lock(name: str, *, level: str = STANDARD, **by: Unpack[Request]) -> 
     backend = get_level(level if schedule is None else schedule.lock_level).backend
     try:
         with atomic():
+            if run is not None:
+                _keep_active(run)
             if scope:
                 result = _fence_scope(name, scope, author, key)
             else:
                 result = _fence_schedule(name, schedule, author, key)
-    except IntegrityError:
+    except (IntegrityError, RunMovedOn):
         # A concurrent request with the same idempotency key may have committed first. If so, return
         # its result.
         if earlier := previous_result(key, _release_from_audit):
@@ -95,6 +100,13 @@ def earlier_release(name: str, idempotency_key: str) -> LockRelease | None:
     return previous_result(
         audit_key("release_lock:" + name, 0, idempotency_key), _release_from_audit
     )
+
+
+def _keep_active(run: Run) -> None:
+    """Lock the run's row, so that it cannot finish and pass its lock to the next run."""
+    same = Run.objects.filter(pk=run.pk, fencing_token=run.fencing_token)
+    if not same.filter(state__in=Run.ACTIVE_STATES).select_for_update().values_list("pk"):
+        raise RunMovedOn(run.pk, _("it no longer holds the lock, so nothing was released."))
 
 
 def _concurrency_key(name: str) -> str:

@@ -291,7 +291,7 @@ def _not_cancelled(ids: Sequence[int]) -> dict[int, Cancellation | Exception]:
 
 
 def _not_retried(ids: Sequence[int]) -> dict[int, RunMovedOn]:
-    runs = Run.objects.only("state", "schedule").in_bulk(ids)
+    runs = Run.objects.only("state", "schedule", "trigger", "triggered_by").in_bulk(ids)
     schedules = Schedule.objects.filter(pk__in={run.schedule_id for run in runs.values()})
     existing = set(schedules.values_list("pk", flat=True))
 
@@ -299,6 +299,9 @@ def _not_retried(ids: Sequence[int]) -> dict[int, RunMovedOn]:
         if run is None or run.state not in Run.RETRYABLE_STATES:
             message = _("its state is %s. Only a failed, cancelled or lost run can be retried.")
             return message % _state_label(run)
+        if run.is_awaited:
+            message = _("schedule %r enqueued this call. Retry that schedule's run instead.")
+            return message % run.triggered_by
         if run.schedule_id in existing:
             return _("it has ended again in the meantime, so it was not retried.")
         return _("its schedule was deleted, so it cannot be retried.")

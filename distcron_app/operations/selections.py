@@ -15,8 +15,8 @@ from django.db.models import QuerySet
 
 from distcron_app.clock import EPOCH
 from distcron_app.errors import InvalidBackfill, JobError
-from distcron_app.models import Run, Schedule
-from distcron_app.operations.actions import BulkAction
+from distcron_app.models import Run, RunQuerySet, Schedule
+from distcron_app.operations.actions import RETRY_RUN, BulkAction
 from distcron_app.operations.batches import Batch
 
 # The most runs in one selection. Their ids are sent in a form, and nginx limits a request body to 1
@@ -24,11 +24,14 @@ from distcron_app.operations.batches import Batch
 MAX_RUNS = 50_000
 
 
-def select_runs(action: BulkAction[..., Any], runs: QuerySet[Run]) -> Batch:
+def select_runs(action: BulkAction[..., Any], runs: RunQuerySet) -> Batch:
     """Select the newest ``MAX_RUNS`` of the runs that the action applies to."""
-    eligible = runs.filter(state__in=action.states).order_by("-pk")
-    rows = list(eligible.values_list("pk", "finished_at")[:MAX_RUNS])
-    return batch_of(rows if action.is_newest_first else rows[::-1])
+    eligible = runs.retryable() if action is RETRY_RUN else runs.filter(state__in=action.states)
+    eligible = eligible.order_by("-pk")
+    rows = list(eligible.values_list("pk", "finished_at", "state")[:MAX_RUNS])
+    batch = batch_of([row[:2] for row in (rows if action.is_newest_first else rows[::-1])])
+    batch.only_queued = all(state == Run.State.QUEUED for _pk, _at, state in rows)
+    return batch
 
 
 def select_schedules(

@@ -18,6 +18,7 @@ from distcron_app.models import (
     NotificationLook,
     Schedule,
 )
+from distcron_app.models.job_targets import job_label
 from distcron_app.models.relations import unprotected
 from distcron_app.operations.actor import (
     Request,
@@ -129,7 +130,7 @@ def _drop_unsent_alerts(error: FailureKey) -> None:
         .filter(
             tries=0,
             event__in=Notification.FAILURE_EVENTS,
-            job_label=error.label,
+            job_label=job_label(error.job, error.target),
             cause=error.fingerprint,
         )
     )

@@ -47,7 +47,9 @@ def retry(batch: Batch, rows: Sequence[Run], options: Options) -> list[Run]:
 
 
 def cancel(batch: Batch, rows: Sequence[Run], options: Options) -> list[runs.Cancellation]:
-    results = runs.cancel_each(rows, **options).values()
+    chosen = [run for run in rows if not (batch.only_queued and run.state == Run.State.RUNNING)]
+    batch.skip(_("Started in the meantime."), len(rows) - len(chosen))
+    results = runs.cancel_each(chosen, **options).values()
     still_open = [each for each in results if isinstance(each, runs.Cancellation)]
     changed = [each for each in still_open if each.outcome != "asked_before"]
     batch.skip(_("Already ended."), len(results) - len(still_open))

@@ -13,6 +13,7 @@ from distcron_app.parsing.text import MAX_VALUE_LENGTH, clean_value
 
 FIRST_YEAR, LAST_YEAR = 1970, 2199  # any other year is a typing error
 MAX_DATETIME_LENGTH = MAX_VALUE_LENGTH
+_JUST_PASSED = timedelta(minutes=15)
 
 
 def read_datetime(text: str) -> datetime:
@@ -74,6 +75,20 @@ def read_relative(
     if (at > now) == (direction > 0):
         return at
     return datetime.combine(today + timedelta(days=direction), of_day, place).astimezone(UTC)
+
+
+def read_until(text: str, default_zone: tzinfo, *, now: datetime) -> datetime | None:
+    """Return an end like ``read_relative()``. Refuse a time of day that has only just passed.
+
+    Whoever typed it probably meant today, and not a pause of nearly 24 hours.
+    """
+    at = read_relative(text, default_zone, now=now, direction=1)
+    last = read_relative(text, default_zone, now=now, direction=-1)
+    if last and now - last < _JUST_PASSED and not has_duration_unit(clean_value(text)):
+        raise ValueError(
+            _("%r has just passed. Enter a later time, or add tomorrow's date.") % text
+        )
+    return at
 
 
 def _is_dotted_time(text: str) -> bool:

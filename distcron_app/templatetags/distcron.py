@@ -276,6 +276,16 @@ def state(value: str, label: str = "") -> str:
     )
 
 
+@register.simple_tag(takes_context=True)
+def next_run(context: template.Context, at: datetime | None, zone: str = "", day: str = "") -> str:
+    """Render a predicted time like ``instant``, but without a countdown if maintenance holds it."""
+    maintenance = context["membership"].maintenance
+    if not (at and maintenance and maintenance.holds(at)):
+        return instant(context, at, zone, day=day)
+    time = instant(context, at, zone, age=False, day=day)
+    return format_html('{} <span class="dc-sub">{}</span>', time, _("Held by maintenance mode."))
+
+
 @register.simple_tag
 def unserved_queue(queue: str, count: int) -> str:
     return upcoming.describe_unserved_queue(queue, count)

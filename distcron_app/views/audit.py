@@ -8,14 +8,21 @@ from typing import Any
 
 from distcron_app.conf.routes import page_url
 from distcron_app.forms.filters import AuditFilters
+from distcron_app.lifecycle.audit import existing
 from distcron_app.models import AuditEntry
 from distcron_app.models.zones import zone_or_default
 from distcron_app.queries.scheduling.changes import read_changes
 from distcron_app.views.filtered import PagedList
 
-# The URL name that an audit entry links to, by object type. Nodes and locks have only list pages.
-_PAGES = {"schedule": "schedule", "run": "run", "backfill": "backfill"}
-_LISTS = {"node": "nodes", "lock": "locks"}
+# The URL name that an audit entry links to and its permission, by object type. Nodes and locks have
+# only list pages.
+_PAGES = {
+    "schedule": ("schedule", "view_schedule"),
+    "run": ("run", "view_run"),
+    "backfill": ("backfill", "view_run"),
+    "node": ("nodes", "view_node"),
+    "lock": ("locks", "view_lock"),
+}
 
 
 class AuditPage(PagedList):
@@ -30,9 +37,9 @@ class AuditPage(PagedList):
 
     def annotate_rows(self, rows: Sequence[AuditEntry]) -> list[tuple[AuditEntry, str, list[Any]]]:
         """Return ``(entry, object URL, changed fields)`` for each entry."""
-        tz, changes = self._zone, read_changes(rows)
+        tz, changes, urls = self._zone, read_changes(rows), self._object_urls(rows)
         return [
-            (entry, _object_url(entry), changes[entry.pk].differences(tz, entry.object_type))
+            (entry, urls.get(entry.pk, ""), changes[entry.pk].differences(tz, entry.fields_type))
             for entry in rows
         ]
 
@@ -40,13 +47,15 @@ class AuditPage(PagedList):
     def _zone(self) -> tzinfo:
         return zone_or_default(self.display.zone)
 
-
-def _object_url(entry: AuditEntry) -> str:
-    """Return the URL of the entry's object, or "" if it has no page."""
-    if entry.verb == AuditEntry.Verb.DELETE:
-        return ""
-    if entry.object_type in _LISTS:
-        return page_url(_LISTS[entry.object_type])
-    if entry.object_type in _PAGES and entry.object_id:
-        return page_url(_PAGES[entry.object_type], int(entry.object_id))
-    return ""
+    def _object_urls(self, rows: Sequence[AuditEntry]) -> dict[int, str]:
+        """Return the URL of each entry's object, if it exists and the user may view it."""
+        urls: dict[int, str] = {}
+        for kind, (name, permission) in _PAGES.items():
+            own = [entry for entry in rows if entry.object_type == kind]
+            if not self.request.user.has_perm(f"distcron.{permission}"):
+                continue
+            if name == kind:
+                urls |= {entry.pk: page_url(name, int(entry.object_id)) for entry in existing(own)}
+            else:
+                urls |= {entry.pk: page_url(name) for entry in own}
+        return urls

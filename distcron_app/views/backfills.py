@@ -30,7 +30,8 @@ class BackfillsPage(Page):
         backfills = list(schedule.backfills.order_by("-id")[:_BACKFILLS_SHOWN])
         progress = Backfill.objects.filter(pk__in=[row.pk for row in backfills]).progress()
         now = self.membership.now
-        rows = [(row, progress[row.pk], _time_left(progress[row.pk], now)) for row in backfills]
+        pairs = ((row, progress[row.pk]) for row in backfills)
+        rows = [(row, each, row.verdict(each), _time_left(each, now)) for row, each in pairs]
         return {"schedule": schedule, "rows": rows}
 
 
@@ -53,6 +54,7 @@ class BackfillPage(Page):
             "schedule": backfill.schedule,
             "zone": zone_name(backfill.schedule),
             "progress": progress,
+            "verdict": backfill.verdict(progress),
             "states": [
                 (state, label, progress.states[state])
                 for state, label in Run.State.choices

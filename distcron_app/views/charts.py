@@ -13,7 +13,7 @@ from distcron_app.forms.filters import CalendarFilters, TimelineFilters
 from distcron_app.lifecycle.history import totals
 from distcron_app.models import Run, Schedule
 from distcron_app.queries.history import timeline
-from distcron_app.queries.history.statistics import daily_counts
+from distcron_app.queries.history.statistics import daily_counts, with_stored_failures
 from distcron_app.views.charting import heatmap
 from distcron_app.views.charting import timeline as timeline_chart
 from distcron_app.views.charting.heatmap import Day
@@ -138,7 +138,7 @@ def _daily_totals(schedule: Schedule | None, now: datetime, count: int) -> dict[
     if schedule is None:
         return {
             counts.day: Day(day=counts.day, count=counts.ran, bad=counts.failed + counts.lost)
-            for counts in totals.per_day(now, count)
+            for counts in with_stored_failures(totals.per_day(now, count))
         }
     result = {}
     for counts in daily_counts(schedule.pk, count):

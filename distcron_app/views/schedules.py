@@ -212,9 +212,7 @@ class SchedulePage(Page):
         is_blocked = is_active and any(problem.is_fatal for problem in problems)
         context = {
             "schedule": schedule,
-            "health": "blocked"
-            if is_blocked
-            else hindrance or health_of(schedule, last, self.membership.now),
+            "health": "blocked" if is_blocked else hindrance or health_of(schedule, last),
             "last": last,
             "queued": count_queued(schedule.pk, _MAX_COUNT + 1) if can_view_runs else 0,
             "most": _MAX_COUNT,

@@ -223,7 +223,7 @@ def _show(
     all_cells: list[list[Cell | str]] = [
         [
             states.cell(schedule.state, schedule.state_label),
-            schedule.key,
+            schedule.handle,
             changed_label if schedule.pk in changed else _("unchanged"),
             translate_reason(schedule.state_reason),
             _paused_until(schedule, console.options.zone or schedule.timezone, now),

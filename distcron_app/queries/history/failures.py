@@ -195,9 +195,7 @@ def matching_failures(
     schedule_id: int, fingerprint: str, since: datetime | None = None
 ) -> RunQuerySet:
     """Return the failed and lost runs of one group, the newest first."""
-    runs = Run.objects.filter(
-        state__in=Run.BROKEN_STATES, schedule=schedule_id, fingerprint=fingerprint
-    )
+    runs = Run.objects.failures().filter(schedule=schedule_id, fingerprint=fingerprint)
     if since is not None:
         runs = runs.filter(finished_at__gte=since)
     return runs.order_by("-id")

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import dataclasses
-from datetime import datetime
 from typing import Any
 
 from django.db.models import Exists
 
 from distcron_app.models import Run, Schedule
 from distcron_app.queries.chains.dropped_children import find_dropped
-from distcron_app.queries.history.statistics import RECENT_PERIOD
+from distcron_app.queries.history.statistics import recent_failures
 
 _OUTCOME_STATES = (Run.State.SUCCEEDED, *Run.BROKEN_STATES)
 
@@ -52,15 +51,14 @@ def read_last_outcomes(schedule_id: int) -> LastOutcomes:
     )
 
 
-def health_of(schedule: Schedule, last: LastOutcomes, now: datetime) -> str:
+def health_of(schedule: Schedule, last: LastOutcomes) -> str:
     """Return "failed", "dropped", "healthy" or "waiting" for a schedule that runs on time.
 
     "dropped" means that a chained run was recently skipped because the schedule was busy, and no
     other run has made up for it. A schedule is "waiting" until a run has succeeded or failed.
     """
     # No success makes up for another call, so a task's failure counts for as long as it is listed.
-    failed_at = last.failure.finished_at if last.failure and schedule.workload.has_calls else None
-    if last.is_failing or (failed_at and failed_at >= now - RECENT_PERIOD):
+    if last.is_failing or (schedule.workload.has_calls and recent_failures([schedule.pk])):
         return "failed"
     if schedule.distcron_parents and find_dropped([schedule.pk]):
         return "dropped"

@@ -11,8 +11,17 @@ from typing import Any
 
 from django.db.models import Case, Count, Max, Q, Sum, Value, When
 
-from distcron_app.database.instants import DatabaseNow, SecondsBetween, UtcDay, database_now
-from distcron_app.models import Run, RunDay
+from distcron_app.database.instants import (
+    DatabaseNow,
+    PeriodNumber,
+    SecondsBetween,
+    UtcDay,
+    database_now,
+)
+from distcron_app.jobs.workloads import SCHEDULES, TASKS
+from distcron_app.lifecycle.history.totals import Totals
+from distcron_app.models import Run, RunDay, Schedule
+from distcron_app.models.runs import HAS_FAILURES
 from distcron_app.queries.history.runs import TIMED_STATES, BriefRun
 
 # How long a failure counts as recent.
@@ -61,6 +70,31 @@ def by_recent_failures() -> Case:
 def _recent_failure_counts(**filters: Any) -> Any:
     recent = Run.objects.broken_since(DatabaseNow(-RECENT_PERIOD)).filter(**filters)
     return recent.values("schedule").annotate(count=Count("pk"))
+
+
+def with_stored_failures(periods: Sequence[Totals]) -> list[Totals]:
+    """Return consecutive periods' totals with the failed and lost runs that the run table has.
+
+    Nodes cannot count a manual retry, a lock release or a late outcome. What they have counted
+    beyond the table is kept only as far as that day's failures have been pruned.
+    """
+    seconds = (periods[1].start - periods[0].start) // timedelta(seconds=1)
+    runs = Run.objects.broken_since(periods[0].start).of(SCHEDULES)
+    counted = runs.values_list(PeriodNumber("finished_at", seconds=seconds)).annotate(Count("pk"))
+    by_number = dict(counted)
+    stored = [by_number.get(int(each.start.timestamp()) // seconds, 0) for each in periods]
+    missing = [each.failed + each.lost - count for each, count in zip(periods, stored, strict=True)]
+    pruned = _pruned_failures(periods[0].day) if max(missing) > 0 else {}
+    return [
+        dataclasses.replace(each, failed=count + min(max(more, 0), pruned.get(each.day, 0)), lost=0)
+        for each, count, more in zip(periods, stored, missing, strict=True)
+    ]
+
+
+def _pruned_failures(first: date) -> dict[date, int]:
+    days = RunDay.objects.filter(HAS_FAILURES, day__gte=first).order_by()
+    days = days.exclude(schedule__in=Schedule.objects.of(TASKS).values("pk"))
+    return dict(days.values_list("day").annotate(count=Sum("failed") + Sum("lost")))
 
 
 def count_consecutive_failures(runs: Iterable[BriefRun]) -> int:

@@ -7,7 +7,7 @@ come from the totals without reading any runs.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any
 from uuid import UUID
@@ -17,7 +17,7 @@ from django.db.models import Count, Q
 from distcron_app.clock import EPOCH
 from distcron_app.database.instants import Microseconds, PeriodNumber
 from distcron_app.jobs.workloads import SCHEDULES
-from distcron_app.models import Node, Run, RunQuerySet, RunTotal, Schedule
+from distcron_app.models import Attempt, Node, Run, RunQuerySet, RunTotal, Schedule
 from distcron_app.timetable.kinds import MICROSECOND
 
 MAX_BARS = 2_000
@@ -47,7 +47,7 @@ class TimeRange:
 
 @dataclasses.dataclass(slots=True)
 class Bar:
-    """A run's last attempt, drawn as a bar. ``ended_at`` is None while it is running.
+    """An attempt of a run, drawn as a bar. ``ended_at`` is None while it is running.
 
     ``overlaps`` is True if an earlier run of the schedule had not ended. ``lane`` is the bar's
     vertical position in its row, which keeps concurrent bars apart.
@@ -115,11 +115,11 @@ class Timeline:
         """Return how many runs are shown."""
         if self.is_counted:
             return sum(period.count for row in self.rows for period in row.periods)
-        return sum(len(row.bars) for row in self.rows)
+        return len({bar.run_id for row in self.rows for bar in row.bars})
 
 
 def node_timeline(time_range: TimeRange) -> Timeline:
-    """Return the timeline by node, in three or four queries. Nodes with one name share a row."""
+    """Return the timeline by node, in four or five queries. Nodes with one name share a row."""
     due = Q(due_at__gte=time_range.start - _LOOKBACK, due_at__lt=time_range.end)
     bars = _bars(Run.objects.of(SCHEDULES).filter(due).order_by("-due_at"), time_range)
     if bars is None:
@@ -137,7 +137,7 @@ def node_timeline(time_range: TimeRange) -> Timeline:
 
 
 def schedule_timeline(time_range: TimeRange, page: int = 1) -> Timeline:
-    """Return one page of the timeline by schedule, in three queries."""
+    """Return one page of the timeline by schedule, in four queries."""
     first = (page - 1) * SCHEDULES_PER_PAGE
     listed = Schedule.objects.of(SCHEDULES).order_by("name", "id").values_list("pk", "key", "name")
     schedules = list(listed[first : first + SCHEDULES_PER_PAGE + 1])
@@ -180,9 +180,28 @@ def _bars(runs: RunQuerySet, time_range: TimeRange) -> list[Bar] | None:
         bars += map(_bar, rows[: MAX_BARS + 1 - len(bars)])
         if len(bars) > MAX_BARS:
             return None
+    bars += _earlier_attempts(runs, time_range, {(bar.run_id, bar.started_at) for bar in bars})
     bars.sort(key=lambda bar: (bar.started_at, bar.run_id))
     _mark_overlaps(bars, time_range.now)
     return bars
+
+
+def _earlier_attempts(
+    runs: RunQuerySet, time_range: TimeRange, drawn: Collection[tuple[int, datetime]]
+) -> Iterator[Bar]:
+    """Yield a bar for each attempt that failed or was interrupted before a later one was queued."""
+    is_recent = Q(state__in=Run.OPEN_STATES) | Q(state__in=_ENDED, finished_at__gt=time_range.start)
+    attempts = Attempt.objects.filter(
+        run__in=runs.filter(is_recent, attempt__gt=0).order_by().values("pk"),
+        started_at__lt=time_range.end,
+        ended_at__gt=time_range.start,
+    )
+    columns = ("run", "run__schedule_id", "run__schedule_name", "node_id", "reason")
+    rows = attempts.values_list(*columns, "started_at", "ended_at").order_by()[:MAX_BARS]
+    for run_id, schedule_id, name, node_id, reason, started_at, ended_at in rows:
+        if (run_id, started_at) not in drawn:
+            state = "lost" if reason in Run.INTERRUPTION_REASONS else "failed"
+            yield Bar(run_id, schedule_id, name, node_id, state, started_at, ended_at)
 
 
 def _bar(row: Sequence[Any]) -> Bar:

@@ -11,6 +11,11 @@ from distcron_app.models import Run
 from distcron_app.queries.locks.types import HeldLock
 
 
+def holder_of(lock: HeldLock) -> str:
+    """Return a text that changes whenever another process, run or attempt takes the lock."""
+    return f"{lock.owner_prefix} {lock.run and (lock.run.pk, lock.run.fencing_token)}"
+
+
 def release_effects(lock: HeldLock) -> Iterator[str]:
     """Yield how force-releasing ``lock`` now affects its holder, run, token and session."""
     if lock.schedule is not None:

@@ -102,7 +102,7 @@ def task_rows(now: datetime) -> list[TaskRow]:
     jobs = {job.name for job in registry.task_jobs()}
     schedules = list(Schedule.objects.of(TASKS).order_by("name", "pk"))
     ids, since = [each.pk for each in schedules], now - RECENT_PERIOD
-    broken = Run.objects.filter(schedule__in=ids, state__in=Run.BROKEN_STATES)
+    broken = Run.objects.filter(schedule__in=ids).failures()
     loads, medians = read_task_loads(now), recent_medians(ids)
     succeeded = _by_task(_succeeded(ids, since))
     failed = _by_task(broken.filter(finished_at__gte=since))

@@ -9,7 +9,7 @@ from datetime import datetime
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 
-from distcron_app.models import Schedule
+from distcron_app.models import Maintenance, Schedule
 from distcron_app.models.predictions import Prediction, resumes_at
 from distcron_app.timetable.text.warnings import TimetableWarning, timetable_warnings
 
@@ -26,16 +26,24 @@ class UpcomingRun:
     marks: tuple[TimetableWarning, ...] = ()
     excluded: str = ""
 
+    @property
+    def is_punctual(self) -> bool:
+        return all(mark.code != "maintenance" for mark in self.marks)
+
 
 def upcoming_runs(schedule: Schedule, instants: Iterable[datetime]) -> Iterator[UpcomingRun]:
     """Yield an UpcomingRun for each scheduled time."""
     timetable, predicted = schedule.timetable(), Prediction(schedule)
+    maintenance = Maintenance.objects.on().first() if schedule.pk else None
+    held = TimetableWarning(code="maintenance", text=_("Held by maintenance mode."))
     for at in instants:
         if why := schedule.excluded(at):
             yield UpcomingRun(scheduled_at=at, due_at=at, excluded=why)
         else:
-            warnings = tuple(timetable_warnings(timetable, at))
-            yield UpcomingRun(scheduled_at=at, due_at=predicted.due_at(at), marks=warnings)
+            due_at, marks = predicted.due_at(at), timetable_warnings(timetable, at)
+            if maintenance and maintenance.holds(due_at):
+                marks.append(held)
+            yield UpcomingRun(scheduled_at=at, due_at=due_at, marks=tuple(marks))
 
 
 def describe_pause(schedule: Schedule) -> str:

@@ -13,7 +13,7 @@ from django.db.models import Case, F, Q, When
 
 from distcron_app.clock import EPOCH
 from distcron_app.errors import TimetableError
-from distcron_app.models import TIMETABLE_FIELDS, Schedule, timetable_of
+from distcron_app.models import TIMETABLE_FIELDS, Maintenance, Schedule, timetable_of
 from distcron_app.models.job_targets import job_label, job_target
 from distcron_app.models.predictions import Prediction
 from distcron_app.models.timetables import skipped_days
@@ -128,8 +128,12 @@ class PlannedRuns:
 def read_planned_runs(now: datetime) -> list[PlannedRuns]:
     """Return the runs from the current minute on, of the schedules that will run here.
 
-    One query, and another if any schedule has a timed pause.
+    The times during maintenance are left out. Two queries, and another if any schedule has a timed
+    pause.
     """
+    maintenance = Maintenance.objects.on().first()
+    if maintenance and maintenance.until is None:
+        return []
     start = now.replace(second=0, microsecond=0)
     schedules = Schedule.objects.here().exclude(kind=Schedule.Kind.MANUAL).order_by("pk")
     annotated = schedules.filter(Q(state=Schedule.State.ACTIVE) | _TIMED_PAUSE).annotate(
@@ -159,6 +163,9 @@ def read_planned_runs(now: datetime) -> list[PlannedRuns]:
         except TimetableError:
             # Leave out a schedule with invalid timing. Nodes will soon mark it as invalid.
             continue
+        if maintenance:
+            runs.after = max(runs.after, maintenance.until - runs.delay - MICROSECOND)
+            runs.catch_up = [max(at, maintenance.until) for at in runs.catch_up]
         if runs.runs_left == 0:
             runs.until = runs.after
         planned.append(runs)

@@ -6,17 +6,17 @@ import functools
 from datetime import timedelta
 from typing import Any, ClassVar
 
-from django.db.models import QuerySet
 from django.http import Http404, HttpResponse
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.forms.actions import ActionForm
 from distcron_app.forms.failures import FailureGroupFilters, JobFailureFilters
-from distcron_app.models import FailureKey, Run, Schedule
+from distcron_app.models import FailureKey, FailureSilence, JobSilence, Run, RunQuerySet, Schedule
 from distcron_app.operations import actions
-from distcron_app.queries.history.failures import job_failures, matching_failures
+from distcron_app.queries.history.failures import job_failures, job_silences, matching_failures
 from distcron_app.views.actions.base import ActionView
+from distcron_app.views.actions.flow import Subjects, states_of
 from distcron_app.views.actions.runs import RunBatchView
 from distcron_app.views.lookups import schedule_or_404
 
@@ -44,7 +44,7 @@ class _GroupView(ActionView[Any]):
     def fingerprint(self) -> str:
         return str(self.filters.cleaned_data["failure"])
 
-    def runs(self) -> QuerySet[Run]:
+    def runs(self) -> RunQuerySet:
         since = self.membership.now - timedelta(days=self.filters.cleaned_data["days"])
         if self.schedule:
             return matching_failures(self.schedule.pk, self.fingerprint, since)
@@ -94,6 +94,22 @@ class SilenceGroup(_GroupView):
     def get_target(self) -> tuple[Schedule, str] | tuple[FailureKey]:
         """Return the positional arguments for the action's ``perform()``."""
         return (self.schedule, self.fingerprint) if self.schedule else (self.filters.key(),)
+
+    @functools.cached_property
+    def silence(self) -> FailureSilence | JobSilence | None:
+        """Return the current silence, which the action replaces or ends."""
+        if self.schedule is None:
+            return job_silences().get(self.filters.key())
+        current = FailureSilence.objects.filter(until__gt=self.membership.now)
+        return current.filter(schedule=self.schedule, fingerprint=self.fingerprint).first()
+
+    def subjects(self) -> Subjects:
+        # The user's own silence may come from an earlier submission of this page.
+        is_own = self.silence and self.silence.by == self.request.user.get_username()
+        return states_of([self.silence] if self.silence and not is_own else [])
+
+    def confirmation_context(self) -> dict[str, Any]:
+        return super().confirmation_context() | {"silence": self.silence}
 
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
         self.action.perform(*self.target, **options)

@@ -6,19 +6,21 @@ Each of the two supplies its own layout, and its own answer to a refusal or an e
 from __future__ import annotations
 
 import functools
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, ClassVar, Generic, TypeVar
 
 from django.contrib import messages
 from django.core import signing
-from django.db.models import Model
+from django.db.models import Max, Model, Sum
 from django.http import HttpRequest, HttpResponse, QueryDict
 from django.shortcuts import redirect
 from django.views import View
 
+from distcron_app.database.bulk import inline_ids
 from distcron_app.errors import DistcronError
 from distcron_app.forms.actions import ActionForm, action_form
 from distcron_app.lifecycle import audit
+from distcron_app.models import Schedule
 from distcron_app.operations import actions
 from distcron_app.operations.actor import InvalidInput
 from distcron_app.operations.batches import Batch
@@ -30,7 +32,7 @@ Target = TypeVar("Target")
 Subjects = dict[str, str]
 
 _SALT = "distcron.shown"
-_STATE_FIELDS = ("state", "version", "attempt")
+_STATE_FIELDS = ("state", "state_at", "version", "attempt", "at", "until")
 
 
 class Confirmation(View, Generic[Target]):
@@ -49,6 +51,8 @@ class Confirmation(View, Generic[Target]):
             return refusal
         warn_about_options(request)
         form = self.get_form(request.POST)
+        if self.is_outdated():
+            return self.render_form(form, status=409, is_outdated=True)
         if not form.is_valid():
             return self.render_form(form, status=400)
         if "change" in request.POST:  # The user went back from a preview.
@@ -63,22 +67,23 @@ class Confirmation(View, Generic[Target]):
         return self.get_target()
 
     def subjects(self) -> Subjects:
-        """Return what the page would name now."""
-        return states_of([self.target] if isinstance(self.target, Model) else [])
+        """Return what the action would affect now, without what it would leave unchanged."""
+        rows = [self.target] if isinstance(self.target, Model) else []
+        return states_of(filter(self.action.applies_to, rows))
 
-    @property
-    def shown(self) -> Subjects | None:
-        """Return the ``subjects()`` of the page that the user confirmed.
+    def is_outdated(self) -> bool:
+        """Return whether the action would affect anything that its page did not show that way.
 
-        Return None if the request has no such page, for example because it continues a batch. A
-        damaged value names nothing.
+        It may affect less, so a repeated submission still gets the first one's result. A request
+        that continues a batch has no page.
         """
         if "shown" not in self.request.POST:
-            return None
+            return False
         try:
-            return dict(signing.loads(self.request.POST["shown"], salt=_SALT))
+            shown = signing.loads(self.request.POST["shown"], salt=_SALT)
         except signing.BadSignature:
-            return {}
+            return True
+        return not self.subjects().items() <= shown.items()
 
     def carried_fields(self) -> dict[str, str]:
         """Return the hidden fields that carry what the page shows to its POST."""
@@ -160,6 +165,14 @@ class BatchConfirmation(Confirmation[Batch]):
         """Return the URL to go to when the whole selection is done."""
         return self.back_url()
 
+    def schedule_subjects(self, listed: Sequence[Schedule]) -> Subjects:
+        """Return the listed schedules that the action would change, and a sum for the others."""
+        subjects = states_of(each for each in listed if self.action.selects(each, self.target))
+        if ids := set(self.target.ids).difference(each.pk for each in listed):
+            others = Schedule.objects.filter(pk__in=inline_ids(ids))
+            subjects["others"] = str(others.aggregate(Sum("version"), Max("state_at")))
+        return subjects
+
     def get_target(self) -> Batch:
         is_post = self.request.method == "POST"
         return Batch.from_form(self.request.POST) if is_post else self.select()
@@ -186,7 +199,7 @@ class BatchConfirmation(Confirmation[Batch]):
 
 
 def states_of(rows: Iterable[Model]) -> Subjects:
-    """Return each row's name with its state, which includes its version or its attempt."""
+    """Return each row's name with its state, which includes its version, attempt or end."""
     return {
         f"{row._meta.model_name} {row.pk}": " ".join(
             str(getattr(row, name)) for name in _STATE_FIELDS if hasattr(row, name)

@@ -11,12 +11,12 @@ from django.utils.translation import gettext as _
 from distcron_app.forms.actions import ActionForm
 from distcron_app.operations import actions
 from distcron_app.operations.locks import LockRelease, earlier_release
-from distcron_app.queries.locks.release import release_effects
+from distcron_app.queries.locks.release import holder_of, release_effects
 from distcron_app.queries.locks.report import lock_by_name, matching_locks
 from distcron_app.queries.locks.types import HeldLock
 from distcron_app.queries.run_explanations.output import escape_control_characters
 from distcron_app.views.actions.base import ActionView
-from distcron_app.views.actions.flow import Subjects, states_of
+from distcron_app.views.actions.flow import Subjects
 
 
 class ReleaseLock(ActionView[HeldLock]):
@@ -47,9 +47,7 @@ class ReleaseLock(ActionView[HeldLock]):
         raise Http404(_("Lock “%s” is not held.") % label)
 
     def subjects(self) -> Subjects:
-        lock = self.target
-        holder = {f"lock {lock.shown_name}": lock.owner_prefix}
-        return holder | states_of(filter(None, [lock.run]))
+        return {"holder": holder_of(self.target)}
 
     def form_kwargs(self) -> dict[str, Any]:
         return {"names": self.target.names}
@@ -60,7 +58,8 @@ class ReleaseLock(ActionView[HeldLock]):
 
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
         lock = self.target
-        return self._report(actions.RELEASE_LOCK.perform(lock.name, level=lock.level, **options))
+        options |= {"level": lock.level, "run": lock.run}
+        return self._report(actions.RELEASE_LOCK.perform(lock.name, **options))
 
     def _report(self, release: LockRelease) -> HttpResponse:
         text = f"“{escape_control_characters(release.name)}”: {release.in_words()}"

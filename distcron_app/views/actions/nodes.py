@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import functools
 from typing import Any
 
+from django.db.models import Q
 from django.http import Http404, HttpResponse
 from django.utils.translation import gettext as _
 
 from distcron_app.forms.actions import ActionForm
 from distcron_app.lifecycle.nodes import ALIVE, computed_state
-from distcron_app.models import Node
+from distcron_app.models import AuditEntry, Node
 from distcron_app.models.node_controls import NodePause
 from distcron_app.operations import actions
 from distcron_app.queries.cluster import node_pauses
@@ -19,7 +21,7 @@ from distcron_app.queries.cluster.drains import (
     running_on,
 )
 from distcron_app.views.actions.base import ActionView
-from distcron_app.views.actions.flow import Subjects, states_of
+from distcron_app.views.actions.flow import Subjects
 
 
 class _NodeView(ActionView[Node]):
@@ -30,6 +32,19 @@ class _NodeView(ActionView[Node]):
         if node is None:
             raise Http404(_("The node does not exist, or it stopped long ago."))
         return node
+
+    @functools.cached_property
+    def warning(self) -> str:
+        """Name the queues that no node would serve without this one."""
+        unserved = node_pauses.queues_left_unserved(self.target, self.membership)
+        return node_pauses.describe_unserved(unserved)
+
+    def subjects(self) -> Subjects:
+        is_active = self.target.state == Node.State.ACTIVE
+        return {"unserved": self.warning} if is_active and self.warning else {}
+
+    def confirmation_context(self) -> dict[str, Any]:
+        return {"node": self.target, "subject": self.target.name, "warning": self.warning}
 
 
 class DrainNode(_NodeView):
@@ -43,9 +58,7 @@ class DrainNode(_NodeView):
         live = (*self.membership.alive, *self.membership.sleeping)
         others = [other for other in live if other.pk not in (node.pk, *self.membership.paused)]
         runs, more = running_on(node)
-        return {
-            "node": node,
-            "subject": node.name,
+        return super().confirmation_context() | {
             "state": state,
             "limit": describe_drain_limit(node),
             "predecessors": describe_predecessors(node),
@@ -59,10 +72,6 @@ class DrainNode(_NodeView):
 class PauseNode(_NodeView):
     action = actions.PAUSE_NODE
     template = "distcron_app/actions/pause_node.html"
-
-    def confirmation_context(self) -> dict[str, Any]:
-        unserved = node_pauses.queues_left_unserved(self.target, self.membership)
-        return {"subject": self.target.name, "warning": node_pauses.describe_unserved(unserved)}
 
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
         actions.PAUSE_NODE.perform(self.target, **options)
@@ -83,7 +92,7 @@ class ResumeNode(ActionView[NodePause]):
 
     def confirmation_context(self) -> dict[str, Any]:
         pause = self.target
-        return {"pause": pause, "subject": pause.name, "is_possible": pause.pk is not None}
+        return {"pause": pause, "subject": pause.name, "is_possible": self.action.applies_to(pause)}
 
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
         if actions.RESUME_NODE.perform(self.target, **options):
@@ -97,14 +106,24 @@ class _MaintenanceView(ActionView[None]):
     def get_target(self) -> None:
         """Return no target, because maintenance mode applies to the whole cluster."""
 
+    def latest_hold(self, *conditions: Q) -> Subjects:
+        """Return the latest start of maintenance, which the action would end or replace."""
+        starts = AuditEntry.objects.filter(object_type="maintenance", verb="maintenance_on")
+        latest = self.membership.maintenance and starts.filter(*conditions).order_by("id").last()
+        return {"hold": str(latest.pk)} if latest else {}
+
 
 class BeginMaintenance(_MaintenanceView):
     action = actions.BEGIN_MAINTENANCE
     template = "distcron_app/actions/begin_maintenance.html"
 
+    def subjects(self) -> Subjects:
+        is_added = self.request.method == "POST" and "force" not in self.request.POST
+        return {} if is_added else self.latest_hold(~Q(actor=self.request.user.get_username()))
+
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
         actions.BEGIN_MAINTENANCE.perform(**options)
-        return self.finish(_("Maintenance mode is on. No new runs will start."))
+        return self.finish(_("Maintenance mode was started."))
 
 
 class EndMaintenance(_MaintenanceView):
@@ -112,7 +131,7 @@ class EndMaintenance(_MaintenanceView):
     template = "distcron_app/actions/end_maintenance.html"
 
     def subjects(self) -> Subjects:
-        return states_of(filter(None, [self.membership.maintenance]))
+        return self.latest_hold()
 
     def confirmation_context(self) -> dict[str, Any]:
         return {"is_possible": self.membership.maintenance is not None}
@@ -120,4 +139,4 @@ class EndMaintenance(_MaintenanceView):
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
         if actions.END_MAINTENANCE.perform(force=True, **options) is None:
             return self.finish(_("Maintenance mode is already off."))
-        return self.finish(_("Maintenance mode is off."))
+        return self.finish(_("Maintenance mode was ended."))

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import functools
-from collections.abc import Sequence
 from typing import Any, ClassVar
 
-from django.db.models import QuerySet
 from django.http import HttpResponse, QueryDict
 from django.shortcuts import redirect
 from django.utils.translation import gettext as _
@@ -17,7 +15,9 @@ from distcron_app.conf.routes import page_url
 from distcron_app.errors import RunMovedOn
 from distcron_app.forms.actions import ActionForm, ForcibleCancelForm, RetryForm
 from distcron_app.forms.filters import RunListFilters
-from distcron_app.models import Run, Schedule
+from distcron_app.jobs.workloads import has_left_code, workload_of
+from distcron_app.models import Run, RunQuerySet, Schedule
+from distcron_app.models.job_targets import without_prefix
 from distcron_app.operations import actions, selections
 from distcron_app.operations.batches import Batch
 from distcron_app.queries.history.reruns import (
@@ -118,13 +118,22 @@ class RetryRun(_RunActionView):
         return schedule if actions.RUN_NOW.allows(self.request.user, schedule) else None
 
     def subjects(self) -> Subjects:
-        return states_of(filter(None, [self.target, self.changed]))
+        return super().subjects() | states_of(filter(None, [self.changed]))
+
+    def is_outdated(self) -> bool:
+        # The user has rejected the run's own arguments, and no others are offered any more.
+        is_withdrawn = self.request.POST.get("use_current") and not self.changed
+        return bool(is_withdrawn and self.action.applies_to(self.target)) or super().is_outdated()
 
     def get_form(self, data: QueryDict | None) -> ActionForm:
-        return RetryForm(data, user=self.request.user, changed=self.changed)
+        return RetryForm(data, user=self.request.user)
 
     def confirmation_context(self) -> dict[str, Any]:
-        return super().confirmation_context() | {
+        context, is_removed = super().confirmation_context(), has_left_code(self.target.job)
+        return context | {
+            "is_possible": context["is_possible"] and not is_removed,
+            "is_removed": is_removed,
+            "is_deferred": self.target.is_deferred_beyond(self.membership.now),
             "was_killed": was_killed(self.target),
             "rerun": find_rerun(self.target),
             "changed": self.changed,
@@ -132,7 +141,7 @@ class RetryRun(_RunActionView):
         }
 
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
-        if options.pop("use_current") is not None and self.changed:
+        if options.pop("use_current") and self.changed:
             return self._run_current(self.changed, options)
         run = actions.RETRY_RUN.perform(self.target, **options)
         return self.finish(_("Run %s is queued for a retry.") % run.pk)
@@ -161,28 +170,24 @@ class RunBatchView(BatchView):
     section = "runs"
     action: ClassVar[actions.BulkAction[..., Any]]
 
-    def runs(self) -> QuerySet[Run]:
+    def runs(self) -> RunQuerySet:
         """Return the runs that the URL describes, in any state."""
         raise NotImplementedError
 
     def select(self) -> Batch:
         return selections.select_runs(self.action, self.runs())
 
-    @functools.cached_property
-    def counts(self) -> Sequence[tuple[str, str, int]]:
-        return count_runs(self.target.ids)
-
-    def subjects(self) -> Subjects:
-        return {f"{state} runs of {job}": str(count) for job, state, count in self.counts}
-
     def confirmation_context(self) -> dict[str, Any]:
-        total, counts = len(self.target.ids), self.counts
+        total, counts = len(self.target.ids), count_runs(self.target.ids)
         return super().confirmation_context() | {
             "subject": ngettext("%s run", "%s runs", total) % group_digits(total),
             "is_possible": bool(total),
             "has_more": total == selections.MAX_RUNS,
-            "counts": [(job, Run.State(state), count) for job, state, count in counts],
+            "counts": [
+                (without_prefix(job), Run.State(state), count) for job, state, count in counts
+            ],
             "lost": sum(count for _job, state, count in counts if state == Run.State.LOST),
+            "effects": dict.fromkeys(workload_of(job).retry_effects for job, _state, _n in counts),
             "made_up": count_made_up(self.target.ids) if self.action is actions.RETRY_RUN else 0,
         }
 
@@ -200,7 +205,7 @@ class _MatchingRunsView(RunBatchView):
     def filter_errors(self) -> list[tuple[str, str]]:
         return self.filters.selection_errors(is_filter_required=True)
 
-    def runs(self) -> QuerySet[Run]:
+    def runs(self) -> RunQuerySet:
         return Run.objects.none() if self.filter_errors() else self.filters.runs()
 
     def confirmation_context(self) -> dict[str, Any]:
@@ -221,7 +226,7 @@ class CancelMatchingRuns(_MatchingRunsView):
     template = "distcron_app/actions/cancel_runs.html"
     is_destructive = True
 
-    def runs(self) -> QuerySet[Run]:
+    def runs(self) -> RunQuerySet:
         return Run.objects.none() if self.filter_errors() else self.filters.runs_to_cancel()
 
     def heading(self) -> str:

@@ -38,7 +38,7 @@ from distcron_app.queries.scheduling.schedules import schedules_matching
 from distcron_app.queries.selections import count_jobs, count_pause_reasons
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.actions.base import BatchView
-from distcron_app.views.actions.flow import Subjects, states_of
+from distcron_app.views.actions.flow import Subjects
 from distcron_app.views.actions.results import (
     Message,
     change_schedules,
@@ -78,7 +78,7 @@ def _filter_errors(filters: ScheduleListFilters) -> list[tuple[str, str]]:
     # select more schedules. If the user selected all matches, reject them, because an ignored
     # filter would widen the selection.
     is_by_id = not filters.data.get("all")
-    return filters.selection_errors(filters.data if is_by_id else ("all", "id", "page"))
+    return filters.selection_errors(filters.data if is_by_id else ("all", "id", "page", "partial"))
 
 
 class BatchActionView(BatchView):
@@ -123,7 +123,7 @@ class BatchActionView(BatchView):
         return self.action.missing_permission(self.request.user, self.schedule or self.target)
 
     def subjects(self) -> Subjects:
-        return states_of(self.listed)
+        return self.schedule_subjects(self.listed)
 
     def form_kwargs(self) -> dict[str, Any]:
         return {"schedules": self.listed}

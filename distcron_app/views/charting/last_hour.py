@@ -18,6 +18,7 @@ from django.utils.translation import gettext as _
 from distcron_app.lifecycle.history.totals import MAX_LAG_MS, Totals, per_minute
 from distcron_app.models import Deployment
 from distcron_app.queries.cluster.nodes import Membership, deployments_since
+from distcron_app.queries.history.statistics import with_stored_failures
 from distcron_app.queries.run_explanations.output import escape_control_characters
 from distcron_app.views.cache import QueryCache
 from distcron_app.views.page import DEFAULT_POLL_SECONDS
@@ -108,7 +109,8 @@ def delay_chart(members: Membership, tz: tzinfo) -> Chart:
 
 def _read_last_hour(members: Membership) -> tuple[Sequence[Totals], Sequence[Deployment]]:
     since = members.now - timedelta(minutes=_MINUTES)
-    return per_minute(members.now, _MINUTES), deployments_since(members, since)
+    minutes = with_stored_failures(per_minute(members.now, _MINUTES))
+    return minutes, deployments_since(members, since)
 
 
 _last_hour = QueryCache(_read_last_hour, DEFAULT_POLL_SECONDS * 0.75)

@@ -34,7 +34,7 @@ def work(ctx):
 
 def by_retry_page(client, run):
     Run.objects.filter(pk=run.pk).update(arguments={"typo": 1})
-    data = FORM | {"use_current": run.schedule.version}
+    data = FORM | {"use_current": "yes"}
     client.post(reverse("distcron:run_again", args=[run.pk]), data)
 
 

@@ -171,6 +171,8 @@ def test_one_pause_reason_is_resumed_from_the_confirmation(
     assert "outage &amp; &lt;more&gt;" in page.text
     page = admin_client.get(RESUME + link)
     Schedule.objects.filter(key="digest-2").update(state_reason="unpaid")
+    page = admin_client.post(RESUME + link, hidden(page))
+    assert page.context["is_outdated"]
     answer = finish(admin_client, RESUME + link, page)
     assert "1 schedule was resumed." in answer.text and "1 was skipped." in answer.text
     paused = Schedule.objects.filter(state="paused").values_list("state_reason", flat=True)

@@ -1,61 +1,78 @@
-"""A confirmation page carries what it showed to its POST, in the dashboard and in the admin."""
-
-import html
-import re
+"""An action affects only what its confirmation page showed, in the dashboard and in the admin."""
 
 import pytest
-from django.urls import reverse
+from django.db.models import F
 
+from distcron_app.errors import RunMovedOn
 from distcron_app.models import Run, Schedule
-from distcron_app.views.actions.flow import Confirmation
-from tests.factories import make_run, make_schedule
+from distcron_app.operations.locks import release_lock
+from tests.factories import make_node, make_past_run, make_run, make_schedule
+from tests.integration.lock_rows import hold, is_held
+from tests.integration.views.stale_pages import CASES, OTHER, form_of, url
 
 pytestmark = pytest.mark.django_db
 
 
-def hidden_fields(page):
-    found = re.findall(r'<input type="hidden" name="(\w+)" value="([^"]*)"', page.text)
-    return {name: html.unescape(value) for name, value in found}
+@pytest.mark.parametrize("prepare", CASES)
+def test_a_page_asks_again_after_a_change_and_then_acts_once(admin_client, namespace, prepare):
+    case = prepare(namespace)
+    page = admin_client.get(case.url)
+    case.change()
+
+    again = admin_client.post(case.url, form_of(page, **case.fields))
+    assert 'id="outdated"' in again.text
+    assert case.count() == 0
+
+    assert admin_client.post(case.url, form_of(again, **case.fields)).status_code == 302
+    repeated = admin_client.post(case.url, form_of(again, **case.fields))
+    assert 'id="outdated"' not in repeated.text
+    assert case.count() == 1
 
 
-def shown_in(page):
-    """Return the ``shown`` of a view that handles the request of this response."""
-    flow = Confirmation()
-    flow.setup(page.wsgi_request)
-    return flow.shown
+def test_a_change_beyond_the_listed_schedules_is_noticed(admin_client, monkeypatch):
+    monkeypatch.setattr("distcron_app.admin.actions._MAX_LISTED_SCHEDULES", 1)
+    first, second = make_schedule("a"), make_schedule("b")
+    address = f"/admin/distcron/schedule/act/delete/?ids={first.pk},{second.pk}"
+    page = admin_client.get(address)
+    Schedule.objects.filter(pk=second.pk).update(version=F("version") + 1)
+
+    assert 'id="outdated"' in admin_client.post(address, form_of(page)).text
+    assert Schedule.objects.count() == 2
 
 
-@pytest.mark.parametrize(
-    "url",
-    [
-        "/cron/schedules/{}/pause/",
-        "/cron/schedules/chosen/pause/?id={}",
-        "/admin/distcron/schedule/act/pause/?ids={}",
-    ],
-)
-def test_a_post_has_the_state_that_its_page_showed(admin_client, url):
+def test_a_damaged_page_is_shown_again(admin_client):
+    address = url("pause", make_schedule().pk)
+    answer = admin_client.post(address, form_of(admin_client.get(address), shown="damaged"))
+    assert (answer.status_code, Schedule.objects.get().state) == (409, "active")
+
+
+def test_cancelling_waiting_runs_spares_one_that_has_started(admin_client):
+    schedule = make_schedule(overlap="allow")
+    started, waiting = (make_run(schedule, "queued") for _number in range(2))
+    address = url("cancel_matching", query="?state=queued")
+    page = admin_client.get(address)
+    Run.objects.filter(pk=started.pk).update(state="running", owner_token="a" * 32, attempt=1)
+
+    assert "Started in the meantime" in admin_client.post(address, form_of(page), follow=True).text
+    assert Run.objects.get(pk=started.pk).cancel_requested_at is None
+    assert Run.objects.get(pk=waiting.pk).state == "cancelled"
+
+
+def test_a_release_is_refused_if_its_run_ends_during_the_request(namespace):
     schedule = make_schedule()
-    url = url.format(schedule.pk)
-    fields = hidden_fields(admin_client.get(url))
-    Schedule.objects.update(version=schedule.version + 1)
+    ended = make_past_run(schedule, "succeeded")
+    healthy = make_run(schedule, "running", node=make_node())
+    hold(f"schedule:{schedule.pk}", "a" * 32, holder="web-2", namespace=namespace)
 
-    again = admin_client.post(url, fields)  # without the required reason
-
-    assert shown_in(again) == {f"schedule {schedule.pk}": f"active {schedule.version}"}
-    done = admin_client.post(url, hidden_fields(again) | {"reason": "Test"})
-    assert shown_in(done) == {f"schedule {schedule.pk}": f"active {schedule.version + 1}"}
-    assert Schedule.objects.get().state == "paused"
+    with pytest.raises(RunMovedOn, match="no longer holds the lock"):
+        release_lock(f"schedule:{schedule.pk}", run=ended, **OTHER)
+    assert Run.objects.get(pk=healthy.pk).state == "running"
+    assert is_held(f"schedule:{schedule.pk}")
 
 
-def test_a_page_for_a_run_names_its_attempt(admin_client):
-    run = make_run(state="failed", attempt=2)
-    url = reverse("distcron:run_again", args=[run.pk])
-    done = admin_client.post(url, hidden_fields(admin_client.get(url)))
-    assert shown_in(done) == {f"run {run.pk}": "failed 2"}
-    assert Run.objects.get().state == "queued"
-
-
-@pytest.mark.parametrize(("sent", "shown"), [({}, None), ({"shown": "damaged"}, {})])
-def test_a_missing_value_differs_from_a_damaged_one(admin_client, sent, shown):
-    url = reverse("distcron:pause", args=[make_schedule().pk])
-    assert shown_in(admin_client.post(url, sent)) == shown
+def test_drain_names_the_queues_that_it_leaves_without_a_node(admin_client):
+    make_schedule()
+    node, _other = make_node("web-1"), make_node("web-2", queues="reports")
+    page = admin_client.get(url("drain_node", node.pk)).text
+    assert "No other node serves these queues, so their runs will not start: default." in page
+    assert "remains active" not in page

@@ -10,6 +10,7 @@ from distcron_app.models import AuditEntry, FailureKey, Run
 from distcron_app.queries.history.reruns import changed_arguments, find_rerun
 from tests.factories import VIEWS, make_past_run, make_run, make_schedule, make_user
 from tests.integration.views.run_page import values_of
+from tests.integration.views.stale_pages import form_of
 
 pytestmark = pytest.mark.django_db
 
@@ -32,7 +33,7 @@ def like_url(run):
 
 
 def use_current(run):
-    return KEY | {"use_current": run.schedule.version}
+    return KEY | {"use_current": "yes"}
 
 
 @pytest.mark.parametrize("url", [retry_url, like_url])
@@ -82,14 +83,14 @@ def test_the_current_arguments_run_once_for_the_same_time(admin_client):
 @pytest.mark.parametrize("arguments", [OLD, NEW | {"batch": 9}])
 def test_an_edit_that_the_user_has_not_seen_is_not_run(admin_client, arguments):
     run = failed_run()
-    posted = use_current(run)
+    posted = form_of(admin_client.get(retry_url(run))) | use_current(run)
     run.schedule.arguments = arguments
     run.schedule.save()
 
     response = admin_client.post(retry_url(run), posted | {"reason": "typo"})
 
-    assert response.status_code == 400
-    assert "has changed since this page was loaded" in response.text
+    assert response.status_code == 409
+    assert "out of date, so nothing was changed" in response.text
     assert 'value="typo"' in response.text
     assert Run.objects.get().state == "failed"
 

@@ -13,7 +13,7 @@ from django.test import Client
 from distcron_app.clock import Clock
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle.history import totals
-from distcron_app.models import AuditEntry, Run, RunTotal, Schedule
+from distcron_app.models import AuditEntry, Run, RunDay, RunTotal, Schedule
 from distcron_app.queries.history import timeline
 from distcron_app.queries.history.run_search import Cursor, RunSearch, run_page, runs_matching
 from distcron_app.queries.history.timeline import TimeRange
@@ -191,6 +191,7 @@ def test_bad_day_leads_to_its_runs(admin_client: Client) -> None:
     RunTotal.objects.create(
         node=make_node("web-1"), period="day", start=bad, succeeded=90, failed=10
     )
+    RunDay.objects.create(schedule=make_schedule(), day=bad.date(), failed=10)
     html = admin_client.get("/cron/calendar/").text
     assert "100 runs, 10 failed" in html
     path = f"/cron/runs/?since={bad:%Y-%m-%d}T00:00:00Z&amp;until={bad:%Y-%m-%d}T23:59:59.999999Z"

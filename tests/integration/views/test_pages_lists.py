@@ -221,7 +221,7 @@ def test_an_empty_page_has_a_sentence_a_button_and_a_command(
     html = admin_client.get(f"/cron/{page}").text
     [empty] = re.findall(r'<section class="dc-empty">.*?</section>', html, re.DOTALL)
     parts = ("<h2>", '<a class="dc-button', '<code class="dc-command">')
-    assert [empty.count(part) for part in parts] == [1, 1, 1]
+    assert [empty.count(part) for part in parts] == [1, 1, 1 + ("import-crontab" in empty)]
 
 
 @pytest.mark.tier("ci")
@@ -274,14 +274,14 @@ ASKED = "/cron/explain/?schedule={schedule.key}&at="
 BUDGETS = {
     "/cron/": 8,
     "/cron/schedules/": 11,
-    "/cron/schedules/{schedule.pk}/": 14,
-    "/cron/schedules/{schedule.pk}/?fragment=live": 10,
+    "/cron/schedules/{schedule.pk}/": 15,
+    "/cron/schedules/{schedule.pk}/?fragment=live": 11,
     "/cron/runs/": 5,
     "/cron/runs/{failed.pk}/": 9,
-    f"/cron/timeline/?{WINDOW}": 7,
-    f"/cron/timeline/?{WINDOW}&by=schedule": 7,
-    "/cron/calendar/": 4,  # one of them for the days
-    "/cron/forecast/": 7,
+    f"/cron/timeline/?{WINDOW}": 8,
+    f"/cron/timeline/?{WINDOW}&by=schedule": 8,
+    "/cron/calendar/": 5,
+    "/cron/forecast/": 8,
     "/cron/nodes/": 3,
     "/cron/locks/": 4,
     "/cron/queue/": 4,
@@ -297,15 +297,15 @@ BUDGETS = {
 }
 # Budgets with a cold cache.
 FIRST = {
-    "/cron/calendar/": 5,
+    "/cron/calendar/": 6,
     "/cron/queue/": 8,
     "/cron/failures/": 9,
     "/cron/health/": 56,
     "/cron/": 22,
     "/cron/schedules/": 12,
-    "/cron/latency/": 5,
-    "/cron/schedules/{schedule.pk}/": 17,
-    "/cron/schedules/{schedule.pk}/?fragment=live": 13,
+    "/cron/latency/": 6,
+    "/cron/schedules/{schedule.pk}/": 18,
+    "/cron/schedules/{schedule.pk}/?fragment=live": 14,
 }
 
 

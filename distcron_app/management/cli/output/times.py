@@ -8,7 +8,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.models.zones import zone_or_default
 from distcron_app.parsing.datetimes import parse_datetime, to_utc
-from distcron_app.parsing.instants import read_relative
+from distcron_app.parsing.instants import read_relative, read_until
 from distcron_app.text.formatting import format_approximate
 from distcron_app.timetable.text.phrases import format_day
 
@@ -83,7 +83,7 @@ def parse_from(text: str, zone_name: str) -> datetime:
 
 def parse_until(text: str, zone_name: str, now: datetime) -> datetime:
     """Parse ``+2h``, ``18:00`` (the next one) or a datetime. Raise ValueError if invalid."""
-    parsed = read_relative(text, zone_for_times(zone_name), now=now, direction=1)
+    parsed = read_until(text, zone_for_times(zone_name), now=now)
     return parsed or parse_from(text, zone_name)
 
 

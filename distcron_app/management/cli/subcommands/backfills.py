@@ -122,7 +122,7 @@ def _table(
         table.append(
             [
                 str(row.pk),
-                _state(row),
+                _state(row, result),
                 row.schedule.key if row.schedule else row.schedule_name,
                 times.format_short_datetime(row.first_at, zone_name, now),
                 times.format_short_datetime(row.last_at, zone_name, now),
@@ -142,7 +142,7 @@ def _show(console: Console, verb: str, backfill: Backfill, **data: Any) -> None:
         console.json(verb, backfill=serialize_backfill(backfill, progress), **data)
         return
     zone_name, now = console.options.zone or _zone_of(backfill), database_now()
-    state = _state(backfill)
+    state = _state(backfill, progress)
     title = _("backfill %(id)d of %(schedule)s · %(state)s")
     params = {"id": backfill.pk, "schedule": backfill.schedule_name, "state": state.text}
     console.line(title % params, state.colour)
@@ -211,9 +211,9 @@ def _cancel(console: Console, options: dict[str, Any]) -> None:
     _show(console, "backfills cancel", backfill, dry_run=dry_run, **counts)
 
 
-def _state(backfill: Backfill) -> Cell:
-    run_states = {"active": "running", "done": "succeeded", "cancelled": "cancelled"}
-    return states.cell(run_states[backfill.state], backfill.get_state_display())
+def _state(backfill: Backfill, progress: BackfillProgress) -> Cell:
+    state, label = backfill.verdict(progress)
+    return states.cell({"active": "running", "done": "succeeded"}.get(state, state), label)
 
 
 def _remaining(progress: BackfillProgress, now: datetime) -> str:

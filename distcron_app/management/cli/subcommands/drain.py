@@ -16,6 +16,7 @@ from distcron_app.management.cli.output.progress import polls
 from distcron_app.management.cli.standstill import warn_of_sleep
 from distcron_app.models import Node
 from distcron_app.operations import actions
+from distcron_app.queries.cluster import node_pauses
 from distcron_app.queries.cluster.drains import (
     describe_drain_limit,
     describe_predecessors,
@@ -94,6 +95,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
 
 
 def _describe_effects(console: Console, node: Node) -> None:
+    if unserved := node_pauses.queues_left_unserved(node, read_membership()):
+        console.info(node_pauses.describe_unserved(unserved), "yellow")
     console.info(describe_drain_limit(node), "yellow")
     runs, more = running_on(node)
     for run in runs:

@@ -97,7 +97,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
             console.table(_TASK_COLUMNS, [_task_row(status, loads) for status in statuses])
         elif statuses:
             console.table(_COLUMNS, [_row(status, console.options.zone) for status in statuses])
-        _print_summary(console, options, [status.schedule.key for status in statuses], listed)
+        _print_summary(console, options, [each.schedule.handle for each in statuses], listed)
         if not options["tasks"] and TASKS.is_used:
             console.info(_("To list tasks instead, add --tasks."))
     if statuses:

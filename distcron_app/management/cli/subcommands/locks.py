@@ -21,7 +21,7 @@ from distcron_app.management.cli.arguments import (
     add_level,
     add_watch,
 )
-from distcron_app.management.cli.exits import DEPENDENCY_DOWN, NOT_FOUND, USAGE, Exit
+from distcron_app.management.cli.exits import DEPENDENCY_DOWN, NOT_FOUND, REFUSED, USAGE, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize
 from distcron_app.management.cli.output import states
 from distcron_app.management.cli.output.console import Cell, Column, Console
@@ -39,7 +39,7 @@ from distcron_app.queries.json_schema import (
     nullable,
     record,
 )
-from distcron_app.queries.locks.release import release_effects
+from distcron_app.queries.locks.release import holder_of, release_effects
 from distcron_app.queries.locks.report import (
     held_locks,
     lock_by_name,
@@ -178,8 +178,10 @@ def _release(console: Console, options: dict[str, Any]) -> None:
             console.json("locks", lock=LOCK.serialize(lock))
         console.dry_run_notice()
         return
+    if not options["yes"] and holder_of(_find_lock(options)) != holder_of(lock):
+        raise Exit(REFUSED, _("the lock has another holder now; nothing was changed."))
     result = actions.RELEASE_LOCK.perform(
-        lock.name, level=lock.level, **actor_kwargs(user, options)
+        lock.name, level=lock.level, run=lock.run, **actor_kwargs(user, options)
     )
     if console.options.as_json:
         console.json("locks", released=_serialize_release(lock, result))

@@ -276,5 +276,5 @@ def _print_hints(console: Console, run: Run, text: RunOutput | None) -> None:
             _("Output of an earlier attempt: python manage.py schedulerctl logs %d --attempt 1")
             % run.pk
         )
-    if run.state in Run.RETRYABLE_STATES and run.schedule:
+    if run.is_retryable and run.schedule:
         console.info(_("To retry: python manage.py schedulerctl retry %d") % run.pk)

@@ -245,7 +245,7 @@ def _unsynced_lines(health: Health) -> list[str]:
 
 
 def _count_and_keys(ids: list[int], health: Health) -> str:
-    keys = sorted(each.key for each in health.verdicts.schedules(ids[:_MAX_LISTED]))
+    keys = sorted(each.handle for each in health.verdicts.schedules(ids[:_MAX_LISTED]))
     more = ", …" if len(ids) > _MAX_LISTED else ""
     return f"{len(ids)} ({', '.join(keys)}{more})" if ids else "0"
 

@@ -1,0 +1,161 @@
+"""Confirmation pages whose subject changes before the user confirms.
+
+Each case returns a ``Case``. The quick tests post its form, and the browser tests click it.
+"""
+
+import html
+import re
+from collections.abc import Callable
+from datetime import timedelta
+from typing import NamedTuple
+
+from django.db.models import F
+from django.urls import reverse
+
+from distcron_app.database.instants import database_now
+from distcron_app.locks.levels import get_backend
+from distcron_app.models import AuditEntry, Node, Run, Schedule
+from distcron_app.operations import maintenance, nodes, pauses, silences
+from tests.factories import make_node, make_past_run, make_run, make_schedule
+from tests.integration.lock_rows import hold
+
+OTHER = {"actor": "ratna", "via": "cli", "reason": "Another incident"}
+
+
+class Case(NamedTuple):
+    url: str
+    change: Callable[[], object]
+    verb: str
+    fields: dict[str, str] = {}
+
+    def count(self):
+        """Return how many times the signed-in user has performed the action."""
+        return AuditEntry.objects.filter(verb=self.verb, user__isnull=False).count()
+
+
+def url(name, *args, query=""):
+    return reverse(f"distcron:{name}", args=args) + query
+
+
+def form_of(page, **typed):
+    """Return what a browser would post from a confirmation page, with a reason."""
+    found = re.findall(r'<input type="hidden" name="(\w+)" value="([^"]*)"', page.text)
+    return {name: html.unescape(value) for name, value in found} | {"reason": "Test"} | typed
+
+
+def edit():
+    Schedule.objects.update(arguments={}, cron="11 11 * * *", version=F("version") + 1)
+
+
+def in_hours(count):
+    return database_now() + timedelta(hours=count)
+
+
+def run_now(namespace):
+    return Case(url("run_now", make_schedule().pk), edit, "run_now")
+
+
+def pause(namespace):
+    return Case(url("pause", make_schedule().pk), edit, "pause")
+
+
+def pause_selection(namespace):
+    make_schedule(tags="billing")
+    return Case(url("pause_chosen", query="?all=1&tag=billing"), edit, "pause")
+
+
+def resume(namespace):
+    schedule = make_schedule()
+    pauses.pause([schedule], **OTHER | {"reason": "A deploy"})
+
+    def pause_again():
+        pauses.resume([schedule], **OTHER)
+        pauses.pause([schedule], **OTHER)
+
+    return Case(url("resume", schedule.pk), pause_again, "resume")
+
+
+def delete(namespace):
+    return Case(url("delete_schedule", make_schedule().pk), edit, "delete")
+
+
+def delete_in_admin(namespace):
+    return Case(f"/admin/distcron/schedule/act/delete/?ids={make_schedule().pk}", edit, "delete")
+
+
+def pause_in_admin(namespace):
+    return Case(f"/admin/distcron/schedule/act/pause/?ids={make_schedule().pk}", edit, "pause")
+
+
+def cancel_run(namespace):
+    run, node = make_run(state="queued"), make_node()
+    started = {"state": "running", "attempt": 1, "owner_token": "a" * 32, "node": node}
+    return Case(
+        url("cancel_run", run.pk),
+        lambda: Run.objects.update(**started, started_at=database_now()),
+        "cancel",
+    )
+
+
+def retry_run(namespace):
+    run = make_past_run(make_schedule(), "failed")
+    return Case(url("run_again", run.pk), lambda: Run.objects.update(attempt=2), "run_again")
+
+
+def release_lock(namespace):
+    schedule, node = make_schedule("close"), make_node("web-2")
+    first = make_past_run(schedule, "running", node=node, fencing_token=1)
+    name = f"schedule:{schedule.pk}"
+    hold(name, "a" * 32, holder="web-2", namespace=namespace)
+
+    def start_next_run():
+        Run.objects.filter(pk=first.pk).update(state="succeeded", finished_at=database_now())
+        make_run(schedule, "running", node=node, fencing_token=2, started_at=database_now())
+        get_backend().force_release(name)
+        hold(name, "b" * 32, holder="web-2", namespace=namespace)
+
+    address = url("release_lock", query=f"?name={name}&level=standard")
+    return Case(address, start_next_run, "release_lock", {"lock": "close"})
+
+
+def drain_node(namespace):
+    make_schedule()
+    node, other, _reports = make_node("web-1"), make_node("web-2"), make_node(queues="reports")
+    stop_other = Node.objects.filter(pk=other.pk).delete
+    return Case(url("drain_node", node.pk), stop_other, "drain_node")
+
+
+def resume_node(namespace):
+    node = make_node("web-1")
+    nodes.pause_node(node, **OTHER | {"reason": "A new kernel"})
+    pause_id = AuditEntry.objects.get(verb="pause_node").object_id
+    return Case(
+        url("resume_node", pause_id),
+        lambda: nodes.pause_node(node, until=in_hours(1), **OTHER),
+        "resume_node",
+    )
+
+
+def end_maintenance(namespace):
+    maintenance.begin_maintenance(**OTHER | {"reason": "A migration"})
+    return Case(
+        url("end_maintenance"),
+        lambda: maintenance.begin_maintenance(until=in_hours(1), **OTHER),
+        "maintenance_off",
+    )
+
+
+def end_silence(namespace):
+    schedule = make_schedule()
+    silences.silence_failure(schedule, "KeyError", until=in_hours(1), **OTHER)
+    return Case(
+        url("end_silence", schedule.pk, query="?failure=KeyError"),
+        lambda: silences.silence_failure(schedule, "KeyError", until=in_hours(9), **OTHER),
+        "end_silence",
+    )
+
+
+CASES = (
+    *(run_now, pause, pause_selection, resume, delete, delete_in_admin, pause_in_admin),
+    *(cancel_run, retry_run, release_lock, drain_node, resume_node, end_maintenance, end_silence),
+)

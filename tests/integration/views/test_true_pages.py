@@ -1,0 +1,172 @@
+"""What a page says agrees with the run table, with maintenance mode and with the code."""
+
+import re
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from django.utils import translation
+
+from distcron_app import job, schedules
+from distcron_app.database.instants import database_now
+from distcron_app.errors import RunMovedOn
+from distcron_app.jobs.workloads import SCHEDULES, TASKS
+from distcron_app.lifecycle.history.totals import Totals
+from distcron_app.models import AuditEntry, Backfill, Run, RunDay, Schedule, ended_attempt
+from distcron_app.operations import edits, maintenance, pauses, runs
+from distcron_app.parsing.instants import read_until
+from distcron_app.queries.history import timeline
+from distcron_app.queries.history.statistics import with_stored_failures
+from distcron_app.queries.scheduling.forecast import build_forecast
+from distcron_app.testing import run_due
+from tests import sample_tasks as tasks
+from tests.factories import make_node, make_past_run, make_schedule
+from tests.integration.schedulerctl import ctl
+from tests.integration.views.backfills import make_daily, start_backfill
+from tests.integration.views.stale_pages import OTHER, form_of, in_hours, url
+from tests.integration.views.task_pages import ended, rows
+
+pytestmark = pytest.mark.django_db
+
+
+@pytest.fixture
+def scheduled_failure(use_tasks, own_registry, monkeypatch):
+    """Return the failed run of a schedule, and that of the task which it has enqueued."""
+    monkeypatch.setattr(tasks, "Declined", lambda text: print("about to fail") or KeyError(text))
+    job(name="tests.noisy")(tasks.fail)
+    make_schedule("nightly", job="tests.noisy")
+    schedules.run_now("nightly")
+    run_due()
+    return Run.objects.of(SCHEDULES).get(), Run.objects.of(TASKS).get()
+
+
+def test_a_scheduled_task_is_one_failure_with_its_output(admin_client, scheduled_failure):
+    sender, call = scheduled_failure
+    assert (sender.state, call.state) == ("failed", "failed")
+    assert [each.newest for each in admin_client.get("/cron/failures/").context["groups"]] == [
+        sender
+    ]
+    assert rows(admin_client)[call.schedule_name].failed == 0
+    page = admin_client.get(sender.get_absolute_url()).text
+    assert "about to fail" in page and call.get_absolute_url() in page
+
+
+@pytest.mark.parametrize("query", ["?state=failed", "?state=failed&tasks=all", "?queue=default"])
+def test_a_scheduled_task_is_retried_once(admin_client, scheduled_failure, query):
+    sender, call = scheduled_failure
+    address = url("retry_matching", query=query)
+    admin_client.post(address, form_of(admin_client.get(address)))
+
+    assert list(Run.objects.open()) == [sender]
+    assert url("run_again", call.pk) not in admin_client.get(call.get_absolute_url()).text
+    with pytest.raises(RunMovedOn, match="schedule 'nightly' enqueued this call"):
+        runs.retry_run(call, **OTHER)
+
+
+def test_a_task_is_named_by_its_path_and_retried_in_its_own_words(admin_client, use_tasks):
+    ended(tasks.fail, "failed")
+    Run.objects.update(fingerprint="ValueError in tests.sample_tasks.fail")
+    failures = admin_client.get("/cron/failures/").text
+    retry = admin_client.get(url("retry_matching", query="?state=failed")).text
+    assert ">task:" not in failures + retry
+    assert "even if its task is paused" in retry and "overlap" not in retry
+
+
+def test_retry_is_not_offered_for_a_task_that_has_left_the_code(admin_client, use_tasks):
+    run = ended(tasks.fail, "failed")
+    Run.objects.update(job="task:shop.gone", fingerprint="KeyError in shop.gone")
+    Schedule.objects.filter(pk=run.schedule_id).update(job="task:shop.gone")
+    for address in ("/cron/tasks/", "/cron/failures/", run.schedule.get_absolute_url()):
+        assert not re.search("Retry[ a-z]*…", admin_client.get(address).text)
+    assert "no longer in the code" in admin_client.get(url("run_again", run.pk)).text
+
+
+@pytest.mark.parametrize(("state", "shown"), [("failed", "failed"), ("succeeded", "done")])
+def test_a_finished_backfill_shows_whether_it_has_failed(admin_client, state, shown):
+    backfill = start_backfill(make_daily())
+    Run.objects.update(state="succeeded", finished_at=database_now())
+    Run.objects.filter(pk=Run.objects.first().pk).update(state=state)
+    Backfill.objects.update(state="done")
+
+    assert admin_client.get(backfill.get_absolute_url()).context["verdict"] == (shown, shown)
+    listed = admin_client.get(url("backfills", backfill.schedule_id)).text
+    assert ("1 failed" in listed) == (state == "failed")
+    assert shown in ctl("backfills").out
+
+
+@pytest.mark.parametrize(
+    ("counted", "stored", "pruned", "shown"),
+    [(1, 0, 0, 0), (0, 1, 0, 1), (5, 1, 3, 4), (2, 1, 9, 2)],
+    ids=["retried", "lost-by-release", "pruned-and-retried", "pruned-at-other-times"],
+)
+def test_charts_count_the_failures_of_the_run_table(counted, stored, pruned, shown):
+    schedule, start = make_schedule(), datetime(2026, 6, 1, tzinfo=UTC)
+    for _number in range(stored):
+        make_past_run(schedule, "lost", finished_at=start + timedelta(hours=5))
+    RunDay.objects.create(schedule=schedule, day=start.date(), failed=pruned)
+    days = [Totals(start=start, failed=counted), Totals(start=start + timedelta(days=1))]
+    assert [each.failed + each.lost for each in with_stored_failures(days)] == [shown, 0]
+
+
+def test_the_timeline_has_a_bar_for_an_interrupted_attempt():
+    now = database_now()
+    run = make_past_run(make_schedule(), "succeeded", node=make_node("web-2"), fencing_token=2)
+    first = ended_attempt(run, "node_died", now - timedelta(minutes=10))
+    first.node, first.started_at = make_node("web-1"), now - timedelta(minutes=11)
+    first.save()
+
+    drawn = timeline.node_timeline(timeline.TimeRange(start=in_hours(-1), end=now, now=now))
+    bars = {row.name: [bar.state for bar in row.bars] for row in drawn.rows}
+    assert (bars, drawn.count) == ({"web-1": ["lost"], "web-2": ["succeeded"]}, 1)
+
+
+def test_predictions_allow_for_maintenance(admin_client):
+    schedule, now = make_schedule(cron="0 * * * *"), database_now()
+    pages = ("/cron/", "/cron/schedules/", schedule.get_absolute_url(), "/admin/distcron/schedule/")
+    maintenance.begin_maintenance(until=now + timedelta(hours=10), **OTHER)
+    assert build_forecast(now).total == 14
+    for address in pages:
+        assert "Held by maintenance mode" in admin_client.get(address).text, address
+    assert "Held by maintenance mode" in ctl("next", schedule.key).out
+
+    maintenance.begin_maintenance(**OTHER)
+    assert build_forecast(now).total == 0
+
+
+@pytest.mark.parametrize(("text", "day"), [("14:07", 5), ("13:00", 6), ("5m", 5), ("14:05", None)])
+def test_an_end_that_has_just_passed_is_not_taken_as_tomorrow(text, day):
+    now = datetime(2027, 1, 5, 14, 6, tzinfo=UTC)
+    if day is None:
+        with pytest.raises(ValueError, match="has just passed"):
+            read_until(text, UTC, now=now)
+    else:
+        assert read_until(text, UTC, now=now).day == day
+
+
+@pytest.mark.parametrize("text", ["maintenance", "pemeliharaan"])
+def test_the_audit_log_is_the_same_in_whichever_language_it_was_written(admin_client, text):
+    with translation.override("id"):
+        maintenance.begin_maintenance(until=datetime(2099, 1, 1, tzinfo=UTC), **OTHER)
+    assert AuditEntry.objects.get().object_label == "maintenance"
+
+    page = admin_client.get(f"/cron/audit/?object={text}", headers={"Accept-Language": "id"})
+    assert "<bdi>pemeliharaan</bdi>" in page.text
+    assert "<bdi>2099-01-01 07:00:00 WIB</bdi>" in page.text
+
+
+def test_the_audit_log_does_not_link_to_a_deleted_schedule(admin_client):
+    schedule = make_schedule()
+    address = f'href="{schedule.get_absolute_url()}"'
+    pauses.pause([schedule], **OTHER)
+    assert address in admin_client.get("/cron/audit/").text
+    edits.delete_schedules([schedule], **OTHER)
+    assert address not in admin_client.get("/cron/audit/").text
+
+
+def test_an_export_names_the_schedules_that_it_would_omit(admin_client):
+    stored, in_code = make_schedule("stored"), make_schedule("coded", defined_in="shop.jobs:7")
+    selection = {"action": "export_selected", "_selected_action": [stored.pk, in_code.pk]}
+    page = admin_client.post("/admin/distcron/schedule/", selection)
+    assert "shop.jobs:7" in page.text and "Content-Disposition" not in page
+
+    file = admin_client.post("/admin/distcron/schedule/", selection | {"partial": "yes"})
+    assert "stored" in file.text and "coded" not in file.text

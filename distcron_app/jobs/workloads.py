@@ -9,6 +9,7 @@ and workers, so that no number of tasks can delay a schedule.
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Literal
 
 from django.utils.translation import gettext_lazy as _
@@ -38,6 +39,8 @@ class Workload:
 
     title: StrOrPromise
     time_label: StrOrPromise
+    # When it runs, unless each row has its own timing.
+    timing: StrOrPromise = ""
     # Why an action that is not in ``actions`` is refused.
     refusal: StrOrPromise = ""
     without_timetable: StrOrPromise
@@ -52,6 +55,10 @@ class Workload:
     deletion_note: StrOrPromise = ""
     # Takes a number.
     changed: StrOrPromise
+    # Replacements for an action's description and its message of success, which takes the name.
+    wording: Mapping[str, tuple[StrOrPromise, StrOrPromise]] = dataclasses.field(
+        default_factory=dict
+    )
 
     def __repr__(self) -> str:
         return self.name.upper()
@@ -92,6 +99,7 @@ TASKS = Workload(
     has_calls=True,
     title=_("Tasks"),
     time_label=_("Enqueued"),
+    timing=_("When enqueued"),
     refusal=_(
         "This is a task. Only enqueue() can start it, and the TASKS setting has its options."
     ),
@@ -108,6 +116,20 @@ TASKS = Workload(
     delete_in_code=_("task %(key)r: defined in code (%(place)s). Remove it there first."),
     deletion_note=_("Deleting a task cancels its waiting runs."),
     changed=ngettext_lazy("%d task changed.", "%d tasks changed."),
+    wording={
+        "pause": (
+            _(
+                "Waiting and new runs of the task are held, also between attempts. Running ones "
+                "finish, and manual retries still start."
+            ),
+            _("Task %s was paused."),
+        ),
+        "resume": (_("The task’s waiting runs start again."), _("Task %s was resumed.")),
+        "delete": (
+            _("Waiting runs are cancelled and running ones finish. The run history is kept."),
+            _("Task %s was deleted."),
+        ),
+    },
 )
 WORKLOADS = (SCHEDULES, TASKS)
 

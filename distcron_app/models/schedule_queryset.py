@@ -269,6 +269,10 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
         """Return users' schedules, or the rows that hold the options and pauses of tasks."""
         return self.filter(IS_OF_TASK if workload is TASKS else ~IS_OF_TASK)
 
+    def in_use(self, workload: Workload) -> ScheduleQuerySet:
+        """Like ``of()``, but without a query if the project does not use the workload."""
+        return self.of(workload) if workload.is_used else self.none()
+
     def are_restricted(self) -> bool:
         """Return whether the project or any schedule names environments. At most one query."""
         return bool(current_environment().defaults or self.filter(HAS_OWN_ENVIRONMENTS).exists())

@@ -24,7 +24,7 @@ from distcron_app.database.instants import InstantField, database_now
 from distcron_app.errors import StaleVersion, TimetableError
 from distcron_app.jobs import registry
 from distcron_app.jobs.concurrency_keys import render_key
-from distcron_app.jobs.workloads import TASKS, Workload, workload_of
+from distcron_app.jobs.workloads import Workload, workload_of
 from distcron_app.models import normalization, replanning, schedule_validation
 from distcron_app.models.base import Choices
 from distcron_app.models.calendars import Calendar, default_timezone
@@ -510,7 +510,7 @@ class Schedule(Policies):
     @property
     def is_generated(self) -> bool:
         """Return whether ``migrate`` creates this row in a new database."""
-        return self.is_in_code or self.workload is TASKS
+        return self.is_in_code or not self.workload.allows("edit")
 
     @property
     def is_in_code(self) -> bool:
@@ -605,8 +605,8 @@ class Schedule(Policies):
         ``distcron_parents`` is loaded. If the timing is invalid, return the stored cron expression
         or the schedule type.
         """
-        if self.workload is TASKS:
-            return str(_("When enqueued"))
+        if self.workload.timing:
+            return str(self.workload.timing)
         if self.distcron_parents is None:
             return self._times_in_words()
         times = self._times_in_words() if self.has_timetable else ""

@@ -178,7 +178,7 @@ def recovering_tasks(environment: Environment | None = None) -> QuerySet[Any]:
     They recover ``STABLE_AFTER`` after ``failed_at``, even if no run ends then.
     """
     alerted = Notification.objects.filter(ended_at=None).order_by().values("schedule")
-    tasks = Schedule.objects.here(environment).of(TASKS).filter(pk__in=alerted).order_by()
+    tasks = Schedule.objects.here(environment).in_use(TASKS).filter(pk__in=alerted).order_by()
     success_at = _last_end(Run.State.SUCCEEDED, environment)
     return tasks.annotate(failed_at=_last_failure(environment)).filter(failed_at__lt=success_at)
 

@@ -8,7 +8,6 @@ from datetime import datetime, timedelta
 from django.db.models import Max, Min, Q
 
 from distcron_app.conf import Config
-from distcron_app.jobs.workloads import TASKS
 from distcron_app.models import Node, Notification, NotificationLook, Run
 from distcron_app.notifications.events import STABLE_AFTER, has_recipients, recovering_tasks
 from distcron_app.notifications.incidents import next_change_at
@@ -69,8 +68,6 @@ def _overlap_end(config: Config, since: datetime, now: datetime) -> datetime | N
 
 def _task_recovery(since: datetime) -> datetime | None:
     """Return when the alert of a task is resolved, unless a scan has already passed that time."""
-    if not TASKS.is_used:
-        return None
     tasks = recovering_tasks().filter(failed_at__gt=since + NotificationLook.OVERLAP - STABLE_AFTER)
     times: list[datetime] = list(tasks.values_list("failed_at", flat=True))
     return min(times) + STABLE_AFTER if times else None

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from django.utils.translation import gettext_lazy as _
 
-from distcron_app.jobs.workloads import TASKS
+from distcron_app.jobs.workloads import WORKLOADS
 
 if TYPE_CHECKING:
     from django.utils.functional import Promise
@@ -79,5 +79,5 @@ def navigation_context(user: Any, current_route: str) -> dict[str, Any]:
 
 
 def _is_offered(tab: Tab, user: Any) -> bool:
-    is_used = tab.route != TASKS.name or TASKS.is_used
+    is_used = all(each.is_used for each in WORKLOADS if each.name == tab.route)
     return is_used and user.has_perm(f"distcron.{tab.permission}")

@@ -243,9 +243,9 @@ def health_families(health: Health) -> list[Family]:
 
 def task_families(now: datetime, health: Health) -> list[Family]:
     """Return the gauges of each task. There is no query if the project has no tasks."""
-    if not TASKS.is_used:
+    tasks = list(Schedule.objects.here().in_use(TASKS).order_by("name").only("name", "state"))
+    if not tasks:
         return []
-    tasks = list(Schedule.objects.here().of(TASKS).order_by("name").only("name", "state"))
     loads = read_task_loads(now)
     values = defaultdict[str, dict[str, float]](dict)
     for task in tasks:

@@ -117,7 +117,7 @@ def _accumulate(row: ScheduleCounts, until: datetime, totals: Counts, limit: int
     # Only the first ``limit`` schedules have their own metric series. Also count those that had one
     # at the last count (``known``) one last time, because a schedule that drops out may have just
     # failed.
-    tasks = dict(_ranked(Schedule.objects.of(TASKS), limit)) if TASKS.is_used else {}
+    tasks = dict(_ranked(Schedule.objects.in_use(TASKS), limit))
     keys = [*dict(_ranked(Schedule.objects.of(SCHEDULES), limit)), *tasks]
     names = dict(Schedule.objects.filter(key__in={*keys, *known}).values_list("pk", "key"))
     runs = Run.objects.filter(schedule__in=list(names)).order_by()

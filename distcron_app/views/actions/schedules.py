@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Mapping
 from datetime import datetime
 from typing import Any, ClassVar
 
@@ -11,12 +10,12 @@ from django.contrib import messages
 from django.http import HttpRequest, HttpResponse, QueryDict
 from django.shortcuts import redirect
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy, ngettext
+from django.utils.translation import ngettext
 
 from distcron_app.conf.routes import page_url
 from distcron_app.forms.actions import ActionForm
 from distcron_app.forms.filters import ScheduleListFilters
-from distcron_app.jobs.workloads import SCHEDULES, TASKS, Workload
+from distcron_app.jobs.workloads import SCHEDULES, Workload
 from distcron_app.lifecycle.repairs.clock_steps import last_occurrence
 from distcron_app.models import Run, Schedule, ScheduleQuerySet
 from distcron_app.operations import actions
@@ -86,8 +85,8 @@ class BatchActionView(BatchView):
 
     section = "schedules"
     template = "distcron_app/actions/schedules.html"
-    # Replacements for the action's description and its message of success, by workload.
-    wording: ClassVar[Mapping[Workload, tuple[Any, Any]]] = {}
+    # The action's key in ``Workload.wording``.
+    verb: ClassVar[str] = ""
 
     @functools.cached_property
     def schedule(self) -> Schedule | None:
@@ -136,7 +135,7 @@ class BatchActionView(BatchView):
         is_all = self.schedule is None and bool(self.request.GET.get("all"))
         return super().confirmation_context() | {
             "subject": self.schedule.name if self.schedule else count,
-            "description": self.wording.get(self.workload, [self.action.description])[0],
+            "description": self.workload.wording.get(self.verb, [self.action.description])[0],
             "schedule": self.schedule,
             "pause_policy": self.schedule and describe_pause_policy(self.schedule),
             "rows": rows,
@@ -149,19 +148,18 @@ class BatchActionView(BatchView):
         }
 
     def back_url(self) -> str:
-        if self.workload is not SCHEDULES:
-            return page_url(self.workload.name)
-        if self.schedule:
+        if self.schedule and self.workload.allows("edit"):
             return self.schedule.get_absolute_url()
         query = self._list_query()
-        return f"{page_url('schedules')}{query and '?'}{query}"
+        return f"{page_url(self.workload.name)}{query and '?'}{query}"
 
     def next_values(self, form: ActionForm) -> dict[str, Any]:
         return form.cleaned_data | {"list": self._list_query()}
 
     def summary(self) -> list[Message]:
-        if self.schedule and self.workload in self.wording and self.target.changed:
-            return [(messages.SUCCESS, str(self.wording[self.workload][1]) % self.schedule.name)]
+        wording = self.workload.wording.get(self.verb)
+        if self.schedule and wording and self.target.changed:
+            return [(messages.SUCCESS, str(wording[1]) % self.schedule.name)]
         return super().summary()
 
     def perform_batch(self, options: dict[str, Any]) -> None:
@@ -266,15 +264,7 @@ def _time_of(run: Run) -> datetime:
 class PauseSchedules(BatchActionView):
     action = actions.PAUSE
     template = "distcron_app/actions/pause.html"
-    wording = {
-        TASKS: (
-            gettext_lazy(
-                "Waiting and new runs of the task are held, also between attempts. Running ones "
-                "finish, and manual retries still start."
-            ),
-            gettext_lazy("Task %s was paused."),
-        )
-    }
+    verb = "pause"
 
     def get(self, request: HttpRequest, **kwargs: Any) -> HttpResponse:
         if "pause_end" in request.GET and self.shows_end and not self.missing_permission():
@@ -295,12 +285,7 @@ class PauseSchedules(BatchActionView):
 class ResumeSchedules(BatchActionView):
     action = actions.RESUME
     template = "distcron_app/actions/resume.html"
-    wording = {
-        TASKS: (
-            gettext_lazy("The task’s waiting runs start again."),
-            gettext_lazy("Task %s was resumed."),
-        )
-    }
+    verb = "resume"
 
     def get_form(self, data: QueryDict | None) -> ActionForm:
         form = super().get_form(data)
@@ -329,14 +314,7 @@ class DeleteSchedule(BatchActionView):
     action = actions.DELETE
     template = "distcron_app/actions/delete.html"
     is_destructive = True
-    wording = {
-        TASKS: (
-            gettext_lazy(
-                "Waiting runs are cancelled and running ones finish. The run history is kept."
-            ),
-            gettext_lazy("Task %s was deleted."),
-        )
-    }
+    verb = "delete"
 
     def confirmation_context(self) -> dict[str, Any]:
         context = super().confirmation_context()

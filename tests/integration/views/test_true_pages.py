@@ -90,7 +90,7 @@ def test_a_finished_backfill_shows_whether_it_has_failed(admin_client, state, sh
     assert admin_client.get(backfill.get_absolute_url()).context["verdict"] == (shown, shown)
     listed = admin_client.get(url("backfills", backfill.schedule_id)).text
     assert ("1 failed" in listed) == (state == "failed")
-    assert shown in ctl("backfills").out
+    assert shown in ctl("backfills", "--all").out
 
 
 @pytest.mark.parametrize(

@@ -40,6 +40,7 @@ BENCHMARKS: Mapping[str, int] = {
     "contention": 3,
     "memory": 4,
     "pages": 20,
+    "call_search": 15,
     "failover": 6,
     "deploy": 12,
     "latency": 8,

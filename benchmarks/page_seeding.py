@@ -21,6 +21,8 @@ OPEN_RUNS = 60
 AUDIT_ENTRIES = 20_000
 # The seconds and number of each period: full retention for minutes and hours, and a year of days.
 TOTALS = {"minute": (60, 2_880), "hour": (3_600, 336), "day": (86_400, 371)}
+# The placeholder for an order in a call, and the first order, which is larger than any run's ID.
+_ORDER, _FIRST_ORDER = 987_654_321_098_765, 70_000_000
 _ZONES = ("UTC", "Asia/Jakarta", "Europe/Berlin")
 _TIMES = ("scheduled_at", "due_at", "claimed_at", "started_at", "finished_at")
 _OUTCOME = {
@@ -93,15 +95,20 @@ def add_tasks(finished: int, waiting: int) -> None:
     """Insert finished and then waiting runs of 30 tasks, all newer than the schedules' runs.
 
     The finished ones are one second apart, and 0.1% of them failed. The waiting ones are overdue.
+    Each finished call has its own order, address and secret.
     """
     from benchmarks.page_tasks import TASKS
 
     for task in TASKS:
-        task.enqueue(1)
+        task.enqueue(_ORDER, email=f"ada{_ORDER}@example.com", token=f"s3cr3t{_ORDER}")
     templates = Run.objects.filter(pk__in=list(Run.objects.values_list("pk", flat=True)[:30]))
     ago = f"n * {len(TASKS)} + r.id % {len(TASKS)}"
     fails = f"({ago}) % 1001 = 500"
+    kind = "CHAR" if connection.vendor == "mysql" else "text"
+    order = f"CAST({_FIRST_ORDER} + {ago} AS {kind})"
+    arguments = f"REPLACE(CAST(r.arguments AS {kind}), '{_ORDER}', {order})"
     values = {
+        "arguments": arguments + "::jsonb" * (connection.vendor == "postgresql"),
         **dict.fromkeys(("effective_at", *_TIMES[1:]), earlier("r.due_at", ago)),
         "started_at": earlier("r.due_at", f"{ago} + 1"),
         "attempt": "1",
@@ -112,7 +119,8 @@ def add_tasks(finished: int, waiting: int) -> None:
     }
     copy_rows(templates, range(finished // len(TASKS)), values)
     overdue = dict.fromkeys(("effective_at", "due_at"), earlier("r.due_at", "n"))
-    copy_rows(templates, range(waiting // len(TASKS)), overdue)
+    if waiting:
+        copy_rows(templates, range(waiting // len(TASKS)), overdue)
     analyze()
 
 

@@ -1,4 +1,4 @@
-"""The 30 tasks of the ``pages`` benchmark."""
+"""The 30 tasks of the ``pages`` and ``call_search`` benchmarks."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _framework = import_module("django.tasks" if django.VERSION >= (6, 0) else "djan
 
 
 def _define(name: str) -> Any:
-    def function(order_id: int) -> None:
+    def function(order_id: int, email: str = "", token: str = "") -> None:
         pass
 
     function.__name__ = function.__qualname__ = name

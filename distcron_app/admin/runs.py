@@ -22,12 +22,13 @@ from distcron_app.text.language import gettext_lazy
 if TYPE_CHECKING:
     from django.utils.safestring import SafeString
 
-    from distcron_app.queries.history import run_search
+    from distcron_app.queries.history import call_search, run_search
     from distcron_app.queries.run_explanations import states
     from distcron_app.timetable.text import phrases
 else:
     phrases = deferred("distcron_app.timetable.text.phrases")
     states = deferred("distcron_app.queries.run_explanations.states")
+    call_search = deferred("distcron_app.queries.history.call_search")
     run_search = deferred("distcron_app.queries.history.run_search")
 
 _TEXTS = ("output", "traceback", "first_logged_error")
@@ -95,7 +96,7 @@ class RunAdmin(DetailsMixin, LargeTableMixin, AuditHistoryMixin, base.ModelAdmin
     # Only enables the search box; get_search_results() does the search.
     search_fields = ("schedule_name__exact",)
     search_help_text = gettext_lazy(
-        "Search by error text, schedule, job or run number (#123). "
+        "Search by error text, schedule, job, task argument or run number (#123). "
         "Output is not searched: search for the schedule, then open a run to read its output."
     )
     when_empty = gettext_lazy("No runs yet.")
@@ -117,6 +118,8 @@ class RunAdmin(DetailsMixin, LargeTableMixin, AuditHistoryMixin, base.ModelAdmin
                 "Only the newest %s runs were searched. Use the dashboard to search older runs."
             )
             messages.warning(request, message % phrases.group_digits(run_search.MAX_SEARCHED_RUNS))
+        if (run_id := run_search.searched_id(term)) and runs.filter(pk=run_id).exists():
+            messages.info(request, _("Run %s matched by its ID.") % run_id)
         return runs, False
 
     @admin.display(description=gettext_lazy("run"))
@@ -134,6 +137,10 @@ class RunAdmin(DetailsMixin, LargeTableMixin, AuditHistoryMixin, base.ModelAdmin
 
     @admin.display(description=gettext_lazy("schedule"))
     def schedule_shown(self, run: Run) -> SafeString:
+        call = zip(filter(None, [call_search.brief_call(run)]))
+        return self._schedule(run) + format_html_join("", "<div><code>{}</code></div>", call)
+
+    def _schedule(self, run: Run) -> SafeString:
         if run.schedule is None:
             text = _("deleted")
             return format_html('{} <span class="distcron-quiet">{}</span>', run.schedule_name, text)

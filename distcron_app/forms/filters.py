@@ -35,7 +35,7 @@ from distcron_app.models import (
     ScheduleQuerySet,
 )
 from distcron_app.queries.cluster.nodes import read_membership
-from distcron_app.queries.history.run_search import RunListPage, RunSearch, names_one_run
+from distcron_app.queries.history.run_search import RunListPage, RunSearch
 from distcron_app.queries.monitoring.stalls import Verdicts, classify_schedules
 from distcron_app.queries.scheduling import schedule_search
 from distcron_app.queries.scheduling.schedule_names import id_of_key, name_in_history, with_id
@@ -192,7 +192,7 @@ class RunFilters(OneScheduleFilters, SharedFilters):
     q = _text(
         _("Search"),
         500,
-        {"type": "search", "placeholder": _("Error, schedule or job"), "data-dc-key": "/"},
+        {"type": "search", "placeholder": _("Error, name or argument"), "data-dc-key": "/"},
     )
     state = forms.MultipleChoiceField(
         label=_("State"),
@@ -306,8 +306,8 @@ class RunFilters(OneScheduleFilters, SharedFilters):
         )
 
     def runs(self) -> RunQuerySet:
-        """Return all matching runs. Unlike ``page()``, this does not limit the rows scanned."""
-        return self.search().matching()
+        """Return the runs for a bulk action. Unlike ``page()``, this has no scan limit."""
+        return self.search().actionable()
 
     def runs_to_cancel(self) -> RunQuerySet:
         """Return the matching runs for a bulk cancellation.
@@ -582,9 +582,14 @@ class RunListFilters(RunFilters):
 
     tasks = forms.ChoiceField(
         label=_("Tasks"),
-        choices=[("", _("hide routine runs")), ("all", _("show all")), ("none", _("hide all"))],
+        choices=[
+            ("", _("automatic")),
+            ("all", _("show all")),
+            ("failed", _("only failed and lost")),
+            ("none", _("hide all")),
+        ],
         required=False,
-        error_messages=choice_errors(["all", "none"]),
+        error_messages=choice_errors(["all", "failed", "none"]),
     )
 
     def __init__(self, *args: Any, **options: Any) -> None:
@@ -605,11 +610,11 @@ class RunListFilters(RunFilters):
     def _task_states(self, search: RunSearch) -> tuple[str, ...] | None:
         """Return the states in which tasks are listed, or None if the filters ask for them."""
         choice = self.cleaned_data.get("tasks", "all")
-        if choice == "none":
-            return ()
+        if choice in ("none", "failed"):
+            return Run.BROKEN_STATES if choice == "failed" else ()
         is_specific = search.schedule_id or search.backfill_id or search.trigger
         is_asked = choice == "all" or workload_of(search.job) is TASKS
-        if is_asked or is_specific or names_one_run(search.text):
+        if is_asked or is_specific or search.text:
             return None
         if not search.states:
             return Run.BROKEN_STATES

@@ -302,9 +302,9 @@ class NamedLock:
             # Another thread is still inside a block of this object. Treat the lock as busy, even if
             # that block has lost its lease.
             return None
-        name = named_lock_name(self.name)
+        name, token = named_lock_name(self.name), new_owner_token() + _current_attempt()
         with _request_slots:
-            lease = backend.acquire({name: new_owner_token()}, ttl_ms).get(name)
+            lease = backend.acquire({name: token}, ttl_ms).get(name)
         if lease is None:
             return None
         held = Held(
@@ -353,8 +353,7 @@ class NamedLock:
             timer = threading.Timer(held._hold_left_ms() / 1000, successor._release_now)
             # A fresh node waits for a job's process to exit, so at the default level, the hold
             # would keep the run active and could make it time out.
-            answers = lock_signals.hold_outlasts_block.send(sender=None)
-            is_job = self.level == STANDARD and any(answer for _receiver, answer in answers)
+            is_job = self.level == STANDARD and bool(_current_attempt())
             timer.name, timer.daemon = "distcron-lock-hold", is_job or not self.hold_at_least
             timer.start()
         else:
@@ -550,6 +549,19 @@ def _release_in_backend(held: Held) -> bool:
 
 def _sleep(seconds: float) -> None:
     _clock.wait(threading.Event(), min(seconds, _MAX_SLEEP_SECONDS))
+
+
+def attempt_suffix(run_id: int, fencing_token: int) -> str:
+    """Return the end of the owner token of a ``lock()`` that this attempt of a run has taken.
+
+    The holder's label cannot name the run, because each label has its own backend and connections.
+    """
+    return f":{run_id:d}:{fencing_token:d}"
+
+
+def _current_attempt() -> str:
+    job = next((job for _receiver, job in lock_signals.job_wanted.send(sender=None) if job), None)
+    return attempt_suffix(job.run_id, job.fencing_token) if job else ""
 
 
 def _holder_label(program: str) -> str:

@@ -6,6 +6,5 @@ from django.dispatch import Signal
 lock_lost = Signal()
 # Sent in the thread whose call is skipped, because its ``lock(busy="skip")`` is taken.
 lock_skipped = Signal()
-# Sent in the thread that leaves a block whose database lock must stay held. A receiver returns True
-# if that thread works for a job.
-hold_outlasts_block = Signal()
+# Asks whether the sending thread works for a job. A receiver returns the job's context, or None.
+job_wanted = Signal()

@@ -57,7 +57,8 @@ class RunsAsCsv(RunsExport):
 
     def lines(self, runs: Iterable[dict[str, Any]]) -> Iterator[str]:
         writer = csv.writer(_Echo())
-        yield writer.writerow(_COLUMNS)
+        # Without a byte order mark, Excel on Windows does not read the file as UTF-8.
+        yield "\ufeff" + writer.writerow(_COLUMNS)
         for record in runs:
             yield writer.writerow(map(_csv_cell, record.values()))
 

@@ -15,13 +15,16 @@ from distcron_app.errors import ConfigurationError
 from distcron_app.forms.filters import RunListFilters
 from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.jobs.sending.sent_tasks import SentTask
+from distcron_app.jobs.task_calls import conceals_calls
+from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle import audit
-from distcron_app.models import Attempt, Run, RunOutput
+from distcron_app.models import Attempt, Run, RunOutput, Schedule
 from distcron_app.operations import actions
 from distcron_app.operations.permissions import VIEW_LOCK, VIEW_OUTPUT
 from distcron_app.queries.history import failures
 from distcron_app.queries.history.attempts import masked_checkpoint
 from distcron_app.queries.history.reruns import find_rerun, is_same_call
+from distcron_app.queries.history.run_search import RunListPage
 from distcron_app.queries.history.runs import (
     lock_release_entry,
     read_chain_start,
@@ -39,7 +42,7 @@ from distcron_app.queries.run_explanations.output import (
 from distcron_app.queries.run_explanations.states import without_repeated_error
 from distcron_app.queries.run_explanations.stopping import may_force_stop
 from distcron_app.queries.run_explanations.tasks import task_call
-from distcron_app.queries.scheduling.schedule_search import search_schedules
+from distcron_app.queries.scheduling.schedule_search import search_condition, search_schedules
 from distcron_app.timetable.text.phrases import group_digits
 from distcron_app.views.charting.run_line import run_line
 from distcron_app.views.exports import MAX_EXPORT_ROWS
@@ -92,18 +95,32 @@ class RunsPage(FilteredPage):
             "bulk": _bulk_actions(form),
             "most": MAX_EXPORT_ROWS,
             "searched": group_digits(page.scan_limit or 0),
+            "skips_arguments": TASKS.is_used and conceals_calls(),
+            **(self._behind_tasks(form, page) if is_followed else {}),
             **self._matching_schedules(form.cleaned_data["q"]),
         } | autocomplete
 
+    def _behind_tasks(self, form: RunListFilters, page: RunListPage) -> dict[str, Any]:
+        """Return the older matches that a flood of routine tasks has kept from the first page."""
+        search = page.is_cut and not form.cleaned_data.get("tasks") and form.search().behind_tasks()
+        if not search:
+            return {}
+        return {
+            "behind": search.page(before=page.older),
+            "without_routine": self._filter_query(tasks="failed"),
+        }
+
     def _matching_schedules(self, text: str) -> dict[str, Any]:
-        """Return the schedules that match the search text.
+        """Return the schedules and tasks that match the search text.
 
         The page lists them because a schedule without runs would not appear in the results.
         """
         if not text or self.is_poll or not self.request.user.has_perm("distcron.view_schedule"):
             return {}
         matches = list(search_schedules(text).only("name")[: _MAX_SCHEDULES + 1])
+        tasks = Schedule.objects.of(TASKS).filter(search_condition(text)).only("name")
         return {
+            "matching_tasks": tasks.order_by("name")[:_MAX_SCHEDULES] if TASKS.is_used else (),
             "matching_schedules": matches[:_MAX_SCHEDULES],
             "has_more_schedules": len(matches) > _MAX_SCHEDULES,
         }

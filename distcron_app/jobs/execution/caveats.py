@@ -8,9 +8,9 @@ from __future__ import annotations
 from typing import Any
 
 from distcron_app.database.sqlite_turns import measured_runs
-from distcron_app.jobs.context import current_context
+from distcron_app.jobs.context import JobContext, current_context
 from distcron_app.jobs.output.capture import write
-from distcron_app.runtime.lock_signals import hold_outlasts_block, lock_lost, lock_skipped
+from distcron_app.runtime.lock_signals import job_wanted, lock_lost, lock_skipped
 
 LOCK_LOST = "lock_lost"
 LOCK_SKIPPED = "lock_skipped"
@@ -58,8 +58,8 @@ def _note_skipped_lock(**_kwargs: object) -> None:
         _add(LOCK_SKIPPED)
 
 
-def _is_in_job(**_kwargs: object) -> bool:
-    return current_context() is not None
+def _current_job(**_kwargs: object) -> JobContext | None:
+    return current_context()
 
 
 def _add(code: str) -> None:
@@ -69,4 +69,4 @@ def _add(code: str) -> None:
 
 lock_lost.connect(_note_lost_lock)
 lock_skipped.connect(_note_skipped_lock)
-hold_outlasts_block.connect(_is_in_job)
+job_wanted.connect(_current_job)

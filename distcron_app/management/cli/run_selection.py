@@ -63,7 +63,7 @@ def add_run_filters(
         "--search",
         type=text,
         metavar="TEXT",
-        help=_("Search the error, schedule name and job, ignoring case."),
+        help=_("Search the error, schedule name, job and a task's arguments, ignoring case."),
     )
     parser.add_argument(
         "--state",
@@ -151,7 +151,7 @@ def change_all(
     """Count the matching runs, ask for confirmation, and retry or cancel them."""
     user = authorize(options, action)
     search, zone_name = run_search(console, options)
-    runs = search.matching()
+    runs = search.actionable()
     if ended_by := since_option(options.get("ended_by"), zone_name, "--ended-by"):
         runs = runs.exclude(finished_at__gt=ended_by)
     batch = selections.select_runs(action, runs)

@@ -19,6 +19,7 @@ LOCK = Document[HeldLock](
     name=(STRING, lambda lock: lock.shown_name),
     level=(STRING, lambda lock: lock.level),
     schedule=(nullable(STRING), lambda lock: lock.schedule and lock.schedule.key),
+    job_schedule=(nullable(STRING), lambda lock: lock.job_schedule and lock.job_schedule.key),
     concurrency_key=(STRING, lambda lock: lock.shown_key),
     holder=(nullable(STRING), lambda lock: lock.info and lock.info.note),
     owner_token=(nullable(STRING), lambda lock: lock.info and lock.info.owner_token),

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import itertools
 import operator
 import re
 from collections.abc import Collection, Iterator, Sequence
@@ -15,7 +16,7 @@ from datetime import datetime
 from typing import Any, Literal, NamedTuple
 
 from django.db import connections
-from django.db.models import F, Q, QuerySet, Subquery
+from django.db.models import Case, F, Q, QuerySet, Subquery, When
 from django.db.models.functions import Coalesce
 from django.db.models.lookups import In
 
@@ -28,12 +29,18 @@ from distcron_app.lifecycle.task_runs import with_result_id
 from distcron_app.models import Run, RunQuerySet, Schedule
 from distcron_app.models.job_targets import has_target
 from distcron_app.models.runs import IN_TRIGGER_INDEX, IS_TASK, QUEUE_INDEX, TRIGGER_INDEX
+from distcron_app.queries.history.call_search import CallSearch, brief_call
 from distcron_app.queries.scheduling.command_search import is_job, mentions_command
 
 PAGE_SIZE = 50
 # Runs scanned per request by unindexed filters and by the much slower text search.
 MAX_SCANNED_RUNS = 250_000
 MAX_SEARCHED_RUNS = 25_000
+# A text search scans this many times as far within one schedule or a period, so that it covers a
+# day with a task in every second. MySQL and MariaDB read such ranges too slowly.
+_NARROWED_FACTOR = 4
+# The most candidates per query, and the most whose arguments are in memory together.
+_MAX_CANDIDATES, _MAX_CALLS = 10_000, 100
 
 _BY_DUE = ("-due_at", "-id")
 # The same order as _BY_DUE, wrapped in COALESCE so that the index on due_at cannot provide it. When
@@ -64,7 +71,8 @@ _DEFERRED_FIELDS = [
 class RunListPage:
     """One page of runs, newest first. ``older`` and ``newer`` are the adjacent pages' cursors.
 
-    ``is_cut`` means that the scan stopped after ``scan_limit`` runs, so more may match.
+    ``is_cut`` means that the scan stopped after ``scan_limit`` runs, so more may match. The last
+    of them was due at ``scanned_to``. ``id_match`` is the row that has the searched number as id.
     """
 
     rows: Sequence[Run]
@@ -72,6 +80,12 @@ class RunListPage:
     newer: int | None
     is_cut: bool = False
     scan_limit: int | None = None
+    scanned_to: datetime | None = None
+    id_match: int | None = None
+
+    def with_calls(self) -> list[tuple[Run, str]]:
+        """Return each row with its ``brief_call()``."""
+        return [(run, brief_call(run)) for run in self.rows]
 
 
 class Cursor(NamedTuple):
@@ -109,8 +123,9 @@ class RunSearch:
     """Conditions that a run must all meet. Empty ones are ignored.
 
     ``text`` is a case-insensitive substring of the error, the job or the schedule's name or key;
-    ``#123`` is a run id, and a task's result ID finds its run. ``since`` and ``until`` are
-    inclusive bounds, which match a run's scheduled time or the due time of its latest attempt.
+    or a ``CallSearch``. ``#123`` is a run id, and a task's result ID finds its run. ``since`` and
+    ``until`` are inclusive bounds, which match a run's scheduled time or the due time of its latest
+    attempt.
     ``of_schedules`` limits the search to the runs of these schedules. Unless ``task_states`` is
     None, tasks match only in those states.
     """
@@ -130,9 +145,20 @@ class RunSearch:
     of_schedules: QuerySet[Schedule] | None = None
     task_states: Collection[str] | None = None
 
-    def matching(self) -> RunQuerySet:
-        """Return all matching runs, without a scan limit. Use ``page()`` to read the first few."""
-        return self._unbounded().filter(functools.reduce(operator.or_, self._periods()))
+    def matching(self, *conditions: Q) -> RunQuerySet:
+        """Return all matching runs, without a scan limit. Use ``page()`` to read the first few.
+
+        A search for calls reads them at once, so pass further ``conditions`` here.
+        """
+        runs = self._unbounded().filter(*conditions)
+        if calls := self._calls:
+            ids = list(self._matching_ids(runs.filter(calls.candidates()), _MAX_CANDIDATES))
+            runs = runs.filter(_text_condition(self.text) | Q(pk__in=inline_ids(ids)))
+        return runs.filter(functools.reduce(operator.or_, self._periods()))
+
+    def actionable(self) -> RunQuerySet:
+        """Return ``matching()`` without the successful runs, to which no bulk action applies."""
+        return self.matching(~Q(state=Run.State.SUCCEEDED))
 
     def all_pages(self) -> Iterator[Sequence[Run]]:
         """Yield the matching runs page by page, newest first and without a scan limit."""
@@ -143,7 +169,7 @@ class RunSearch:
             yield page.rows
 
     def _unbounded(self) -> RunQuerySet:
-        """Apply all conditions except ``since`` and ``until``."""
+        """Apply all conditions except the period. Calls still need ``_matching_ids()``."""
         exact = {"trigger": self.trigger, "queue": self.queue}
         runs = self._in_scope().filter(**{name: value for name, value in exact.items() if value})
         if self.states and self.schedule_id:
@@ -167,7 +193,43 @@ class RunSearch:
             runs = runs.filter(Q(fingerprint=self.failure) | raised_anywhere)
         if run_id := _run_with_result_id(self.text):
             return runs.filter(id=run_id)
-        return runs.filter(_text_condition(self.text)) if self.text else runs
+        return runs.filter(self._may_have_text()) if self.text else runs
+
+    @property
+    def _calls(self) -> CallSearch | None:
+        return (
+            None
+            if _is_run_id(self.text) or _run_with_result_id(self.text)
+            else CallSearch.of(self.text)
+        )
+
+    def _may_have_text(self) -> Q:
+        return _text_condition(self.text) | (calls.candidates() if (calls := self._calls) else Q())
+
+    def _matching_ids(self, runs: Any, size: int, cursor: Cursor = _NEWEST) -> Iterator[int]:
+        """Yield the ids in the period beyond the cursor, except those of calls that do not match.
+
+        ``runs`` are filtered by ``_may_have_text()``. The first query reads ``size`` of them.
+        """
+        calls, has_text = self._calls, Case(When(_text_condition(self.text), then=1), default=0)
+        while True:
+            nearest = cursor.beyond(self._in_period(runs, size, cursor))
+            rows = list(nearest.values_list("pk", has_text)[:size])
+            for start in range(0, len(rows), _MAX_CALLS):
+                batch = dict(rows[start : start + _MAX_CALLS])
+                found = calls.among([pk for pk in batch if not batch[pk]]) if calls else ()
+                yield from (pk for pk in batch if batch[pk] or pk in found)
+            if len(rows) < size:
+                return
+            cursor = Cursor(after=rows[-1][0]) if cursor.is_upward else Cursor(before=rows[-1][0])
+            size = min(10 * size, _MAX_CANDIDATES)
+
+    def _first(self, runs: RunQuerySet, count: int, cursor: Cursor = _NEWEST) -> RunQuerySet:
+        """Filter ``_unbounded()`` to matches, which include the first ``count`` past the cursor."""
+        if not self._calls:
+            return self._in_period(runs, count, cursor)
+        ids = list(itertools.islice(self._matching_ids(runs, count, cursor), count))
+        return self._in_scope().filter(pk__in=inline_ids(ids))
 
     def page(self, *, size: int | None = None, **position: Any) -> RunListPage:
         """Return one page within the scan limit. ``position`` has the fields of ``Cursor``."""
@@ -180,17 +242,24 @@ class RunSearch:
         page = self._read(runs.filter(scanned), cursor, size)
         if page.newer if is_upward else page.older:
             return page
-        return RunListPage(
-            rows=page.rows,
+        return dataclasses.replace(
+            page,
             older=page.older if is_upward else last_scanned,
             newer=last_scanned if is_upward else page.newer,
             is_cut=True,
             scan_limit=self._scan_limit(),
+            scanned_to=Run.objects.filter(pk=last_scanned).values_list("due_at", flat=True).first(),
         )
+
+    def behind_tasks(self) -> RunSearch | None:
+        """Return this search without routine tasks, if they may have used up its scan limit."""
+        search = dataclasses.replace(self, task_states=Run.BROKEN_STATES)
+        is_further = search._hides_tasks and not self._hides_tasks and TASKS.is_used
+        return search if is_further and self.trigger != Run.Trigger.TASK else None
 
     def newest(self, count: int) -> RunQuerySet:
         """Return the newest ``count`` matching runs, without a scan limit."""
-        return self._in_period(self._unbounded(), count)[:count]
+        return self._first(self._unbounded(), count)[:count]
 
     def count_newer(self, top: int) -> int:
         """Count the matching runs newer than ``top``, up to one more than a page."""
@@ -200,7 +269,7 @@ class RunSearch:
         if last_scanned := self._last_scanned():
             runs = runs.filter(_position(runs, "gte", last_scanned))
         cursor = Cursor(after=top)
-        runs = self._in_period(runs, PAGE_SIZE + 1, cursor)
+        runs = self._first(runs, PAGE_SIZE + 1, cursor)
         return len(cursor.beyond(runs).values_list("id")[: PAGE_SIZE + 1])
 
     def narrow(self, runs: QuerySet[Run], limit: int) -> tuple[QuerySet[Run], bool]:
@@ -212,34 +281,31 @@ class RunSearch:
         """
         if run_id := _run_with_result_id(self.text):
             return runs.filter(id=run_id), False
-        condition, last_scanned = _text_condition(self.text), self._last_scanned()
+        candidates, last_scanned = runs.filter(self._may_have_text()), self._last_scanned()
+        # Find the text matches in a separate query. If the text condition were combined with the
+        # exact one by OR, the database would scan the whole table.
+        ids = self._newest_ids(candidates, last_scanned, limit)
         if last_scanned is None:
-            return runs.filter(condition), False
-        recent = runs.filter(condition, id__gte=last_scanned)
-        exact = Q(id=int(self.text)) if _RUN_ID.fullmatch(self.text) else Q()
+            return runs.filter(pk__in=inline_ids(ids)), False
+        if behind := self.behind_tasks():
+            older = candidates.filter(id__lt=last_scanned)
+            ids += behind._newest_ids(older, behind._last_scanned(), limit)
+        exact = Q(pk__in=inline_ids([*ids, searched_id(self.text) or 0]))
         named = Schedule.objects.filter(Q(name=self.text) | Q(key=self.text))
         if schedule_ids := list(named.values_list("pk", flat=True)[:PAGE_SIZE]):
             exact |= Q(schedule__in=schedule_ids)
-        if older_ids := self._behind_tasks(runs.filter(condition, id__lt=last_scanned), limit):
-            exact |= Q(pk__in=inline_ids(older_ids))
-        if not exact:
-            return recent, True
-        # Find the text matches in a separate query. If the text condition were combined with the
-        # exact one by OR, the database would scan the whole table.
-        other_ids = list(recent.exclude(exact).values_list("pk", flat=True)[:limit])
-        return runs.filter(exact | Q(pk__in=other_ids)), True
+        return runs.filter(exact), True
 
-    def _behind_tasks(self, runs: QuerySet[Run], count: int) -> list[int]:
-        """Return the ids of the runs that are within the scan limit if routine tasks are hidden."""
-        if not TASKS.is_used:
-            return []
-        search = dataclasses.replace(self, task_states=Run.BROKEN_STATES)
-        scanned: Any = runs.filter(id__gte=search._last_scanned() or 0).order_by("-id")
-        return [pk for part in search._parts(scanned, slice(count)) for pk in part]
+    def _newest_ids(self, runs: QuerySet[Run], last_scanned: int | None, count: int) -> list[int]:
+        scanned = runs.filter(id__gte=last_scanned or 0).order_by("-id")
+        return list(itertools.islice(self._matching_ids(scanned, count), count))
 
     def _read(self, runs: RunQuerySet, cursor: Cursor, size: int | None = None) -> RunListPage:
         count = (size or PAGE_SIZE) + 1
-        return run_page(self._in_period(runs, count, cursor), cursor, size)
+        page = run_page(self._first(runs, count, cursor), cursor, size)
+        run_id = searched_id(self.text)
+        is_listed = any(run.pk == run_id for run in page.rows)
+        return dataclasses.replace(page, id_match=run_id) if is_listed else page
 
     def _periods(self) -> list[Q]:
         """Return the ways in which a run can be between ``since`` and ``until``, as Q objects.
@@ -291,10 +357,14 @@ class RunSearch:
     @property
     def _hides_tasks(self) -> bool:
         """Return whether successful tasks are left out, and no schedule or period bounds them."""
-        if self.schedule_id or self.backfill_id or self.since or self.until:
+        if self._is_narrowed:
             return False
         is_implied = _are_indexed(self.states) or self._has_other_trigger
         return self.task_states is not None or (is_implied and TASKS.is_used)
+
+    @property
+    def _is_narrowed(self) -> bool:
+        return bool(self.schedule_id or self.backfill_id or self.since or self.until)
 
     @property
     def _has_other_trigger(self) -> bool:
@@ -331,9 +401,11 @@ class RunSearch:
 
     def _scan_limit(self) -> int | None:
         if self.text:
-            is_one = _is_run_id(self.text) or _run_with_result_id(self.text)
-            return None if is_one else MAX_SEARCHED_RUNS
-        if self.schedule_id or self.backfill_id or self.since or self.until:
+            if _is_run_id(self.text) or _run_with_result_id(self.text):
+                return None
+            is_far = self._is_narrowed and connections[Run.objects.db].vendor != "mysql"
+            return MAX_SEARCHED_RUNS * (_NARROWED_FACTOR if is_far else 1)
+        if self._is_narrowed:
             return None
         unindexed = (self.job, self.target, self.nodes, self.trigger, self.queue, self.failure)
         is_scan = any(unindexed) or self.of_schedules is not None
@@ -412,9 +484,9 @@ def _position(runs: RunQuerySet, lookup: Literal["lt", "lte", "gt", "gte"], pk: 
     return Q((f"due_at__{strict}e", due_at)) & (Q((f"due_at__{strict}", due_at)) | by_id)
 
 
-def names_one_run(text: str) -> bool:
-    """Return whether a search text has the form of a run id or a result ID."""
-    return _is_run_id(text) or _RESULT_ID.fullmatch(text) is not None
+def searched_id(text: str) -> int | None:
+    """Return the run id that a plain number also matches, although it may mean an order's."""
+    return int(text) if _RUN_ID.fullmatch(text) and not _is_run_id(text) else None
 
 
 def _run_with_result_id(text: str) -> int | None:
@@ -444,4 +516,4 @@ def _text_condition(text: str) -> Q:
         condition = (~IS_TASK & condition) | (IS_TASK & contains(text, "fingerprint"))
     condition |= contains(text, "schedule_name", "job") | mentions_command(text)
     condition |= Q(In(F("schedule_id"), Subquery(schedules)))
-    return condition | Q(id=int(text)) if _RUN_ID.fullmatch(text) else condition
+    return condition | Q(id=run_id) if (run_id := searched_id(text)) else condition

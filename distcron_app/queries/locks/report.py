@@ -29,6 +29,7 @@ from distcron_app.locks.base import (
 )
 from distcron_app.locks.breaker import CircuitBreaker
 from distcron_app.locks.levels import level_names, part_backends
+from distcron_app.locks.named import attempt_suffix
 from distcron_app.models import Node, Run, Schedule
 from distcron_app.models.runs import unindexed
 from distcron_app.queries.locks.foreign import is_in_use
@@ -114,7 +115,7 @@ def lock_by_name(name: str, now: datetime) -> LockReport:
     schedule = Schedule.objects.filter(pk=schedule_id_of(name) or 0).first()
     if schedule is not None:
         return _schedule_report(schedule, schedule_lock_name(schedule.pk), now)
-    return _report_at_levels(level_names(), name, (), now)
+    return _report_at_levels(level_names(), name, _active_runs(Run.objects.all()), now)
 
 
 def lock_for_schedule(schedule: Schedule, now: datetime) -> LockReport:
@@ -340,6 +341,8 @@ class _LockOwners:
     nodes: Mapping[str, Node]
     # The owner tokens of the active runs.
     tokens: Collection[str]
+    # The active runs by the end of the owner tokens of their jobs' ``lock()`` calls.
+    attempts: Mapping[str, Run]
     now: datetime
 
     @classmethod
@@ -384,6 +387,7 @@ class _LockOwners:
             keys=keys,
             nodes=_newest_nodes(notes, now),
             tokens={run.owner_token for run in active},
+            attempts={attempt_suffix(run.pk, run.fencing_token): run for run in active},
             now=now,
         )
 
@@ -425,6 +429,8 @@ class _LockOwners:
 
     def _run(self, name: str, info: LockInfo) -> Run | None:
         """Return the run that holds the lock, or else the schedule's latest active run."""
+        if name.startswith(NAMED_LOCK_PREFIX):
+            return self.attempts.get(":" + (info.owner_token or "").partition(":")[2])
         runs = self.runs.get(name, ())
         newest = runs[-1] if runs else None
         return next((run for run in runs if run.owner_token == info.owner_token), newest)
@@ -454,7 +460,8 @@ def _merge_infos(infos: Mapping[str, LockInfo]) -> LockInfo:
 
 
 def _is_held_by(run: Run, info: LockInfo) -> bool:
-    return info.owner_token in (None, run.owner_token)
+    token, suffix = info.owner_token, attempt_suffix(run.pk, run.fencing_token)
+    return token is None or token == run.owner_token or token.endswith(suffix)
 
 
 def _verdict(

@@ -125,6 +125,18 @@ class HeldLock:
         return (self.handle, self.name, self.label)
 
     @property
+    def job_schedule(self) -> Schedule | None:
+        """Return the schedule or task whose job has taken this lock with ``lock()``."""
+        return self.run.schedule if self.run and self.name.startswith(NAMED_LOCK_PREFIX) else None
+
+    @property
+    def holder(self) -> str:
+        """Return the label of the holder, or "" if it is unknown. A job's holder is its node."""
+        if self.job_schedule and self.node:
+            return self.node.name
+        return self.info.note if self.info else ""
+
+    @property
     def owner_prefix(self) -> str:
         """Return the start of the owner token, or "" if it is unknown."""
         token = self.info.owner_token if self.info else None

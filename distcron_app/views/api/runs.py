@@ -15,7 +15,7 @@ from distcron_app.queries.documents.runs import (
     read_run_details,
     serialize_run_details,
 )
-from distcron_app.queries.json_schema import BOOLEAN, STRING, array, enum, nullable, record
+from distcron_app.queries.json_schema import BOOLEAN, INTEGER, STRING, array, enum, nullable, record
 from distcron_app.views.api.endpoint import ActionEndpoint, Endpoint
 from distcron_app.views.api.forms import RunQuery
 from distcron_app.views.api.responses import json_response
@@ -31,7 +31,9 @@ class RunList(Endpoint):
 
     permission = "view_run"
     operation_id = "list_runs"
-    response_schema = record(runs=array(RUN), truncated=BOOLEAN, next=nullable(STRING))
+    response_schema = record(
+        runs=array(RUN), id_match=nullable(INTEGER), truncated=BOOLEAN, next=nullable(STRING)
+    )
     form = RunQuery
 
     def get(self, request: HttpRequest) -> HttpResponse:
@@ -43,6 +45,7 @@ class RunList(Endpoint):
         return json_response(
             "runs",
             runs=RUN.serialize_all(rows),
+            id_match=page.id_match,
             truncated=page.is_cut,
             next=None if cursor is None else self.url_with(**{name: cursor}),
         )

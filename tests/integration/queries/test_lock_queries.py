@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import io
 import re
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from django.core.management import call_command
 from django.test import override_settings
 
 from distcron_app.clock import Clock
 from distcron_app.database.instants import database_now
+from distcron_app.jobs.context import use_context
+from distcron_app.locks import lock as named_lock
 from distcron_app.locks.levels import get_backend, get_level
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Schedule
@@ -23,6 +27,7 @@ from distcron_app.queries.locks.report import (
     matching_locks,
 )
 from distcron_app.queries.locks.types import HeldLock
+from distcron_app.testing import make_context
 from tests.factories import make_invoice_schedule, make_node, make_past_run
 from tests.integration.lock_rows import NO_REDIS, ODD, hold, remove_ttl
 from tests.messages import has_terms
@@ -41,6 +46,39 @@ def held_by(schedule: Schedule, namespace: str, holder: str = "web-1", token: st
     name = f"schedule:{schedule.pk}"
     hold(name, token, holder=holder, namespace=namespace)
     return name
+
+
+@pytest.mark.parametrize("backend", ["redis", "file"])
+def test_a_jobs_lock_names_its_node_schedule_and_run(
+    backend: str, namespace: str, settings: Any, admin_client: Any
+) -> None:
+    settings.DISTCRON = {**settings.DISTCRON, "LOCK_BACKEND": backend}
+    schedule, node = make_invoice_schedule(), make_node("web-1")
+    run = make_past_run(schedule, "running", owner_token=TOKEN, node=node, fencing_token=7)
+
+    def inspect_own_lock() -> tuple[HeldLock, str, str]:
+        with named_lock("export"):
+            call_command("schedulerctl", "locks", stdout=(out := io.StringIO()))
+            (held,) = lock_by_name("name:export", database_now()).locks
+            return held, out.getvalue(), admin_client.get("/cron/locks/").text
+
+    def attempt(fencing_token: int) -> Any:
+        with use_context(make_context(run_id=run.pk, fencing_token=fencing_token)):
+            return inspect_own_lock()
+
+    held, listed, html = attempt(7)
+
+    assert (held.run, held.node, held.job_schedule, held.verdict) == (
+        run,
+        node,
+        schedule,
+        "healthy",
+    )
+    # A release still means this lock, and not the schedule's.
+    assert (held.schedule, held.handle) == (None, "name:export")
+    assert re.search(rf"name:export +web-1 · invoice-close +{run.pk} ", listed)
+    assert schedule.get_absolute_url() in html and run.get_absolute_url() in html
+    assert attempt(6)[0].run is inspect_own_lock()[0].run is None
 
 
 def test_a_lock_whose_run_is_active_on_a_live_node_is_healthy(namespace: str) -> None:

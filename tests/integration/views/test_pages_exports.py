@@ -28,9 +28,9 @@ def test_csv_has_the_filtered_runs_without_secrets_or_formulas(admin_client: Cli
         error="=HYPERLINK(1)",
         arguments={"batch": 5, "api_token": "hidden-value-1"},
     )
-    rows = list(
-        csv.DictReader(io.StringIO(body(admin_client, "/cron/runs/export.csv?state=failed")))
-    )
+    text = body(admin_client, "/cron/runs/export.csv?state=failed")
+    assert text.startswith("\ufeffid,") and text.count("\ufeff") == 1
+    rows = list(csv.DictReader(io.StringIO(text[1:])))
     assert [row["id"] for row in rows] == [str(failed.pk)]
     assert rows[0]["error"] == "'=HYPERLINK(1)"
     assert json.loads(rows[0]["arguments"]) == {"batch": 5, "api_token": "••••"}

@@ -262,7 +262,9 @@ class TestRunList:
 
     def test_hidden_tasks_do_not_use_up_a_search(self, admin_client, runs, monkeypatch):
         monkeypatch.setattr(run_search, "MAX_SEARCHED_RUNS", 2)
-        assert listed(admin_client, "q=paper") == [runs["invoice"]]
+        behind = admin_client.get("/cron/runs/?q=paper").context["behind"]
+        assert [run.pk for run in behind.rows] == [runs["invoice"]]
+        assert listed(admin_client, "q=paper&tasks=failed") == [runs["invoice"]]
         assert listed(admin_client, "q=paper&tasks=all") == []
 
     @pytest.mark.parametrize(
@@ -309,7 +311,12 @@ class TestRunList:
         assert text.count("task:tests.sample_tasks.add") == count
 
     def test_a_bulk_action_spares_the_hidden_tasks(self, admin_client, runs):
-        for query, count in (("q=add", 0), ("q=add&tasks=all", 1), ("tasks=all", 0)):
+        for query, count in (
+            ("queue=default", 0),
+            ("q=add&tasks=failed", 0),
+            ("q=add", 1),
+            ("tasks=all", 0),
+        ):
             response = admin_client.get(f"/cron/runs/matching/cancel/?{query}")
             assert len(response.context["batch"].ids) == count
 

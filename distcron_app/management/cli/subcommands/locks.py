@@ -280,7 +280,9 @@ def _details(lock: HeldLock) -> list[tuple[str, str]]:
 
 
 def _holder_text(lock: HeldLock) -> str:
-    holder = (lock.info.note if lock.info else "") or _("unknown")
+    holder = lock.holder or _("unknown")
+    if lock.job_schedule:
+        return f"{holder} · {lock.job_schedule.name}"
     return f"{holder} {lock.owner_prefix}…" if lock.owner_prefix else holder
 
 

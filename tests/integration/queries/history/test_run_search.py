@@ -28,6 +28,7 @@ def failed():
 @pytest.fixture
 def small_limit(monkeypatch):
     monkeypatch.setattr(run_search, "MAX_SEARCHED_RUNS", 3)
+    monkeypatch.setattr(run_search, "_NARROWED_FACTOR", 1)
 
 
 def search(text, **conditions):
@@ -120,6 +121,7 @@ def test_the_admin_warns_when_older_runs_were_not_searched(failed, small_limit, 
 
 def test_the_documented_scan_limits_are_the_real_ones():
     page = (ROOT / "docs/reference/http-api.md").read_text()
-    limits = (run_search.MAX_SEARCHED_RUNS, run_search.MAX_SCANNED_RUNS)
+    searched = run_search.MAX_SEARCHED_RUNS
+    limits = (searched, searched * run_search._NARROWED_FACTOR, run_search.MAX_SCANNED_RUNS)
 
     assert re.findall(r"scans ([\d,]*\d)", page) == [f"{limit:,}" for limit in limits]

@@ -2,7 +2,7 @@
 
 The database cannot mask secrets, so it only finds candidates. A call matches if its arguments still
 match after masking. Nothing that a user can see, such as a count or a cursor, may depend on the
-candidates. They too must have whole words, or the response time would reveal a secret's prefixes.
+candidates. They too need whole words, so that guessing a part of a secret loads and masks no call.
 """
 
 from __future__ import annotations
@@ -15,10 +15,11 @@ import re
 from collections.abc import Collection, Iterator
 from typing import Any
 
+from django.db import connections
 from django.db.models import Q, TextField
 from django.db.models.fields.json import KT
-from django.db.models.functions import Cast
-from django.db.models.lookups import IRegex
+from django.db.models.functions import Cast, Length
+from django.db.models.lookups import GreaterThan, IContains, IRegex
 
 from distcron_app.database.bulk import inline_ids
 from distcron_app.jobs.registry import masked_arguments
@@ -32,6 +33,10 @@ _QUERY = re.compile(r"""(?:(?P<name>\w+) ?= ?)?(?P<quote>['"]?)(?P<value>.+?)(?P
 # Only ASCII continues a word, because some scripts have no spaces. So does a mask, or a match would
 # depend on the secret's first or last character.
 _WORD = f"[0-9a-zA-Z{MASK[0]}]"
+# The characters that ASCII JSON escapes.
+_ESCAPED = re.compile(r'[^ -~]|["\\]')
+# In a longer text, MySQL may abort a regular expression, and the whole query with it.
+_MYSQL_REGEX_LENGTH = 20_000
 # A list leaves out longer arguments, because masking a megabyte in each row would take seconds.
 _MAX_LISTED_ARGUMENT = 2000
 _MAX_CALL_LENGTH = 120
@@ -64,7 +69,11 @@ class CallSearch:
             pattern = rf"([^0-9a-z]|\\.|\\u....){pattern}"
         if re.match(_WORD, self.value[-1]):
             pattern += "[^0-9a-z]"
-        return Q(IRegex(stored, pattern))
+        has_words = Q(IRegex(stored, pattern))
+        if connections[Run.objects.db].vendor == "mysql":
+            has_words = Q(GreaterThan(Length(stored), _MYSQL_REGEX_LENGTH)) | has_words
+        # LIKE rules out most calls several times faster than the regular expression.
+        return Q(IContains(stored, max(_ESCAPED.split(self.value), key=len))) & has_words
 
     def among(self, run_ids: Collection[int]) -> set[int]:
         """Return the ids of those runs whose masked arguments match."""

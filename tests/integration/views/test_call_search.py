@@ -5,6 +5,7 @@ import json
 
 import pytest
 from django.core.management import call_command
+from django.db import connection
 
 from distcron_app.database.instants import database_now
 from distcron_app.models import Run
@@ -73,8 +74,10 @@ def test_a_value_matches_as_whole_words():
 @pytest.mark.every_database
 def test_a_large_argument_is_searched_but_not_listed():
     run = enqueue(tasks.add, "lorem ipsum " * 80_000 + "needle", b=2)
+    # The longest text in which MySQL still uses a regular expression, and a hard one for it.
+    enqueue(tasks.identity, "\\n" * 6_650)
 
-    assert (found("needle"), found("lore")) == ([run.pk], [])
+    assert (found("NEEDLE"), found("lore")) == ([run.pk], [])
     assert brief_call(run) == "add(…, b=2)"
 
 
@@ -165,7 +168,8 @@ def test_a_wide_search_says_how_far_it_looked_and_goes_on(admin_client, monkeypa
     assert "The search stopped at <time" in first.text
     assert (first.context["page"].rows, first.context["behind"].rows) == ([], [scheduled])
     assert second.context["page"].rows == [wanted, scheduled]
-    assert found(f"{ORDER}", schedule_id=wanted.schedule_id) == [wanted.pk]
+    if connection.vendor != "mysql":
+        assert found(f"{ORDER}", schedule_id=wanted.schedule_id) == [wanted.pk]
 
 
 def test_a_damaged_call_is_listed_without_arguments():

@@ -93,6 +93,7 @@ def time_searches(runs: int, rounds: int) -> dict[str, Any]:
         "not ASCII": "Müller",
         "a short number": 7,
         "every call": "example.com",
+        "another's value": "order_id=1",
         "a secret": run.arguments["token"],
     }
     get()

@@ -100,7 +100,7 @@ def add_tasks(finished: int, waiting: int) -> None:
     from benchmarks.page_tasks import TASKS
 
     for task in TASKS:
-        task.enqueue(_ORDER, email=f"ada{_ORDER}@example.com", token=f"s3cr3t{_ORDER}")
+        task.enqueue(_ORDER, email=f"ada{_ORDER}@example.com", token=f"s3cr3t{_ORDER}", shop=1)
     templates = Run.objects.filter(pk__in=list(Run.objects.values_list("pk", flat=True)[:30]))
     ago = f"n * {len(TASKS)} + r.id % {len(TASKS)}"
     fails = f"({ago}) % 1001 = 500"

@@ -11,7 +11,7 @@ _framework = import_module("django.tasks" if django.VERSION >= (6, 0) else "djan
 
 
 def _define(name: str) -> Any:
-    def function(order_id: int, email: str = "", token: str = "") -> None:
+    def function(order_id: int, email: str = "", token: str = "", shop: int = 1) -> None:
         pass
 
     function.__name__ = function.__qualname__ = name

@@ -389,6 +389,11 @@ def _pages(result: Result) -> str:
     return _table(["Response time (ms)", *result["databases"]], rows)
 
 
+def _slowest_search(scope: str, result: Result) -> str:
+    searches = result["databases"]["PostgreSQL"][scope].values()
+    return f"{max(each['ratio'] for each in searches):.1f}"
+
+
 def _errors(results: Results) -> str:
     """Return a sentence with the lost and duplicate runs of all benchmarks that count them."""
     counters = [
@@ -468,6 +473,11 @@ _REGIONS: Mapping[str, Mapping[str, Callable[[Result], str]]] = {
         "idle-hot-restart": _hot_restart_memory,
     },
     "pages": {"pages": _pages},
+    "call_search": {
+        "search-task": partial(_slowest_search, "one task"),
+        "search-day": partial(_slowest_search, "one day"),
+        "search-all": partial(_slowest_search, "all runs"),
+    },
 }
 
 

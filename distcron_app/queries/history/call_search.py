@@ -17,7 +17,7 @@ from typing import Any
 
 from django.db import connections
 from django.db.models import Q, TextField
-from django.db.models.fields.json import KT
+from django.db.models.fields.json import KT, KeyTextTransform
 from django.db.models.functions import Cast, Length
 from django.db.models.lookups import GreaterThan, IContains, IRegex
 
@@ -70,6 +70,12 @@ class CallSearch:
         if re.match(_WORD, self.value[-1]):
             pattern += "[^0-9a-z]"
         has_words = Q(IRegex(stored, pattern))
+        if self.name and re.fullmatch(r"\D\w*=[^\W_]+", f"{self.name}={self.value}", re.ASCII):
+            # Another parameter may have a value such as 1 in every call. Only a name that is
+            # nested, or part of a text, is among the stored values.
+            own = Cast(KeyTextTransform(self.name, "arguments"), TextField())
+            is_own = Q(IRegex(own, f"(^|[^0-9a-z]){self.value}($|[^0-9a-z])"))
+            has_words = (is_own | Q(IContains(stored, self.name))) & has_words
         if connections[Run.objects.db].vendor == "mysql":
             has_words = Q(GreaterThan(Length(stored), _MYSQL_REGEX_LENGTH)) | has_words
         # LIKE rules out most calls several times faster than the regular expression.

@@ -61,6 +61,7 @@ def test_a_value_matches_as_whole_words():
         ("订单660000055號 🎉", ["660000055", "订单", "🎉"], ["🎈"]),
         ('C:\\new "x/y" 5% q_r', ["c:\\new", 'new "x/y"', "5%", "q_r"], ["5%r", "n_w", "q.r"]),
         ("https://shop.test/?cart=9z", ["cart=9z", "shop.test/?cart"], ["cart=9", "(", "[a-"]),
+        ([5_000_001, {"tag": "k9"}], ["value=5000001", "tag=K9"], ["value=k9", "tag=5000001"]),
         (True, ["value=True"], ["secret_values", "default", "positional=1", "distcron:call"]),
     ]
     ids = [enqueue(tasks.identity, value).pk for value, _hits, _misses in cases]

@@ -80,7 +80,7 @@ def time_searches(runs: int, rounds: int) -> dict[str, Any]:
     run = Run.objects.order_by("pk")[runs // 3]
     order, email = run.arguments["order_id"], run.arguments["email"]
     day = {"since": run.due_at - timedelta(hours=1), "until": run.due_at + timedelta(hours=23)}
-    scopes = {
+    scopes: dict[str, dict[str, Any]] = {
         "one task": {"schedule_id": run.schedule_id},
         "one day": {name: f"{at:%Y-%m-%dT%H:%M:%S}Z" for name, at in day.items()},
         "all runs": {},

@@ -29,7 +29,7 @@ import sys
 import threading
 from collections.abc import Callable, Collection
 from types import TracebackType
-from typing import TYPE_CHECKING, Literal, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar
 
 from django.utils.translation import gettext as _
 
@@ -560,7 +560,8 @@ def attempt_suffix(run_id: int, fencing_token: int) -> str:
 
 
 def _current_attempt() -> str:
-    job = next((job for _receiver, job in lock_signals.job_wanted.send(sender=None) if job), None)
+    answers = lock_signals.job_wanted.send(sender=None)
+    job: Any = next((answer for _receiver, answer in answers if answer), None)
     return attempt_suffix(job.run_id, job.fencing_token) if job else ""
 
 

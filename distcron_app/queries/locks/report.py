@@ -339,8 +339,8 @@ class _LockOwners:
     # The concurrency key for each lock name, or "" if it has none.
     keys: Mapping[str, str]
     nodes: Mapping[str, Node]
-    # The owner tokens of the active runs.
-    tokens: Collection[str]
+    # The active runs by their owner tokens.
+    tokens: Mapping[str, Run]
     # The active runs by the end of the owner tokens of their jobs' ``lock()`` calls.
     attempts: Mapping[str, Run]
     now: datetime
@@ -386,7 +386,7 @@ class _LockOwners:
             runs=runs,
             keys=keys,
             nodes=_newest_nodes(notes, now),
-            tokens={run.owner_token for run in active},
+            tokens={run.owner_token: run for run in active},
             attempts={attempt_suffix(run.pk, run.fencing_token): run for run in active},
             now=now,
         )
@@ -432,7 +432,8 @@ class _LockOwners:
         if name.startswith(NAMED_LOCK_PREFIX):
             return self.attempts.get(":" + (info.owner_token or "").partition(":")[2])
         runs = self.runs.get(name, ())
-        newest = runs[-1] if runs else None
+        # A run that may overlap holds a lock of its own, which only its token identifies.
+        newest = runs[-1] if runs else self.tokens.get(info.owner_token or "")
         return next((run for run in runs if run.owner_token == info.owner_token), newest)
 
 

@@ -81,6 +81,16 @@ def test_a_jobs_lock_names_its_node_schedule_and_run(
     assert attempt(6)[0].run is inspect_own_lock()[0].run is None
 
 
+def test_the_lock_of_a_run_that_may_overlap_names_that_run(namespace: str) -> None:
+    run = make_past_run(make_invoice_schedule(), "running", owner_token=TOKEN, node=make_node())
+    name = f"schedule:{run.schedule_id}@1800000000000#{run.pk}"
+    hold(name, TOKEN, holder="web-1", namespace=namespace)
+
+    lock = locks_by_name()[name]
+
+    assert (lock.run, lock.verdict) == (run, "healthy")
+
+
 def test_a_lock_whose_run_is_active_on_a_live_node_is_healthy(namespace: str) -> None:
     schedule = make_invoice_schedule()
     run = make_past_run(

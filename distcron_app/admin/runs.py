@@ -92,7 +92,7 @@ class RunAdmin(DetailsMixin, LargeTableMixin, AuditHistoryMixin, base.ModelAdmin
     list_display_links = ("number_shown", "state_shown")
     list_filter = (("state", StateFilter), "trigger", ("reason", ReasonFilter))
     # Allow the lookups with which the schedule list links to a schedule's failures.
-    linked_lookups = ("schedule__id__exact", "state__in")
+    linked_lookups = ("schedule__id__exact", "state__in", "finished_at__gte")
     # Only enables the search box; get_search_results() does the search.
     search_fields = ("schedule_name__exact",)
     search_help_text = gettext_lazy(

@@ -30,6 +30,7 @@ from distcron_app.admin import base, display, filters
 from distcron_app.admin.audit_log import AuditHistoryMixin
 from distcron_app.admin.lookups import OfferedChangeList
 from distcron_app.admin.navigation import DashboardLinksMixin
+from distcron_app.clock import utc_now
 from distcron_app.models import Maintenance, Run, Schedule
 from distcron_app.models.schedule_fields import SEARCHED_FIELDS
 from distcron_app.queries.scheduling.reasons import translate_reason
@@ -325,12 +326,14 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, base.ModelAdmin)
         if not count:
             return ""
         text: str = ngettext("%d failed in 24 h", "%d failed in 24 h", count) % count
-        return self._failures_link(schedule, text)
+        since = (utc_now() - statistics.RECENT_PERIOD).isoformat(timespec="seconds")
+        return self._failures_link(schedule, text, finished_at__gte=since)
 
-    def _failures_link(self, schedule: Any, text: str) -> str:
+    def _failures_link(self, schedule: Any, text: str, **lookups: str) -> str:
         if not schedule.row.may_view_runs:
             return text
-        query = urlencode({"schedule__id__exact": schedule.pk, "state__in": "failed,lost"})
+        lookups |= {"schedule__id__exact": schedule.pk, "state__in": "failed,lost"}
+        query = urlencode(lookups)
         return display.list_link(Run, query, text, site=self.admin_site.name)
 
     # --- buttons ---

@@ -183,7 +183,7 @@ class RunFilters(OneScheduleFilters, SharedFilters):
     """
 
     MAIN_FIELDS = ("schedule", "since", "until", "q", "state")
-    LINKED_FIELDS = ("schedule_id", "schedule_key", "target", "failure")
+    LINKED_FIELDS = ("schedule_id", "schedule_key", "target", "failure", "days", "due", "silenced")
     field_order = (
         *("q", "state", *_SCHEDULE_FIELDS, "job", "target", *SHARED_FILTERS),
         *("node", "trigger", "backfill", "queue", "failure", "since", "until"),
@@ -212,6 +212,11 @@ class RunFilters(OneScheduleFilters, SharedFilters):
     until = ZonedDateTimeField(
         label=_("Scheduled or due until"), required=False, is_end=True, has_picker=True
     )
+    days = forms.IntegerField(
+        label=_("Finished within (days)"), required=False, min_value=1, max_value=10_000
+    )
+    due = _any_of(_("Due"), [("now", _("now")), ("later", _("later")), ("any", _("now or later"))])
+    silenced = _any_of(_("Silenced"), [("no", _("no"))])
     sort = forms.ChoiceField(
         choices=[("", ""), ("oldest", "oldest")],
         required=False,
@@ -302,6 +307,9 @@ class RunFilters(OneScheduleFilters, SharedFilters):
             failure=data["failure"],
             since=data["since"],
             until=data["until"],
+            days=data["days"],
+            due=data["due"],
+            needs_attention=bool(data["silenced"]),
             of_schedules=owners_of_runs(**shared),
         )
 

@@ -34,6 +34,7 @@ _SALT = "distcron.batch"
 _WERE_SKIPPED = ngettext_lazy(
     "%(count)s was skipped. %(reason)s", "%(count)s were skipped. %(reason)s", "n"
 )
+_DEFERRED = ngettext_lazy("%s deferred call is left out.", "%s deferred calls are left out.")
 WILL_BE_SKIPPED = ngettext_lazy(
     "%(count)s will be skipped. %(reason)s", "%(count)s will be skipped. %(reason)s", "n"
 )
@@ -56,6 +57,8 @@ class Batch:
     step_size: int = _FIRST_STEP
     changed: int = 0
     unchanged: int = 0
+    # The number of deferred calls that match the filter, but were left out of a cancellation.
+    deferred: int = 0
     # The number of skipped objects for each reason.
     skipped: dict[str, int] = dataclasses.field(default_factory=dict)
     # JSON values that the user interface carries between requests, for use at the end.
@@ -113,8 +116,12 @@ class Batch:
             "remaining": len(self.ids),
             "changed": self.changed,
             "unchanged": self.unchanged,
+            "deferred": self.deferred,
             "skipped": [{"reason": text, "count": count} for text, count in self.skipped.items()],
         }
+
+    def describe_deferred(self) -> str:
+        return with_count(_DEFERRED, self.deferred) if self.deferred else ""
 
     def describe_skipped(self, message: Any = _WERE_SKIPPED) -> list[str]:
         """Return a sentence for each reason in ``skipped``.

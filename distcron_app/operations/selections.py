@@ -11,9 +11,10 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
-from django.db.models import QuerySet
+from django.db.models import Q, QuerySet
 
 from distcron_app.clock import EPOCH
+from distcron_app.database.instants import DatabaseNow
 from distcron_app.errors import InvalidBackfill, JobError
 from distcron_app.models import Run, RunQuerySet, Schedule
 from distcron_app.operations.actions import RETRY_RUN, BulkAction
@@ -24,13 +25,19 @@ from distcron_app.operations.batches import Batch
 MAX_RUNS = 50_000
 
 
-def select_runs(action: BulkAction[..., Any], runs: RunQuerySet) -> Batch:
-    """Select the newest ``MAX_RUNS`` of the runs that the action applies to."""
+def select_runs(action: BulkAction[..., Any], runs: RunQuerySet, due: str = "") -> Batch:
+    """Select the newest ``MAX_RUNS`` of the runs that the action applies to.
+
+    Deferred calls are only counted, unless the user has chosen them with the filter ``due``.
+    """
     eligible = runs.retryable() if action is RETRY_RUN else runs.filter(state__in=action.states)
-    eligible = eligible.order_by("-pk")
+    is_deferred = Q(state=Run.State.QUEUED, reason=Run.Reason.DEFERRED, due_at__gt=DatabaseNow())
+    spared = 0 if due or action is RETRY_RUN else eligible.filter(is_deferred).count()
+    eligible = (eligible if due else eligible.exclude(is_deferred)).order_by("-pk")
     rows = list(eligible.values_list("pk", "finished_at", "state")[:MAX_RUNS])
     batch = batch_of([row[:2] for row in (rows if action.is_newest_first else rows[::-1])])
     batch.only_queued = all(state == Run.State.QUEUED for _pk, _at, state in rows)
+    batch.deferred = spared
     return batch
 
 

@@ -12,7 +12,14 @@ from distcron_app.queries.json_schema import COUNT, STRING, array, record
 
 REASON_COUNTS = array(record(reason=STRING, count=COUNT))
 # The JSON schema of the result of a batch action.
-BATCH = record(total=COUNT, remaining=COUNT, changed=COUNT, unchanged=COUNT, skipped=REASON_COUNTS)
+BATCH = record(
+    total=COUNT,
+    remaining=COUNT,
+    changed=COUNT,
+    unchanged=COUNT,
+    deferred=COUNT,
+    skipped=REASON_COUNTS,
+)
 
 # The functions below count in Python, because GROUP BY ignores case on MySQL.
 Counts = list[tuple[str, int]]

@@ -47,6 +47,7 @@ _FILTERS = (
         "failure",
         "since",
         "ended_by",
+        "due",
     ),
     *SHARED_FILTERS,
 )
@@ -125,6 +126,7 @@ def run_search(console: Console, options: dict[str, Any]) -> tuple[RunSearch, st
         queue=options["queue"] or "",
         failure=options["failure"] or "",
         since=since_option(options["since"], zone_name),
+        due=options.get("due") or "",
         of_schedules=owners_of_runs(**shared),
     )
     return search, zone_name
@@ -154,7 +156,7 @@ def change_all(
     runs = search.actionable()
     if ended_by := since_option(options.get("ended_by"), zone_name, "--ended-by"):
         runs = runs.exclude(finished_at__gt=ended_by)
-    batch = selections.select_runs(action, runs)
+    batch = selections.select_runs(action, runs, search.due)
     _show_matches(console, batch)
     for flag, at in (("--since", search.since), ("--ended-by", ended_by)):
         if at:
@@ -187,6 +189,9 @@ def change_all(
 def _show_matches(console: Console, batch: Batch) -> None:
     text = ngettext("%s run matches.", "%s runs match.", batch.total)
     console.info(text % group_digits(batch.total))
+    if batch.deferred:
+        advice = _("To include them, add --due any.")
+        console.info(f"{batch.describe_deferred()} {advice}", "yellow")
     if batch.total == selections.MAX_RUNS:
         console.info(_("Older runs are not included; repeat this action for them."), "yellow")
     counts = count_runs(batch.ids)

@@ -12,7 +12,7 @@ import itertools
 import operator
 import re
 from collections.abc import Collection, Iterator, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, Literal, NamedTuple
 
 from django.db import connections
@@ -21,6 +21,7 @@ from django.db.models.functions import Coalesce
 from django.db.models.lookups import In
 
 from distcron_app.database.bulk import inline_ids
+from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.plans import Derived, IndexCondition, SortedExact, read_ids
 from distcron_app.database.text_matching import contains
 from distcron_app.jobs.task_calls import conceals_calls
@@ -28,7 +29,14 @@ from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle.task_runs import with_result_id
 from distcron_app.models import Run, RunQuerySet, Schedule
 from distcron_app.models.job_targets import has_target
-from distcron_app.models.runs import IN_TRIGGER_INDEX, IS_TASK, QUEUE_INDEX, TRIGGER_INDEX
+from distcron_app.models.runs import (
+    IN_TRIGGER_INDEX,
+    IS_AWAITED_TASK,
+    IS_TASK,
+    QUEUE_INDEX,
+    TRIGGER_INDEX,
+    unindexed,
+)
 from distcron_app.queries.history.call_search import CallSearch, brief_call
 from distcron_app.queries.scheduling.command_search import is_job, mentions_command
 
@@ -59,6 +67,7 @@ _LISTED_FIELDS = {
     "lock_level",
     "runbook_url",
     "environments",
+    "spread_seconds",
 }
 _DEFERRED_FIELDS = [
     f"schedule__{field.name}"
@@ -125,7 +134,7 @@ class RunSearch:
     ``text`` is a case-insensitive substring of the error, the job or the schedule's name or key;
     or a ``CallSearch``. ``#123`` is a run id, and a task's result ID finds its run. ``since`` and
     ``until`` are inclusive bounds, which match a run's scheduled time or the due time of its latest
-    attempt.
+    attempt. ``days`` is how long ago it may have ended, and ``due`` is "now", "later" or "any".
     ``of_schedules`` limits the search to the runs of these schedules. Unless ``task_states`` is
     None, tasks match only in those states.
     """
@@ -142,6 +151,10 @@ class RunSearch:
     failure: str = ""
     since: datetime | None = None
     until: datetime | None = None
+    days: int | None = None
+    due: str = ""
+    # Leaves out the failures that are silenced or belong to another environment.
+    needs_attention: bool = False
     of_schedules: QuerySet[Schedule] | None = None
     task_states: Collection[str] | None = None
 
@@ -178,6 +191,15 @@ class RunSearch:
             runs = runs.in_states(self.states)
         if self.task_states is not None:
             runs = runs.filter(~IS_TASK | Q(state__in=self.task_states))
+        if not self.text and self._lists_only_failed_tasks:
+            runs = runs.exclude(IS_AWAITED_TASK)  # The schedule's run is the failure.
+        if self.days:
+            runs = runs.filter(finished_at__gte=DatabaseNow(-timedelta(days=self.days)))
+        if self.due in ("now", "later"):
+            is_due = Q(due_at__lte=DatabaseNow())
+            runs = runs.filter(unindexed(is_due if self.due == "now" else ~is_due))
+        if self.needs_attention:
+            runs = runs.monitored().not_silenced()
         if self.nodes is not None:
             runs = runs.filter(In(F("node_id"), list(self.nodes)))
         if self.of_schedules is not None:
@@ -194,6 +216,11 @@ class RunSearch:
         if run_id := _run_with_result_id(self.text):
             return runs.filter(id=run_id)
         return runs.filter(self._may_have_text()) if self.text else runs
+
+    @property
+    def _lists_only_failed_tasks(self) -> bool:
+        states = self.states or self.task_states
+        return bool(states) and set(states or ()) <= set(Run.BROKEN_STATES)
 
     @property
     def _calls(self) -> CallSearch | None:
@@ -407,8 +434,8 @@ class RunSearch:
             return MAX_SEARCHED_RUNS * (_NARROWED_FACTOR if is_far else 1)
         if self._is_narrowed:
             return None
-        unindexed = (self.job, self.target, self.nodes, self.trigger, self.queue, self.failure)
-        is_scan = any(unindexed) or self.of_schedules is not None
+        scanned = (self.job, self.target, self.nodes, self.trigger, self.queue, self.failure)
+        is_scan = any((*scanned, self.days, self.due)) or self.of_schedules is not None
         return MAX_SCANNED_RUNS if is_scan or Run.State.SKIPPED in self.states else None
 
     def _last_scanned(self, cursor: Cursor = _NEWEST) -> int | None:

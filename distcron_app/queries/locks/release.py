@@ -31,6 +31,9 @@ def release_effects(lock: HeldLock) -> Iterator[str]:
             "The holder will notice at its next renewal, within a third of the TTL. Until then, "
             "two processes may hold the lock."
         )
+    if lock.run and lock.job_schedule:
+        text = _("Run %d holds this lock, and fails if its job checks the lock afterwards.")
+        yield text % lock.run.pk
     if lock.in_session:
         yield _(
             "The holder's database session will be terminated, which releases its other session "

@@ -175,7 +175,7 @@ class RunBatchView(BatchView):
         raise NotImplementedError
 
     def select(self) -> Batch:
-        return selections.select_runs(self.action, self.runs())
+        return selections.select_runs(self.action, self.runs(), self.request.GET.get("due", ""))
 
     def confirmation_context(self) -> dict[str, Any]:
         total, counts = len(self.target.ids), count_runs(self.target.ids)

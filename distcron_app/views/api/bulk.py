@@ -112,7 +112,7 @@ class _RunsEndpoint(_BulkEndpoint):
 
     def select(self, form: RunFilters) -> tuple[Batch, dict[str, Any]]:
         runs = form.runs_to_cancel() if self.action is actions.CANCEL_RUN else form.runs()
-        batch = selections.select_runs(self.action, runs)
+        batch = selections.select_runs(self.action, runs, form.cleaned_data["due"])
         period = {name: iso(form.cleaned_data[name]) for name in ("since", "until")}
         return batch, {"jobs": _counts("job", count_jobs(batch.ids, Run)), "period": period}
 

@@ -1,5 +1,6 @@
 """What a page says agrees with the run table, with maintenance mode and with the code."""
 
+import html
 import re
 from datetime import UTC, datetime, timedelta
 
@@ -23,7 +24,7 @@ from tests.factories import make_node, make_past_run, make_schedule
 from tests.integration.schedulerctl import ctl
 from tests.integration.views.backfills import make_daily, start_backfill
 from tests.integration.views.stale_pages import OTHER, form_of, in_hours, url
-from tests.integration.views.task_pages import ended, rows
+from tests.integration.views.task_pages import ended, enqueue, rows
 
 pytestmark = pytest.mark.django_db
 
@@ -46,6 +47,7 @@ def test_a_scheduled_task_is_one_failure_with_its_output(admin_client, scheduled
         sender
     ]
     assert rows(admin_client)[call.schedule_name].failed == 0
+    assert list(admin_client.get("/cron/runs/").context["page"].rows) == [sender]
     page = admin_client.get(sender.get_absolute_url()).text
     assert "about to fail" in page and call.get_absolute_url() in page
 
@@ -170,3 +172,40 @@ def test_an_export_names_the_schedules_that_it_would_omit(admin_client):
 
     file = admin_client.post("/admin/distcron/schedule/", selection | {"partial": "yes"})
     assert "stored" in file.text and "coded" not in file.text
+
+
+def test_a_count_links_to_the_runs_that_it_has_counted(admin_client, use_tasks):
+    recent, old = ended(tasks.fail, "failed"), ended(tasks.fail, "failed")
+    Run.objects.update(fingerprint="Declined in tests.sample_tasks.fail")
+    Run.objects.filter(pk=old.pk).update(finished_at=in_hours(-25))
+    for address in ("/cron/", "/cron/tasks/", "/cron/failures/"):
+        page = admin_client.get(address).text
+        [link] = set(re.findall(r'href="(/cron/runs/\?[^"]*days=1[^"]*)"', page))
+        listed = admin_client.get(html.unescape(link)).context["page"].rows
+        assert list(listed) == [recent], address
+
+
+@pytest.mark.parametrize("via", ["dashboard", "cli"])
+@pytest.mark.parametrize(("due", "state"), [("", "queued"), ("any", "cancelled")])
+def test_a_deferred_call_is_cancelled_only_if_chosen(admin_client, use_tasks, via, due, state):
+    waiting, deferred = enqueue(tasks.add, 1), enqueue(tasks.add.using(run_after=in_hours(72)), 2)
+    if via == "cli":
+        flags = ["--due", due] if due else []
+        said = ctl("cancel", "--all", "--state", "queued", "--reason", "x", "--yes", *flags).error
+    else:
+        address = url("cancel_matching", query="?state=queued" + (due and f"&due={due}"))
+        page = admin_client.get(address)
+        admin_client.post(address, form_of(page))
+        said = page.text
+
+    assert ("1 deferred call is left out." in said) == (not due)
+    states = dict(Run.objects.values_list("pk", "state"))
+    assert states == {waiting.pk: "cancelled", deferred.pk: state}
+
+
+@pytest.mark.parametrize(("jitter", "delay"), [(0, 241), (300, 1)])
+def test_the_start_delay_of_a_catch_up_counts_from_its_scheduled_time(jitter, delay):
+    now, schedule = database_now(), make_schedule(spread_seconds=jitter)
+    times = {"due_at": now, "started_at": now + timedelta(seconds=1)}
+    run = make_past_run(schedule, scheduled_at=now - timedelta(minutes=4), **times)
+    assert run.lag_seconds == delay

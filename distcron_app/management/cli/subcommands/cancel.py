@@ -43,6 +43,11 @@ SCHEMAS: Schemas = {
 def add_arguments(parser: CommandParser) -> None:
     add_run_selection(parser, actions.CANCEL_RUN.states)
     parser.add_argument(
+        "--due",
+        choices=("now", "later", "any"),
+        help=_("Filter by due time. Without this, deferred calls are left out."),
+    )
+    parser.add_argument(
         "--force",
         action="store_true",
         help=_("Kill the worker of a cancelled run that has outlasted its grace period."),

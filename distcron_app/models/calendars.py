@@ -27,6 +27,7 @@ from distcron_app.models.fields import KeptId, from_dump, to_dump
 from distcron_app.models.relations import related_rows
 from distcron_app.models.zones import zone_or_default
 from distcron_app.runtime.lazy import deferred
+from distcron_app.text.language import WEEKDAYS_ABBR
 from distcron_app.text.language import gettext_lazy as _
 
 if TYPE_CHECKING:
@@ -121,8 +122,8 @@ class Calendar(PrimaryModel):
     timezone = models.CharField(
         _("time zone"),
         max_length=64,
-        default=default_timezone,
-        help_text=_("Determines when each day begins and ends."),
+        blank=True,
+        help_text=_("Leave blank to use each schedule's own time zone."),
     )
     weekdays = models.CharField(
         _("excluded weekdays"),
@@ -159,7 +160,7 @@ class Calendar(PrimaryModel):
         """Validate the time zone and the weekdays."""
         problems: dict[str, Any] = {}
         try:
-            self.timezone = zones.parse_zone(self.timezone)
+            self.timezone = self.timezone and zones.parse_zone(self.timezone)
         except TimetableError as error:
             problems["timezone"] = [error.message]
         try:
@@ -182,10 +183,15 @@ class Calendar(PrimaryModel):
             raise ValueError(self.weekdays)
         return numbers
 
+    def get_weekdays_display(self) -> str:
+        """Return the names of the excluded weekdays."""
+        days = WEEKDAYS_ABBR.items()
+        return ", ".join(str(name) for index, name in days if str(index + 1) in self.weekdays)
+
     def day_of(self, at: datetime) -> date:
         """Return the date of ``at`` in the calendar's time zone.
 
-        If that zone is invalid, the project's is used.
+        If it has none or an invalid one, the project's is used.
         """
         return at.astimezone(zone_or_default(self.timezone)).date()
 
@@ -209,11 +215,11 @@ class Calendar(PrimaryModel):
 
         The zones are the calendar's and ``timezone``, which is the schedule's.
         """
-        if self.day_of(at) == at.astimezone(zone_or_default(timezone)).date():
+        if not self.timezone or self.day_of(at) == at.astimezone(zone_or_default(timezone)).date():
             return ""
         message = _(
             "At this time of day, the date is different in the calendar “%(name)s” (%(zone)s). "
-            "Give the schedule and the calendar the same time zone."
+            "To use the schedule's date, clear the calendar's time zone."
         )
         return message % {"name": self.name, "zone": self.timezone}
 
@@ -298,14 +304,22 @@ class CalendarEntry(PrimaryModel):
 
 
 @functools.lru_cache(maxsize=256)
-def exclusions_of(calendar_id: int, revision: uuid.UUID) -> calendar_rules.Exclusions:
-    """Return the excluded days of a calendar. Two queries, cached per ``revision``."""
+def stored_days(calendar_id: int, revision: uuid.UUID) -> dict[str, Any]:
+    """Return a calendar as the arguments of ``Exclusions``. Two queries, cached by ``revision``."""
     calendar = Calendar.objects.get(pk=calendar_id)
-    return calendar_rules.Exclusions(
-        weekdays=calendar.weekday_numbers(),
-        timezone=calendar.timezone,
-        events=tuple(
-            calendar_events.Event(entry.first, entry.last, entry.summary)
-            for entry in calendar.entries.all()
-        ),
-    )
+    rows = calendar.entries.values_list("first", "last", "summary")
+    return {
+        "weekdays": calendar.weekday_numbers(),
+        "timezone": calendar.timezone,
+        "events": tuple(calendar_events.Event(*row) for row in rows),
+    }
+
+
+@functools.lru_cache(maxsize=1024)
+def exclusions_of(
+    calendar_id: int, revision: uuid.UUID, timezone: str
+) -> calendar_rules.Exclusions:
+    """Return the days that a calendar excludes for a schedule in ``timezone``."""
+    days = stored_days(calendar_id, revision)
+    days = days if days["timezone"] else {**days, "timezone": timezone}
+    return calendar_rules.Exclusions(**days)

@@ -10,7 +10,7 @@ from uuid import UUID
 from django.utils.translation import gettext_lazy as _
 
 from distcron_app.errors import TimetableError
-from distcron_app.models.calendars import exclusions_of
+from distcron_app.models.calendars import exclusions_of, stored_days
 from distcron_app.models.schedule_fields import TIMETABLE_FIELDS
 from distcron_app.runtime.lazy import deferred
 from distcron_app.timetable.limits import MAX_CRON_LINES
@@ -22,27 +22,30 @@ else:
     calendars = deferred("distcron_app.timetable.calendars")
     rules = deferred("distcron_app.timetable.rules")
 
+# A holiday calendar as a schedule uses it: its id and revision, and the schedule's time zone.
+UsedCalendar = tuple[int, UUID, str]
 
-def calendar_of(schedule: Schedule) -> tuple[int, UUID] | None:
-    """Return the id and revision of the schedule's holiday calendar, if it has one."""
-    return None if schedule.calendar is None else (schedule.calendar.pk, schedule.calendar.revision)
+
+def calendar_of(schedule: Schedule) -> UsedCalendar | None:
+    """Return the schedule's holiday calendar, if it has one."""
+    calendar = schedule.calendar
+    return None if calendar is None else (calendar.pk, calendar.revision, schedule.timezone)
 
 
 def timetable_of(
-    columns: tuple[Any, ...], calendar: tuple[int, UUID] | None, action: str
+    columns: tuple[Any, ...], calendar: UsedCalendar | None, action: str
 ) -> kinds.Timetable:
     """Return the cached timetable of a schedule, or raise TimetableError.
 
-    ``columns`` has the values of TIMETABLE_FIELDS, ``calendar`` the holiday calendar's id and
-    revision, and ``action`` the ``calendar_action``. The cache keeps polling from rebuilding known
-    timetables. The error names the invalid field.
+    ``columns`` has the values of TIMETABLE_FIELDS, and ``action`` the ``calendar_action``. The
+    cache keeps polling from rebuilding known timetables. The error names the invalid field.
     """
     if calendar is None or action == "skip":
         return _base_timetable(columns)
     return _shifted_timetable(columns, calendar, action)
 
 
-def skipped_days(calendar: tuple[int, UUID] | None, action: str) -> calendars.Exclusions | None:
+def skipped_days(calendar: UsedCalendar | None, action: str) -> calendars.Exclusions | None:
     """Return the calendar's holidays if ``action`` skips runs on them, or else None.
 
     ``timetable_of()`` still produces the times on those days, so the caller must skip them.
@@ -52,6 +55,7 @@ def skipped_days(calendar: tuple[int, UUID] | None, action: str) -> calendars.Ex
 
 def clear_calendar_caches() -> None:
     """Forget everything that was built from a calendar."""
+    stored_days.cache_clear()
     exclusions_of.cache_clear()
     _shifted_timetable.cache_clear()
 
@@ -89,7 +93,7 @@ def _build_line(values: dict[str, Any], number: int, line: str) -> kinds.Timetab
 
 @functools.lru_cache(maxsize=1024)
 def _shifted_timetable(
-    columns: tuple[Any, ...], calendar: tuple[int, UUID], action: str
+    columns: tuple[Any, ...], calendar: UsedCalendar, action: str
 ) -> kinds.Timetable:
     return calendars.Excluding(
         timetable=_base_timetable(columns), exclusions=exclusions_of(*calendar), action=action

@@ -26,7 +26,7 @@ from distcron_app.operations.pauses import Locked, StateChange, change_in_batche
 from distcron_app.operations.permissions import key_permissions
 from distcron_app.operations.saving import prepare_write, save_with_audit
 from distcron_app.queries.scheduling.related_rows import protections
-from distcron_app.queries.scheduling.schedules import read_chains
+from distcron_app.queries.scheduling.schedules import next_effective_run, read_chains
 from distcron_app.timetable.zones import check_timezone
 
 logger = logging.getLogger("distcron.operations")
@@ -80,7 +80,8 @@ def plan_zone_move(schedule: Schedule, timezone: str, now: datetime) -> ZoneMove
         return ZoneMove(before=None, after=None)
     moved = copy.copy(schedule)
     moved.timezone = timezone
-    return ZoneMove(before=schedule.next_run_at, after=moved.first_after(now))
+    moved.next_run_at = moved.first_after(now)
+    return ZoneMove(before=next_effective_run(schedule), after=next_effective_run(moved))
 
 
 def move_to_zone(

@@ -10,7 +10,7 @@ import contextlib
 import io
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from typing import Any, NamedTuple
 
@@ -64,11 +64,14 @@ class _Parsed(NamedTuple):
     component: Any
 
 
-def read_ical(text: str, *, timezone: str = "UTC", until: date = UNTIL) -> Listing:
+def read_ical(
+    text: str, *, timezone: str = "UTC", until: date = UNTIL, as_written: bool = False
+) -> Listing:
     """Return the events of an iCalendar file as ranges of days.
 
-    An event with times covers each day that it touches in ``timezone``. Raise TimetableError, whose
-    ``position`` is the line at fault.
+    An event with times covers each day that it touches in ``timezone``. With ``as_written``, its
+    own zone or else the file's takes precedence. Raise TimetableError, whose ``position`` is the
+    line at fault.
     """
     source, home = split_source(text), zone(timezone)
     _check_expansion(source.events, until)
@@ -76,8 +79,14 @@ def read_ical(text: str, *, timezone: str = "UTC", until: date = UNTIL) -> Listi
     events = [parser.parse(block) for block in source.events]
     has_categories = len({_category(each.component) for each in events}) <= _MAX_CATEGORIES
     listing, left_out = Listing(), len(events)
+
+    def day_of(at: datetime) -> date:
+        if as_written and at.tzname() != "UTC":
+            return at.date()
+        return at.astimezone(parser.zone_of() if as_written else home).date()
+
     for series in _series(events):
-        occurrences = _expand(series, home, until)
+        occurrences = _expand(series, day_of, until)
         if occurrences:
             left_out -= sum(not _is_cancelled(each.component) for each in series)
         for occurrence, first, last in occurrences:
@@ -161,7 +170,7 @@ class _EventParser:
             # Some programs add times to an all-day event. Drop the time, and round the end to the
             # nearest midnight.
             return (value + timedelta(hours=12 if line.name == "DTEND" else 0)).date()
-        return value if value.tzinfo else value.replace(tzinfo=self._zone_of(line, start))
+        return value if value.tzinfo else value.replace(tzinfo=self.zone_of(line, start))
 
     def _until(self, value: date, start: SourceLine) -> datetime:
         """Return UNTIL in UTC; the library would read a day or a local time as UTC."""
@@ -169,9 +178,9 @@ class _EventParser:
             value = datetime.combine(value, datetime.max.time())
         if value.year > LAST_YEAR:
             value = value.replace(year=LAST_YEAR, day=1)
-        return value.replace(tzinfo=value.tzinfo or self._zone_of(start)).astimezone(UTC)
+        return value.replace(tzinfo=value.tzinfo or self.zone_of(start)).astimezone(UTC)
 
-    def _zone_of(self, *lines: SourceLine) -> tzinfo:
+    def zone_of(self, *lines: SourceLine) -> tzinfo:
         for line in lines:
             if name := Contentline(line.text).parts()[1].get("TZID"):  # type: ignore[no-untyped-call]
                 return self._zones.get(str(name), line)
@@ -218,7 +227,9 @@ def _series(events: list[_Parsed]) -> Iterator[list[_Parsed]]:
         yield from ([each] for each in current[1:])
 
 
-def _expand(series: list[_Parsed], home: tzinfo, until: date) -> list[tuple[Any, date, date]]:
+def _expand(
+    series: list[_Parsed], day_of: Callable[[datetime], date], until: date
+) -> list[tuple[Any, date, date]]:
     calendar = icalendar.Calendar()
     for event in series:
         calendar.add_component(event.component)
@@ -226,19 +237,17 @@ def _expand(series: list[_Parsed], home: tzinfo, until: date) -> list[tuple[Any,
     end = until + timedelta(days=1) if repeats else date(LAST_YEAR + 1, 1, 1)
     try:
         found = recurring_ical_events.of(calendar).between(date(FIRST_YEAR, 1, 1), end)
-        return [(each, *_days(each, home)) for each in found if not _is_cancelled(each)]
+        return [(each, *_days(each, day_of)) for each in found if not _is_cancelled(each)]
     except _LIBRARY_ERRORS as error:
         series[0].begin.refuse(_("the event cannot be expanded (%s).") % str(error)[:100])
 
 
-def _days(occurrence: Any, home: tzinfo) -> tuple[date, date]:
+def _days(occurrence: Any, day_of: Callable[[datetime], date]) -> tuple[date, date]:
     start, end = occurrence["DTSTART"].dt, occurrence["DTEND"].dt
     if not isinstance(start, datetime):
         return start, max(start, end - timedelta(days=1))
-    first, last = (
-        (at.astimezone(home) if at.tzinfo else at).date()
-        for at in (start, end - timedelta(microseconds=1))
-    )
+    ends = (start, end - timedelta(microseconds=1))
+    first, last = (day_of(at) if at.tzinfo else at.date() for at in ends)
     return first, max(first, last)
 
 

@@ -448,7 +448,7 @@ def _validate(instance: models.Model) -> None:
 def _differences(stored: Calendar, given: Calendar, events: Sequence[Event]) -> list[str]:
     differences = []
     if stored.timezone != given.timezone:
-        differences.append(f"timezone: {stored.timezone} → {given.timezone}")
+        differences.append(f"timezone: {stored.timezone or '–'} → {given.timezone or '–'}")
     if stored.weekday_numbers() != given.weekday_numbers():
         differences.append(f"weekdays: {stored.weekdays} → {given.weekdays}")
     in_file = {str(CalendarEntry(first=e.first, last=e.last, summary=e.summary)) for e in events}

@@ -27,6 +27,18 @@ def days(*lines: str, **options: object) -> list[tuple[str, str]]:
     return [(one.first.isoformat(), one.last.isoformat()) for one in found]
 
 
+@pytest.mark.parametrize(
+    ("header", "start"),
+    [
+        ([], "DTSTART;TZID=Asia/Jakarta:20270817T010000"),
+        (["X-WR-TIMEZONE:Asia/Jakarta"], "DTSTART:20270816T180000Z"),
+    ],
+)
+def test_a_calendar_without_a_zone_takes_the_date_from_the_file(header, start):
+    (found,) = read_file(ical(*header, *event(start)).encode(), timezone="").events
+    assert (found.first, found.last) == (day("2027-08-17"), day("2027-08-17"))
+
+
 class TestIcal:
     def test_whole_days_end_before_dtend(self) -> None:
         text = ical(

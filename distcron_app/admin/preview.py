@@ -10,7 +10,7 @@ import copy
 import itertools
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Any, cast
 
@@ -39,7 +39,7 @@ from distcron_app.forms.widgets import zone_clock_text
 from distcron_app.jobs import registry
 from distcron_app.jobs.arguments import json_problem, parse_json
 from distcron_app.jobs.concurrency_keys import MAX_KEY_LENGTH, key_problem, masked_key, render_key
-from distcron_app.models import Run, Schedule, replanning
+from distcron_app.models import Maintenance, Run, Schedule, replanning
 from distcron_app.models.predictions import Prediction, resumes_at
 from distcron_app.queries.chains.parents import as_parents, hidden_parents
 from distcron_app.queries.history.statistics import p95_duration
@@ -99,6 +99,7 @@ class PreviewRow:
     relative: str
     notes: list[Note]
     skipped: str
+    is_held: bool = False  # by maintenance mode
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -130,8 +131,8 @@ class Preview:
 
     @property
     def next_run(self) -> PreviewRow | None:
-        """Return the first row that the holiday calendar does not skip."""
-        return next((row for row in self.rows if not row.skipped), None)
+        """Return the first row that is neither skipped nor held."""
+        return next((row for row in self.rows if not (row.skipped or row.is_held)), None)
 
 
 def build_preview(
@@ -202,6 +203,8 @@ def _describe(
     except TimetableError as error:  # The form is valid, so the error is in a stored value.
         return Preview(errors=[("", str(error))])
     others = _simultaneous_counts(schedule, times)
+    rows = [_row(schedule, at, second_zone, others.get(at, 0), layout) for at in times]
+    held = _hold_for_maintenance(schedule, times, rows)
     return Preview(
         words=schedule.in_words(),
         rule=schedule.cron if _is_rewritten(data, schedule) else "",
@@ -210,11 +213,26 @@ def _describe(
         moved=_next_run_change(schedule, planned, times),
         clocks=_dst_note(schedule, now),
         notes=[
+            *held,
             *_crontab_notes(data),
             *_notes(data, schedule, times, second_zone, now, layout),
         ],
-        rows=[_row(schedule, at, second_zone, others.get(at, 0), layout) for at in times],
+        rows=rows,
     )
+
+
+def _hold_for_maintenance(
+    schedule: Schedule, times: list[datetime], rows: list[PreviewRow]
+) -> list[Note]:
+    """Mark the rows whose time falls in maintenance mode, and return a note if there are any."""
+    mode = Maintenance.objects.on().first() if times else None
+    if mode is None or (mode.until and mode.until <= times[0]):
+        return []
+    for index, at in enumerate(times):
+        if mode.until is None or at < mode.until:
+            rows[index] = replace(rows[index], relative=_("in maintenance"), is_held=True)
+    text = _("No run starts during maintenance mode. The misfire policy applies when it ends.")
+    return [Note(text=text)]
 
 
 def render(

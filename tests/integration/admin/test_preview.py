@@ -20,7 +20,7 @@ from django.utils import translation
 import distcron_app
 from distcron_app.admin.preview import MAX_PER_MINUTE, Note, Preview, build_preview
 from distcron_app.database.instants import database_now
-from distcron_app.models import AuditEntry, Calendar, CalendarEntry, Run, Schedule
+from distcron_app.models import AuditEntry, Calendar, CalendarEntry, Maintenance, Run, Schedule
 from tests.cost import at_most_calls
 from tests.factories import make_run, make_schedule, make_user
 from tests.messages import Terms, has_terms
@@ -421,10 +421,19 @@ def test_it_takes_few_queries_whatever_there_is(admin: Client) -> None:
     with CaptureQueriesContext(connection) as captured:
         admin.post(reverse(PREVIEW), form_values())
     # Session, user, the constraint of the kind in its savepoint, others at the same second.
-    assert len(captured.captured_queries) <= 6
+    assert len(captured.captured_queries) <= 7
 
 
 # --- without JavaScript -----------------------------------------------------------
+
+
+@pytest.mark.django_db
+def test_times_in_maintenance_are_not_announced_as_runs() -> None:
+    Maintenance.objects.create(is_on=True, until=datetime(2047, 1, 2, 12, tzinfo=UTC))
+    found = preview_of(cron="0 9 * * *", timezone="UTC", starts_at="2047-01-01 00:00")
+    assert [row.relative == "in maintenance" for row in found.rows[:3]] == [True, True, False]
+    assert found.next_run == found.rows[2]
+    assert "No run starts during maintenance mode" in found.notes[0].text
 
 
 def complete(**values: Any) -> dict[str, Any]:

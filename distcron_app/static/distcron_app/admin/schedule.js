@@ -6,6 +6,8 @@ const TIMEOUT_MS = 10000;
 
 const region = document.querySelector("[data-distcron-preview]");
 const form = region?.closest("form");
+// While this message is shown, the style sheet hides the outdated preview.
+const failure = region?.querySelector(".dc-offline");
 // The hidden last entry under "Also at", which is the template for new entries.
 const blankTime = form?.querySelector(".dc-times > span:last-of-type");
 let timer = 0;
@@ -13,7 +15,6 @@ let pending = null;
 
 async function refresh() {
   const controller = (pending = new AbortController());
-  const timeout = setTimeout(() => controller.abort(), TIMEOUT_MS);
   const body = new URLSearchParams(new FormData(form));
   body.set("_viewer_zone", Intl.DateTimeFormat().resolvedOptions().timeZone);
   region.setAttribute("aria-busy", "true");
@@ -23,14 +24,14 @@ async function refresh() {
       body,
       credentials: "same-origin",
       redirect: "error", // never display the login page as a preview
-      signal: controller.signal,
+      signal: AbortSignal.any([controller.signal, AbortSignal.timeout(TIMEOUT_MS)]),
     });
     // A 429 response contains a message to display.
-    if (response.ok || response.status === 429) applyFragments(await response.text());
+    failure.hidden = response.ok || response.status === 429;
+    if (failure.hidden) applyFragments(await response.text());
   } catch {
-    // Superseded or offline: keep the last preview.
+    if (!controller.signal.aborted) failure.hidden = false;
   } finally {
-    clearTimeout(timeout);
     if (pending === controller) region.removeAttribute("aria-busy");
   }
 }
@@ -122,9 +123,9 @@ if (form) {
   // Use onchange: admin popups and Select2 trigger "change" through jQuery, which skips native listeners.
   for (const select of form.querySelectorAll("select")) select.onchange ??= scheduleRefresh;
   form.addEventListener("click", applyButton);
+  addEventListener("online", scheduleRefresh);
   if (blankTime) {
-    // Disable the hidden input and post a blank value instead, because the browser may fill in any
-    // input when the user goes back in the history.
+    // Disable the hidden input and post a blank value instead, so that the server sees the field.
     blankTime.hidden = blankTime.querySelector("input").disabled = true;
     form.addEventListener("formdata", (event) => event.formData.append("plain_also_at", ""));
     blankTime.nextElementSibling?.setAttribute("type", "button"); // so that Enter never presses it

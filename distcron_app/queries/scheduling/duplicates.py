@@ -88,7 +88,8 @@ class Duplicate:
         return message % {"key": self.original}
 
     def __str__(self) -> str:
-        return f"{self.key}: {self.problem} {self.remedy}"
+        # Quote the key, because the admin capitalizes the first letter of a message.
+        return f"“{self.key}”: {self.problem} {self.remedy}"
 
 
 def outline(schedule: Schedule) -> Outline:

@@ -4,16 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from django.contrib import admin, messages
+from django.contrib import admin
 from django.contrib.admin.options import IS_POPUP_VAR
-from django.core.exceptions import PermissionDenied
-from django.core.signing import BadSignature
 from django.db import models
 from django.db.models.functions import Coalesce
-from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
-from django.shortcuts import get_object_or_404
+from django.http import HttpRequest, HttpResponse
 from django.template.response import TemplateResponse
-from django.urls import URLPattern, path, reverse
 from django.utils.html import format_html
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
@@ -22,22 +18,20 @@ from distcron_app.admin import base, display
 from distcron_app.admin.audit_log import AuditHistoryMixin
 from distcron_app.admin.base import ProtectionMixin
 from distcron_app.admin.calendar_days import DayPage, EntryInline, entries_of_request
+from distcron_app.admin.editing import EditingMixin, save_key
 from distcron_app.admin.navigation import DashboardLinksMixin
 from distcron_app.admin.permissions import visible_rows
 from distcron_app.clock import utc_now
-from distcron_app.database.connection import atomic, on_commit
+from distcron_app.database.connection import on_commit
 from distcron_app.models import Calendar, CalendarEntry, Schedule
 from distcron_app.runtime.lazy import deferred
-from distcron_app.text.language import WEEKDAYS_ABBR
 
 if TYPE_CHECKING:
-    from distcron_app.admin import calendar_import
     from distcron_app.forms import calendars as calendar_forms
     from distcron_app.lifecycle import audit
     from distcron_app.locks import wakeup
     from distcron_app.timetable.events import Event
 else:
-    calendar_import = deferred("distcron_app.admin.calendar_import")
     calendar_forms = deferred("distcron_app.forms.calendars")
     audit = deferred("distcron_app.lifecycle.audit")
     wakeup = deferred("distcron_app.locks.wakeup")
@@ -45,12 +39,13 @@ else:
 
 _MAX_AUDITED = 50  # An audit entry lists at most this many removed days, and as many added days.
 _MAX_LISTED = 200
-# The request attribute in which save_related() passes the events to import to response_add() and
-# response_change(), which show the preview.
-_LISTING = "distcron_listing"
+# The inputs of the import preview itself. It passes all other posted values on.
+_PREVIEW_INPUTS = ("csrfmiddlewaretoken", "pending", "events", "replace", "_import")
 
 
-class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, base.ModelAdmin):
+class CalendarAdmin(
+    EditingMixin, ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, base.ModelAdmin
+):
     """Add, edit and import holiday calendars.
 
     Each change is audited, and recomputes the next runs of the schedules that use the calendar.
@@ -121,6 +116,14 @@ class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, bas
     def render_change_form(
         self, request: HttpRequest, context: dict[str, Any], *args: Any, **options: Any
     ) -> HttpResponse:
+        form = context["adminform"].form
+        if pending := getattr(form, "pending", None):
+            context["pending"] = pending.dump()
+            has_errors = any(
+                not each.formset.is_valid() for each in context["inline_admin_formsets"]
+            )
+            if not (has_errors or form.errors or form.is_stale):
+                return self._preview(request, form)
         context["has_upload"] = bool(request.FILES)
         if calendar := context["original"]:
             # Pass the visible schedules to used_shown(), which does not receive the request.
@@ -138,8 +141,7 @@ class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, bas
 
     @admin.display(description=gettext_lazy("excluded weekdays"))
     def weekdays_listed(self, calendar: Calendar) -> str:
-        numbers = sorted(calendar.weekday_numbers())
-        return ", ".join(str(WEEKDAYS_ABBR[number - 1]) for number in numbers) or "–"
+        return calendar.get_weekdays_display() or "–"
 
     @admin.display(description=gettext_lazy("excluded days"))
     def days_listed(self, calendar: Any) -> int:
@@ -164,106 +166,38 @@ class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, bas
 
     # --- import ---
 
-    def get_urls(self) -> list[URLPattern]:
-        view = self.admin_site.admin_view(self.import_view)
-        return [
-            path("<int:object_id>/import/", view, name="distcron_calendar_import"),
-            *super().get_urls(),
-        ]
-
-    def response_add(
-        self, request: HttpRequest, obj: Calendar, post_url_continue: str | None = None
-    ) -> HttpResponse:
-        if listing := getattr(request, _LISTING, None):
-            return self._preview(
-                request, obj, calendar_import.PendingImport.of(listing, is_new=True)
-            )
-        return super().response_add(request, obj, post_url_continue)
-
-    def response_change(self, request: HttpRequest, obj: Calendar) -> HttpResponse:
-        if listing := getattr(request, _LISTING, None):
-            return self._preview(
-                request, obj, calendar_import.PendingImport.of(listing, is_new=False)
-            )
-        return super().response_change(request, obj)
-
-    def import_view(self, request: HttpRequest, object_id: int) -> HttpResponse:
-        """Store the events that were selected in the preview."""
-        if not (self.has_add_permission(request) or self.has_change_permission(request)):
-            raise PermissionDenied
-        calendar = get_object_or_404(self.get_queryset(request), pk=object_id)
-        try:
-            pending = calendar_import.PendingImport.load(
-                request.POST.get("pending", ""), calendar, request.user.pk
-            )
-        except BadSignature:
-            message = _("The preview has expired and nothing was imported. Import the days again.")
-            self.message_user(request, message, messages.ERROR)
-            return HttpResponseRedirect(self._back_url(request, calendar))
-        if not self._may_edit(request, None if pending.is_new else calendar):
-            raise PermissionDenied
-        events = pending.selected(request.POST.getlist("events"))
-        if not events:
-            return self._preview(request, calendar, pending, _("Select at least one event."))
-        replace = "replace" in request.POST and not pending.is_new
-        self.message_user(request, _store(request, calendar.pk, events, replace=replace))
-        if IS_POPUP_VAR in request.POST:
-            return self._close_popup(request, calendar, pending)
-        return HttpResponseRedirect(self._back_url(request, calendar))
-
-    def _close_popup(
-        self, request: HttpRequest, calendar: Calendar, pending: calendar_import.PendingImport
-    ) -> HttpResponse:
-        if pending.is_new:
-            return super().response_add(request, calendar)
-        return super().response_change(request, calendar)
-
-    def _preview(
-        self,
-        request: HttpRequest,
-        calendar: Calendar,
-        pending: calendar_import.PendingImport,
-        error: str = "",
-    ) -> HttpResponse:
-        now, site = utc_now(), self.admin_site.name
+    def _preview(self, request: HttpRequest, form: Any) -> HttpResponse:
+        """Show the days to import, in a page that posts the form again with the selection."""
+        calendar, pending = form.instance, form.pending
+        today, left_out = calendar.day_of(utc_now()), _PREVIEW_INPUTS + calendar_forms.IMPORT_FIELDS
         context = {
             **base.page_context(self, request, _("Import preview")),
             "is_popup": IS_POPUP_VAR in request.POST,
-            "calendar": calendar,
-            "error": error,
-            "notes": pending.notes,
-            "sections": pending.sections(calendar.day_of(now)),
-            "replaceable": 0 if pending.is_new else calendar.entries.count(),
-            "token": pending.dump(calendar, request.user.pk),
-            "form_url": reverse(f"{site}:distcron_calendar_import", args=[calendar.pk]),
-            "back_url": self._back_url(request, calendar),
+            "form": form,
+            "posted": [each for each in request.POST.lists() if each[0] not in left_out],
+            "sections": pending.sections(today),
+            "replaceable": calendar.pk and calendar.entries.count(),
         }
-        if pending.last_day < calendar.day_of(now):
+        if pending.last_day < today:
             message = _("All of these days are in the past. The last one is %s.")
             context["warning"] = message % pending.last_day
         return TemplateResponse(request, "admin/distcron/calendar/import.html", context)
 
-    def _back_url(self, request: HttpRequest, calendar: Calendar) -> str:
-        if not self.has_view_or_change_permission(request, calendar):
-            return reverse(f"{self.admin_site.name}:index")
-        return reverse(f"{self.admin_site.name}:distcron_calendar_change", args=[calendar.pk])
-
     # --- add, change, delete ---
 
     def save_model(self, request: HttpRequest, obj: Calendar, form: Any, change: bool) -> None:
+        form.before = calendar_forms.snapshot(obj)
         # Skip the save if no field changed, because saving a calendar recomputes the next runs of
         # its schedules.
         if not change or set(calendar_forms.COLUMNS).intersection(form.changed_data):
             obj.save()
 
     def save_related(self, request: HttpRequest, form: Any, formsets: Any, change: bool) -> None:
-        """Save the days entered in the inline, and audit the change.
-
-        Imported days are not saved until the user confirms their preview.
-        """
+        """Save the entered and the imported days, and audit the change."""
         calendar: Calendar = form.instance
         super().save_related(request, form, formsets, change)
-        setattr(request, _LISTING, form.listing)
+        if events := getattr(form, "events", None):
+            self.message_user(request, _store(calendar, events, replace="replace" in form.data))
         before, after = _differences(form.before, calendar_forms.snapshot(calendar))
         if after or not change:
             _audit(
@@ -272,6 +206,7 @@ class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, bas
                 calendar,
                 before=before if change else None,
                 after=after,
+                idempotency_key=save_key(request),
             )
         on_commit(wakeup.wake_nodes)
 
@@ -298,16 +233,9 @@ class CalendarAdmin(ProtectionMixin, DashboardLinksMixin, AuditHistoryMixin, bas
         return self.has_change_permission(request, obj)
 
 
-def _store(request: HttpRequest, pk: int, events: list[Event], *, replace: bool) -> str:
-    """Store and audit imported events; return the message for the user."""
-    with atomic():
-        calendar = get_object_or_404(Calendar.objects.select_for_update(), pk=pk)
-        previous = calendar_forms.snapshot(calendar)
-        count = calendar.replace_entries(events) if replace else calendar.add_entries(events)
-        before, after = _differences(previous, calendar_forms.snapshot(calendar))
-        if after:
-            _audit(request, "change", calendar, before=before, after=after)
-        on_commit(wakeup.wake_nodes)
+def _store(calendar: Calendar, events: list[Event], *, replace: bool) -> str:
+    """Store imported events, and return the message for the user."""
+    count = calendar.replace_entries(events) if replace else calendar.add_entries(events)
     if replace and (kept := calendar.entries.count() - count) > 0:
         note = _("Kept, because other objects refer to them: %d.") % kept
         return f"{_imported(count)} {note}"

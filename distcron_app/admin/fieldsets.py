@@ -37,8 +37,7 @@ _ADVANCED_CLASS = "distcron-advanced"
 # class earlier, because a subclass may drop the fieldsets that have that class.
 _OPTIONAL_CLASS = "distcron-optional"
 
-_HIDDEN = ("seen_version", "idempotency_key")
-_JOB = (("name", "key"), "job", "arguments", *_HIDDEN)
+_JOB = (("name", "key"), "job", "arguments")
 _HOLIDAYS = ("calendar", "calendar_action")
 _TIMING = (
     "kind",
@@ -162,7 +161,7 @@ def overridable(schedule: Schedule) -> list[Any]:
     inputs: list[str] = []
     for name in OVERRIDABLE_FIELDS:
         inputs += [name, RESET_PREFIX + name] if name in (schedule.overridden or {}) else [name]
-    overrides = (_("Overrides"), {"fields": [*inputs, *_HIDDEN]})
+    overrides = (_("Overrides"), {"fields": inputs})
     job, *rest = [
         (title, each | {"fields": [x for x in each["fields"] if x not in _REPLACED_BY_INPUTS]})
         for title, each in readable(schedule)
@@ -226,15 +225,15 @@ def without_repeats(fieldsets: Sequence[Any], inputs: Collection[str]) -> list[A
     return _map_rows(fieldsets, lambda title, row: [name for name in row if is_shown(name, title)])
 
 
-def missing_inputs(form: forms.BaseForm, layout: Layout) -> list[str]:
-    """Return the hidden inputs that the page needs although its fieldsets do not list them."""
-    inputs = [str(form[name]) for name in _HIDDEN if name in form.fields and name not in layout]
-    if "kind" in form.fields and "kind" not in layout:
-        # The page has no "Repeats" (``kind``) input, but the style sheet looks at its checked radio
-        # button to decide which timing rows to show. Add a hidden one with the current value.
-        radio = '<span hidden><input type="radio" name="kind" value="{}" checked></span>'
-        inputs.append(format_html(radio, form["kind"].value()))
-    return inputs
+def hidden_kind(form: forms.BaseForm, layout: Layout) -> str:
+    """Return a hidden radio button with the schedule's kind, if the page has no "Repeats" input.
+
+    The style sheet looks at the checked button to decide which timing rows to show.
+    """
+    if "kind" not in form.fields or "kind" in layout:
+        return ""
+    radio = '<span hidden><input type="radio" name="kind" value="{}" checked></span>'
+    return format_html(radio, form["kind"].value())
 
 
 def fold(fieldsets: Sequence[Any], form: forms.BaseForm) -> list[Any]:

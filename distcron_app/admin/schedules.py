@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, cast
 from django.contrib import admin, messages
 from django.contrib.admin.utils import flatten_fieldsets
 from django.core.exceptions import PermissionDenied
-from django.db import IntegrityError, models
+from django.db import models
 from django.http import HttpRequest, HttpResponse
 from django.http.response import HttpResponseBase, HttpResponseRedirect
 from django.urls import URLPattern, path
@@ -30,13 +30,14 @@ from distcron_app.admin.chains import (
     renamed_parent_warning,
     started_by_text,
 )
+from distcron_app.admin.editing import EditingMixin, save_key
 from distcron_app.admin.permissions import permission_test
 from distcron_app.admin.schedule_list import ScheduleListAdmin
 from distcron_app.database.instants import database_now
 from distcron_app.errors import TimetableError
 from distcron_app.jobs.commands.command_names import shown_name
 from distcron_app.jobs.workloads import SCHEDULES, TASKS
-from distcron_app.models import DEFINED_FIELDS, Run, Schedule
+from distcron_app.models import DEFINED_FIELDS, AuditEntry, Run, Schedule
 from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.runtime.lazy import deferred
 from distcron_app.text.language import gettext_lazy
@@ -46,6 +47,7 @@ if TYPE_CHECKING:
     from django.utils.safestring import SafeString
 
     from distcron_app.admin import fieldsets, preview, retry_preview, schedule_actions
+    from distcron_app.forms import base as row_forms
     from distcron_app.forms import chains as picker
     from distcron_app.forms import overrides, timing, values
     from distcron_app.forms import schedule as schedule_forms
@@ -69,6 +71,7 @@ else:
     fieldsets = deferred("distcron_app.admin.fieldsets")
     preview = deferred("distcron_app.admin.preview")
     retry_preview = deferred("distcron_app.admin.retry_preview")
+    row_forms = deferred("distcron_app.forms.base")
     overrides = deferred("distcron_app.forms.overrides")
     schedule_forms = deferred("distcron_app.forms.schedule")
     timing = deferred("distcron_app.forms.timing")
@@ -99,7 +102,7 @@ _PREVIEW_COUNT = 3
 _FORMSET_TOTAL = re.compile(r"(?P<prefix>.*?)(-\d+)?-TOTAL_FORMS")
 
 
-class ScheduleAdmin(ScheduleListAdmin):
+class ScheduleAdmin(EditingMixin, ScheduleListAdmin):
     """Add, edit, run, pause and resume schedules.
 
     The form writes only editable fields, with a version check, and never the scheduler's fields.
@@ -347,15 +350,8 @@ class ScheduleAdmin(ScheduleListAdmin):
 
     # --- add, change, delete ---
 
-    def get_object(
-        self, request: HttpRequest, object_id: str, from_field: str | None = None
-    ) -> Schedule | None:
-        if request.method == "POST":
-            # Lock the row until the commit, so that the version check and the write are atomic.
-            schedule = super().get_object(request, object_id, from_field)
-            if schedule is not None:
-                list(Schedule.objects.select_for_update().filter(pk=schedule.pk).values("pk"))
-        return super().get_object(request, object_id, from_field)
+    def get_changelist_form(self, request: HttpRequest, **options: Any) -> Any:
+        return super().get_changelist_form(request, **{"form": row_forms.ScheduleRowForm} | options)
 
     def changeform_view(
         self,
@@ -376,30 +372,13 @@ class ScheduleAdmin(ScheduleListAdmin):
             if schedule is not None and schedule.is_in_code:
                 return self._reject_edit(request, schedule)
         results.warn_about_options(request)
-        try:
-            return self._duplicate_response(request) or super().changeform_view(
-                request, object_id, form_url, extra_context
-            )
-        except IntegrityError:
-            # A double click sends two concurrent requests with the same idempotency key, and the
-            # slower one violates its unique constraint. Tell the user that the schedule was saved.
-            duplicate = self._duplicate_response(request)
-            if duplicate is None:
-                raise
-            return duplicate
+        return super().changeform_view(request, object_id, form_url, extra_context)
 
-    def _duplicate_response(self, request: HttpRequest) -> HttpResponse | None:
-        """Return a redirect if this submission was already saved, otherwise None."""
-        key = _save_key(request)
-        entry = None if key is None else actors.entries_with_key(key).first()
-        if entry is None:
-            return None
-        messages.info(request, _("%s was already saved.") % entry.object_label)
-        schedule = Schedule(pk=entry.object_id)
-        url = self.return_url(request, added=schedule if entry.verb == "add" else None)
-        if url and "_continue" not in request.POST:
-            return HttpResponseRedirect(url)
-        return self._redirect(schedule, "change")
+    def response_repeated(self, request: HttpRequest, entry: AuditEntry) -> HttpResponse:
+        response = super().response_repeated(request, entry)
+        added = Schedule(pk=entry.object_id) if entry.verb == "add" else None
+        url = "" if "_continue" in request.POST else self.return_url(request, added=added)
+        return HttpResponseRedirect(url) if url else response
 
     def _reject_edit(self, request: HttpRequest, schedule: Schedule) -> HttpResponse:
         """Explain that the schedule is defined in code, if the user may change schedules."""
@@ -435,7 +414,7 @@ class ScheduleAdmin(ScheduleListAdmin):
             author,
             trusted=True,  # The ModelAdmin has already checked the add or change permission.
             exclude=DEFINED_FIELDS - form.fields.keys(),
-            idempotency_key=_save_key(request),
+            idempotency_key=save_key(request),
             skip_unchanged=not _may_reactivate(obj),
         )
         saving.save_with_audit([write])
@@ -523,7 +502,7 @@ class ScheduleAdmin(ScheduleListAdmin):
 
     def _run_once(self, request: HttpRequest, schedule: Schedule) -> None:
         if "_runonce" in request.POST and permission_test(self, request, "run")(schedule):
-            schedule_actions.run_saved(request, schedule, _save_key(request), self.admin_site.name)
+            schedule_actions.run_saved(request, schedule, save_key(request), self.admin_site.name)
 
     def log_addition(self, request: HttpRequest, obj: Schedule, message: Any) -> Any:
         """Write nothing: ``save_model`` has written the audit entry and its LogEntry."""
@@ -600,7 +579,7 @@ class ScheduleAdmin(ScheduleListAdmin):
         context["distcron_has_advanced"] = fieldsets.has_advanced(form.fieldsets)
         context["distcron_is_open"] = fieldsets.is_advanced_open(form.fieldsets)
         if layout.inputs:
-            context["distcron_hidden"] = fieldsets.missing_inputs(form.form, layout)
+            context["distcron_hidden"] = fieldsets.hidden_kind(form.form, layout)
         if self._may_edit(request, schedule):
             context["distcron_preview"] = self._preview_context(request, schedule, layout)
             context["distcron_summary"] = fieldsets.summary(schedule)
@@ -678,16 +657,6 @@ def _may_reactivate(schedule: Schedule) -> bool:
 
 def _author(request: HttpRequest) -> actors.Actor:
     return actors.identify(**base.authorship(request))
-
-
-def _save_key(request: HttpRequest) -> str | None:
-    """Return the idempotency key of this submission.
-
-    The key depends on the posted values, so a user who goes back and changes them can save again.
-    """
-    if not request.POST.get("idempotency_key") or _is_preview(request):
-        return None
-    return actors.audit_key("save", 0, request.POST.urlencode())
 
 
 def _is_preview(request: HttpRequest) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
-from django.contrib import admin
+from django.contrib import admin, messages
 from django.contrib.auth import get_user_model
 from django.db import router
 from django.http import HttpRequest, HttpResponse
@@ -19,9 +19,10 @@ from django.utils.translation import gettext_lazy, pgettext
 from distcron_app.admin import base, display
 from distcron_app.admin.audit_log import AuditHistoryMixin
 from distcron_app.admin.base import ProtectionMixin
+from distcron_app.admin.editing import EditingMixin, save_key
 from distcron_app.clock import utc_now
 from distcron_app.conf.routes import page_url
-from distcron_app.models import ApiToken
+from distcron_app.models import ApiToken, AuditEntry
 from distcron_app.models.users import other_user_alias, with_users
 from distcron_app.runtime.lazy import deferred
 
@@ -34,7 +35,7 @@ else:
     token_operations = deferred("distcron_app.operations.tokens")
 
 
-class TokenAdmin(ProtectionMixin, AuditHistoryMixin, base.ModelAdmin):
+class TokenAdmin(EditingMixin, ProtectionMixin, AuditHistoryMixin, base.ModelAdmin):
     """Users manage their own tokens. Only superusers can manage other users' tokens.
 
     Without that restriction, the permission to add tokens would allow privilege escalation.
@@ -120,6 +121,7 @@ class TokenAdmin(ProtectionMixin, AuditHistoryMixin, base.ModelAdmin):
             owner,
             obj.name,
             expires_at=utc_now() + timedelta(days=days) if days else None,
+            idempotency_key=save_key(request),
             **base.authorship(request),
         )
         obj.pk, obj.user_id, obj.hint, obj._state.adding = token.pk, owner.pk, token.hint, False
@@ -137,6 +139,12 @@ class TokenAdmin(ProtectionMixin, AuditHistoryMixin, base.ModelAdmin):
         context = base.page_context(self, request, _("New API token: %s") % obj.name)
         context |= {"token": obj, "text": secret, "example": _example(request, secret)}
         return TemplateResponse(request, "admin/distcron/apitoken/created.html", context)
+
+    def response_repeated(self, request: HttpRequest, entry: AuditEntry) -> HttpResponse:
+        text = _("A token is shown only once. If you did not copy it, delete it and add another.")
+        response = super().response_repeated(request, entry)
+        self.message_user(request, text, messages.WARNING)
+        return response
 
     def delete_model(self, request: HttpRequest, obj: ApiToken) -> None:
         token_operations.revoke_token(obj, **base.authorship(request))

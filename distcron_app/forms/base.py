@@ -1,30 +1,28 @@
-"""The base form of schedules: optimistic locking and masked arguments.
+"""The base form of schedules.
 
-The form carries the version it was opened with. If the schedule has changed since, the save is
-rejected with a list of the differences. Secret arguments are displayed masked, and a value that is
-left masked keeps its stored value.
+Secret arguments are displayed masked, and a value that is left masked keeps its stored value.
 """
 
 from __future__ import annotations
 
 import json
-import uuid
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from django import forms
-from django.core.exceptions import ValidationError
-from django.utils.html import format_html, format_html_join
-from django.utils.safestring import SafeString
+from django.core.exceptions import NON_FIELD_ERRORS, ValidationError
 from django.utils.translation import gettext as _
 
 from distcron_app.database.exact_json import same_value
 from distcron_app.forms.arguments import ArgumentsPanel, build_panel, format_json, refuse_conflicts
+from distcron_app.forms.conflicts import VersionedForm, describe_difference
 from distcron_app.forms.widgets import ArgumentsInput
 from distcron_app.jobs import registry
 from distcron_app.jobs.arguments import DuplicateKey, json_error, json_problem, parse_json
 from distcron_app.jobs.secrets.masking import mask_problem
 from distcron_app.jobs.secrets.restoring import ExposedSecret
-from distcron_app.models import AuditEntry, Schedule
+from distcron_app.models import Schedule
+from distcron_app.models.zones import zone_or_default
 from distcron_app.operations.permissions import job_permission
 from distcron_app.runtime.lazy import deferred
 from distcron_app.runtime.private_apis import has_private
@@ -34,10 +32,12 @@ if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractUser
 
     from distcron_app.lifecycle import audit
+    from distcron_app.queries.scheduling import changes
 
     _ModelForm = forms.ModelForm[Schedule]
 else:
     audit = deferred("distcron_app.lifecycle.audit")
+    changes = deferred("distcron_app.queries.scheduling.changes")
     _ModelForm = forms.ModelForm
 
 
@@ -45,7 +45,7 @@ class PartialModelForm(_ModelForm):
     """The base of forms that have only some of a schedule's fields.
 
     The model's ``clean()`` reports errors on all fields, and Django fails on an error for a field
-    that the form lacks. Subclasses handle those errors in ``_filter_model_errors()``.
+    that the form lacks. Subclasses can move those errors in ``_filter_model_errors()``.
     """
 
     def add_error(self, field: str | None, error: Any) -> None:
@@ -61,13 +61,23 @@ class PartialModelForm(_ModelForm):
         super()._update_errors(errors)  # type: ignore[misc]
 
     def _filter_model_errors(self, by_field: dict[str, list[ValidationError]]) -> None:
-        """Hook for removing or moving the model's errors for fields that this form cannot show.
+        """Remove the model's errors for fields that this form cannot show, in place."""
+        for name in by_field.keys() - {*self.fields, NON_FIELD_ERRORS}:
+            del by_field[name]
 
-        It changes ``by_field`` in place.
-        """
+
+class ScheduleRowForm(PartialModelForm):
+    """A row of the schedule list, for a subclass of the admin that sets ``list_editable``."""
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self.before = audit.snapshot(self.instance)
+        for name, field in self.fields.items():
+            # Only the full form keeps secret arguments masked when these two change.
+            field.disabled |= self.instance.is_in_code or name in ("job", "arguments")
 
 
-class BaseScheduleForm(_ModelForm):
+class BaseScheduleForm(VersionedForm, _ModelForm):
     """A form with a schedule's arguments and its version check."""
 
     # The user whose permissions are checked. The admin sets this and the next two attributes on the
@@ -85,19 +95,6 @@ class BaseScheduleForm(_ModelForm):
         required=False,
         widget=ArgumentsInput(),
     )
-    seen_version = forms.IntegerField(label="", required=False, widget=forms.HiddenInput)
-    # A new key is generated each time the form is opened. A double click posts the same key twice,
-    # so the second request is recognized and not saved.
-    idempotency_key = forms.CharField(
-        label="",
-        required=False,
-        max_length=64,
-        widget=forms.HiddenInput,
-        initial=lambda: uuid.uuid4().hex,
-    )
-    # The version that the user agreed to overwrite. It is rendered only as the checkbox in the
-    # conflict message.
-    overwrite = forms.IntegerField(required=False, widget=forms.HiddenInput)
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
@@ -105,6 +102,10 @@ class BaseScheduleForm(_ModelForm):
         self.before = audit.snapshot(self.instance) if self.instance.pk else {}
         stored = self.source or self.instance
         self._stored_job, self._stored_arguments = stored.job, stored.arguments
+
+    @property
+    def version(self) -> str:
+        return str(self.instance.version)
 
     def is_valid(self) -> bool:
         return super().is_valid() and not self.is_preview
@@ -137,10 +138,6 @@ class BaseScheduleForm(_ModelForm):
             # The submitted arguments are invalid, so the instance keeps the stored ones. Keep the
             # stored job too, because another job's validation errors could quote those arguments.
             cleaned.pop("job", None)
-        if self.instance.pk:
-            seen = cleaned.get("seen_version")
-            if self.instance.version not in (seen, cleaned.get("overwrite")):
-                raise ValidationError(self._conflict_message(), code="stale")
         return cleaned
 
     def check_job(self, name: str) -> None:
@@ -169,42 +166,12 @@ class BaseScheduleForm(_ModelForm):
         job = self.initial.get("job") or self.instance.job
         return build_panel({"job": job, "arguments": self.initial["arguments"]})
 
-    def _conflict_message(self) -> SafeString:
-        """Return the edit conflict message, with the differences and an overwrite checkbox."""
-        may_audit = self.user is None or self.user.has_perm(audit.VIEW_PERMISSION)
-        return format_html(
-            '<span class="distcron-stale">{}</span>{}<label><input type="checkbox" '
-            'name="{}" value="{}"> {}</label>',
-            _conflict_summary(self.instance, may_audit),
-            self._differences(),
-            self.add_prefix("overwrite"),
-            self.instance.version,
-            _("Overwrite those changes with the values below."),
-        )
-
-    def _differences(self) -> SafeString:
-        # self.before has the stored values, which include the other user's changes. Compare the
-        # submitted values with those.
-        entered = {
-            name: audit.json_value(value)
-            for name, value in self.cleaned_data.items()
-            if name in self.before
-        }
-        theirs, yours = audit.changes(self.before, entered)
-        rows = [
-            (self.fields[name].label or name, theirs[name], yours[name])
-            for name in yours
-            if not same_value(theirs[name] or "", yours[name] or "")
-        ]
-        template = _("{}: saved as “{}”, you entered “{}”")
-        items = format_html_join("", f"<li>{template}</li>", rows)
-        return format_html("<ul>{}</ul>", items) if rows else SafeString("")
-
-
-def _conflict_summary(schedule: Schedule, may_audit: bool) -> str:
-    entry = AuditEntry.objects.filter(object_type="schedule", object_id=str(schedule.pk)).first()
-    actor = entry.actor if entry and may_audit else _("Another user")
-    return _(
-        "%(actor)s changed this schedule after you opened it, so nothing was saved. "
-        "Its state is now: %(state)s."
-    ) % {"actor": actor, "state": schedule.get_state_display()}
+    def differences(self) -> Iterator[str]:
+        entered = audit.snapshot(self.instance, self.before.keys() & self.cleaned_data.keys())
+        theirs, yours = audit.changes(self.before, self.before | entered)
+        # Compare the masked values, so that the message cannot confirm a guessed secret.
+        names = [name for name in yours if not same_value(theirs[name], yours[name])]
+        theirs, yours = ({name: side[name] for name in names} for side in (theirs, yours))
+        described = changes.describe_changes(theirs, yours, self.before)
+        for row in described.differences(zone_or_default(self.instance.timezone)):
+            yield describe_difference(*row)

@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from django import forms
+from django.core.signing import BadSignature
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import utc_now
+from distcron_app.forms.calendar_import import PendingImport
+from distcron_app.forms.conflicts import VersionedForm
 from distcron_app.forms.widgets import DayInput, WeekdaysInput, ZoneInput
 from distcron_app.models import Calendar, CalendarEntry
 from distcron_app.parsing import calendars as sources
 from distcron_app.parsing import fields as parsed
 from distcron_app.text.language import gettext_lazy
-from distcron_app.timetable.events import Listing
+from distcron_app.timetable.events import Event, Listing
 from distcron_app.timetable.ical_source import MAX_FILE
 
 if TYPE_CHECKING:
+    from django.http import QueryDict
+
     _CalendarForm = forms.ModelForm[Calendar]
     _EntryForm = forms.ModelForm[CalendarEntry]
 else:
@@ -29,10 +34,11 @@ _SOURCES = ("ical", "dates", "country")
 _DEFAULT_YEARS = 3
 
 
-class CalendarForm(_CalendarForm):
+class CalendarForm(VersionedForm, _CalendarForm):
     """The form of a holiday calendar, with optional fields for importing days.
 
-    ``clean()`` reads the days to import into ``listing``. Saving the form does not store them.
+    ``clean()`` reads the days to import into ``pending``. The form then stays invalid until it is
+    posted again from the preview, whose selection is ``events``. The admin stores those.
     """
 
     ical = forms.FileField(
@@ -89,15 +95,17 @@ class CalendarForm(_CalendarForm):
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        # Django adds a hidden initial input for a field with a callable default. It is not needed
-        # here, because the instance supplies the initial value.
-        if "timezone" in self.fields:  # A view-only form has no model fields.
-            self.fields["timezone"].show_hidden_initial = False
         if "country" in self.fields and not sources.has_countries():
             self.fields["country"].disabled = self.fields["years"].disabled = True
             self.fields["country"].help_text = _("Requires the distcron[holidays] extra.")
-        self.before = snapshot(self.instance) if self.is_bound else {}
-        self.listing: Listing | None = None
+        self.pending: PendingImport | None = None
+        self.events: list[Event] = []
+        self.import_error = ""
+
+    def is_valid(self) -> bool:
+        if not super().is_valid() or "_cancel" in self.data:
+            return False
+        return self.pending is None or bool(self.events)
 
     def clean(self) -> dict[str, Any]:
         """Read the import source, if one is given."""
@@ -109,10 +117,25 @@ class CalendarForm(_CalendarForm):
             )
         elif given and "timezone" not in self.errors:
             try:
-                self.listing = self._read(given[0], cleaned)
+                self.pending = PendingImport.of(self._read(given[0], cleaned), len(self.data))
             except ValueError as error:
                 self.add_error(given[0], str(error))
+        elif "pending" in self.data and "_cancel" not in self.data:
+            self._confirm_import()
         return cleaned
+
+    def _confirm_import(self) -> None:
+        try:
+            self.pending = PendingImport.load(self.data["pending"])
+        except BadSignature:
+            message = _("The preview has expired and nothing was imported. Import the days again.")
+            raise forms.ValidationError(message) from None
+        revision = str(self.instance.revision)
+        if self.data.get("replace", revision) != revision:
+            self.import_error = _("The calendar changed after this preview. Check it again.")
+        elif "_import" in self.data:
+            self.events = self.pending.selected(cast("QueryDict", self.data).getlist("events"))
+            self.import_error = "" if self.events else _("Select at least one event.")
 
     def _read(self, source: str, cleaned: dict[str, Any]) -> Listing:
         value, order = cleaned[source], cleaned.get("date_order")
@@ -159,8 +182,6 @@ class EntryForm(_EntryForm):
 
 
 def snapshot(calendar: Calendar) -> dict[str, Any]:
-    """Return the editable state of a calendar, for the audit log."""
-    if calendar.pk is None:
-        return {"entries": []}
-    columns = {name: getattr(calendar, name) for name in COLUMNS}
-    return {**columns, "entries": [str(entry) for entry in calendar.entries.all()]}
+    """Return the stored state of a calendar, for the audit log."""
+    columns = Calendar.objects.filter(pk=calendar.pk).values(*COLUMNS).first() or {}
+    return {**columns, "entries": list(map(str, calendar.entries.all())) if columns else []}

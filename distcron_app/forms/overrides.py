@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from django import forms
-from django.core.exceptions import NON_FIELD_ERRORS, ValidationError
+from django.core.exceptions import ValidationError
 from django.http import QueryDict
 from django.utils.text import Truncator
 from django.utils.translation import gettext as _
@@ -47,7 +47,6 @@ class OverrideForm(BaseScheduleForm, PartialModelForm):
             data = _normalize_data(data, options["instance"])
         super().__init__(data, *args, **options)
         self._code_values = self.instance.code_values
-        self.initial["seen_version"] = self.instance.version
         if "arguments" in self.fields:
             self._prepare_arguments()
             self.fields["arguments"].widget.has_job_choice = False
@@ -73,8 +72,7 @@ class OverrideForm(BaseScheduleForm, PartialModelForm):
             # Report the error on the arguments. The concurrency key is valid for the arguments in
             # code, so the override must have broken it.
             by_field.setdefault("arguments", by_field["concurrency_key"])
-        for name in by_field.keys() - {*self.fields, NON_FIELD_ERRORS}:
-            del by_field[name]
+        super()._filter_model_errors(by_field)
 
     def _label_reset_boxes(self) -> None:
         values = audit.masked(self._code_values, self.instance.job)

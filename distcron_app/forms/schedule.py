@@ -241,7 +241,6 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         self._set_job_choices()
         self._set_lock_level_choices()
         self._offer_default_overlap()
-        self.initial["seen_version"] = self.instance.version
         if "fail_on_logged_error" in self.fields:
             # During an upgrade, a web process of 0.9.0 would otherwise ignore an unchecked box.
             self.fields["fail_on_logged_error"].show_hidden_initial = True

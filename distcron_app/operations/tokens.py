@@ -16,7 +16,7 @@ from distcron_app.database.tenants import has_tenant_permissions, refuse_tenant_
 from distcron_app.lifecycle import audit
 from distcron_app.models import ApiToken
 from distcron_app.models.users import with_users
-from distcron_app.operations.actor import Authorship, identify
+from distcron_app.operations.actor import Authorship, Request, identify
 from distcron_app.queries.scheduling.related_rows import Protected, protecting_objects, protections
 
 if TYPE_CHECKING:
@@ -34,13 +34,13 @@ def create_token(
     name: str,
     *,
     expires_at: datetime | None = None,
-    **by: Unpack[Authorship],
+    **by: Unpack[Request],
 ) -> tuple[ApiToken, str]:
     """Create a token with the permissions of ``owner``. Return it and its secret.
 
     Only a hash is stored, so the secret cannot be shown later. ``expires_at`` is aware, or None for
-    no expiry. Raise ValueError for an invalid name or an expiry in the past, and PermissionDenied
-    for a tenant's user.
+    no expiry. Raise ValueError for an invalid name or an expiry in the past, PermissionDenied
+    for a tenant's user, and IntegrityError for a repeated idempotency key.
     """
     refuse_tenant_user()
     length = ApiToken._meta.get_field("name").max_length
@@ -60,7 +60,8 @@ def create_token(
             hint=text[:_HINT_LENGTH],
             expires_at=expires_at,
         )
-        identify(**by).record("add", token, after=_audit_values(token))
+        key = by.get("idempotency_key")
+        identify(**by).record("add", token, after=_audit_values(token), idempotency_key=key)
     return token, text
 
 

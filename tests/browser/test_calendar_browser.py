@@ -17,7 +17,7 @@ def test_import_a_country_and_add_a_day(sign_in, locale, width):
     page.fill("#id_name", "Indonesia")
     page.fill("#id_country", "ID")
     page.fill("#id_years", "4")
-    page.click("[name=_save]")
+    page.click("[name=_continue]")
     toggle = page.locator("[data-select-all]").first
     toggle.wait_for()
     page.wait_for_load_state()  # the toggle needs its script

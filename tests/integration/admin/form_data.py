@@ -22,9 +22,9 @@ def new_schedule_data(**values: Any) -> dict[str, Any]:
     } | values
 
 
-def inputs(page: str) -> dict[str, list[str]]:
+def inputs(page: str, form_id: str = "schedule_form") -> dict[str, list[str]]:
     """Return the data that a browser would submit for the unchanged page."""
-    form = page[page.index('id="schedule_form"') :]
+    form = page[page.index(f'id="{form_id}"') :]
     found: dict[str, list[str]] = {}
     for tag in re.findall(r"<input [^>]*>", form):
         name, value = re.search(r'name="([^"]*)"', tag), re.search(r'value="([^"]*)"', tag)

@@ -13,8 +13,10 @@ from django.test import Client
 from django.urls import reverse
 
 from distcron_app.clock import utc_now
+from distcron_app.forms.calendars import CalendarForm
 from distcron_app.models import AuditEntry, Calendar, CalendarEntry, Schedule
 from tests.factories import make_schedule, make_user
+from tests.integration.admin.form_data import inputs
 from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db
@@ -60,6 +62,7 @@ def change_form_data(calendar: Calendar, **values: Any) -> dict[str, Any]:
         name=calendar.name,
         timezone=calendar.timezone,
         weekdays=calendar.weekdays,
+        seen_version=CalendarForm(instance=calendar).version,
     )
     form["entries-INITIAL_FORMS"] = len(entries)
     for number, each in enumerate(entries):
@@ -173,6 +176,7 @@ def test_a_large_calendar_opens_at_today_and_stays_editable(admin):
     first = page.context["inline_admin_formsets"][0].formset.forms[0].instance
     assert first.first == days[500]
     form = add_form_data((days[500], "", "Day"), (today, "", "Election"))
+    form["seen_version"] = inputs(page.text, "calendar_form")["seen_version"]
     form |= {"entries-INITIAL_FORMS": 1, "entries-0-id": first.pk, "entries-0-DELETE": "on"}
     assert admin.post(url(calendar), form).status_code == 302
     assert set(calendar.entries.values_list("first", flat=True)) == {*days, today} - {days[500]}
@@ -198,9 +202,8 @@ def test_warning_when_the_calendar_runs_out(admin, last, warned):
 
 def confirm(client, preview, **values):
     """Submit a preview with the checkboxes as they are displayed."""
-    events = re.findall(r'name="events" value="(\d+)" checked', preview.text)
-    form = {"pending": preview.context["token"], "events": events} | values
-    return client.post(preview.context["form_url"], form, follow=True)
+    form = inputs(preview.text, "import_form") | {"_import": ""} | values
+    return client.post(preview.request["PATH_INFO"], form, follow=True)
 
 
 def names():
@@ -212,10 +215,22 @@ def test_import_is_previewed_keeps_typed_days_and_leaves_out_observances(admin):
     preview = admin.post(reverse(ADD), add_form_data(("2027-01-04", "", "Typed"), ical=file))
     assert "Malam Tahun Baru" in preview.text
     assert HOSTILE not in preview.text
-    assert names() == ["Typed"]
+    assert not Calendar.objects.exists()
     confirm(admin, preview)
     assert names() == ["Typed", HOSTILE]
-    assert AuditEntry.objects.get(verb="change").after == {"entries": [f"2027-08-17 {HOSTILE}"]}
+    assert AuditEntry.objects.get().after["entries"] == [
+        "2027-01-04 Typed",
+        f"2027-08-17 {HOSTILE}",
+    ]
+
+
+def test_cancelled_import_returns_to_the_entered_form(admin):
+    preview = admin.post(reverse(ADD), add_form_data(dates="2027-01-01"))
+    page = admin.post(reverse(ADD), inputs(preview.text, "import_form") | {"_cancel": ""})
+    assert not Calendar.objects.exists()
+    form = inputs(page.text, "calendar_form")
+    assert admin.post(reverse(ADD), form).status_code == 302
+    assert (Calendar.objects.get().name, stored()) == ("Holidays", [])
 
 
 @pytest.mark.tier("ci")
@@ -229,9 +244,11 @@ def test_import_adds_once_and_replaces_on_request(admin):
     confirm(admin, preview)
     assert Schedule.objects.get().excluded(datetime(2047, 5, 1, tzinfo=UTC))
     assert "Already in the calendar: 2." in confirm(admin, preview).text
-    assert "Select at least one" in confirm(admin, preview, events=[], replace="on").text
+    assert "Select at least one" in confirm(admin, preview, events=[]).text
+    again = confirm(admin, preview, events=["1"], replace=calendar.revision)
+    assert "changed after this preview" in again.text
     assert names() == ["A", "B", ""]
-    confirm(admin, preview, events=["1"], replace="on")
+    confirm(admin, again, events=["1"], replace=Calendar.objects.get().revision)
     assert names() == ["B"]
 
 
@@ -250,13 +267,14 @@ def test_import_with_more_names_than_form_fields(admin):
     assert CalendarEntry.objects.count() == 1500
 
 
-def test_confirmation_needs_the_permission_and_the_users_own_preview(admin, client):
+def test_confirmation_needs_the_permission(admin, client):
     calendar = make_calendar()
     preview = admin.post(url(calendar), change_form_data(calendar, dates="2027-01-01"))
     client.force_login(make_user("distcron.view_calendar", username="viewer"))
     assert confirm(client, preview).status_code == 403
     client.force_login(make_user("distcron.add_calendar", username="adder"))
-    assert "nothing was imported" in confirm(client, preview).text
+    assert confirm(client, preview).status_code == 403
+    assert "nothing was imported" in confirm(admin, preview, pending="damaged").text
     confirm(client, client.post(reverse(ADD), add_form_data(name="Own", dates="2027-01-02")))
     assert CalendarEntry.objects.get().calendar.name == "Own"
 

@@ -259,7 +259,7 @@ def test_a_stale_form_is_refused_and_names_both_values(editor: Client) -> None:
     page = editor.post(url(schedule), sent)
     assert page.status_code == 200
     assert "“Theirs”, you entered “Mine”" in page.text
-    assert "“30 2 * * *”, you entered “0 7 * * *”" in page.text
+    assert "“At 02:30 every day”, you entered “At 07:00 every day”" in page.text
     assert "0 7 * * *</textarea>" in page.text
     schedule.refresh_from_db()
     assert (schedule.name, schedule.cron) == ("Theirs", "30 2 * * *")

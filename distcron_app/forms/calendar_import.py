@@ -1,6 +1,7 @@
 """The preview of a calendar import, in which the user selects the events to keep.
 
 The events are kept in a signed form field, so that any web server can handle the confirmation.
+Nothing is saved until then, not even the calendar.
 """
 
 from __future__ import annotations
@@ -8,17 +9,16 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
-from datetime import date, timedelta
+from datetime import date
 from typing import Any
 
 from django.conf import settings
 from django.core import signing
 from django.utils.translation import gettext as _
 
-from distcron_app.models import Calendar
 from distcron_app.timetable.events import Event, Listing
 
-_MAX_AGE = timedelta(days=1)
+_SALT = "distcron.calendar-import"
 _MAX_CHOICES = 900
 _OTHER_FIELDS = 10
 
@@ -38,23 +38,20 @@ class _Choice:
 
 @dataclass(frozen=True, slots=True)
 class PendingImport:
-    """The events of a calendar import that await the user's confirmation.
-
-    ``is_new`` is true if the calendar was created by the request that read them.
-    """
+    """The events of a calendar import that await the user's confirmation."""
 
     choices: list[_Choice]
     notes: list[str]
-    is_new: bool
 
     @classmethod
-    def of(cls, listing: Listing, *, is_new: bool) -> PendingImport:
+    def of(cls, listing: Listing, other_inputs: int) -> PendingImport:
         """Build the preview from the events in ``listing``, with one checkbox per event name.
 
         If that would exceed the limit on form fields, use one checkbox per year, or else per
         category.
         """
-        allowed = (settings.DATA_UPLOAD_MAX_NUMBER_FIELDS or _MAX_CHOICES) - _OTHER_FIELDS
+        limit = settings.DATA_UPLOAD_MAX_NUMBER_FIELDS
+        allowed = limit - other_inputs - _OTHER_FIELDS if limit else _MAX_CHOICES
         labels: tuple[Callable[[Event], str], ...] = (
             lambda event: event.summary or _days(event),
             lambda event: str(event.first.year),
@@ -64,15 +61,12 @@ class PendingImport:
             choices = _grouped(listing, label)
             if len(choices) <= min(allowed, _MAX_CHOICES):
                 break
-        return cls(choices, listing.notes, is_new)
+        return cls(choices, listing.notes)
 
     @classmethod
-    def load(cls, token: str, calendar: Calendar, user_id: object) -> PendingImport:
-        """Return the import that ``dump()`` signed for this calendar and user.
-
-        Raise BadSignature if the token is invalid or has expired.
-        """
-        rows, notes, is_new = signing.loads(token, salt=_salt(calendar, user_id), max_age=_MAX_AGE)
+    def load(cls, token: str) -> PendingImport:
+        """Return the import that ``dump()`` signed, or raise BadSignature."""
+        rows, notes = signing.loads(token, salt=_SALT)
         day = date.fromordinal
         choices = [
             _Choice(
@@ -80,9 +74,9 @@ class PendingImport:
             )
             for category, label, suggested, days in rows
         ]
-        return cls(choices, notes, is_new)
+        return cls(choices, notes)
 
-    def dump(self, calendar: Calendar, user_id: object) -> str:
+    def dump(self) -> str:
         """Return the signed value of the hidden form field."""
         rows = [
             (
@@ -96,8 +90,7 @@ class PendingImport:
             )
             for choice in self.choices
         ]
-        content = (rows, self.notes, self.is_new)
-        return signing.dumps(content, salt=_salt(calendar, user_id), compress=True)
+        return signing.dumps((rows, self.notes), salt=_SALT, compress=True)
 
     @property
     def last_day(self) -> date:
@@ -136,7 +129,3 @@ def _grouped(listing: Listing, label: Callable[[Event], str]) -> list[_Choice]:
 
 def _days(event: Event) -> str:
     return str(event.first) if event.first == event.last else f"{event.first} – {event.last}"
-
-
-def _salt(calendar: Calendar, user_id: object) -> str:
-    return f"distcron.calendar-import:{calendar.pk}:{user_id}"

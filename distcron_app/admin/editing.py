@@ -36,6 +36,7 @@ else:
     actors = deferred("distcron_app.operations.actor")
 
 _KEY_INPUT = "idempotency_key"
+_ATTRIBUTES = r"""(?:[^<>"']|"[^"]*"|'[^']*')*?"""
 
 
 class EditingMixin(AnyAdmin):
@@ -162,7 +163,8 @@ def _add_inputs(response: HttpResponse, form_id: str, values: dict[str, str]) ->
     """
     inputs = format_html_join("", '<input type="hidden" name="{}" value="{}">', values.items())
     ending = f' autocomplete="off">{inputs}'.encode()
-    tag = re.compile(rf'(<form\s[^<>]*\bid=["\']{form_id}["\'][^<>]*)>'.encode())
+    # A theme may prefix the id, or have a script with ">" in an attribute.
+    tag = re.compile(rf'(<form\s{_ATTRIBUTES}\bid="[\w-]*{form_id}"{_ATTRIBUTES})>'.encode())
 
     def edit(rendered: HttpResponse) -> None:
         rendered.content = tag.sub(lambda match: match[1] + ending, rendered.content, 1)

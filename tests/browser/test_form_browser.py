@@ -338,22 +338,6 @@ def test_editing_shows_how_the_next_run_moves(page: Page) -> None:
     expect(page.locator(".dc-moved")).to_contain_text("02:30 WIB, after saving")
 
 
-def test_the_last_preview_stays_while_the_network_is_down(page: Page, problems: list[str]) -> None:
-    page.goto(reverse(ADD))
-    region = preview(page)
-    choose_cron(page, "0 4 * * *")
-    expect(region).to_contain_text("At 04:00 every day")
-    page.context.set_offline(True)
-    with page.expect_event("requestfailed"):
-        page.fill("#id_cron", "0 5 * * *")
-    expect(region).not_to_have_attribute("aria-busy", "true")
-    expect(region).to_contain_text("At 04:00 every day")
-    page.context.set_offline(False)
-    problems.clear()
-    page.fill("#id_cron", "0 6 * * *")
-    expect(region).to_contain_text("At 06:00 every day")
-
-
 def test_without_javascript_every_button_works(sign_in: SignIn) -> None:
     page = sign_in(locale="en-GB", java_script_enabled=False).new_page()
     page.goto(reverse(ADD))

@@ -226,10 +226,10 @@ def _hold_for_maintenance(
 ) -> list[Note]:
     """Mark the rows whose time falls in maintenance mode, and return a note if there are any."""
     mode = Maintenance.objects.on().first() if times else None
-    if mode is None or (mode.until and mode.until <= times[0]):
+    if mode is None or not mode.holds(times[0]):
         return []
     for index, at in enumerate(times):
-        if mode.until is None or at < mode.until:
+        if mode.holds(at):
             rows[index] = replace(rows[index], relative=_("in maintenance"), is_held=True)
     text = _("No run starts during maintenance mode. The misfire policy applies when it ends.")
     return [Note(text=text)]

@@ -138,7 +138,6 @@ class ScheduleChangeList(OfferedChangeList):
                 else self.model_admin.dashboard_link(request, schedule),
                 may_view_runs=request.user.has_perm("distcron.view_run"),
             )
-        self.result_list = schedules
 
     def get_ordering_field(self, field_name: Any) -> Any:
         if field_name == "runs_listed":

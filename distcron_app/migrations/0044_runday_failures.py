@@ -8,7 +8,7 @@ from distcron_app.models.indexes import partial_index
 
 class Migration(YieldingMigration):
     dependencies = [
-        ("distcron", "0042_chainstart_exact_result"),
+        ("distcron", "0043_calendar_zone"),
     ]
 
     operations = [

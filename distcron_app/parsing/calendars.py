@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from importlib.util import find_spec
 
+from django.conf import settings
 from django.utils.text import capfirst
 from django.utils.translation import get_language
 from django.utils.translation import gettext as _
@@ -41,7 +42,7 @@ def read_text(text: str, *, timezone: str, order: DateOrder | None = None) -> Li
     # iCalendar libraries.
     from distcron_app.timetable.ical import read_ical
 
-    return read_ical(text, timezone=timezone)
+    return read_ical(text, timezone=timezone or settings.TIME_ZONE, as_written=not timezone)
 
 
 def has_countries() -> bool:

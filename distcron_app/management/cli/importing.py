@@ -116,7 +116,11 @@ def file_errors_as_exits(name: str) -> Iterator[None]:
     except FileNotFoundError:
         raise Exit(NOT_FOUND, _("%s: no such file.") % name) from None
     except (OSError, ValueError) as error:
-        raise Exit(USAGE, f"{'stdin' if name == STDIN else name}: {error}") from None
+        raise Exit(USAGE, f"{shown_name(name)}: {error}") from None
+
+
+def shown_name(name: str) -> str:
+    return "stdin" if name == STDIN else name
 
 
 def read_input(name: str, limit: int) -> bytes:

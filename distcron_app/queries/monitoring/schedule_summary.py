@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 from uuid import UUID
 
-from django.db.models import Count, Exists, Max, Min, OuterRef, Q
+from django.db.models import Case, Count, Exists, Max, Min, OuterRef, Q, Value, When
 
 from distcron_app.conf import get_config
 from distcron_app.errors import TimetableError
@@ -178,18 +178,21 @@ def count_failures(runs: RunQuerySet) -> list[ScheduleFailures]:
 
 def _upcoming(planned: ScheduleQuerySet) -> list[UpcomingTime]:
     """Return the times at which the schedules will next run, earliest first."""
+    # Whether a time is on a holiday depends on the schedule's time zone.
+    holiday_zone = Case(When(calendar=None, then=Value("")), default="timezone")
     groups = planned.order_by("next_run_at").values_list(
-        "next_run_at", "calendar_action", "calendar", "calendar__revision"
+        "next_run_at", "calendar_action", "calendar", "calendar__revision", holiday_zone
     )
     rows = groups.annotate(
         Count("pk"), Min("id"), Min("name"), Min("timezone"), Max("spread_seconds")
     )
     times, skipping = [], Q()
-    for at, action, calendar, revision, count, pk, name, zone, spread in rows[
+    for at, action, calendar, revision, _zone, count, pk, name, zone, spread in rows[
         :_MAX_UPCOMING_GROUPS
     ]:
-        if calendar and action == Schedule.Excluded.SKIP and _is_excluded(at, calendar, revision):
-            skipping |= Q(next_run_at=at, calendar=calendar, calendar_action=action)
+        is_skipping = calendar and action == Schedule.Excluded.SKIP
+        if is_skipping and _is_excluded(at, calendar, revision, zone):
+            skipping |= Q(next_run_at=at, calendar=calendar, calendar_action=action, timezone=zone)
         else:
             times.append(
                 UpcomingTime(
@@ -220,9 +223,9 @@ def _merged(times: Sequence[UpcomingTime]) -> list[UpcomingTime]:
     return list(merged.values())
 
 
-def _is_excluded(at: datetime, calendar_id: int, revision: UUID) -> bool:
+def _is_excluded(at: datetime, calendar_id: int, revision: UUID, zone: str) -> bool:
     try:
-        return bool(exclusions_of(calendar_id, revision).excluded(at))
+        return bool(exclusions_of(calendar_id, revision, zone).excluded(at))
     except TimetableError:
         # The calendar is invalid, so exclude nothing. Nodes will soon mark its schedules as
         # invalid.

@@ -173,7 +173,8 @@ def read_planned_runs(now: datetime) -> list[PlannedRuns]:
 
 
 def _planned(row: Any, start: datetime) -> PlannedRuns:
-    calendar = None if row.calendar_id is None else (row.calendar_id, row.calendar__revision)
+    used = (row.calendar_id, row.calendar__revision, row.timezone)
+    calendar = None if row.calendar_id is None else used
     is_random = row.spread_seconds and row.spread_by == Schedule.Spread.RANDOM
     delay = with_jitter(row, row.pk, EPOCH) - EPOCH if row.spread_seconds else timedelta()
     # For a schedule with ``max_runs``, start at next_run_at (``limited_from``). The earlier times

@@ -169,7 +169,7 @@ def _skip_holidays(schedule: Schedule, at: datetime | None) -> datetime | None:
     """Return the first scheduled time from ``at`` on that the holiday calendar does not skip."""
     if at is None or schedule.calendar is None:
         return at
-    calendar_zone = zone(schedule.calendar.timezone)
+    calendar_zone = zone(schedule.calendar.timezone or schedule.timezone)
     for _day in range(_MAX_SKIPPED_DAYS):
         if at is None or not schedule.excluded(at):
             return at

@@ -9,10 +9,10 @@ from uuid import UUID
 from distcron_app.clock import EPOCH
 from distcron_app.lifecycle import ScheduleSnapshot
 from distcron_app.locks.base import occurrence_lock_name, run_lock_name
-from distcron_app.models import is_exclusive, timetable_of
+from distcron_app.models import TIMETABLE_FIELDS, is_exclusive, timetable_of
 from distcron_app.models.policies import active_limit
 from distcron_app.models.runs import takes_turns
-from distcron_app.models.timetables import skipped_days
+from distcron_app.models.timetables import UsedCalendar, skipped_days
 from distcron_app.queries.monitoring.queue_lines import Line
 from distcron_app.timetable.calendars import Exclusions
 from distcron_app.timetable.kinds import Timetable
@@ -72,10 +72,11 @@ class DueSchedule(NamedTuple):
         return self.cached.lock_name or occurrence_lock_name(self.pk, self.next_run_at)
 
     @property
-    def calendar(self) -> tuple[int, UUID] | None:
+    def calendar(self) -> UsedCalendar | None:
         if self.rules.calendar_id is None or self.calendar_revision is None:
             return None
-        return self.rules.calendar_id, self.calendar_revision
+        timezone = self.rules.columns[TIMETABLE_FIELDS.index("timezone")]
+        return self.rules.calendar_id, self.calendar_revision, timezone
 
     @property
     def timetable(self) -> Timetable:

@@ -181,7 +181,8 @@ class _ScheduleBuilder:
         for index, (step, key) in enumerate(zip(steps, keys, strict=True)):
             columns = _columns(entry, step)
             if index not in stored:
-                place = {"file": self._name, "number": entry.line.number}
+                file = "stdin" if self._name == _PIPE else self._name
+                place = {"file": file, "number": entry.line.number}
                 columns["name"] = default_name(key)
                 columns["notes"] = _("From %(file)s, line %(number)d.") % place
             if index:

@@ -85,7 +85,7 @@ def test_a_subclass_can_search_other_fields(rf, admin_user):
     wanted = make_schedule(queue="mail")
     make_schedule("mail")
     page = render(rf, admin_user, "?q=mail", search_fields=["queue"])
-    assert page.context_data["cl"].result_list == [wanted]
+    assert list(page.context_data["cl"].result_list) == [wanted]
 
 
 def test_a_tag_for_each_customer_does_not_crowd_out_the_shared_tags(admin_client):

@@ -23,6 +23,7 @@ from distcron_app.management.cli.importing import (
     read_input,
     review_plan,
     show_report,
+    shown_name,
 )
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.schedule_fields import warn_about_zones
@@ -67,7 +68,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         entries = [dataclasses.replace(item, group=name) for item in entries]
     warnings = top_level_warnings(document)
     source = ImportSource(
-        verb="import", name=name, wanted=entries, calendars=calendars, warnings=warnings
+        verb="import", name=shown_name(name), wanted=entries, calendars=calendars, warnings=warnings
     )
     actor = import_actor(options, source)
     new_calendars = {item.calendar.name for item in calendars if item.is_new}

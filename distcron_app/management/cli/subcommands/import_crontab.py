@@ -23,6 +23,7 @@ from distcron_app.management.cli.importing import (
     import_valid_entries,
     pause_reason,
     read_input,
+    shown_name,
 )
 from distcron_app.management.cli.output.console import Console
 from distcron_app.parsing.text import decode_text
@@ -72,6 +73,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 def handle(console: Console, options: dict[str, Any]) -> None:
     name = options["file"]
+    label = shown_name(name)
     timezone = options["timezone"] or console.zone
     with file_errors_as_exits(name):
         if options["disable_source"]:
@@ -83,7 +85,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
             timezone=timezone,
             has_users=options["system"] or _is_system_crontab(name),
             with_shell=options["shell"],
-            paused=pause_reason(options, name),
+            paused=pause_reason(options, label),
             source=options["source"],
             if_missing=options["if_missing"],
         )
@@ -110,7 +112,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
 
     source = ImportSource(
         verb="import-crontab",
-        name=name,
+        name=label,
         wanted=parsed.wanted,
         warnings=warnings,
         switch_off=switch_off,

@@ -360,6 +360,7 @@ class TestRepeatedImports:
 
         pipe(self.WEEKDAYS)
 
+        assert Schedule.objects.get().notes == "From stdin, line 1."
         assert outcomes(pipe(self.WEEKDAYS)) == [("unchanged", "echo")]
         assert "add --source -." in report(pipe(self.SATURDAY))
         assert outcomes(pipe(self.SATURDAY, "--source", "web2")) == [("created", "echo-2")]

@@ -13,11 +13,12 @@ from django.db import connection, transaction
 from benchmarks.rows import analyze, copy_rows
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
+from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle.nodes import register
 from distcron_app.locks.levels import get_level
 from distcron_app.models import Run, Schedule
 from distcron_app.scheduler.claiming.dispatch import Dispatcher
-from distcron_app.scheduler.due.lanes import TASK_LANE
+from distcron_app.scheduler.due.lanes import Lane
 from distcron_app.scheduler.liveness.leases import LeaseRegistry
 
 _framework = import_module("django.tasks" if django.VERSION >= (6, 0) else "django_tasks")
@@ -64,7 +65,7 @@ def rows_per_poll() -> int:
     config, clock = get_config(), Clock()
     leases = LeaseRegistry(60_000, clock=clock)
     dispatcher = Dispatcher(
-        config=config, clock=clock, find_level=get_level, leases=leases, lane=TASK_LANE
+        config=config, clock=clock, find_level=get_level, leases=leases, lane=Lane(workload=TASKS)
     )
     node_id = register(config)
     dispatcher.claim_queued(node_id, config.slots)

@@ -38,3 +38,11 @@ def emit(signal: Signal, **kwargs: Any) -> None:
             logger.error(
                 "receiver_failed receiver=%r error=%r", receiver, outcome, exc_info=outcome
             )
+
+
+def emit_finished(
+    run_id: int, schedule_id: int | None, state: str, reason: str, *, late: bool = False
+) -> None:
+    emit(
+        run_finished, run_id=run_id, schedule_id=schedule_id, state=state, reason=reason, late=late
+    )

@@ -18,9 +18,8 @@ from distcron_app.conf import get_config
 from distcron_app.errors import NotYet
 from distcron_app.platforms import IS_POSIX
 from distcron_app.runtime.lazy import preload
-from distcron_app.scheduler.celery.broker import TASK_NAME
+from distcron_app.scheduler.celery.broker import TASK_NAME, Sender
 from distcron_app.scheduler.celery.consumer import Consumer
-from distcron_app.scheduler.celery.sender import Sender
 
 __all__: list[str] = []
 

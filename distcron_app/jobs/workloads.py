@@ -35,6 +35,8 @@ class Workload:
     # Whether its runs are separate calls, each with its own arguments, instead of repeats of the
     # same work. One call's success then says nothing about another's failure.
     has_calls: bool
+    # Whether RESERVED_SLOTS applies to its slots.
+    reserves_slots: bool
 
     title: StrOrPromise
     time_label: StrOrPromise
@@ -55,8 +57,13 @@ class Workload:
         return self.name.upper()
 
     @property
+    def jobs(self) -> list[registry.Job]:
+        """Return the jobs that this process has for the workload, sorted by name."""
+        return [registry.get(name) for name in registry.names() if workload_of(name) is self]
+
+    @property
     def is_used(self) -> bool:
-        return self is SCHEDULES or registry.has_tasks()
+        return self is SCHEDULES or any(map(is_task_job, registry.names()))
 
     def allows(self, action: Action) -> bool:
         return action in self.actions
@@ -67,6 +74,7 @@ SCHEDULES = Workload(
     actions=frozenset({"run", "backfill", "edit", "explain"}),
     has_times=True,
     has_calls=False,
+    reserves_slots=True,
     title=_("Schedules"),
     time_label=_("Scheduled time"),
     without_timetable=_("the schedule only runs manually or when triggered by another schedule"),
@@ -82,6 +90,7 @@ TASKS = Workload(
     actions=frozenset(),
     has_times=False,
     has_calls=True,
+    reserves_slots=False,
     title=_("Tasks"),
     time_label=_("Enqueued"),
     refusal=_(

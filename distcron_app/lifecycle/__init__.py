@@ -51,23 +51,9 @@ from distcron_app.lifecycle.backfills import (
     queue_backfill,
 )
 from distcron_app.lifecycle.cancel import request_cancel, stop_requests
-from distcron_app.lifecycle.celery_dispatch import (
-    CeleryMessage,
-    dispatched_run,
-    mark_dispatched,
-    messages_to_resend,
-    read_dispatched,
-    start_dispatched,
-)
 from distcron_app.lifecycle.claims.claim import claim, first_per_scope
 from distcron_app.lifecycle.claims.claim_loading import committed_claims
 from distcron_app.lifecycle.claims.queued_claims import claim_queued
-from distcron_app.lifecycle.history.partition_pruning import (
-    drop_partitions,
-    expired_partitions,
-    has_partitions,
-    maintain_partitions,
-)
 from distcron_app.lifecycle.history.partitions import (
     PARTITIONS_AHEAD,
     PERIODS,
@@ -81,13 +67,6 @@ from distcron_app.lifecycle.history.pruning import PRUNE_BATCH, prune
 from distcron_app.lifecycle.history.retention import PruneOptions, schedules_kept_forever
 from distcron_app.lifecycle.manual_runs import queue_manual
 from distcron_app.lifecycle.pauses import last_consecutive_failure
-from distcron_app.lifecycle.repairs.clock_steps import (
-    CLOCK_TOLERANCE,
-    last_occurrence,
-    rewind,
-    rewind_open_runs,
-    schedules_ahead,
-)
 from distcron_app.lifecycle.repairs.recovery import (
     Recovered,
     adopt,

@@ -22,7 +22,7 @@ from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.prepared import execute_prepared
 from distcron_app.database.rowlocks import lock_available
 from distcron_app.lifecycle.attempts.ownership import lock_owned, tokens_of
-from distcron_app.lifecycle.attempts.starting import NODE_IS_ALIVE, START_ASSIGNMENTS, start
+from distcron_app.lifecycle.attempts.starting import NODE_IS_ALIVE, START_ASSIGNMENTS
 from distcron_app.lifecycle.claims.claim_loading import RUN_FIELDS, SCHEDULE_FIELDS, to_claimed_runs
 from distcron_app.lifecycle.new_code import SYNC_FIELDS
 from distcron_app.lifecycle.types import ClaimedRun
@@ -78,14 +78,11 @@ def mark_dispatched(runs: Sequence[ClaimedRun]) -> None:
         Run.objects.filter(pk__in=waiting).update(node=None, claimed_at=DatabaseNow())
 
 
-def dispatched_run(run_id: int, owner_token: str) -> ClaimedRun | None:
-    """Return the run for a message, or None if it has started or was claimed again."""
-    found = read_dispatched(run_id, owner_token)
-    return found[0] if found else None
-
-
 def read_dispatched(run_id: int, owner_token: str) -> tuple[ClaimedRun, Run] | None:
-    """Like ``dispatched_run``, but also return the row, with the fields that determine its lock."""
+    """Return the run for a message, and its row with the fields that determine its lock.
+
+    Return None if it has started or was claimed again.
+    """
     rows = _waiting(current_environment()).rows(run_id=run_id, owner_token=owner_token)
     return _to_run(rows[0]) if rows else None
 
@@ -110,7 +107,7 @@ def start_if_ready(
 ) -> tuple[ClaimedRun, Run] | None:
     """Start a dispatched run and load it in one statement, or return None if that fails.
 
-    This combines ``start_dispatched`` and ``read_started``. It requires PostgreSQL and a first
+    This combines ``start`` and ``read_started``. It requires PostgreSQL and a first
     attempt of one of ``jobs``, at one of ``lock_levels``. The schedule must list at most one
     environment, and must not have been synced just now. If the result is None, call
     ``read_dispatched``.
@@ -163,15 +160,6 @@ def is_waiting_elsewhere(run_id: int, owner_token: str) -> bool:
     """Return whether the run waits for this message, but another environment must execute it."""
     run = Run.objects.filter(pk=run_id, owner_token=owner_token, state=Run.State.CLAIMED)
     return run.exclude(pk__in=run.here().values("pk")).exists()
-
-
-def start_dispatched(run: ClaimedRun, node_id: UUID, owner_token: str) -> bool:
-    """Start a dispatched run and replace its owner token; return False if the start is refused.
-
-    Every copy of a message carries the claim's token. With a new token, only the delivery that
-    started the run can write its outcome or release its lock.
-    """
-    return bool(start([run], node_id, new_token=owner_token))
 
 
 def messages_to_resend(older_than: timedelta) -> list[CeleryMessage]:

@@ -229,18 +229,14 @@ def _record_release(release: str) -> None:
 
 def heartbeat(config: Config, node_id: UUID, vitals: NodeStats) -> bool:
     """Renew the node's lease. Return False if it is dead or stopped, and must not claim."""
-    changed = Node.objects.filter(pk=node_id, state__in=Node.MEMBER_STATES).update(
-        heartbeat_at=DatabaseNow(),
-        expires_at=DatabaseNow(_lease(config)),
-        running=vitals.running,
-        tick_lag_ms=_clamped(vitals.tick_lag_ms),
-        clock_offset_ms=_clamped(vitals.clock_offset_ms),
-        memory_mb=vitals.memory_mb,
-        claimed_last_hour=vitals.claimed_last_hour,
-        leases_lost=vitals.leases_lost,
-        alert=vitals.alert[:_ALERT_LENGTH],
-        code_changed_at=vitals.code_changed_at,
-        follows_code=vitals.follows_code,
+    values = dataclasses.asdict(vitals) | {
+        "tick_lag_ms": _clamped(vitals.tick_lag_ms),
+        "clock_offset_ms": _clamped(vitals.clock_offset_ms),
+        "alert": vitals.alert[:_ALERT_LENGTH],
+    }
+    member = Node.objects.filter(pk=node_id, state__in=Node.MEMBER_STATES)
+    changed = member.update(
+        heartbeat_at=DatabaseNow(), expires_at=DatabaseNow(_lease(config)), **values
     )
     return changed == 1
 
@@ -408,13 +404,11 @@ def computed_state(node: Node, now: datetime) -> str:
         return "dead"
     if node.wakes_at is not None:
         return "sleeping"
-    if now - node.heartbeat_at > _suspect_after():
+    if (
+        now - node.heartbeat_at
+    ).total_seconds() > get_config().heartbeat_seconds * _SUSPECT_INTERVALS:
         return "suspect"
     return "draining" if node.state == Node.State.DRAINING else "alive"
-
-
-def _suspect_after() -> timedelta:
-    return timedelta(seconds=get_config().heartbeat_seconds * _SUSPECT_INTERVALS)
 
 
 def _lease(config: Config) -> timedelta:

@@ -7,6 +7,7 @@ from datetime import datetime
 from typing import Any
 
 from distcron_app.database import instances
+from distcron_app.lifecycle.policies.admission import new_run
 from distcron_app.models import Run, Schedule
 from distcron_app.models.failing import failure_streaks, is_counted
 from distcron_app.models.replanning import Dropped
@@ -22,22 +23,14 @@ def skip_dropped(*, dropped: Sequence[Dropped], **_: Any) -> None:
 
 
 def _skipped_run(schedule: Schedule, span: rules.Span, reason: str, at: datetime) -> Run:
-    details = {
-        "first_at": span.first.isoformat(),
-        "last_at": span.last.isoformat(),
-        "count": span.count,
-    }
-    return Run(
-        schedule=schedule,
-        schedule_name=schedule.name,
-        job=schedule.job,
+    return new_run(
+        schedule,
         arguments=schedule.arguments,
-        delivery=schedule.delivery,
         scheduled_at=span.first,
         due_at=span.first,
         state=Run.State.SKIPPED,
         reason=reason,
-        details=details if span.count > 1 else None,
+        details=span.details,
         fencing_token=schedule.fencing_token,
         finished_at=at,
     )

@@ -15,7 +15,7 @@ from distcron_app.lifecycle.attempts.outcome import FinishResult, finish
 from distcron_app.lifecycle.attempts.output import store_output, store_problems
 from distcron_app.lifecycle.attempts.ownership import lock_owned, tokens_of
 from distcron_app.lifecycle.chains import queue_followers
-from distcron_app.lifecycle.repairs.interruptions import report_interrupted
+from distcron_app.lifecycle.repairs.recovery import report_interrupted
 from distcron_app.lifecycle.types import Finished
 from distcron_app.models import Run, RunOutput
 

@@ -1,4 +1,4 @@
-"""The run state machine, and the inputs and results of its transitions."""
+"""The inputs and results of run transitions."""
 
 from __future__ import annotations
 
@@ -9,19 +9,6 @@ from typing import Any, NamedTuple
 
 from distcron_app.conf import current_environment
 from distcron_app.jobs.context import EarlierAttempt, ParentRun
-
-# The states that may follow each state; "" stands for a new row.
-TRANSITIONS: dict[str, frozenset[str]] = {
-    "": frozenset({"queued", "claimed", "skipped"}),
-    "queued": frozenset({"claimed", "cancelled", "skipped", "failed"}),
-    "claimed": frozenset({"running", "queued", "cancelled", "failed"}),
-    "running": frozenset({"succeeded", "failed", "cancelled", "queued", "lost"}),
-    "lost": frozenset({"succeeded", "failed", "cancelled", "queued"}),
-    "succeeded": frozenset(),
-    "failed": frozenset({"queued"}),
-    "cancelled": frozenset({"queued"}),
-    "skipped": frozenset(),
-}
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,13 +58,10 @@ SNAPSHOT_COLUMNS = tuple(name.removeprefix("schedule_") for name in ScheduleSnap
 class PlannedRow(NamedTuple):
     """A run to insert. ``reason`` is empty if it starts now or after its start jitter."""
 
-    schedule_id: int
     scheduled_at: datetime
     due_at: datetime
     reason: str = ""
     details: dict[str, Any] | None = None
-    owner_token: str = ""
-    concurrency_key: str = ""
 
 
 class Decision(NamedTuple):
@@ -121,21 +105,14 @@ class Decision(NamedTuple):
     @property
     def rows(self) -> list[PlannedRow]:
         """Return the runs to insert: the skipped ones, the catch-up runs, and then ``run_at``."""
-        pk, key = self.schedule_id, self.concurrency_key
         rows = [
-            PlannedRow(pk, each.scheduled_at, each.scheduled_at, each.reason, each.details)
+            PlannedRow(each.scheduled_at, each.scheduled_at, each.reason, each.details)
             for each in self.skips
         ]
-        rows += [PlannedRow(pk, at, due_at, "catch_up") for at, due_at in self.queue]
+        rows += [PlannedRow(at, due_at, "catch_up") for at, due_at in self.queue]
         if self.run_at is not None:
-            due_at = self.due_at or self.run_at
-            rows.append(PlannedRow(pk, self.run_at, due_at, owner_token=self.owner_token))
-        return [row._replace(concurrency_key=key) for row in rows] if key else rows
-
-    @property
-    def is_jitter_pending(self) -> bool:
-        """Return True if start jitter delays the run beyond its scheduled time."""
-        return self.due_at is not None and self.due_at != self.run_at
+            rows.append(PlannedRow(self.run_at, self.due_at or self.run_at))
+        return rows
 
 
 class ClaimedRun(NamedTuple):

@@ -1,7 +1,7 @@
 """Release the ``lock()`` leases of stopped jobs, which would otherwise last for their TTL.
 
 A worker reports each lease to its node's fork server, and later that it has cancelled its SQL
-statements. The server decides whether the leases go to ``release()`` (see ``held_locks``). If a
+statements. The server decides whether the leases go to ``release()`` (see ``fork_server``). If a
 report is lost, the lock simply expires.
 """
 

@@ -13,10 +13,10 @@ from django.db import IntegrityError
 from django.db.models.signals import post_delete, pre_delete
 from django.utils.translation import gettext as _
 
-from distcron_app import lifecycle
 from distcron_app.database.connection import atomic, connection
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import audit
+from distcron_app.lifecycle.repairs import clock_steps
 from distcron_app.models import DEFINED_FIELDS, Schedule, ScheduleQuerySet
 from distcron_app.models.relations import ignoring_receivers, protected_ids, related_rows
 from distcron_app.models.schedule_validation import require_action
@@ -259,7 +259,7 @@ def replan(schedules: Iterable[Schedule], **by: Unpack[Authorship]) -> StateChan
 
     def rewind(schedule: Schedule) -> bool:
         before = _next_run(schedule)
-        if not lifecycle.rewind(schedule, force=True):
+        if not clock_steps.rewind(schedule, force=True):
             return False
         author.record("change", schedule, before=before, after=_next_run(schedule))
         return True

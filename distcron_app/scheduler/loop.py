@@ -23,31 +23,30 @@ from distcron_app.database.compiled import ExistsBatch
 from distcron_app.database.failover import current_primary, follow_primary
 from distcron_app.database.limits import short_sqlite_waits
 from distcron_app.jobs.background_validation import validating_in_background
-from distcron_app.jobs.workloads import SCHEDULES, TASKS
+from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.lifecycle import Claimed, node_controls
 from distcron_app.locks.wakeup import WakeupListener
 from distcron_app.locks.wakeup_pipes import PipeListener
 from distcron_app.models import Maintenance, Run
 from distcron_app.platforms import signals_named
 from distcron_app.scheduler.celery.publisher import CeleryPublisher
-from distcron_app.scheduler.claiming.claimer import Claimer
+from distcron_app.scheduler.claiming.claimer import Claimer, affects_every_lane
 from distcron_app.scheduler.claiming.dispatch import Dispatcher, Tick
-from distcron_app.scheduler.claiming.lane_failures import affects_every_lane
 from distcron_app.scheduler.claiming.lock_gate import LockGate
 from distcron_app.scheduler.contention import BlockedRows
-from distcron_app.scheduler.due.lanes import TASK_LANE, Lane, loop_job_names
+from distcron_app.scheduler.due.lanes import Lane, node_lanes
 from distcron_app.scheduler.hot_restart import ParentLink, RestartRelay
 from distcron_app.scheduler.housekeeping.copy_watch import CopyWatch
 from distcron_app.scheduler.housekeeping.pruner import Pruner
+from distcron_app.scheduler.housekeeping.replanning import SLICE_SECONDS
 from distcron_app.scheduler.housekeeping.sweeper import SWEEP_SECONDS, Sweeper, SweepResult
-from distcron_app.scheduler.housekeeping.time_slice import SLICE_SECONDS
 from distcron_app.scheduler.liveness.health import NodeHealth
 from distcron_app.scheduler.liveness.heartbeat import CodeState
 from distcron_app.scheduler.liveness.leases import FindLevel
 from distcron_app.scheduler.liveness.systemd import LivenessNotifier
 from distcron_app.scheduler.liveness.watchdog import EXIT_BROKEN, HANG_SECONDS, Watchdog
 from distcron_app.scheduler.logging.console import EventLog
-from distcron_app.scheduler.logging.event_fields import skip_fields
+from distcron_app.scheduler.logging.event_text import skip_fields
 from distcron_app.scheduler.runs.outcome_writer import FLUSH_SECONDS
 from distcron_app.scheduler.runs.supervisor import RunSupervisor, SpawningSupervisor
 from distcron_app.scheduler.sent_tasks.tracker import TaskTracker
@@ -98,15 +97,8 @@ class Scheduler:
         self._supervisor = (SpawningSupervisor if pool.is_spawning else RunSupervisor)(
             session, pool, health=self._health, on_crash=self._sweeper.request_sweep
         )
-        loop_jobs = () if self._supervisor.is_fresh else loop_job_names()
-        threads = Lane(loop_jobs, workload=SCHEDULES if TASKS.is_used else None)
-        self._claimers = [self._create_claimer(threads, find_level)]
-        if loop_jobs:
-            self._claimers.append(self._create_claimer(threads._replace(is_loop=True), find_level))
-        self._task_claimer: Claimer | None = None
-        if TASKS.is_used:
-            self._task_claimer = self._create_claimer(TASK_LANE, find_level)
-            self._claimers.append(self._task_claimer)
+        lanes = node_lanes(has_loops=not self._supervisor.is_fresh)
+        self._claimers = [self._create_claimer(lane, find_level) for lane in lanes]
         self._shutdown = Shutdown(
             session, pool, supervisor=self._supervisor, health=self._health, on_drain=self._on_drain
         )
@@ -254,9 +246,11 @@ class Scheduler:
             for claimer in self._claimers:
                 claimer.wake()
             self._sweeper.request_sweep()
-        if self._task_claimer and self._has_new_task.is_set():
+        if self._has_new_task.is_set():
             self._has_new_task.clear()
-            self._task_claimer.wake()
+            for claimer in self._claimers:
+                if claimer.workload.has_calls:
+                    claimer.wake()
         if self._shutdown.is_retired:
             return self._finish_jobs()
         if not self._is_claim_near():
@@ -316,7 +310,7 @@ class Scheduler:
         alert = self._health.alert(
             clock_offset_ms=self._heartbeat.clock_offset_ms,
             broker_error=self._publisher.error,
-            connection_error=self._sweeper.connection_error,
+            connection_error=self._sweeper.notifier.connection_error,
         )
         faults = [describe_fault(each.fault, each.schedules) for each in self._pool.faults]
         if self._heartbeat.has_failed or self._shutdown.is_retired:
@@ -505,7 +499,7 @@ class Scheduler:
             # queue_overflow() may have read a worker's "ready" message, so start that worker's run.
             self._supervisor.start_ready()
             timeout = min(timeout, overflow.wait_seconds)
-        has_new_task = claimer is self._task_claimer and self._has_new_task.is_set()
+        has_new_task = claimer.workload.has_calls and self._has_new_task.is_set()
         return 0.0 if self._woken.is_set() or has_new_task else timeout
 
     def _record_tick(self, queued: Claimed, tick: Tick) -> None:

@@ -25,10 +25,9 @@ from distcron_app.scheduler.liveness.heartbeat import Heartbeat
 from distcron_app.scheduler.liveness.leases import LeaseRegistry
 from distcron_app.scheduler.liveness.partition_guard import PartitionGuard
 from distcron_app.scheduler.logging.console import EventLog
-from distcron_app.scheduler.logging.event_fields import run_fields, start_fields
+from distcron_app.scheduler.logging.event_text import run_fields, start_fields
 from distcron_app.scheduler.runs.active_runs import ActiveRuns
-from distcron_app.scheduler.runs.outcome_writer import OutcomeWriter
-from distcron_app.scheduler.runs.progress_buffer import ProgressBuffer
+from distcron_app.scheduler.runs.outcome_writer import OutcomeWriter, ProgressBuffer
 
 
 class Executor(Protocol):
@@ -167,8 +166,9 @@ class NodeSession:
 
     def record_timeout(self, run_id: int, cause: str) -> None:
         if run_id in self.runs:
-            self.runs.mark_timed_out(run_id)
-            self.log("over_limit", **run_fields(self.runs[run_id].claim), cause=cause)
+            run = self.runs[run_id]
+            run.is_overdue = run.unsaved_timeout = True
+            self.log("over_limit", **run_fields(run.claim), cause=cause)
 
     def save_flags(self) -> None:
         """Write lost leases and timeouts to the runs' rows. The next call retries a failure."""
@@ -188,7 +188,8 @@ class NodeSession:
     def cancel_lost_leases(self) -> None:
         """Ask jobs to stop if their lease was lost. Works without the database."""
         lost = {pk: cause for pk, cause in self.heartbeat.take_lost().items() if pk in self.runs}
-        self.runs.mark_lease_lost(lost)
+        for run_id, cause in lost.items():
+            self.runs[run_id].unsaved_lease_loss = cause
         self._request_stop(lost, Run.Reason.LEASE_LOST, event="lease_lost")
 
     def apply_cancellations(self) -> frozenset[int]:
@@ -243,9 +244,11 @@ class NodeSession:
         if not causes:
             return
         self._executor.cancel(causes, reason=reason)
-        self.runs.mark_stopping(causes, reason)
-        for run in self.runs.claims(causes):
-            self.log(event, **run_fields(run), cause=causes[run.run_id])
+        for run_id, cause in causes.items():
+            run = self.runs[run_id]
+            run.stop_reason, run.stop_cause = reason, cause
+            run.is_cancelled |= reason == Run.Reason.CANCELLED
+            self.log(event, **run_fields(run.claim), cause=cause)
 
     def _stop_unprotected(self, causes: Mapping[int, str], *, kill: bool) -> None:
         """Cancel or kill jobs from the partition guard's thread, even if the loop is blocked."""

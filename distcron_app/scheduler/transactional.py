@@ -130,7 +130,7 @@ def run_in_transaction(
             raise NotCommitted(_label(assignment), problem)
         with (
             contextlib.ExitStack() as until_committed,
-            _releasing(_transaction_lock(assignment)) as lock,
+            _transaction_lock(assignment.transaction_lock) as lock,
             # If the project has chosen deferred transactions, take SQLite's write lock only at the
             # job's first query, because the job may compute for a long time before that.
             atomic(durable=True, writes=False),
@@ -186,14 +186,10 @@ def _connect(context: JobContext) -> None:
         context.wait(_CONNECT_POLL_SECONDS)
 
 
-def _transaction_lock(assignment: Assignment) -> TransactionLock | None:
-    if not assignment.transaction_lock:
-        return None
-    return TransactionLock(connection, get_config().namespace, assignment.transaction_lock)
-
-
 @contextlib.contextmanager
-def _releasing(lock: TransactionLock | None) -> Iterator[TransactionLock | None]:
+def _transaction_lock(name: str) -> Iterator[TransactionLock | None]:
+    """Yield the lock, if the run needs one, without taking it. Release it after the block."""
+    lock = TransactionLock(connection, get_config().namespace, name) if name else None
     try:
         yield lock
     finally:

@@ -25,6 +25,7 @@ from distcron_app.jobs.definitions import Definition
 from distcron_app.jobs.sending import django_tasks
 from distcron_app.jobs.sending.sent_tasks import is_allowed
 from distcron_app.jobs.signature import Signature, call_signature
+from distcron_app.jobs.workloads import TASKS
 from distcron_app.runtime.lazy import deferred
 from distcron_app.task_backend.framework import UnusableBackport
 from distcron_app.task_backend.options import Options, queue_problem, read_options
@@ -74,7 +75,7 @@ def note(task: Any) -> None:
 
 def load() -> None:
     """Import the project's tasks and register their jobs, for the current ``TASKS`` setting."""
-    registry.remove_task_jobs()
+    registry.remove(TASKS.jobs)
     jobs.clear()
     backends.clear()
     configured = read_options()

@@ -26,9 +26,8 @@ from distcron_app.scheduler.due.reader import DueReader
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.scheduler.runs.active_runs import ActiveRuns
 from distcron_app.scheduler.runs.assignments import build_assignment, timed_out_before_start
-from distcron_app.scheduler.runs.outcome_writer import OutcomeWriter
-from distcron_app.scheduler.runs.progress_buffer import ProgressBuffer
-from distcron_app.scheduler.sent_tasks import outcomes
+from distcron_app.scheduler.runs.outcome_writer import OutcomeWriter, ProgressBuffer
+from distcron_app.scheduler.sent_tasks import tracker
 from distcron_app.scheduler.workers.events import Checkpointed, Progressed
 from distcron_app.testing.clock import clock_at, resolve_time
 from distcron_app.testing.jobs import commit_callbacks, execute, without_redis
@@ -176,18 +175,11 @@ class _InlineNode:
     def _finish_tasks(self) -> None:
         """Record the outcomes that Celery and Django tasks have reported, without waiting."""
         for run in Run.objects.awaiting_task().here().own().select_related("schedule"):
-            report = outcomes.check(run, utc_now(), self._config.task_result_seconds)
+            report = tracker.check(run, utc_now(), self._config.task_result_seconds)
             if report is None or (result := finish_sent(report)) is None:
                 continue
             if run.pk not in result.retried and report.state != Run.State.LOST:
-                signals.emit(
-                    signals.run_finished,
-                    run_id=run.pk,
-                    schedule_id=run.schedule_id,
-                    state=report.state,
-                    reason=report.reason,
-                    late=False,
-                )
+                signals.emit_finished(run.pk, run.schedule_id, report.state, report.reason)
 
     def _run_queued(self) -> bool:
         """Execute the queued runs that are due; return whether anything happened."""

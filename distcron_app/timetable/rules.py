@@ -6,6 +6,7 @@ import calendar
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import date, datetime, timedelta
+from typing import Any
 
 from django.utils.translation import gettext_lazy as _
 
@@ -64,6 +65,12 @@ class Span:
     first: datetime
     last: datetime
     count: int
+
+    @property
+    def details(self) -> dict[str, Any] | None:
+        """Return the details of the one skipped run that stands for the range, if it needs any."""
+        ends = {"first_at": self.first.isoformat(), "last_at": self.last.isoformat()}
+        return ends | {"count": self.count} if self.count > 1 else None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -35,7 +35,7 @@ def store_task_schedules(actor: str, jobs: Iterable[registry.Job] | None = None)
 
     A task with invalid options keeps its stored ones. Without tasks, there is no query.
     """
-    built = map(task_schedule, registry.task_jobs() if jobs is None else jobs)
+    built = map(task_schedule, TASKS.jobs if jobs is None else jobs)
     wanted = {each.key: each.row for each in built if each.row}
     stored = Schedule.objects.in_bulk(wanted, field_name="key") if wanted else {}
     for key, row in wanted.items():

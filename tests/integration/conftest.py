@@ -82,7 +82,7 @@ def _disable_preview_rate_limit(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture(autouse=True)
 def _lengthen_time_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let one sweep finish a test's few schedules, however busy the machine is."""
-    monkeypatch.setattr("distcron_app.scheduler.housekeeping.time_slice.SLICE_SECONDS", 3600)
+    monkeypatch.setattr("distcron_app.scheduler.housekeeping.replanning.SLICE_SECONDS", 3600)
 
 
 @pytest.fixture(autouse=True)

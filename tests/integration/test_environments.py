@@ -8,12 +8,13 @@ from django.core import checks
 from django.core.exceptions import ValidationError
 from django.urls import reverse
 
-from distcron_app import cron, job, lifecycle, once, schedules
+from distcron_app import cron, job, once, schedules
 from distcron_app.checks.doctor.schedules import check_schedules
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config, setting_errors
 from distcron_app.contrib.sentry import monitored_schedule
 from distcron_app.database.instants import database_now
+from distcron_app.lifecycle import celery_dispatch
 from distcron_app.models import (
     AuditEntry,
     Backfill,
@@ -271,11 +272,11 @@ class TestStarts:
     ):
         run = make_past_run(make_production_only(), "claimed", claimed_at=database_now() - HOUR)
         use_environment("staging")
-        assert lifecycle.messages_to_resend(SECOND) == []
-        assert lifecycle.dispatched_run(run.pk, run.owner_token) is None
+        assert celery_dispatch.messages_to_resend(SECOND) == []
+        assert celery_dispatch.read_dispatched(run.pk, run.owner_token) is None
         use_environment("production")
-        assert len(lifecycle.messages_to_resend(SECOND)) == 1
-        assert lifecycle.dispatched_run(run.pk, run.owner_token) is not None
+        assert len(celery_dispatch.messages_to_resend(SECOND)) == 1
+        assert celery_dispatch.read_dispatched(run.pk, run.owner_token) is not None
 
     def test_copied_failures_do_not_pause(self, make_production_only, use_environment, clock):
         make_finished_run(make_production_only(auto_pause_after=1))

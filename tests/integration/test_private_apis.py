@@ -45,9 +45,9 @@ from distcron_app.locks import redis_clients
 from distcron_app.locks.session import LockSession
 from distcron_app.models import Run, Schedule
 from distcron_app.runtime import private_apis
-from distcron_app.scheduler.celery import pool_job
+from distcron_app.scheduler.celery import jobs
 from distcron_app.scheduler.liveness import watchdog
-from distcron_app.scheduler.logging import log_files
+from distcron_app.scheduler.logging import log_records
 from distcron_app.scheduler.workers.fork_safety import forking
 from distcron_app.scheduler.workers.worker_side import dedicated
 from distcron_app.task_backend import framework
@@ -470,7 +470,7 @@ def without_threading_shutdown(monkeypatch):
 @listed(FALLBACKS, "SimpleNamespace.PyThreadState_SetAsyncExc")
 def without_async_exceptions(monkeypatch):
     monkeypatch.setattr(ctypes, "pythonapi", SimpleNamespace())
-    assert pool_job.PoolJob._raise_in_thread(None) is None
+    assert jobs.PoolJob._raise_in_thread(None) is None
 
 
 @listed(FALLBACKS, "sys._current_frames")
@@ -482,8 +482,8 @@ def without_current_frames(monkeypatch):
 @listed(FALLBACKS, "SimpleNamespace._handlerList")
 def without_a_list_of_log_handlers(monkeypatch):
     handler = logging.FileHandler("unused", delay=True)
-    monkeypatch.setattr(log_files, "logging", SimpleNamespace())
-    log_files.follow_rotations()
+    monkeypatch.setattr(log_records, "logging", SimpleNamespace())
+    log_records.follow_rotations()
     assert handler.filters == []
 
 

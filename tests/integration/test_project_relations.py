@@ -21,7 +21,7 @@ from django.urls import clear_url_caches, include, path
 from distcron_app import lifecycle, schedules
 from distcron_app.admin import ScheduleAdmin
 from distcron_app.lifecycle import nodes
-from distcron_app.lifecycle.history import expired_runs
+from distcron_app.lifecycle.history import expired_runs, partition_pruning
 from distcron_app.models import (
     ApiToken,
     Attempt,
@@ -557,7 +557,7 @@ class TestPruning:
             invoice = project.invoice(
                 attempt if to_attempt else run, on_delete, db_constraint=to_attempt
             )
-            assert lifecycle.drop_partitions()
+            assert partition_pruning.drop_partitions()
             assert set(Run.objects.all()) == {run, newest}
             prune_as_node()
             invoice.refresh_from_db()

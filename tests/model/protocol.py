@@ -14,7 +14,6 @@ import itertools
 from collections.abc import Iterator
 
 from distcron_app import models
-from distcron_app.lifecycle.types import TRANSITIONS
 from tests.model.explorer import Step
 from tests.model.world import (
     ACTIVE,
@@ -51,6 +50,7 @@ from tests.model.world import (
     with_row,
     with_schedule,
 )
+from tests.transitions import TRANSITIONS
 
 MAX_RECOVERIES: int = models.Schedule._meta.get_field("max_recoveries").default
 

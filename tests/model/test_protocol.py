@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from distcron_app.lifecycle.types import TRANSITIONS
 from distcron_app.models import Run
 from tests.model.explorer import Explored, explore
 from tests.model.protocol import FAULTS, GUARDS, Protocol
 from tests.model.world import ACTIVE, OPEN, World
+from tests.transitions import TRANSITIONS
 
 AGAIN = "at_least_once"
 USER_ACTIONS = frozenset({"release", "cancel", "again", "slow"})

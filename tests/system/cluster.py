@@ -30,7 +30,6 @@ from typing import Any, Self
 
 import tzdata
 
-from distcron_app.lifecycle.types import TRANSITIONS
 from distcron_app.platforms.stop_signals import REPEAT_SECONDS
 from tests.services import wait_for
 from tests.services.postgres import PostgresCluster
@@ -47,6 +46,7 @@ from tests.system.checker import (
     violations,
 )
 from tests.system.database import Database
+from tests.transitions import TRANSITIONS
 
 # Copied from tests.system.app.jobs, whose app is not installed in the test process.
 LEDGER = "ledger"

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from distcron_app.lifecycle.types import TRANSITIONS
 from tests.system.checker import (
     Evidence,
     Mark,
@@ -18,6 +17,7 @@ from tests.system.checker import (
     every,
     violations,
 )
+from tests.transitions import TRANSITIONS
 
 pytestmark = pytest.mark.tier("ci")
 

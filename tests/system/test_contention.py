@@ -7,9 +7,9 @@ import json
 from pathlib import Path
 from typing import Any
 
-from distcron_app.lifecycle.types import TRANSITIONS
 from tests.system.checker import violations
 from tests.system.cluster import SECONDS, Cluster
+from tests.transitions import TRANSITIONS
 
 NODES = 10
 # At most one node's slots. With more, each node would only try its own shard.

@@ -13,12 +13,12 @@ from datetime import datetime, timedelta
 import pytest
 
 from benchmarks.figures import percentile
-from distcron_app.lifecycle.types import TRANSITIONS
 from tests.services import wait_for
 from tests.sizes import IS_FULL
 from tests.system.checker import violations
 from tests.system.cluster import Cluster, manage, next_second
 from tests.system.conftest import MakeCluster
+from tests.transitions import TRANSITIONS
 
 pytestmark = pytest.mark.tier("scale")
 

@@ -16,11 +16,11 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from distcron_app.lifecycle.types import TRANSITIONS
 from tests.services import wait_for
 from tests.system.checker import Evidence, violations
 from tests.system.cluster import LEASE_SECONDS, PATIENCE_SECONDS, SECONDS, Cluster, Node
 from tests.system.conftest import MakeCluster
+from tests.transitions import TRANSITIONS
 
 STORM_SECONDS = float(os.environ.get("DISTCRON_STORM_SECONDS", SECONDS))
 KILLS = int(os.environ.get("DISTCRON_STORM_KILLS", int(STORM_SECONDS / 1.5)))

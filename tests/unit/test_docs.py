@@ -14,11 +14,11 @@ from django.dispatch import Signal
 from distcron_app import signals
 from distcron_app.conf import Config
 from distcron_app.jobs.definitions import Options
-from distcron_app.lifecycle.types import TRANSITIONS
 from distcron_app.models import Schedule
 from distcron_app.task_backend.options import POLICY_OPTIONS
 from distcron_app.views.navigation import SECTIONS
 from tests.docs import INDONESIAN_PAGES, PAGES, ROOT
+from tests.transitions import TRANSITIONS
 
 
 def find(pattern: str, page: str) -> list[Any]:

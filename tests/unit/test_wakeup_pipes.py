@@ -10,7 +10,7 @@ from django.db import connection
 
 from distcron_app.clock import Clock
 from distcron_app.locks.wakeup_pipes import PipeListener, can_wake_host, wake_host
-from distcron_app.management.parent.sleeper import Sleeper, describe_sleep
+from distcron_app.management.parent.children import Sleeper, describe_sleep
 from tests.services import wait_for
 
 

@@ -25,11 +25,13 @@ from distcron_app.jobs.signature import call_signature
 _FRAMEWORKS = ("django.tasks.base", "django_tasks.base")
 
 
-def is_task(value: object) -> bool:
-    # Use type(), which does not evaluate lazy objects, and compare names, so that neither framework
-    # has to be imported.
-    return any(
-        kind.__name__ == "Task" and kind.__module__ in _FRAMEWORKS for kind in type(value).__mro__
+def task_classes() -> tuple[type, ...]:
+    """Return the Task class of each framework that the project has imported.
+
+    Test a value's ``type()`` against them, which does not evaluate lazy objects.
+    """
+    return tuple(
+        filter(None, (getattr(sys.modules.get(name), "Task", None) for name in _FRAMEWORKS))
     )
 
 
@@ -52,13 +54,11 @@ def find_tasks(patterns: Sequence[str]) -> Iterator[Any]:
 
 def imported_tasks() -> Iterator[tuple[str, Any]]:
     """Yield each task that is a global of an imported module, with that global's dotted path."""
-    is_task_class: dict[int, bool] = {}
+    classes = task_classes()
     for name, module in list(sys.modules.items()):
         if type(module) is type(sys):
             for attribute, value in list(vars(module).items()):
-                if (kind := id(type(value))) not in is_task_class:
-                    is_task_class[kind] = is_task(value)
-                if is_task_class[kind]:
+                if issubclass(type(value), classes):
                     yield f"{name}.{attribute}", value
 
 

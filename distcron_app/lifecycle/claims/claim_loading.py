@@ -50,12 +50,9 @@ def to_claimed_runs(runs: Iterable[Run]) -> list[ClaimedRun]:
     """
     runs = list(runs)
     starts = chain_starts(runs)
-    earlier = _newest_attempts([run.pk for run in runs if _has_ended_attempts(run)])
+    retried = [run.pk for run in runs if run.attempt > (1 if run.state == Run.State.RUNNING else 0)]
+    earlier = _newest_attempts(retried)
     return [_to_claimed_run(run, starts.get(run.pk), earlier.get(run.pk)) for run in runs]
-
-
-def _has_ended_attempts(run: Run) -> bool:
-    return run.attempt > (1 if run.state == Run.State.RUNNING else 0)
 
 
 def _newest_attempts(run_ids: Sequence[int]) -> dict[int, EarlierAttempt]:

@@ -13,7 +13,8 @@ from django.db.models import Q
 
 from distcron_app.conf import current_environment
 from distcron_app.database.bulk import update_instances
-from distcron_app.database.connection import atomic, connection
+from distcron_app.database.connection import atomic
+from distcron_app.database.rowlocks import lock_available
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.backfills import active_counts, backfill_may_start
 from distcron_app.lifecycle.chains import queue_followers
@@ -70,7 +71,7 @@ def claim_queued(
         backfills = _backfills(each.backfill_id for each in candidates)
         run_ids = [each.id for each in candidates]
         locked = (
-            Run.objects.select_for_update(skip_locked=_can_skip_locked())
+            lock_available(Run.objects.all())
             .filter(pk_in(run_ids), unindexed(Q(state=Run.State.QUEUED, due_at__lte=now)))
             .only(*RUN_FIELDS, "concurrency_key", "details", "finished_at")
             .order_by("id")
@@ -207,12 +208,9 @@ class _Batch:
 
 
 def _backfills(ids: Iterable[int | None]) -> dict[int, Backfill]:
-    backfill_ids = {pk for pk in ids if pk is not None}
-    return (
-        Backfill.objects.filter(pk_in(backfill_ids)).only("overlap", "most_active").in_bulk()
-        if backfill_ids
-        else {}
-    )
+    if not (backfill_ids := {pk for pk in ids if pk is not None}):
+        return {}
+    return Backfill.objects.filter(pk_in(backfill_ids)).only("overlap", "most_active").in_bulk()
 
 
 def _scope_of(run: Run) -> Scope:
@@ -232,16 +230,12 @@ def _to_skipped_run(run: Run, schedule: Schedule) -> SkippedRun:
 def _lock_schedules(schedule_ids: Collection[int | None]) -> dict[int, Schedule]:
     """Lock the schedules in primary key order, skipping locked rows where that is supported."""
     rows = (
-        Schedule.objects.select_for_update(skip_locked=_can_skip_locked())
+        lock_available(Schedule.objects.all())
         .filter(pk_in([pk for pk in schedule_ids if pk is not None]))
         .only(*SCHEDULE_FIELDS, *OVERLAP_FIELDS, *PAUSE_FIELDS, "fencing_token")
         .order_by("pk")
     )
     return {schedule.pk: schedule for schedule in rows}
-
-
-def _can_skip_locked() -> bool:
-    return connection.features.has_select_for_update_skip_locked
 
 
 def _write_queued_claims(

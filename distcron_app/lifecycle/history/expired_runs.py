@@ -219,18 +219,13 @@ def _by_age(
         if not days:
             continue
         before = now - timedelta(days=days)
+        by_age = _ByAge(schedule_ids=ids, states=states, retention=retention, before=before)
         if delay and timedelta(days=days) == default_retention():
             # Runs without a scheduled time are not in the time partitions, so they get no delay. A
             # separate query for them can skip those partitions.
-            yield _ByAge(
-                schedule_ids=ids,
-                states=states,
-                retention=retention,
-                before=before,
-                only_unscheduled=True,
-            )
-            before -= delay
-        yield _ByAge(schedule_ids=ids, states=states, retention=retention, before=before)
+            yield dataclasses.replace(by_age, only_unscheduled=True)
+            by_age = dataclasses.replace(by_age, before=before - delay)
+        yield by_age
 
 
 def _by_count(ids: Sequence[int], retention: Retention) -> Iterator[_ByCount]:

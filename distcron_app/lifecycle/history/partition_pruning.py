@@ -7,8 +7,7 @@ its position in the table comment. Charts are incomplete until the last transact
 
 from __future__ import annotations
 
-import dataclasses
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from datetime import datetime
 from typing import Any
 
@@ -38,12 +37,6 @@ _BLOCKS_PER_STEP = 524_288
 _COMMENT_PREFIX = "distcron pruned"
 
 
-@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class PartitionChanges:
-    made: Sequence[Partition]
-    dropped: Sequence[Partition]
-
-
 def has_partitions() -> bool:
     """Return whether ``maintain_partitions`` is needed. Reads only the system catalog."""
     if connection.vendor != "postgresql":
@@ -57,7 +50,7 @@ def has_partitions() -> bool:
         return cursor.fetchone() == (True,) or bool(_detached_partitions())
 
 
-def maintain_partitions() -> PartitionChanges:
+def maintain_partitions() -> dict[str, list[Partition]]:
     """Create upcoming partitions and drop expired ones. Nodes call this periodically.
 
     Blocks while the expired partitions are read. Raise PartitionsRefused if the table is in use or
@@ -65,7 +58,7 @@ def maintain_partitions() -> PartitionChanges:
     """
     drop_leftover_constraint()
     created = extend_partitions() if partitions() is not None else []
-    return PartitionChanges(made=created, dropped=drop_partitions())
+    return {"made": created, "dropped": drop_partitions()}
 
 
 def expired_partitions() -> list[Partition]:

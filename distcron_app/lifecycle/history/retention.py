@@ -56,12 +56,12 @@ class Retention:
 
 def default_retention() -> timedelta | None:
     """Return the longest retention in the settings, or None if it is unlimited."""
-    return _retention(days=None, succeeded=0, failed=0).max_age
+    return _retention(days=None).max_age
 
 
 def one_off_retention(keep_days: int | None) -> Retention:
     """Return the age limits of a finished one-off."""
-    return _retention(days=one_off_days(keep_days), succeeded=0, failed=0)
+    return _retention(days=one_off_days(keep_days))
 
 
 def schedules_kept_longer(age: timedelta) -> list[int]:
@@ -69,7 +69,7 @@ def schedules_kept_longer(age: timedelta) -> list[int]:
     overrides = (
         Schedule.objects.exclude(keep_days=None).order_by("pk").values_list("pk", "keep_days")
     )
-    retentions = {pk: _retention(days=days, succeeded=0, failed=0) for pk, days in overrides}
+    retentions = {pk: _retention(days=days) for pk, days in overrides}
     return [pk for pk, each in retentions.items() if each.max_age is None or each.max_age > age]
 
 
@@ -104,7 +104,7 @@ def group_by_retention(ids: Sequence[int], limits: PruneOptions) -> dict[Retenti
     return groups
 
 
-def _retention(*, days: int | None, succeeded: int | None, failed: int | None) -> Retention:
+def _retention(*, days: int | None, succeeded: int | None = 0, failed: int | None = 0) -> Retention:
     config = get_config()
     days = config.keep_days if days is None else days
     failed_days = config.keep_failed_days

@@ -114,8 +114,8 @@ def uncount(skipped: Iterable[Run], now: datetime) -> None:
     update_instances(schedules, COUNT_FIELDS)
 
 
-def new_run(schedule: Schedule, **fields: Any) -> Run:
-    """Return an unsaved, queued run with the values that it copies from its schedule."""
+def new_run(schedule: Schedule, state: str = Run.State.QUEUED, **fields: Any) -> Run:
+    """Return an unsaved run with the values that it copies from its schedule."""
     return Run(
         schedule=schedule,
         schedule_name=schedule.name,
@@ -123,6 +123,6 @@ def new_run(schedule: Schedule, **fields: Any) -> Run:
         delivery=schedule.delivery,
         queue=schedule.queue,
         priority=schedule.priority,
-        state=Run.State.QUEUED,
+        state=state,
         **fields,
     )

@@ -24,10 +24,12 @@ _FIELDS = (
 )
 
 
-def _task_jobs() -> set[str]:
-    """Return the names of the jobs that send a Celery or Django task."""
-    wrapped = (name for name in registry.names() if registry.get(name).django_task is not None)
-    return {CELERY_TASK, *wrapped}
+def _cannot_wait(run: Run) -> bool:
+    """Return whether the run is chained, executes on Celery, or sends a Celery or Django task."""
+    if run.trigger == Run.Trigger.CHAIN or run.queue in get_config().celery_queues:
+        return True
+    wrapped = registry.get(run.job).django_task if run.job in registry.names() else None
+    return run.job == CELERY_TASK or wrapped is not None
 
 
 def blockers_of(skipped: Iterable[SkippedRun]) -> dict[int, int | None]:
@@ -46,16 +48,11 @@ def mark_skips(blockers: Mapping[int, int | None]) -> None:
     if not pairs:
         return
     lineage = Lineage({*pairs, *pairs.values()})
-    tasks, celery_queues = _task_jobs(), get_config().celery_queues
-
-    def cannot_wait(run: Run) -> bool:
-        return run.trigger == Run.Trigger.CHAIN or run.job in tasks or run.queue in celery_queues
-
     marked = [
         run
         for pk, blocker_id in pairs.items()
         if (run := lineage.runs.get(pk)) and (blocker := lineage.runs.get(blocker_id))
-        if cannot_wait(run) or cannot_wait(blocker)
+        if _cannot_wait(run) or _cannot_wait(blocker)
         if _are_back_to_back(lineage.first(run), lineage.first(blocker))
     ]
     for run in marked:

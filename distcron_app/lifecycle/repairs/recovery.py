@@ -4,25 +4,28 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
-from collections.abc import Callable, Collection, Mapping, Sequence
+import functools
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from uuid import UUID
 
 from django.db.models import QuerySet
 
+from distcron_app import signals
 from distcron_app.conf import Environment, current_environment
 from distcron_app.database.bulk import update_instances
 from distcron_app.database.compiled import compiled
-from distcron_app.database.connection import atomic
+from distcron_app.database.connection import atomic, on_commit
 from distcron_app.database.instants import DatabaseNow, database_now
 from distcron_app.database.rowlocks import first_unlocked, first_unlocked_of, lock_available
 from distcron_app.errors import TimetableError
+from distcron_app.jobs import registry
+from distcron_app.jobs.execution.failure_log import FailureRecord
 from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle.attempts.output import store_attempts
 from distcron_app.lifecycle.attempts.ownership import lock_owned, requeue, tokens_of
 from distcron_app.lifecycle.chains import queue_followers, settled_losses
 from distcron_app.lifecycle.policies.admission import uncount
-from distcron_app.lifecycle.repairs.interruptions import report_interrupted
 from distcron_app.lifecycle.repairs.rejected import change_each
 from distcron_app.lifecycle.types import ClaimedRun
 from distcron_app.models import (
@@ -46,14 +49,14 @@ _orphaned = compiled(Run.objects.orphaned)
 class Recovered:
     """The ids of recovered runs by new state, and the number of skipped followers.
 
-    ``ended_task_count`` says how many of the lost and failed runs are tasks.
+    ``uncounted`` says how many of the lost and failed runs the totals leave out.
     """
 
     requeued: tuple[int, ...] = ()
     lost: tuple[int, ...] = ()
     failed: tuple[int, ...] = ()
     followers_skipped: int = 0
-    ended_task_count: int = 0
+    uncounted: int = 0
 
     def __add__(self, other: Recovered) -> Recovered:
         return Recovered(
@@ -61,7 +64,7 @@ class Recovered:
             lost=self.lost + other.lost,
             failed=self.failed + other.failed,
             followers_skipped=self.followers_skipped + other.followers_skipped,
-            ended_task_count=self.ended_task_count + other.ended_task_count,
+            uncounted=self.uncounted + other.uncounted,
         )
 
 
@@ -161,13 +164,9 @@ def recover_owned(
     """
     tokens = tokens_of(runs)
     with atomic():
-        rows = [
-            run
-            for run in Run.objects.select_for_update()
-            .filter(pk__in=tokens, state=Run.State.RUNNING)
-            .order_by("pk")
-            if tokens[run.pk] == (run.fencing_token, run.owner_token)
-        ]
+        running = Run.objects.filter(pk__in=tokens, state=Run.State.RUNNING).order_by("pk")
+        locked = running.select_for_update()
+        rows = [run for run in locked if tokens[run.pk] == (run.fencing_token, run.owner_token)]
         return _recover_runs(rows, reason, final_state=final_state, detail=detail)
 
 
@@ -410,7 +409,7 @@ def _recover_runs(
         lost=tuple(ended) if lost else (),
         failed=() if lost else tuple(ended),
         followers_skipped=followers_skipped,
-        ended_task_count=sum(run.workload is TASKS and run.is_final for run in rows),
+        uncounted=sum(run.is_final and not run.workload.has_times for run in rows),
     )
 
 
@@ -430,3 +429,35 @@ _RECOVERED_FIELDS = (
     *("state", "reason", "error", "fingerprint", "owner_token", "fencing_token", "node_id"),
     *("recoveries", "finished_at", "progress_percent", "progress_message", "details"),
 )
+
+
+def report_interrupted(runs: Sequence[Run], attempts: Sequence[Attempt]) -> None:
+    """Log the runs that were just recovered and send their signals, after the commit."""
+    if ended := [(run.job, run.pk) for run in runs if run.is_final]:
+        on_commit(functools.partial(report_ended_tasks, ended))
+    died = {attempt.run_id for attempt in attempts if attempt.reason == Run.Reason.NODE_DIED}
+    runs = [run for run in runs if run.state == Run.State.LOST or run.pk in died]
+    schedules = Schedule.objects.filter(pk__in={run.schedule_id for run in runs})
+    keys = dict(schedules.values_list("pk", "key"))
+    for run in runs:
+        key = keys.get(run.schedule_id or 0, run.schedule_name)
+        on_commit(functools.partial(_report, run, key))
+
+
+def report_ended_tasks(runs: Iterable[tuple[str, int]]) -> None:
+    """Send ``task_finished`` for the (job, run id) pairs that have failed without their worker."""
+    by_job: dict[str, list[int]] = {}
+    for name, run_id in runs:
+        by_job.setdefault(name, []).append(run_id)
+    for name, run_ids in by_job.items():
+        if name in registry.names() and (report := registry.get(name).after_interruption):
+            report(run_ids)
+
+
+def _report(run: Run, schedule_key: str) -> None:
+    record = functools.partial(FailureRecord, schedule_key, run.pk, run.job, run.attempt)
+    if run.state != Run.State.LOST:
+        record("failed", Run.Reason.NODE_DIED.value, "").log_in_background()
+        return
+    record("lost", str(run.reason), run.error).log_in_background()
+    signals.emit(signals.run_lost, run_id=run.pk, schedule_id=run.schedule_id, node_id=run.node_id)

@@ -62,9 +62,9 @@ def run_argument(text: str) -> int:
     except argparse.ArgumentTypeError as error:
         latest = None
         # A failed lookup must not hide the usage error.
-        with contextlib.suppress(DatabaseError, ValueError):
+        with contextlib.suppress(DatabaseError, Exit, ValueError):
             newest = Run.objects.begun_or_due().of_schedule(OuterRef("pk")).newest()
-            named = Schedule.objects.filter(key=text) | Schedule.objects.of(TASKS).filter(name=text)
+            named = Schedule.objects.filter(pk=find_schedule(text).pk)
             latest = named.values_list(newest, flat=True).first()
         if latest is None:
             raise

@@ -28,7 +28,6 @@ from distcron_app.management.cli.output.times import zone_for_times
 from distcron_app.models import Schedule, default_timezone
 from distcron_app.operations.actor import Actor
 from distcron_app.parsing.arguments import parse_argument
-from distcron_app.parsing.datetimes import parse_datetime, to_utc
 from distcron_app.queries.scheduling.duplicates import Outline, find_duplicates
 from distcron_app.queries.scheduling.schedules import (
     interval_warning,
@@ -114,9 +113,7 @@ def warn_about_zones(console: Console, result: ImportResult) -> None:
         if isinstance(COLUMNS.get(name), InstantField) and (at := getattr(schedule, name)):
             # ValueError means that the value is empty, or out of range in the project's zone.
             with contextlib.suppress(ValueError):
-                if to_utc(parse_datetime(given), times.zone_for_times(project)) != at.astimezone(
-                    UTC
-                ):
+                if times.parse_from(given, project) != at.astimezone(UTC):
                     time = times.format_datetime(at, schedule.timezone)
                     values = {"key": schedule.key, "field": name, "time": time, "project": project}
                     console.cautions(message % values)

@@ -200,9 +200,7 @@ class Command(BaseCommand):
         # Read the options again, because a subclass may have changed them since execute().
         options = self._read_options(parsed)
         if options.is_parent:
-            raise SystemExit(
-                self._run_site(options) if options.is_service else self._run_reloader()
-            )
+            raise SystemExit(self._run_parent(options))
         config = _config(options)
         console = (
             self._log
@@ -224,13 +222,13 @@ class Command(BaseCommand):
             owns_process=self._owns_process,
         )
 
-    def _run_reloader(self) -> int:
-        if not self._from_command_line:
-            message = _("--reload only works from the command line.")
-            raise CommandError(message, returncode=EXIT_USAGE)
-        return launch.run_reloader(self._watch_sources())
-
-    def _run_site(self, options: NodeOptions) -> int:
+    def _run_parent(self, options: NodeOptions) -> int:
+        watch = functools.partial(sources.SourceWatcher, lambda text: self.stderr.write(text, str))
+        if not options.is_service:
+            if not self._from_command_line:
+                message = _("--reload only works from the command line.")
+                raise CommandError(message, returncode=EXIT_USAGE)
+            return launch.run_reloader(watch())
         if not self._owns_process:
             message = _("--with only works from the command line.")
             raise CommandError(message, returncode=EXIT_USAGE)
@@ -245,19 +243,7 @@ class Command(BaseCommand):
         with contextlib.suppress(ConfigurationError):
             _config(options)
         config = options.override(get_valid_config())
-        watcher = self._watch_sources() if options.reload else None
-        as_json = options.log == "json"
-        return launch.run_site(
-            server,
-            config,
-            watcher,
-            as_json=as_json,
-            sleeps=options.sleeps,
-            restarts_hot=options.hot_restart,
-        )
-
-    def _watch_sources(self) -> sources.SourceWatcher:
-        return sources.SourceWatcher(lambda text: self.stderr.write(text, str))
+        return launch.run_site(server, config, watch() if options.reload else None, options)
 
     @property
     def _owns_process(self) -> bool:

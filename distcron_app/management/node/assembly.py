@@ -11,7 +11,7 @@ import logging
 import os
 import platform
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, TextIO, cast
 from uuid import UUID
 
@@ -35,8 +35,7 @@ from distcron_app.database.error_kinds import describe_failure, unapplied_migrat
 from distcron_app.database.instants import database_now
 from distcron_app.database.limits import limit_connections, response_deadline
 from distcron_app.errors import LockUnavailable
-from distcron_app.jobs import registry
-from distcron_app.jobs.workloads import SCHEDULES
+from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.lifecycle import nodes
 from distcron_app.locks.base import LockBackend
 from distcron_app.locks.database import pooling_problem
@@ -52,17 +51,17 @@ from distcron_app.management.cli.output.console import (
 from distcron_app.management.node.code_watch import code_watched
 from distcron_app.management.node.node_options import NodeOptions
 from distcron_app.management.parent import alert_sender, system
+from distcron_app.management.parent.children import describe_sleep
 from distcron_app.management.parent.lifeline import Role
-from distcron_app.management.parent.sleeper import describe_sleep
 from distcron_app.models import Schedule
 from distcron_app.notifications.node_alerts import find_audiences
 from distcron_app.queries.findings import OK
 from distcron_app.runtime.lazy import preload
 from distcron_app.scheduler.hot_restart import ParentLink
-from distcron_app.scheduler.liveness.database_wait import wait_for_database
+from distcron_app.scheduler.liveness.health import wait_for_database
 from distcron_app.scheduler.liveness.watchdog import EXIT_DEPENDENCY_DOWN, Watchdog
 from distcron_app.scheduler.logging.console import JsonConsole, Stream, TextConsole
-from distcron_app.scheduler.logging.log_files import follow_rotations
+from distcron_app.scheduler.logging.log_records import follow_rotations
 from distcron_app.scheduler.logging.log_relay import LogRelay
 from distcron_app.scheduler.loop import Scheduler
 from distcron_app.scheduler.once import OneShotScheduler
@@ -75,7 +74,6 @@ from distcron_app.scheduler.workers.node_side.startup import start_workers
 from distcron_app.scheduler.workers.spawning import worker_command
 from distcron_app.text.formatting import format_relative
 from distcron_app.transfer.from_code.deploy_problems import (
-    DeployProblem,
     find_problems,
     for_warning,
 )
@@ -107,7 +105,7 @@ def run(
             f"Python {platform.python_version()} · {config.label}, pid {os.getpid()}"
         )
         if settings.SETTINGS_MODULE:
-            console.write_line("  " + _("settings: %s") % settings.SETTINGS_MODULE)
+            _note(console, _("settings: %s") % settings.SETTINGS_MODULE)
     if config.worker_start_method != "fresh":
         config = _fit_connection_pools(config)
     pool_class = FreshPool if config.worker_start_method == "fresh" else ProcessPool
@@ -376,10 +374,10 @@ def _start_workers(
             console("threads_before_fork", threads=hazards)
     elif method == "spawn":
         reasons = ", ".join(hazards) or "WORKER_START_METHOD"
-        console.write_line("  " + _("worker start method: spawn (%s)") % reasons)
+        _note(console, _("worker start method: spawn (%s)") % reasons)
     elif hazards:
         text = _("Workers are forked, so these may not work in jobs: %s.")
-        console.write_line("  ! " + text % ", ".join(hazards))
+        _note(console, "! " + text % ", ".join(hazards))
 
 
 def _check_lock_database(console: TextConsole | JsonConsole, config: Config) -> None:
@@ -396,9 +394,16 @@ def _check_lock_database(console: TextConsole | JsonConsole, config: Config) -> 
     ]
     active = Schedule.objects.here().filter(state=Schedule.State.ACTIVE)
     used = sorted(set(active.filter(lock_level__in=levels).values_list("lock_level", flat=True)))
-    if not levels or not (used or _configures_database_locks(config)):
+    is_configured = config.lock_database != db_alias() or any(
+        "database" in parts for _name, parts in config.lock_levels
+    )
+    if not levels or not (used or is_configured):
         return
-    problem = _lock_database_problem(config.lock_database)
+    try:
+        problem = pooling_problem(config.lock_database)
+    except LockUnavailable as error:
+        message = _("cannot acquire a lock on database %(alias)r: %(cause)s.")
+        problem = message % {"alias": config.lock_database, "cause": error.cause}
     if not problem:
         return
     text = _("Lock level %(levels)s: %(problem)s") % {
@@ -410,22 +415,7 @@ def _check_lock_database(console: TextConsole | JsonConsole, config: Config) -> 
     if isinstance(console, JsonConsole):
         console("lock_database_refused", cause=problem, levels=levels)
     else:
-        console.write_line(f"  ! {text}")
-
-
-def _configures_database_locks(config: Config) -> bool:
-    has_custom_level = any("database" in parts for _name, parts in config.lock_levels)
-    return has_custom_level or config.lock_database != db_alias()
-
-
-def _lock_database_problem(alias: str) -> str:
-    try:
-        return pooling_problem(alias)
-    except LockUnavailable as error:
-        return _("cannot acquire a lock on database %(alias)r: %(cause)s.") % {
-            "alias": alias,
-            "cause": error.cause,
-        }
+        _note(console, f"! {text}")
 
 
 def print_banner(
@@ -445,12 +435,13 @@ def print_banner(
         _require_migrations()
         schedules = Schedule.objects.of(SCHEDULES)
         counts = {state: schedules.filter(state=state).count() for state in Schedule.State}
-        advice = _find_advice(config)
+        advice = {
+            each.code: ": ".join(filter(None, [each.subject, each.text]))
+            + f". {each.consequence} {each.fix}"
+            for each in check_alerting(config)
+        }
     except (DatabaseError, InterfaceError) as error:
-        raise CommandError(
-            describe_failure(error),
-            returncode=database_exit_code(error),
-        ) from error
+        raise CommandError(describe_failure(error), returncode=database_exit_code(error)) from error
     locks, problems = _describe_locks(backend), for_warning(lambda: find_problems(config.queues))
     problems.sort(key=lambda problem: not problem.is_fatal)
     findings = check_celery(config)
@@ -477,42 +468,41 @@ def print_banner(
             console("schedule_problem", schedule=problem.subject, cause=str(problem))
         return
     version = ".".join(map(str, connection.get_database_version()))
-    console.write_line(
-        f"  {connection.display_name} {version} · {connect_ms:.0f} ms · " + _("locks: %s") % locks
+    _note(
+        console,
+        f"{connection.display_name} {version} · {connect_ms:.0f} ms · " + _("locks: %s") % locks,
     )
-    console.write_line(
-        "  "
-        + _("schedules: %(active)d active, %(paused)d paused, %(invalid)d invalid")
-        % {state.value: count for state, count in counts.items()}
-        + " · "
-        + _describe_workers(config)
-        + f" · {settings.TIME_ZONE}"
-    )
-    if tasks := registry.task_jobs():
-        console.write_line("  " + _("tasks: %d") % len(tasks))
+    states = _("schedules: %(active)d active, %(paused)d paused, %(invalid)d invalid") % counts
+    _note(console, f"{states} · {_describe_workers(config)} · {settings.TIME_ZONE}")
+    if tasks := TASKS.jobs:
+        _note(console, _("tasks: %d") % len(tasks))
     if config.queues:
-        console.write_line("  " + _("queues: %s") % ", ".join(config.queues))
+        _note(console, _("queues: %s") % ", ".join(config.queues))
     if celery:
-        console.write_line(f"  Celery: {printable(celery)}")
+        _note(console, f"Celery: {celery}")
     for warning in warnings:
-        console.write_line("  ! Celery: " + printable(f"{warning.text}. {warning.fix}"))
+        _note(console, f"! Celery: {warning.text}. {warning.fix}")
     if connection.vendor == "sqlite":
-        console.write_line("  ! " + _("SQLite: all nodes must run on the same host."))
+        _note(console, "! " + _("SQLite: all nodes must run on the same host."))
     for text in advice.values():
-        console.write_line("  ! " + printable(text))
-    _print_problems(console, problems)
+        _note(console, f"! {text}")
+    for problem in problems[:_MAX_INVALID_SHOWN]:
+        _note(console, f"! {problem.subject}: {problem}")
+    if len(problems) > _MAX_INVALID_SHOWN:
+        _note(console, "! " + _("For the full list run: python manage.py schedulerctl doctor"))
     _print_schedules(console)
     if reloads:
         hint = _("Job output is stored with each run. Read it with: %s")
-        console.write_line("  " + hint % "python manage.py schedulerctl tail")
+        _note(console, hint % "python manage.py schedulerctl tail")
     elif server:
         hint = _("Set a stop timeout of more than %g s, for the drain and then the server.")
-        console.write_line("  " + hint % stop_seconds)
-    console.write_line(
-        "  "
-        + _("Press Ctrl-C to drain (up to %g s), or twice to stop immediately.")
-        % config.long_drain_seconds
-    )
+        _note(console, hint % stop_seconds)
+    hint = _("Press Ctrl-C to drain (up to %g s), or twice to stop immediately.")
+    _note(console, hint % config.long_drain_seconds)
+
+
+def _note(console: TextConsole, text: str) -> None:
+    console.write_line(f"  {printable(text)}")
 
 
 def _require_migrations() -> None:
@@ -525,32 +515,14 @@ def _require_migrations() -> None:
         )
 
 
-def _find_advice(config: Config) -> dict[str, str]:
-    """Return advice for each default that a production site should change, keyed by a code."""
-    advice = {}
-    for finding in check_alerting(config):
-        problem = ": ".join(filter(None, [finding.subject, finding.text]))
-        advice[finding.code] = f"{problem}. {finding.consequence} {finding.fix}"
-    return advice
-
-
-def _print_problems(console: TextConsole, problems: Sequence[DeployProblem]) -> None:
-    for problem in problems[:_MAX_INVALID_SHOWN]:
-        console.write_line("  ! " + printable(f"{problem.subject}: {problem}"))
-    if len(problems) > _MAX_INVALID_SHOWN:
-        console.write_line(
-            "  ! " + _("For the full list run: python manage.py schedulerctl doctor")
-        )
-
-
 def _print_schedules(console: TextConsole) -> None:
     """Print the invalid schedules with their errors, and the next schedule to run."""
     invalid = Schedule.objects.here().filter(state=Schedule.State.INVALID).order_by("key")
     for schedule in invalid[:_MAX_INVALID_SHOWN]:
-        console.write_line(f"  ! {schedule.key}: {printable(schedule.state_reason)}")
+        _note(console, f"! {schedule.key}: {schedule.state_reason}")
     for finding in check_environment():
         mark = "" if finding.level == OK else "! "
-        console.write_line(f"  {mark}{finding.text}" + (f". {finding.fix}" if finding.fix else ""))
+        _note(console, f"{mark}{finding.text}" + (f". {finding.fix}" if finding.fix else ""))
     planned = Schedule.objects.here().filter(state=Schedule.State.ACTIVE, next_run_at__isnull=False)
     upcoming = planned.order_by("next_run_at").first()
     if upcoming is not None and upcoming.next_run_at is not None:
@@ -560,7 +532,7 @@ def _print_schedules(console: TextConsole) -> None:
             "time": times.format_short_datetime(at, settings.TIME_ZONE, now),
             "distance": format_relative(at, now) if at > now else _("due now"),
         }
-        console.write_line("  " + _("next: %(key)s, %(time)s (%(distance)s)") % values)
+        _note(console, _("next: %(key)s, %(time)s (%(distance)s)") % values)
 
 
 def _describe_workers(config: Config) -> str:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 
-from distcron_app.clock import Clock
+from distcron_app.clock import Clock, backoff_seconds
 from distcron_app.management.parent import posix
 from distcron_app.platforms.origin import Invocation
 
@@ -19,8 +19,7 @@ _FAILING_SECONDS = 60
 _RECOVERED_SECONDS = 10
 # The process that sends alerts is run again after a delay that doubles between these limits, to
 # send reminders and to retry failed deliveries.
-_FIRST_DELAY_SECONDS = 30
-_MAX_DELAY_SECONDS = 300
+_DELAY_SECONDS = (30, 300)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,7 +47,7 @@ class NodeAlarm:
         self._ready_at = math.inf
         self._has_recovered = False
         self._send_at = math.inf
-        self._delay_seconds = _FIRST_DELAY_SECONDS
+        self._send_count = 0
         self.sender: posix.Child | None = None
         # The alert recipients that the last working node reported. The process that sends alerts
         # falls back on them if it cannot read the schedules.
@@ -97,8 +96,8 @@ class NodeAlarm:
         if not (self._failure or os.fstat(self._plan.state_file).st_size):
             self._send_at = math.inf
             return
-        self._send_at = now + self._delay_seconds
-        self._delay_seconds = min(2 * self._delay_seconds, _MAX_DELAY_SECONDS)
+        self._send_at = now + backoff_seconds(self._send_count, *_DELAY_SECONDS)
+        self._send_count += 1
         try:
             self._start_sender()
         except OSError as error:
@@ -110,7 +109,7 @@ class NodeAlarm:
 
     def _plan_sending(self, seconds: float) -> None:
         self._send_at = self._clock.monotonic() + seconds
-        self._delay_seconds = _FIRST_DELAY_SECONDS
+        self._send_count = 0
 
     def _start_sender(self) -> None:
         plan = self._plan

@@ -20,6 +20,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
+from distcron_app.management.node.node_options import NodeOptions
 from distcron_app.management.parent import posix, slim
 from distcron_app.management.parent.alert_sender import plan_alarm
 from distcron_app.management.parent.loop import Parent
@@ -93,13 +94,7 @@ def run_reloader(sources: SourceWatcher) -> int:
 
 
 def run_site(
-    server: list[str] | None,
-    config: Config,
-    sources: SourceWatcher | None,
-    *,
-    as_json: bool,
-    sleeps: bool = False,
-    restarts_hot: bool = False,
+    server: list[str] | None, config: Config, sources: SourceWatcher | None, options: NodeOptions
 ) -> int:
     """Run as the node's parent under ``--with``, ``--sleep`` or ``--hot-restart``.
 
@@ -109,6 +104,7 @@ def run_site(
     connections.close_all()
     # Only Windows needs an explicit zone. Elsewhere, Django puts TIME_ZONE in the environment.
     zone = None if IS_POSIX else timezone.get_default_timezone()
+    as_json = options.log == "json"
     log = ParentLog(messages=_messages(), as_json=as_json, node_name=config.label, zone=zone)
     if server and (names := _reverted_variables()):
         log("warning", "variables_reverted", names=", ".join(names))
@@ -119,7 +115,7 @@ def run_site(
     # That needs exec(), which Windows lacks, and is not done under --reload, whose watcher needs
     # Django.
     is_slim = IS_POSIX and not sources
-    parent_id = str(uuid.uuid4()) if restarts_hot else ""
+    parent_id = str(uuid.uuid4()) if options.hot_restart else ""
     plan = Plan(
         node=node,
         server=Invocation(server, _server_environment()) if server else None,
@@ -127,7 +123,7 @@ def run_site(
         short_drain_seconds=config.short_drain_seconds,
         log=log,
         alarm=plan_alarm(config, node, log, parent_id=parent_id) if is_slim else None,
-        sleeps=sleeps,
+        sleeps=options.sleeps,
         # Set no load limit on Windows, where a node never reports readiness, or under --reload,
         # where it may be stopped in a debugger.
         load_limit_seconds=START_SECONDS if is_slim else None,
@@ -135,7 +131,7 @@ def run_site(
     )
     if not is_slim:
         return Parent(plan, sources).run()
-    _become_parent(_add_hot_restart(plan, config, parent_id) if restarts_hot else plan)
+    _become_parent(_add_hot_restart(plan, config, parent_id) if options.hot_restart else plan)
 
 
 def _add_hot_restart(plan: Plan, config: Config, parent_id: str) -> Plan:

@@ -1,4 +1,7 @@
-"""The parent's loop and signals. The server's exit stops the node, but never the reverse."""
+"""The parent's loop, its signals and the server of ``--with``.
+
+The server's exit stops the node, but never the reverse.
+"""
 
 from __future__ import annotations
 
@@ -9,17 +12,17 @@ import queue
 import signal
 from collections.abc import Callable
 from types import ModuleType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 from distcron_app.clock import Clock
 from distcron_app.management.parent import system
 from distcron_app.management.parent.alarm import NodeAlarm
 from distcron_app.management.parent.children import DRAINED_CODES
 from distcron_app.management.parent.nodes import NodeSupervisor
-from distcron_app.management.parent.plan import Plan
-from distcron_app.management.parent.server import STOPPED_CODES, ServerSupervisor
+from distcron_app.management.parent.plan import ParentLog, Plan
 from distcron_app.management.parent.service import ServiceRelay
-from distcron_app.platforms.stop_signals import EXIT_INTERRUPTED, StopCounter
+from distcron_app.platforms.origin import Invocation
+from distcron_app.platforms.stop_signals import EXIT_INTERRUPTED, STOP_SIGNALS, StopCounter
 from distcron_app.scheduler.workers.processes import adopt_orphans
 
 if TYPE_CHECKING:
@@ -29,6 +32,19 @@ _POLL_SECONDS = 0.5
 # A SIGHUP this close to the terminal's disappearance means that the terminal has closed. The signal
 # can come a little before or after.
 _HANGUP_SECONDS = 3
+
+# The server's exit codes that mean a clean stop. uvicorn raises the stop signal again after its
+# graceful shutdown, and uWSGI without a master process exits with 30.
+STOPPED_CODES = (0, 30, *(128 + signum for signum in STOP_SIGNALS))
+_EXIT_USAGE = 2
+# A server that crashes after running for this long is restarted beside the node. Ending the command
+# instead would stop all scheduling until the node's longest job had finished.
+_STABLE_SECONDS = 60
+# A server that takes this long to stop is reported. It is longer than the 30 s that gunicorn gives
+# its workers by default.
+_SLOW_STOP_SECONDS = 35
+# A node without long jobs exits within this time, and the process manager then restarts everything.
+_COVER_AFTER_SECONDS = 5
 
 
 class Parent:
@@ -84,18 +100,18 @@ class Parent:
     def handlers(self) -> dict[str, Callable[[int, Any], None]]:
         # The handlers forward signals at once. A node that was also signalled directly would
         # mistake a late copy for a second stop request.
+        common = {"SIGCHLD": lambda *_signal: self._wakeups.put(None)}
         if not self._plan.is_service:
-            return {
-                **dict.fromkeys(("SIGTERM", "SIGINT"), self._forward_stop_signal),
-                "SIGUSR1": self._on_status_signal,
-                "SIGCHLD": self._on_child_signal,
-            }
+            stop = dict.fromkeys(
+                ("SIGTERM", "SIGINT"), lambda signum, _frame: self._nodes.interrupt(signum)
+            )
+            return {**stop, "SIGUSR1": self._on_status_signal, **common}
         return {
             **dict.fromkeys(("SIGTERM", "SIGINT", "SIGQUIT"), self._on_stop_signal),
             **dict.fromkeys(("SIGUSR1", "SIGTTIN", "SIGTTOU", "SIGWINCH"), self._on_server_signal),
             "SIGHUP": self._on_hangup,
-            "SIGUSR2": self._on_upgrade_signal,
-            "SIGCHLD": self._on_child_signal,
+            "SIGUSR2": lambda *_signal: self._plan.log("warning", "upgrade_refused"),
+            **common,
         }
 
     def step(self) -> bool:
@@ -155,12 +171,6 @@ class Parent:
         if not self._nodes.is_stopping and self._terminal.has_closed():
             self._on_stop_signal(signal.SIGTERM, None)
 
-    def _on_child_signal(self, signum: int, frame: object) -> None:
-        self._wakeups.put(None)
-
-    def _forward_stop_signal(self, signum: int, frame: object) -> None:
-        self._nodes.interrupt(signum)
-
     def _on_stop_signal(self, signum: int, frame: object) -> None:
         if not self._stops.add_signal():
             return
@@ -198,9 +208,6 @@ class Parent:
             if child.process.report().get("ready"):
                 child.process.send(signum)
 
-    def _on_upgrade_signal(self, signum: int, frame: object) -> None:
-        self._plan.log("warning", "upgrade_refused")
-
 
 class _Terminal:
     """Distinguishes the SIGHUP of a closing terminal from a request to reload."""
@@ -222,3 +229,94 @@ class _Terminal:
             self._seen_at = self._clock.monotonic()
             return False
         return abs(self._hangup_at - self._seen_at) < _HANGUP_SECONDS
+
+
+class ServerSupervisor:
+    """Starts and stops the server. Does nothing without a ``command``.
+
+    At the deadline set by ``stop_within()``, a server that is still serving is asked to stop. If it
+    was asked already, a warning is logged, but it is not killed.
+    """
+
+    def __init__(
+        self,
+        command: Invocation | None,
+        clock: Clock,
+        *,
+        spawn: Callable[[Invocation], system.Server],
+        log: ParentLog,
+    ) -> None:
+        self._command = command
+        self._clock = clock
+        self._spawn = spawn
+        self._log = log
+        self._deadline: float | None = None
+        self._is_wanted = command is not None
+        self._is_covering = False
+        self._down_at: float | None = None
+        self._stable_at = math.inf
+        self.state: Literal["serving", "stopping", "ended"] = "serving"
+        self.process: system.Server | None = None
+        self.code = 0
+
+    def poll(self, *, is_stopping: bool) -> None:
+        """Start the server, and restart it after SIGHUP or a crash. Other exits end the command."""
+        if self.process and self.process.code is not None:
+            self._on_exit(self.process, self.process.code, is_stopping=is_stopping)
+        if self._command and self.state == "serving" and not (self.process or is_stopping):
+            self._start(self._command)
+
+    def stop_within(self, seconds: float) -> None:
+        self._deadline = self._clock.monotonic() + seconds
+
+    def poll_stop(self, *, has_node: bool) -> None:
+        """Keep the site up while a node drains, and then stop it."""
+        if not self.process:
+            return
+        is_late = self._deadline is not None and self._clock.monotonic() >= self._deadline
+        if self.state == "serving" and (is_late or not has_node):
+            self.state, self._is_wanted = "stopping", False
+            self.stop_within(_SLOW_STOP_SECONDS)
+            self.process.stop()
+        elif self.state == "stopping" and is_late and self.process.code is None:
+            self._deadline = None
+            self._log("warning", "server_not_stopping", seconds=_SLOW_STOP_SECONDS)
+
+    def cover_drain(self, patience_seconds: float) -> bool:
+        """Start the server one more time if it is down during a drain.
+
+        Return False, once, if it has exited again and has been down for ``patience_seconds``.
+        """
+        if self.process or not (self._command and self._is_wanted):
+            return True
+        now = self._clock.monotonic()
+        if self._down_at is None:
+            self._down_at = now
+        if not self._is_covering and now >= self._down_at + _COVER_AFTER_SECONDS:
+            self._log("warning", "server_covering")
+            self.state, self._is_covering, self._down_at = "serving", True, None
+            self._start(self._command)
+        elif now >= self._down_at + patience_seconds:
+            self._log("error", "server_down")
+            self._is_wanted = False
+        return self._is_wanted
+
+    def _on_exit(self, process: system.Server, code: int, *, is_stopping: bool) -> None:
+        has_crashed = code not in STOPPED_CODES and self._clock.monotonic() >= self._stable_at
+        if not (process.has_died_of_hangup or (has_crashed and not is_stopping)):
+            # Keep the first exit code, by which a process manager decides whether to restart.
+            self.state, self.code = "ended", self.code if self._is_covering else code
+            if not is_stopping:
+                self._log("error" if code else "warning", "server_exited", code=code)
+        if process.clean_up():
+            self.process = None
+            if self.state == "serving" and not is_stopping:
+                self._log("warning", "server_restarting", code=code)
+
+    def _start(self, command: Invocation) -> None:
+        try:
+            self.process = self._spawn(command)
+            self._stable_at = self._clock.monotonic() + _STABLE_SECONDS
+        except OSError as error:
+            self._log("error", "server_not_started", cause=str(error))
+            self.state, self.code = "ended", _EXIT_USAGE

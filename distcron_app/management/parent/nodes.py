@@ -14,9 +14,14 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 from distcron_app.clock import Clock
 from distcron_app.management.parent import lifeline, posix
 from distcron_app.management.parent.alarm import NodeAlarm
-from distcron_app.management.parent.children import DRAINED_CODES, ChildRecord, Part, RestartPolicy
+from distcron_app.management.parent.children import (
+    DRAINED_CODES,
+    ChildRecord,
+    Part,
+    RestartPolicy,
+    Sleeper,
+)
 from distcron_app.management.parent.plan import HotRestartPlan, Plan
-from distcron_app.management.parent.sleeper import Sleeper
 from distcron_app.platforms.origin import Invocation
 from distcron_app.platforms.releases import ReleaseLink
 from distcron_app.platforms.stop_signals import EXIT_DRAIN_TIMEOUT
@@ -169,7 +174,7 @@ class NodeSupervisor:
         if "sleep" in child.report and (pipe := child.process.take_pipe()) is not None:
             seconds = child.load_seconds or 0.0
             self._sleeper = Sleeper(child.report["sleep"], pipe, self._clock, load_seconds=seconds)
-            self.policy.reset_backoff()
+            self.policy.failure_count = 0
         elif self.is_stopping or child.state == "draining":
             self._code = code
         else:

@@ -10,7 +10,6 @@ from typing import Any, NamedTuple
 from django.db.models import Count, Min, Q, QuerySet
 
 from distcron_app.database.plans import count_rows, read_rows, without_jit
-from distcron_app.jobs import registry
 from distcron_app.jobs.workloads import TASKS
 from distcron_app.models import Run, RunQuerySet, Schedule
 from distcron_app.models.runs import IS_TASK, unindexed
@@ -99,7 +98,7 @@ def task_rows(now: datetime) -> list[TaskRow]:
 
     A task that has left the code is included only while it has open runs or recent failures.
     """
-    jobs = {job.name for job in registry.task_jobs()}
+    jobs = {job.name for job in TASKS.jobs}
     schedules = list(Schedule.objects.of(TASKS).order_by("name", "pk"))
     ids, since = [each.pk for each in schedules], now - RECENT_PERIOD
     broken = Run.objects.filter(schedule__in=ids, state__in=Run.BROKEN_STATES)

@@ -33,7 +33,7 @@ from distcron_app.errors import ConfigurationError, LockUnavailable, NotYet
 from distcron_app.jobs import registry
 from distcron_app.jobs.execution.runner import Outcome
 from distcron_app.jobs.output import capture
-from distcron_app.lifecycle import ClaimedRun, nodes
+from distcron_app.lifecycle import ClaimedRun, celery_dispatch, nodes
 from distcron_app.lifecycle.celery_dispatch import (
     is_waiting_elsewhere,
     read_started,
@@ -44,8 +44,8 @@ from distcron_app.lifecycle.new_code import awaits_new_code, awaits_other_code
 from distcron_app.locks.base import new_owner_token, run_lock_name
 from distcron_app.locks.levels import close_backends, get_level, level_names
 from distcron_app.models import Run, Schedule, is_exclusive
+from distcron_app.scheduler.celery.broker import Sender
 from distcron_app.scheduler.celery.jobs import CeleryJobs
-from distcron_app.scheduler.celery.sender import Sender
 from distcron_app.scheduler.liveness.leases import Grant
 from distcron_app.scheduler.logging.console import EventLog, TextConsole
 from distcron_app.scheduler.runs.assignments import (
@@ -187,7 +187,7 @@ class Consumer:
             obstacle = delivery.obstacle
         # Retry only if the run still waits: another copy of the message may have started it.
         if obstacle and self._retry_on_db_error(
-            lambda: lifecycle.dispatched_run(run_id, owner_token)
+            lambda: celery_dispatch.read_dispatched(run_id, owner_token)
         ):
             raise NotYet(run_id, obstacle, _RETRY_SECONDS)
         return ""
@@ -354,9 +354,10 @@ def _lenient_levels(config: Config) -> list[str]:
 class Delivery:
     """Starts the run of one received message. Celery may deliver a message more than once.
 
-    The run starts under a new token, which no other copy of the message shares. ``grant`` is the
-    run's lock; after ``start``, the caller must release it if it is set. ``obstacle`` says why the
-    run did not start. It is empty if no run in this database is waiting for the message.
+    The run starts under a new token, which no other copy of the message shares, so only this
+    delivery can write its outcome or release its lock. ``grant`` is that lock; after ``start``, the
+    caller must release it if it is set. ``obstacle`` says why the run did not start. It is empty if
+    no run in this database is waiting for the message.
     """
 
     def __init__(
@@ -402,12 +403,12 @@ class Delivery:
 
     def _check_and_start(self, node_id: UUID) -> tuple[ClaimedRun, Run] | None:
         """Read the run, check it for obstacles, acquire its lock if strict, and then start it."""
-        found = lifecycle.read_dispatched(self.run_id, self._message_token)
+        found = celery_dispatch.read_dispatched(self.run_id, self._message_token)
         self.obstacle = self._prepare(found[1]) if found else ""
         if found is None or self.obstacle:
             return None
         claim, row = found
-        if lifecycle.start_dispatched(claim, node_id, self._token):
+        if lifecycle.start([claim], node_id, new_token=self._token):
             return claim._replace(owner_token=self._token), row
         self.obstacle = "this process was declared dead"
         return None

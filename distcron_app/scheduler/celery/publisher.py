@@ -24,17 +24,15 @@ from distcron_app.database.error_kinds import log_failure
 from distcron_app.database.failover import follow_primary
 from distcron_app.database.limits import response_deadline
 from distcron_app.errors import BrokerAway
-from distcron_app.lifecycle import CeleryMessage, Claimed, ClaimedRun
-from distcron_app.lifecycle.celery_dispatch import mark_not_resent
-from distcron_app.scheduler.celery.broker import Broker, MessagesRefused
-from distcron_app.scheduler.celery.sender import Sender
+from distcron_app.lifecycle import Claimed, ClaimedRun, celery_dispatch
+from distcron_app.lifecycle.celery_dispatch import CeleryMessage, mark_not_resent
+from distcron_app.scheduler.celery.broker import Broker, MessagesRefused, Sender
 from distcron_app.scheduler.claiming.dispatch import Dispatcher
 from distcron_app.scheduler.claiming.lock_gate import Sharing
 from distcron_app.scheduler.liveness.heartbeat import Heartbeat
 from distcron_app.scheduler.liveness.leases import FindLevel, LeaseRegistry
 from distcron_app.scheduler.logging.console import EventLog
-from distcron_app.scheduler.logging.event_fields import skip_fields
-from distcron_app.scheduler.logging.event_text import describe_broker_outage
+from distcron_app.scheduler.logging.event_text import describe_broker_outage, skip_fields
 
 logger = logging.getLogger("distcron.courier")
 
@@ -195,7 +193,7 @@ class CeleryPublisher:
             sent = self._send(
                 [CeleryMessage(run.run_id, run.owner_token, run.schedule.queue) for run in runs]
             )
-            lifecycle.mark_dispatched([run for run in runs if run.run_id in sent])
+            celery_dispatch.mark_dispatched([run for run in runs if run.run_id in sent])
             unsent = [run for run in runs if run.run_id not in sent]
             lifecycle.requeue_unstarted(unsent)
             if unsent and not self._failures:
@@ -241,7 +239,7 @@ class CeleryPublisher:
         Return False if the broker is unavailable. The next poll then tries again.
         """
         period = timedelta(seconds=self._config.celery_resend_seconds)
-        if messages := lifecycle.messages_to_resend(period):
+        if messages := celery_dispatch.messages_to_resend(period):
             sent = self._send(messages)
             if sent:
                 self._log("sent_again", runs=sorted(sent))

@@ -9,14 +9,24 @@ that have to wait for that, its overflow, because they would otherwise count as 
 from __future__ import annotations
 
 import dataclasses
+import logging
 import math
 from collections.abc import Callable, Sequence
 
+from django.db import DatabaseError
+
 from distcron_app.clock import Clock
+from distcron_app.database.error_kinds import (
+    describe_failure,
+    is_contention,
+    is_lock_timeout,
+    is_rejection,
+    is_sqlite_locked,
+)
+from distcron_app.database.rejections import escaped
 from distcron_app.lifecycle import Claimed
 from distcron_app.models import Run
 from distcron_app.scheduler.claiming.dispatch import Dispatcher, Tick
-from distcron_app.scheduler.claiming.lane_failures import LaneFailures
 from distcron_app.scheduler.claiming.slots import Slots
 from distcron_app.scheduler.due.types import DueSchedule
 from distcron_app.scheduler.runs.outcome_writer import FLUSH_SECONDS
@@ -32,6 +42,12 @@ SATURATED_POLL_SECONDS = 0.25
 QUEUE_SHARE = 0.05
 # How long a due schedule is left to nodes that can start its run at once.
 _WAIT_SECONDS = 0.5
+
+logger = logging.getLogger("distcron.scheduler")
+
+_MIN_PAUSE_SECONDS, _MAX_PAUSE_SECONDS = 0.5, 60.0
+# The share of its time that a node may spend on polls that keep failing.
+_FAILING_SHARE = 0.2
 
 
 class Claimer:
@@ -50,14 +66,16 @@ class Claimer:
         self._clock = session.clock
         self._supervisor = supervisor
         self._slots = slots
-        self._timer = PollTimer(session.clock, session.config.poll_seconds)
+        self.workload = slots.workload
+        self._poll_seconds = session.config.poll_seconds
+        self._saturated_poll_at = self._caught_up_until = self._queue_poll_at = 0.0
+        self._is_queue_deferred = False
         self._idle_until = 0.0
         self._idle_poll_seconds = 0.0
         self._ended_at_last_poll = (0, 0)
 
     def wake(self) -> None:
-        self._timer.poll_queue_now()
-        self._idle_until = 0.0
+        self._queue_poll_at = self._idle_until = 0.0
         self.dispatcher.is_idle = False
 
     def reconcile(self) -> None:
@@ -76,15 +94,17 @@ class Claimer:
             # A schedule is due sooner than a poll of this slow database would return. Wait for it,
             # so that the poll does not delay its run.
             return until_due
-        idle_seconds = self._idle_until - self._clock.monotonic()
+        now, slots = self._clock.monotonic(), self._slots
+        idle_seconds = self._idle_until - now
         (own, others), (own_before, others_before) = self._ended(), self._ended_at_last_poll
         if idle_seconds > 0 and own == own_before and others > others_before:
             return idle_seconds
-        should_poll = self._timer.begin_poll(
-            is_saturated=self._slots.is_saturated,
-            is_running_short_jobs=self._slots.in_flight > 0 and self._slots.has_short_jobs,
-        )
-        return None if should_poll else min(FLUSH_SECONDS, self._session.config.poll_seconds)
+        is_full = now < self._saturated_poll_at and slots.is_saturated
+        is_caught_up = now < self._caught_up_until and slots.in_flight > 0 and slots.has_short_jobs
+        if is_full or is_caught_up:
+            return min(FLUSH_SECONDS, self._poll_seconds)
+        self._saturated_poll_at, self._is_queue_deferred = now + SATURATED_POLL_SECONDS, False
+        return None
 
     def claim(self) -> tuple[Claimed, Tick]:
         """Claim queued runs, and then the runs of due schedules."""
@@ -132,9 +152,10 @@ class Claimer:
         """Return the seconds until the next poll, given ``tick``, the result of the last one."""
         if self._slots.can_start:
             return 0.0
-        return self._timer.wait_seconds(
-            next_schedule=tick.wait_seconds, next_queued=self.dispatcher.queued_wait_seconds
-        )
+        next_queued = self.dispatcher.queued_wait_seconds
+        if self._is_queue_deferred:
+            next_queued = max(0.0, self._queue_poll_at - self._clock.monotonic())
+        return min(tick.wait_seconds, next_queued, self._poll_seconds)
 
     def _ended(self) -> tuple[int, int]:
         """Return how many runs have ended in this lane, and how many in others."""
@@ -150,7 +171,8 @@ class Claimer:
         if not self.dispatcher.has_queued:
             if self.dispatcher.is_due:
                 return Claimed()
-            if self._slots.has_short_jobs and self._timer.defer_queue_poll():
+            if self._slots.has_short_jobs and self._clock.monotonic() < self._queue_poll_at:
+                self._is_queue_deferred = True
                 return Claimed()
         started_at = self._clock.monotonic()
         capacity, reserved = self._slots.capacity()
@@ -163,7 +185,9 @@ class Claimer:
         )
         self._slots.prefetch.record_claim(len(queued.runs), self._clock.monotonic() - started_at)
         self._supervisor.accept(queued.runs, self._slots)
-        self._timer.record_queue_poll(started_at)
+        delay = (self._clock.monotonic() - started_at) / QUEUE_SHARE
+        # Capped, so that one slow query does not delay queued runs.
+        self._queue_poll_at = started_at + min(delay, self._poll_seconds)
         return queued
 
     def _claim_ahead_of_backlog(self) -> Tick | None:
@@ -197,56 +221,11 @@ class Claimer:
         count = len(tick.claimed.runs)
         self._slots.prefetch.record_claim(count, self._clock.monotonic() - started_at)
         if 0 < count < capacity and select is None:
-            self._timer.mark_caught_up()
+            # All due work is claimed, so pause the polls for a moment if short jobs are running.
+            # That lets their outcomes be written in one batch.
+            self._caught_up_until = self._clock.monotonic() + FLUSH_SECONDS
         self._supervisor.accept(tick.claimed.runs, self._slots)
         return tick
-
-
-class PollTimer:
-    def __init__(self, clock: Clock, poll_seconds: float) -> None:
-        self._clock = clock
-        self._poll_seconds = poll_seconds
-        self._saturated_poll_at = 0.0
-        self._caught_up_until = 0.0
-        self._queue_poll_at = 0.0
-        self._is_queue_deferred = False
-
-    def begin_poll(self, *, is_saturated: bool, is_running_short_jobs: bool) -> bool:
-        """Return True, and restart the interval, if this iteration should try to claim."""
-        now = self._clock.monotonic()
-        if is_saturated and now < self._saturated_poll_at:
-            return False
-        if is_running_short_jobs and now < self._caught_up_until:
-            return False
-        self._saturated_poll_at = now + SATURATED_POLL_SECONDS
-        self._is_queue_deferred = False
-        return True
-
-    def mark_caught_up(self) -> None:
-        """Record that all due work is claimed, so that polling can pause for a moment.
-
-        The pause applies only while short jobs run. It lets their outcomes be written in one batch.
-        """
-        self._caught_up_until = self._clock.monotonic() + FLUSH_SECONDS
-
-    def defer_queue_poll(self) -> bool:
-        """Return True, and remember the deferral, if it is too early to poll an empty queue."""
-        self._is_queue_deferred = self._clock.monotonic() < self._queue_poll_at
-        return self._is_queue_deferred
-
-    def record_queue_poll(self, started_at: float) -> None:
-        delay = (self._clock.monotonic() - started_at) / QUEUE_SHARE
-        # Capped, so that one slow query does not delay queued runs.
-        self._queue_poll_at = started_at + min(delay, self._poll_seconds)
-
-    def poll_queue_now(self) -> None:
-        self._queue_poll_at = 0.0
-
-    def wait_seconds(self, *, next_schedule: float, next_queued: float) -> float:
-        """Return the time until the next poll, given the seconds until more work is due."""
-        if self._is_queue_deferred:
-            next_queued = max(0.0, self._queue_poll_at - self._clock.monotonic())
-        return min(next_schedule, next_queued, self._poll_seconds)
 
 
 def _select_overflow(due: Sequence[DueSchedule]) -> list[DueSchedule]:
@@ -266,3 +245,42 @@ def _select_overflow(due: Sequence[DueSchedule]) -> list[DueSchedule]:
     )
     behind = set(queued.order_by().values_list("schedule", flat=True))
     return [row for row in late if row.pk not in behind]
+
+
+class LaneFailures:
+    """Pauses a lane whose poll has failed, so that the node's other lanes keep their pace.
+
+    ``cause`` is the error of the lane's last poll, or "". The node shows it as an alert.
+    """
+
+    def __init__(self, clock: Clock) -> None:
+        self.cause = ""
+        self._clock = clock
+        # 0 unless the lane has been paused since it last succeeded.
+        self._resume_at = 0.0
+
+    @property
+    def pause_seconds(self) -> float:
+        return max(0.0, self._resume_at - self._clock.monotonic())
+
+    def record(self, error: DatabaseError, started_at: float) -> None:
+        """Pause the lane. If it fails again, pause it for longer the more time its poll took."""
+        now = self._clock.monotonic()
+        pause = (now - started_at) / _FAILING_SHARE if self._resume_at else 0.0
+        self._resume_at = now + min(max(pause, _MIN_PAUSE_SECONDS), _MAX_PAUSE_SECONDS)
+        before, self.cause = self.cause, escaped(describe_failure(error))
+        if self.cause != before:
+            logger.error("poll_failed cause=%s", self.cause)
+
+    def end_pause(self) -> None:
+        self._resume_at = 0.0
+
+    def clear(self) -> None:
+        self.cause, self._resume_at = "", 0.0
+
+
+def affects_every_lane(error: DatabaseError) -> bool:
+    """Return False if the error may be due to one statement, such as its timeout."""
+    if is_lock_timeout(error) or is_sqlite_locked(error):
+        return True
+    return not (is_contention(error) or is_rejection(error))

@@ -17,7 +17,6 @@ from uuid import UUID
 from distcron_app import lifecycle
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
-from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle import Claimed, ClaimedRun, Decision
 from distcron_app.lifecycle.nodes import SINGLE_SHARD, Shard
 from distcron_app.lifecycle.repairs.rejected import fail_queued
@@ -33,7 +32,6 @@ from distcron_app.scheduler.due.reader import (
     READ_AHEAD,
     READ_AHEAD_BUSY,
     DueReader,
-    TaskReader,
 )
 from distcron_app.scheduler.due.types import DueSchedule, QueuedRun
 from distcron_app.scheduler.housekeeping.replanning import REJECTED, mark_invalid
@@ -89,9 +87,7 @@ class Dispatcher:
         self._config = config
         self._leases = leases
         self.gate = gate or LockGate(config, clock, find_level)
-        self._reader = (TaskReader if lane.workload is TASKS else DueReader)(
-            config, clock, lane=lane
-        )
+        self._reader = DueReader(config, clock, lane=lane)
         self._planner = Planner(config, self.gate.level)
         self._refused_calls = new_code.RefusedCalls(config, clock)
         self.turns = Turns()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 from collections.abc import Sequence
 from datetime import datetime, timedelta
-from typing import Any
 
 from distcron_app import lifecycle
 from distcron_app.conf import Config
@@ -141,13 +140,7 @@ def _apply_policies(row: DueSchedule, grace_seconds: float, owner_token: str) ->
 
 
 def _skip(row: DueSchedule, span: Span, reason: str) -> Skip:
-    details: dict[str, Any] = {}
-    if span.count > 1:
-        details = {
-            "first_at": span.first.isoformat(),
-            "last_at": span.last.isoformat(),
-            "count": span.count,
-        }
+    details = span.details or {}
     if reason == Run.Reason.CALENDAR and row.exclusions is not None:
         details["why"] = row.exclusions.excluded(span.first)
     return Skip(scheduled_at=span.first, reason=reason, details=details or None)

@@ -35,48 +35,41 @@ class Slots:
     """
 
     def __init__(
-        self,
-        config: Config,
-        pool: ProcessPool,
-        prefetch: PrefetchEstimator,
-        workload: Workload = SCHEDULES,
+        self, config: Config, pool: ProcessPool, clock: Clock, workload: Workload = SCHEDULES
     ) -> None:
-        self._workload = workload
-        self._config = config
+        self.workload = workload
+        self._config = (
+            config if workload.reserves_slots else dataclasses.replace(config, reserved_slots=0)
+        )
         self._pool = pool
-        self.prefetch = prefetch
-        # Sorted by priority, then in order of arrival.
-        self._waiting: list[ClaimedRun] = []
+        self.prefetch = PrefetchEstimator(clock, config)
+        # The claimed runs without a slot, by priority and then in order of arrival.
+        self.waiting: list[ClaimedRun] = []
         # Runs in flight that may not use the reserved slots.
         self._ordinary: set[int] = set()
         self.ended_count = 0
 
     @property
     def in_flight(self) -> int:
-        return self._pool.taken_slots(self._workload)
-
-    @property
-    def waiting(self) -> Sequence[ClaimedRun]:
-        """Return the claimed runs without a slot, in the order in which they get one."""
-        return self._waiting
+        return self._pool.taken_slots(self.workload)
 
     def add(self, runs: Sequence[ClaimedRun]) -> None:
-        self._waiting += runs
-        self._waiting.sort(key=_order)
+        self.waiting += runs
+        self.waiting.sort(key=_order)
 
     def put_back(self, run: ClaimedRun) -> None:
         """Insert a run before the others of its priority, which arrived after it."""
         self._ordinary.discard(run.run_id)
-        bisect.insort_left(self._waiting, run, key=_order)
+        bisect.insort_left(self.waiting, run, key=_order)
 
     def drop(self, run_ids: Collection[int]) -> None:
-        self._waiting = [run for run in self._waiting if run.run_id not in run_ids]
+        self.waiting = [run for run in self.waiting if run.run_id not in run_ids]
 
     @property
     def can_start(self) -> bool:
-        if not (self._waiting and self._room):
+        if not (self.waiting and self._room):
             return False
-        return self._is_urgent(self._waiting[0]) or self._ordinary_room > 0
+        return self._is_urgent(self.waiting[0]) or self._ordinary_room > 0
 
     def take(self) -> list[ClaimedRun]:
         """Remove and return the runs that the workers can begin now."""
@@ -85,13 +78,13 @@ class Slots:
         free, room = self._room, self._ordinary_room
         count = 0
         # Stop at the first run that cannot start: none behind it has a higher priority.
-        for run in self._waiting[:free]:
+        for run in self.waiting[:free]:
             if not self._is_urgent(run):
                 if room <= 0:
                     break
                 room -= 1
             count += 1
-        taken, self._waiting = self._waiting[:count], self._waiting[count:]
+        taken, self.waiting = self.waiting[:count], self.waiting[count:]
         return taken
 
     def occupy(self, runs: Iterable[ClaimedRun]) -> None:
@@ -106,18 +99,18 @@ class Slots:
 
     def capacity(self) -> tuple[int, int]:
         """Return how many runs may be claimed, and how many more of the reserved priority."""
-        taken = len(self._waiting) + self.in_flight
+        taken = len(self.waiting) + self.in_flight
         ahead = min(self._ahead(CLAIM_AHEAD_SECONDS), self.prefetch.max_claim_size)
         free = max(0, self._config.slots + ahead - taken)
         urgent = self.in_flight - len(self._ordinary)
-        urgent += sum(map(self._is_urgent, self._waiting))
+        urgent += sum(map(self._is_urgent, self.waiting))
         capacity = max(0, free - max(0, self._config.reserved_slots - urgent))
         return capacity, free - capacity
 
     @property
     def is_saturated(self) -> bool:
         """Return True while there is claimed work for every slot."""
-        return len(self._waiting) >= self._config.slots + 2 * self._ahead(SHORT_SECONDS)
+        return len(self.waiting) >= self._config.slots + 2 * self._ahead(SHORT_SECONDS)
 
     @property
     def has_short_jobs(self) -> bool:
@@ -128,7 +121,7 @@ class Slots:
     def is_blocked(self) -> bool:
         """Return True if claimed runs wait behind slow jobs, while other nodes may be free."""
         is_stuck = self.prefetch.quiet_seconds > REQUEUE_SECONDS
-        return bool(is_stuck and self._waiting and not self.can_start)
+        return bool(is_stuck and self.waiting and not self.can_start)
 
     @property
     def is_loading(self) -> bool:
@@ -150,7 +143,7 @@ class Slots:
 
         No run is sent to a worker in advance: it would be stored as running, and lost in a crash.
         """
-        return self._pool.room(self._workload)
+        return self._pool.room(self.workload)
 
     def _ahead(self, seconds: float) -> int:
         """Return how many extra runs the workers can execute in ``seconds``.
@@ -165,7 +158,7 @@ class LoopSlots(Slots):
 
     def __init__(self, config: Config, pool: ProcessPool, clock: Clock) -> None:
         config = dataclasses.replace(config, threads=config.async_concurrency, reserved_slots=0)
-        super().__init__(config, pool, PrefetchEstimator(clock, config))
+        super().__init__(config, pool, clock)
 
     def holds(self, run_id: int) -> bool:
         return run_id in self._ordinary
@@ -196,11 +189,11 @@ class FreshSlots(Slots):
 
     @property
     def is_loading(self) -> bool:
-        return self._pool.is_loading and self._workload is SCHEDULES
+        return self._pool.is_loading and self.workload.has_times
 
     def capacity(self) -> tuple[int, int]:
         free, reserved = super().capacity()
-        room = max(0, self._room - len(self._waiting))
+        room = max(0, self._room - len(self.waiting))
         return min(free, room), min(reserved, max(0, room - free))
 
 

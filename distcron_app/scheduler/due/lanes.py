@@ -5,13 +5,13 @@ Each lane has its own queries, so that a backlog in one cannot fill the batches 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from django.db.models import Q
 
-from distcron_app.jobs import registry
 from distcron_app.jobs.inspection import needs_process
-from distcron_app.jobs.workloads import TASKS, Workload, workload_of_trigger
+from distcron_app.jobs.workloads import Workload, in_use, workload_of_trigger
 from distcron_app.models import IsolatedSchedule, Schedule
 from distcron_app.models.runs import in_workload
 
@@ -49,10 +49,15 @@ class Lane(NamedTuple):
 
 
 ALL_WORK = Lane()
-TASK_LANE = Lane(workload=TASKS)
 
 
-def loop_job_names() -> tuple[str, ...]:
-    """Return the jobs that have opted in to the shared loop and need no separate process."""
-    jobs = registry.all_jobs()
-    return tuple(job.name for job in jobs if job.shared_loop and not needs_process(job.name))
+def node_lanes(*, has_loops: bool) -> Iterator[Lane]:
+    """Yield a lane for each workload in use, and one for any jobs that can share an event loop."""
+    workloads = in_use()
+    for workload in workloads:
+        shared = (job.name for job in workload.jobs if has_loops and job.shared_loop)
+        loop_jobs = tuple(name for name in shared if not needs_process(name))
+        lane = Lane(loop_jobs, workload=workload if len(workloads) > 1 else None)
+        yield lane
+        if loop_jobs:
+            yield lane._replace(is_loop=True)

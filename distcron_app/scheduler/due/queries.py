@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Collection
 from datetime import timedelta
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from django.db.models import (
     BooleanField,
@@ -47,6 +47,8 @@ from distcron_app.models.schedule_queryset import synced_at
 from distcron_app.queries.monitoring.queue_lines import Line
 from distcron_app.scheduler.due.lanes import ALL_WORK, Lane
 from distcron_app.scheduler.due.types import QueuedRun
+
+Among = Literal["startable", "candidates", "backfills"]
 
 _RENAMED_COLUMNS = {
     "lock_level": "schedule__lock_level",
@@ -238,46 +240,31 @@ def heads_of_backfills(environment: Environment) -> QuerySet[Any, Any]:
 
 
 def queued_among(
-    wanted: RunFilter, ids: list[int], *, of_backfills: bool = False
+    wanted: RunFilter, ids: list[int], which: Among
 ) -> Callable[..., list[tuple[Any, ...]]]:
-    """Return a function that fetches the runs among ``ids`` that could start.
+    """Return a function that fetches queued runs among ``ids``, like ``queued_runs().rows``.
 
-    It works like the ``rows`` method of ``queued_runs``. The ids come from ``head_of_queue`` or,
-    with ``of_backfills``, from ``heads_of_backfills``.
+    Only "candidates" includes the runs that others block. For "startable", the ids come from
+    ``head_of_queue``, and for "backfills" from ``heads_of_backfills``.
     """
     if connection.vendor == "postgresql":
-        return functools.partial(_queued_by_ids(wanted, of_backfills).rows, ids=array_literal(ids))
-    return Compiled(_queued_among(wanted, ids, of_backfills)).rows
+        return functools.partial(_queued_by_ids(wanted, which).rows, ids=array_literal(ids))
+    return Compiled(_queued_among(wanted, ids, which)).rows
 
 
 @compiled
-def _queued_by_ids(wanted: RunFilter, of_backfills: bool) -> QuerySet[Any, Any]:
-    return _queued_among(wanted, Placeholder("ids", TextField()), of_backfills)
+def _queued_by_ids(wanted: RunFilter, which: Among) -> QuerySet[Any, Any]:
+    return _queued_among(wanted, Placeholder("ids", TextField()), which)
 
 
 def _queued_among(
-    wanted: RunFilter, ids: list[int] | Placeholder, of_backfills: bool
+    wanted: RunFilter, ids: list[int] | Placeholder, which: Among
 ) -> QuerySet[Any, Any]:
     runs = Run.objects.filter(pk_in(ids), unindexed(Q(state=Run.State.QUEUED)))
-    return wanted.runs(
-        runs.due_in_order(wanted.within_seconds) if of_backfills else runs.in_queue_order()
-    )
-
-
-def candidates_among(wanted: RunFilter, ids: list[int]) -> Callable[..., list[tuple[Any, ...]]]:
-    """Like ``queued_among``, but for any queued runs, including those that others block."""
-    if connection.vendor == "postgresql":
-        return functools.partial(_candidates_by_ids(wanted).rows, ids=array_literal(ids))
-    return Compiled(_candidates_among(wanted, ids)).rows
-
-
-@compiled
-def _candidates_by_ids(wanted: RunFilter) -> QuerySet[Any, Any]:
-    return _candidates_among(wanted, Placeholder("ids", TextField()))
-
-
-def _candidates_among(wanted: RunFilter, ids: list[int] | Placeholder) -> QuerySet[Any, Any]:
-    runs = Run.objects.filter(pk_in(ids), unindexed(Q(state=Run.State.QUEUED)))
+    if which == "backfills":
+        return wanted.runs(runs.due_in_order(wanted.within_seconds))
+    if which == "startable":
+        return wanted.runs(runs.in_queue_order())
     return wanted.columns(runs.begun_or_due().not_held().in_queue_order())
 
 

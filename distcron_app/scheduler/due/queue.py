@@ -1,55 +1,75 @@
 """Choose the queries that find the queued runs that could start.
 
 A line is the queued runs of one schedule with the same trigger and attempt number. A poll normally
-reads only the first runs of a long line, its head; see ``queue_lines``.
+reads only the first runs of a long line, its head; see ``queue_lines``. A search behind the head
+has a fixed cost: it reads a few short ranges of an index, and continues there in the next poll.
 """
 
 from __future__ import annotations
 
 import dataclasses
+import itertools
 import math
 import operator
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any
+from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import Any, NamedTuple
+
+from django.db.models import BigIntegerField, CharField, Q, QuerySet
 
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
-from distcron_app.database.compiled import Compiled
+from distcron_app.database.compiled import Compiled, Placeholder, compiled, first_rows
 from distcron_app.database.connection import connection
-from distcron_app.jobs import registry
-from distcron_app.jobs.workloads import TASKS
+from distcron_app.database.instants import InstantField, Microseconds
+from distcron_app.database.plans import Opaque
+from distcron_app.jobs.workloads import TASKS, workload_of_trigger
 from distcron_app.lifecycle.policies.overlap import Scope, active_runs
 from distcron_app.models import Run, Schedule
-from distcron_app.models.runs import holds_place
+from distcron_app.models.runs import KEY_INDEX, QUEUE_INDEX, holds_place
 from distcron_app.queries.monitoring.queue_lines import (
     LONG_LINE,
     SAMPLE_SIZE,
     Entry,
     Line,
     Sample,
+    is_near,
     long_lines,
     read_sample,
 )
-from distcron_app.scheduler.due.lanes import TASK_LANE, Lane
-from distcron_app.scheduler.due.line_search import SEARCH_SHARE, KeySearch, Walk, near_below
+from distcron_app.scheduler.due.lanes import Lane
 from distcron_app.scheduler.due.locked import LockedWork
 from distcron_app.scheduler.due.queries import (
     RunFilter,
     behind_head,
-    candidates_among,
     despite_pause,
     head_of_queue,
     queued_among,
     queued_runs,
 )
-from distcron_app.scheduler.due.types import QueuedRun
+from distcron_app.scheduler.due.types import QueuedRun, from_microseconds
 
 # The first runs of a long line (its head) are all that a poll normally reads. The head has this
 # many runs for each one that could start at the last poll, and at least LONG_LINE.
 _HEAD_GROWTH = 4
 # An idle node of a project with tasks looks for new long lines this often.
 _RESAMPLE_SECONDS = 30.0
+
+# The share of its time that a node may spend on fruitless searches of a long line.
+SEARCH_SHARE = 0.05
+# The most queries with which one poll looks for other concurrency keys.
+_KEY_PAGES = 16
+# The most runs that one query reads from a range of an index.
+_PAGE_SIZE = 1000
+
+_KEY = Placeholder("key", CharField())
+_PRIORITY = Placeholder("priority", BigIntegerField())
+_DUE_AT = Opaque(Placeholder("due_at", InstantField()))
+_LOWER = Q(priority__lt=_PRIORITY)
+_LATER = Q(priority=_PRIORITY, due_at__gt=_DUE_AT)
+_NEWER = Q(priority=_PRIORITY, due_at=_DUE_AT, pk__gt=Placeholder("pk", BigIntegerField()))
+_NEXT_KEYS = Q(concurrency_key__gt=_KEY)
+_LOWER_IN_KEY = Q(concurrency_key=_KEY) & _LOWER
 
 
 @dataclasses.dataclass(slots=True)
@@ -89,12 +109,12 @@ class QueueReader:
     def read(self, wanted: RunFilter, limit: int) -> list[QueuedRun]:
         """Return up to ``limit`` runs of each long line, and of the rest, in queue order."""
         # Leave room for a short line of each task.
-        size = SAMPLE_SIZE + LONG_LINE * len(registry.task_jobs())
+        size = SAMPLE_SIZE + LONG_LINE * len(TASKS.jobs)
         sample = self._sample(wanted, limit, size)
         wanted_others = wanted._replace(without_lines=tuple(sorted(sample.heads)))
         self.has_backlog = self.is_at_limit = False
         self.wait_seconds = math.inf
-        tasks = _in_lane(sample, TASK_LANE).heads.values()
+        tasks = (head for line, head in sample.heads.items() if _has_calls(line))
         is_due = any(entry.is_near for head in tasks for entry in head)
         self._no_task_backlog_until = 0.0 if is_due else self._clock.monotonic() + _RESAMPLE_SECONDS
         own = _in_lane(sample, wanted.lane)
@@ -148,7 +168,7 @@ class QueueReader:
             # Read one extra batch, because another node may claim that many between the two
             # queries.
             head = [pk for (pk,) in head_of_queue(wanted).rows(limit + self._config.batch_size)]
-            rows = self.fetch(queued_among(wanted, head), limit) if head else []
+            rows = self.fetch(queued_among(wanted, head, "startable"), limit) if head else []
             if len(rows) == limit:
                 return rows
         rows = self.fetch(queued_runs(wanted).rows, limit)
@@ -181,7 +201,7 @@ class QueueReader:
             else:
                 known.walks.pop(wanted, None)
             # Many tasks may share a batch, so read only about as much of each as gets its turn.
-            used = leading[line] if line.trigger == Run.Trigger.TASK else count
+            used = leading[line] if _has_calls(line) else count
             known.head_size = max(LONG_LINE, _HEAD_GROWTH * used)
         if not hidden:
             return rows
@@ -189,7 +209,7 @@ class QueueReader:
         return _within_limits(sorted(distinct.values(), key=_place_in_queue))
 
     def _candidates(self, wanted: RunFilter, ids: list[int]) -> list[QueuedRun]:
-        return self.fetch(candidates_among(wanted, ids), len(ids)) if ids else []
+        return self.fetch(queued_among(wanted, ids, "candidates"), len(ids)) if ids else []
 
     def _near_ids(
         self, line: Line, head: Sequence[Entry], wanted: RunFilter, limit: int
@@ -220,7 +240,7 @@ class QueueReader:
             # Scheduled runs have to keep their order, and may await an overlap decision.
             keys = tuple(sorted(_keys(head)))
             return self._query(wanted, line, behind_head(wanted, line, keys), limit)
-        if not head and line.trigger == Run.Trigger.TASK and _is_paused(line.schedule_id):
+        if not head and _has_calls(line) and _is_paused(line.schedule_id):
             return self._query(wanted, line, despite_pause(wanted, line), limit)
         rows: list[QueuedRun] = []
         if per_key := next((row.active_limit for row in head if row.concurrency_key), None):
@@ -266,6 +286,10 @@ class QueueReader:
         if walk.is_under_way:
             self.wait_seconds = 0.0
         return useful[:limit]
+
+
+def _has_calls(line: Line) -> bool:
+    return workload_of_trigger(line.trigger).has_calls
 
 
 def _keys(rows: Iterable[QueuedRun]) -> set[str]:
@@ -322,3 +346,154 @@ def _place_in_queue(row: QueuedRun) -> tuple[Any, ...]:
     """Return the sort key for the order of ``RunQuerySet.in_queue_order()``."""
     is_due = row.due_at <= row.now
     return not is_due, -row.priority if is_due else 0, row.due_at, row.pk
+
+
+class _Entry(NamedTuple):
+    pk: int
+    is_near: bool
+    priority: int
+    due_microseconds: int
+    key: str
+
+
+def near_below(
+    line: Line, within_seconds: float, size: int, *, priority: int, key: str = ""
+) -> list[int]:
+    """Return the ids of about ``size`` runs below a priority that are due, or soon will be.
+
+    A run that is due later, such as a deferred task, ends the search of its priority. With a
+    ``key``, only that concurrency key's runs are read.
+    """
+    ids: list[int] = []
+    while len(ids) < size:
+        ranges = [_LOWER_IN_KEY if key else _LOWER]
+        page = _read(line, within_seconds, ranges, size, priority=priority, key=key)
+        ids += (entry.pk for entry in page if entry.is_near)
+        if len(page) < size:
+            break
+        priority = page[-1].priority
+    return ids
+
+
+class KeySearch:
+    """Visits the concurrency keys of a line in turn, and skips the backlog of each."""
+
+    def __init__(self, line: Line, clock: Clock) -> None:
+        self._line = line
+        self._clock = clock
+        self._last_key = ""
+        # When the search should continue, if it has not seen every key.
+        self.wait_seconds = math.inf
+
+    def next_ids(self, within_seconds: float, per_key: int, limit: int) -> list[int]:
+        """Return the first ``per_key`` due runs of each of the next keys, for ``limit`` keys."""
+        started_at, size = self._clock.monotonic(), LONG_LINE
+        found: dict[str, list[int]] = {}
+        self.wait_seconds = math.inf
+        for number in itertools.count(1):
+            is_from_start = not self._last_key
+            keys = self._next_keys(within_seconds, size)
+            has_met_all = not found.keys().isdisjoint(keys)
+            found |= keys
+            if has_met_all or (is_from_start and not self._last_key):
+                break
+            if number == _KEY_PAGES or sum(map(bool, found.values())) >= limit:
+                self.wait_seconds = (self._clock.monotonic() - started_at) / SEARCH_SHARE
+                break
+            # Read more at once if the keys have few runs each.
+            size = max(LONG_LINE, min(4 * len(keys), _PAGE_SIZE))
+        return [pk for ids in found.values() for pk in ids[:per_key]]
+
+    def _next_keys(self, within_seconds: float, size: int) -> dict[str, list[int]]:
+        """Read one page, and return the ids of its due runs by concurrency key."""
+        page = _read(self._line, within_seconds, [_NEXT_KEYS], size, key=self._last_key)
+        keys: dict[str, list[int]] = {entry.key: [] for entry in page}
+        for entry in page:
+            if entry.is_near:
+                keys[entry.key].append(entry.pk)
+        if len(page) < size:
+            self._last_key = ""
+        elif len(keys) > 1:
+            # The page may have cut off the runs of its last key, so the next one starts there.
+            keys.popitem()
+            self._last_key = list(keys)[-1]
+        else:
+            last = page[-1]
+            self._last_key = last.key
+            if not last.is_near:
+                keys[last.key] += near_below(
+                    self._line, within_seconds, size, priority=last.priority, key=last.key
+                )
+        return keys
+
+
+class Walk:
+    """Passes over the runs of a line that this node cannot take, by one page in each poll.
+
+    The walk stays at the first run that is of use, or else at the end of the line, where new runs
+    arrive. After a pause it starts again, because the runs that it has passed may have changed.
+    """
+
+    def __init__(self, line: Line, clock: Clock, poll_seconds: float) -> None:
+        self._line = line
+        self._clock = clock
+        self._poll_seconds = poll_seconds
+        self._restart()
+
+    def _restart(self) -> None:
+        self._last: _Entry | None = None
+        self._seconds = 0.0
+        self._restart_at = math.inf
+        self.is_under_way = False
+        # The concurrency keys whose runs it has passed. Their later runs must not overtake those.
+        self.passed_keys: set[str] = set()
+
+    def step(
+        self, within_seconds: float, limit: int, examine: Callable[[list[int]], Collection[int]]
+    ) -> None:
+        """Call ``examine`` with the ids of the next due runs. It returns those that are of use."""
+        started_at = self._clock.monotonic()
+        if started_at >= self._restart_at:
+            self._restart()
+        # Try a short page first, because the next runs are often of use.
+        for size in [_PAGE_SIZE] if self.is_under_way else [limit, _PAGE_SIZE]:
+            page = self._next_page(within_seconds, size)
+            useful = examine([entry.pk for entry in page if entry.is_near])
+            passed = [entry.pk in useful for entry in page].index(True) if useful else len(page)
+            self._last = page[passed - 1] if passed else self._last
+            self.is_under_way = passed == size
+            if not self.is_under_way:
+                break
+        now = self._clock.monotonic()
+        self._seconds += now - started_at
+        if not self.is_under_way:
+            pause = max(self._poll_seconds, self._seconds / SEARCH_SHARE)
+            self._restart_at = min(self._restart_at, now + pause)
+
+    def _next_page(self, within_seconds: float, size: int) -> list[_Entry]:
+        last = self._last
+        if last is None:
+            return _read(self._line, within_seconds, [Q()], size)
+        # After a run that is due later, so is the rest of its priority.
+        ranges = [_NEWER, _LATER, _LOWER] if last.is_near else [_LOWER]
+        due_at = from_microseconds(last.due_microseconds)
+        place = {"priority": last.priority, "due_at": due_at, "pk": last.pk}
+        entries = _read(self._line, within_seconds, ranges, size, **place)
+        return sorted(entries, key=lambda e: (-e.priority, e.due_microseconds, e.pk))[:size]
+
+
+def _read(
+    line: Line, within_seconds: float, ranges: Sequence[Q], size: int, **values: Any
+) -> list[_Entry]:
+    """Read the first ``size`` runs of each range. ``values`` fill the ranges' placeholders."""
+    index = KEY_INDEX if ranges[0] in (_NEXT_KEYS, _LOWER_IN_KEY) else QUEUE_INDEX
+    slices = [(_entries(line, within_seconds, each, index), size) for each in ranges]
+    return [_Entry(*row) for row in first_rows(slices, index, **values)]
+
+
+@compiled
+def _entries(line: Line, within_seconds: float, part: Q, index: str) -> QuerySet[Any, Any]:
+    runs = Run.objects.by_key() if index == KEY_INDEX else Run.objects.in_lines()
+    return runs.filter(line.condition, part).values_list(
+        "pk", is_near(within_seconds), "priority", Microseconds("due_at"), "concurrency_key"
+    )

@@ -87,6 +87,8 @@ class DueReader:
 
     def __init__(self, config: Config, clock: Clock, *, lane: Lane = ALL_WORK) -> None:
         self._lane = lane
+        # A workload without times has only plain queued runs, so its lane makes no other query.
+        self._has_times = lane.workload is None or lane.workload.has_times
         self._config = config
         self._clock = clock
         self._cache = ScheduleCache(clock)
@@ -134,6 +136,8 @@ class DueReader:
         backlog of low priorities cannot starve them. An upcoming burst is read in full, so that it
         is cached when it becomes due.
         """
+        if not self._has_times:
+            return []
         batch_size = self._config.batch_size
         limit = min(batch_size, max(MIN_READ_ROWS, round((capacity + reserved) * ahead)))
         served = self._schedule_filter(without)
@@ -240,6 +244,8 @@ class DueReader:
         concurrency key, since keys can be compared only after rendering. With ``urgent``, it also
         reads those that may use a reserved slot.
         """
+        if not self._has_times:
+            return []
         self._preloaded = []
         soon = self._schedule_filter(without, self._config.poll_seconds)
         limit = self._config.batch_size
@@ -268,7 +274,8 @@ class DueReader:
         These are the runs whose start jitter is ending, because they may overlap with a run on this
         node. The arguments are as in ``schedules_when_full``.
         """
-        if not (scopes or any(map(self._cache.may_have_jitter, schedule_ids))):
+        may_have_jitter = scopes or any(map(self._cache.may_have_jitter, schedule_ids))
+        if not (self._has_times and may_have_jitter):
             return []
         delayed = delayed_runs(self._run_filter(1, without), schedule_ids, scopes=scopes)
         return self.queue.fetch(delayed.rows, self._config.batch_size)
@@ -277,7 +284,8 @@ class DueReader:
         self, capacity: int, reserved: int, *, without: Sequence[str]
     ) -> list[QueuedRun]:
         """Read the next run of each backfill that could start one."""
-        if capacity + reserved <= 0 or not active_backfills(current_environment()).exists():
+        may_start = self._has_times and capacity + reserved > 0
+        if not (may_start and active_backfills(current_environment()).exists()):
             return []
         wanted = self._run_filter(capacity, without)
         ids = [pk for (pk,) in heads_of_backfills(wanted.environment).rows() if pk is not None]
@@ -286,7 +294,7 @@ class DueReader:
         limit = max(MIN_READ_ROWS, capacity + reserved)
         return read_registered(
             wanted,
-            lambda each: self.queue.fetch(queued_among(each, ids, of_backfills=True), limit),
+            lambda each: self.queue.fetch(queued_among(each, ids, "backfills"), limit),
         )
 
     def _run_filter(self, capacity: int, without: Sequence[str]) -> RunFilter:
@@ -363,22 +371,6 @@ class DueReader:
             if row.calendar_revision and row.next_run_at <= now
         )
         return found
-
-
-class TaskReader(DueReader):
-    """Reads the work of the lane for tasks, which consists only of queued runs."""
-
-    def schedules(self, *args: Any, **options: Any) -> list[DueSchedule]:
-        return []
-
-    def schedules_when_full(self, *args: Any, **options: Any) -> list[DueSchedule]:
-        return []
-
-    def queued_when_full(self, *args: Any, **options: Any) -> list[QueuedRun]:
-        return []
-
-    def backfill_runs(self, *args: Any, **options: Any) -> list[QueuedRun]:
-        return []
 
 
 def _is_upcoming(rows: Sequence[DueSchedule]) -> bool:

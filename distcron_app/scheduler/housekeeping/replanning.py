@@ -1,16 +1,19 @@
-"""Plan the schedules that lack a valid next run time, on nodes that may run different code."""
+"""Plan the schedules that lack a valid next run time, on nodes that may run different code.
+
+The cost grows with the schedules, so each step gets only a slice of the main loop's time.
+"""
 
 from __future__ import annotations
 
+import math
 import operator
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from datetime import datetime
-from typing import Any
+from typing import Any, TypeVar
 
 from django.db.models import OuterRef, QuerySet
 from django.utils.translation import gettext_noop
 
-from distcron_app import lifecycle
 from distcron_app.clock import Clock
 from distcron_app.conf import Config, Environment, current_environment
 from distcron_app.database.compiled import compiled
@@ -22,11 +25,16 @@ from distcron_app.errors import ConfigurationError, UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.jobs.background_validation import is_undecided
 from distcron_app.lifecycle import nodes
+from distcron_app.lifecycle.repairs import clock_steps
 from distcron_app.locks.levels import get_level
 from distcron_app.models import Run, Schedule, ScheduleQuerySet
 from distcron_app.models.calendar_changes import forget_changed_calendars
 from distcron_app.models.replanning import History
-from distcron_app.scheduler.housekeeping.time_slice import BATCH, TimeSlices
+
+T = TypeVar("T")
+
+BATCH = 500
+SLICE_SECONDS = 0.1
 
 # Validation calls the job's own code, so an unchanged invalid schedule is not checked each sweep.
 RECHECK_SECONDS = 15.0
@@ -35,9 +43,39 @@ RECHECK_SECONDS = 15.0
 # schedule stays invalid for REJECTED_SECONDS, long enough to raise an alert.
 REJECTED = gettext_noop("The database rejected a write for this schedule: %s")
 REJECTED_SECONDS = 60.0
+_REPAIR_SECONDS = 30.0
+_REPAIR_BATCH = 100
+
 # The columns that show whether a schedule changed after it was read. An edit, a claim or a change
 # of its calendar alters at least one of them.
 _CHANGE_MARKS = ("pk", "version", "fencing_token", "planned_from")
+
+
+class TimeSlices:
+    """Gives each step of one sweep a slice of time, and notes whether work is left over."""
+
+    def __init__(self, clock: Clock | None = None) -> None:
+        self._clock = clock or Clock()
+        self._was_cut = False
+        self.has_backlog = False
+
+    def take(self, items: Sequence[T]) -> Iterator[T]:
+        """Yield at least one of the items, and more until the slice or the batch is used up."""
+        self._was_cut, deadline = len(items) >= BATCH, None
+        for item in items[:BATCH]:
+            if deadline is not None and self._clock.monotonic() >= deadline:
+                self._was_cut = True
+                return
+            yield item
+            # Start the slice after the first item, which also pays for the batch's shared queries.
+            deadline = deadline or self._clock.monotonic() + SLICE_SECONDS
+
+    def record(self, changed_count: int) -> None:
+        """End a step, and set ``has_backlog`` if ``take()`` had to leave items out.
+
+        A step that changed nothing does not count, because it would only repeat the same items.
+        """
+        self.has_backlog |= self._was_cut and changed_count > 0
 
 
 @compiled
@@ -198,5 +236,47 @@ def _with_last_occurrence(schedules: ScheduleQuerySet) -> dict[int, tuple[Schedu
     found = {}
     for row in rows:
         start, run = row.planned_from or row.created_at, newest.get(row.newest_id)
-        found[row.pk] = row, start if run is None else max(start, lifecycle.last_occurrence(run))
+        found[row.pk] = row, start if run is None else max(start, clock_steps.last_occurrence(run))
     return found
+
+
+class ClockRepair:
+    """Repairs schedules, runs and node leases that a clock step has left in the future.
+
+    The search reads every schedule, so it runs only at startup, after a step, and for as long as
+    future rows remain. It is repeated in that case because editing or resuming such a schedule
+    would plan it after those rows again.
+    """
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._search_at = -math.inf
+        self._pending: list[int] = []
+
+    def clock_stepped(self) -> None:
+        """Make the next ``repair()`` search again."""
+        self._search_at, self._pending = -math.inf, []
+
+    def repair(self) -> tuple[str, ...]:
+        """Repair a batch of schedules, after a search if one is due.
+
+        Return the keys of the schedules whose next run time was moved back.
+        """
+        if not self._pending and self._clock.monotonic() >= self._search_at:
+            self._search()
+        if not self._pending:
+            return ()
+        batch, self._pending = self._pending[:_REPAIR_BATCH], self._pending[_REPAIR_BATCH:]
+        with atomic():
+            rows = lock_available(Schedule.objects.filter(pk__in=batch).order_by("pk"))
+            return tuple(schedule.key for schedule in rows if clock_steps.rewind(schedule))
+
+    def _search(self) -> None:
+        # Set the next search time first, so that a failing search is not repeated in every sweep.
+        self._search_at = self._clock.monotonic() + _REPAIR_SECONDS
+        ahead = clock_steps.schedules_ahead(database_now())
+        self._pending = list(ahead.order_by().values_list("pk", flat=True))
+        nodes.rewind_leases(clock_steps.CLOCK_TOLERANCE)
+        clock_steps.rewind_open_runs()
+        if not self._pending:
+            self._search_at = math.inf

@@ -30,9 +30,9 @@ from distcron_app.database.instants import database_now
 from distcron_app.database.limits import response_deadline
 from distcron_app.database.rowlocks import first_unlocked, first_unlocked_of
 from distcron_app.errors import PartitionsRefused
-from distcron_app.jobs.workloads import SCHEDULES, TASKS
+from distcron_app.jobs.workloads import TASKS
 from distcron_app.lifecycle import Recovered, nodes
-from distcron_app.lifecycle.history import totals
+from distcron_app.lifecycle.history import partition_pruning, totals
 from distcron_app.lifecycle.repairs.recovery import cancel_orphans
 from distcron_app.lifecycle.repairs.unknown_jobs import UnknownJobRuns
 from distcron_app.lifecycle.unsynced import Entry, find_unsynced
@@ -44,10 +44,9 @@ from distcron_app.notifications.outbox import prune_notifications
 from distcron_app.operations import pauses
 from distcron_app.operations.actor import REASON_LENGTH, Actor
 from distcron_app.operations.pauses import resume
-from distcron_app.scheduler.clocks import ClockRepair
 from distcron_app.scheduler.contention import BlockedRows
 from distcron_app.scheduler.housekeeping import replanning
-from distcron_app.scheduler.housekeeping.time_slice import BATCH, TimeSlices
+from distcron_app.scheduler.housekeeping.replanning import BATCH, ClockRepair, TimeSlices
 from distcron_app.scheduler.liveness.partition_guard import RecoveryGate
 from distcron_app.scheduler.logging.console import EventLog
 from distcron_app.timetable.zones import tzdata_version
@@ -135,11 +134,6 @@ class Sweeper:
         self._checked_failures: dict[int, tuple[Any, ...]] = {}
         self._has_settled = False
         self.notifier = Notifier(config=config, clock=clock)
-
-    @property
-    def connection_error(self) -> str:
-        """Why the database refuses new connections, or ""."""
-        return self.notifier.connection_error
 
     @property
     def is_busy(self) -> bool:
@@ -253,7 +247,7 @@ class Sweeper:
         ended_count = step("unknown jobs", self._unknown_jobs.end, 0)
         if was_due and TASKS.is_used and not (cancelled or ended_count):
             self._abandoned_at = now + _ABANDONED_SECONDS
-        return sum(run.workload is SCHEDULES for run in cancelled)
+        return sum(run.workload.has_times for run in cancelled)
 
     def _plan_with_newer_zones(self, slices: TimeSlices) -> tuple[str, ...]:
         """Replan future runs that were computed with older time zone data; return the invalid keys.
@@ -277,7 +271,7 @@ class Sweeper:
         if now < self._partitions_at or (thread is not None and thread.is_alive()):
             return
         self._partitions_at = now + _jittered(_PARTITIONS_SECONDS)
-        if lifecycle.has_partitions():
+        if partition_pruning.has_partitions():
             self._partitions_thread = threading.Thread(
                 target=_maintain_partitions, name="partitions", daemon=True
             )
@@ -352,8 +346,8 @@ def _clean_up() -> None:
 def _maintain_partitions() -> None:
     try:
         with response_deadline():
-            changes = lifecycle.maintain_partitions()
-        for event, found in (("made", changes.made), ("dropped", changes.dropped)):
+            changes = partition_pruning.maintain_partitions()
+        for event, found in changes.items():
             for each in found:
                 logger.info("partition_%s name=%s", event, each.name)
     except PartitionsRefused as error:

@@ -4,24 +4,29 @@ from __future__ import annotations
 
 import logging
 import random
-from collections.abc import Mapping
+import threading
+from collections.abc import Callable, Mapping
+from uuid import UUID
 
+from django.db import DatabaseError, InterfaceError
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import Clock, backoff_seconds
 from distcron_app.conf.defaults import CLOCK_OFFSET_ALERT_MS
-from distcron_app.database.connection import connection
+from distcron_app.database.connection import atomic, connection
 from distcron_app.database.error_kinds import (
     describe_failure,
     is_contention,
     is_outage,
     is_unwritable,
 )
+from distcron_app.database.limits import short_sqlite_waits
 from distcron_app.database.rejections import escaped
 from distcron_app.errors import ConfigurationError
 from distcron_app.models import Node
 from distcron_app.scheduler.claiming.lock_gate import REMEMBER_SECONDS, Sharing
 from distcron_app.scheduler.liveness.leases import FindLevel
+from distcron_app.scheduler.liveness.systemd import LivenessNotifier
 from distcron_app.scheduler.logging.console import EventLog
 from distcron_app.scheduler.logging.event_text import describe_lock_outage, describe_shared_locks
 
@@ -31,6 +36,12 @@ BACKOFF_SECONDS = (0.2, 2.0)
 # How long timeouts and deadlocks may block the loop before the node counts as stalled. The limit is
 # high because a migration can hold a lock for minutes.
 CONTENTION_SECONDS = 300.0
+
+# After this wait a woken node fails, so that its parent sends an alert. The parent restarts a
+# node that has run this long without a backoff. The restart also rereads the settings, in case they
+# caused the error.
+_WAIT_SECONDS = 60.0
+_POLL_SECONDS = 1.0
 
 
 class NodeHealth:
@@ -180,3 +191,41 @@ class NodeHealth:
             return self._find_level(name).is_strict
         except ConfigurationError:
             return True
+
+
+def wait_for_database(
+    node_id: UUID, clock: Clock, *, log: EventLog, on_poll: Callable[[], None]
+) -> None:
+    """Wait up to a minute while the database is temporarily unavailable.
+
+    This is for a ``--sleep`` node that wakes during an outage. If it failed instead, its parent
+    would restart it with a backoff, and so notice late that the database is back. An error that
+    remains is not raised; the node's start reports it.
+    """
+    ends_at = clock.monotonic() + _WAIT_SECONDS
+    cause = _transient_error(node_id)
+    if not cause:
+        return
+    log("database_away", cause=cause)
+    liveness = LivenessNotifier(clock, log)
+    while clock.monotonic() < ends_at:
+        on_poll()
+        liveness.alive(cause)
+        clock.wait(threading.Event(), _POLL_SECONDS)
+        if not _transient_error(node_id):
+            log("database_back")
+            return
+
+
+def _transient_error(node_id: UUID) -> str:
+    """Probe the database; return the error if it is a temporary one, or else ""."""
+    try:
+        with short_sqlite_waits(), atomic():
+            # Lock the row to detect a standby that awaits promotion, which refuses locks as it does
+            # writes.
+            list(Node.objects.filter(pk=node_id).select_for_update().values_list("pk"))
+    except (DatabaseError, InterfaceError) as error:
+        connection.close()
+        if is_outage(error) or is_unwritable(error) or is_contention(error):
+            return str(error).strip().partition("\n")[0] or repr(error)
+    return ""

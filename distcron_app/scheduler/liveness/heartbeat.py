@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import math
 import os
 import random
 import threading
 from collections.abc import Callable, Mapping
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import NamedTuple, TypedDict, Unpack
 from uuid import UUID
 
@@ -24,11 +25,11 @@ from distcron_app.conf import Config
 from distcron_app.database.connection import connection
 from distcron_app.database.error_kinds import is_lock_timeout
 from distcron_app.database.failover import follow_primary
+from distcron_app.database.instants import database_now
 from distcron_app.database.limits import RESPONSE_SECONDS, response_deadline
 from distcron_app.jobs.execution.memory import resident_mb
 from distcron_app.lifecycle import nodes
 from distcron_app.lifecycle.nodes import NodeStats
-from distcron_app.scheduler.clocks import DatabaseClock
 from distcron_app.scheduler.liveness.leases import LeaseRegistry
 
 logger = logging.getLogger("distcron.keeper")
@@ -41,6 +42,8 @@ RETRY_SECONDS = 0.5
 # not count, or a connection that is regularly dropped when idle would prevent dead nodes from ever
 # being detected.
 OUTAGE_SHARE = 0.5
+
+_STEP_SECONDS = 2.0
 
 
 class LoopStats(TypedDict, total=False):
@@ -107,11 +110,8 @@ class Heartbeat:
         self._database_clock.measure()
         if not self._threads:
             self._threads = [
-                threading.Thread(target=target, name=name, daemon=True)
-                for name, target in (
-                    ("heartbeat", self._heartbeat_loop),
-                    ("leases", self._renewal_loop),
-                )
+                threading.Thread(target=self._heartbeat_loop, name="heartbeat", daemon=True),
+                threading.Thread(target=self._renewal_loop, name="leases", daemon=True),
             ]
             for thread in self._threads:
                 thread.start()
@@ -276,3 +276,52 @@ class Heartbeat:
     def _renew(self) -> bool:
         self.add_lost(self._leases.renew())
         return True
+
+
+class DatabaseClock:
+    """The database's time, extrapolated with the monotonic clock. Safe from any thread."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._lock = threading.Lock()
+        # The database's time at monotonic zero, and the uncertainty of that measurement.
+        self._origin = clock.now() - timedelta(seconds=clock.monotonic())
+        self._error_seconds = math.inf
+        self._measured_at = -math.inf
+        self._steps: list[float] = []
+
+    def now(self) -> datetime:
+        """Return the database's time, aware UTC, without a query."""
+        return self._origin + timedelta(seconds=self._clock.monotonic())
+
+    @property
+    def age_seconds(self) -> float:
+        """The time since the last measurement."""
+        return self._clock.monotonic() - self._measured_at
+
+    def measure(self, read: Callable[[], datetime] = database_now) -> None:
+        """Read the database's clock. Raise DatabaseError."""
+        sent_at = self._clock.monotonic()
+        database_time = read()
+        self._measured_at = sent_at
+        error = (self._clock.monotonic() - sent_at) / 2
+        origin = database_time - timedelta(seconds=sent_at + error)
+        with self._lock:
+            step = (origin - self._origin).total_seconds()
+            if abs(step) > _STEP_SECONDS + error + self._error_seconds:
+                self._steps.append(step)
+            # The database read its clock at some point during the query, so a slow reply is
+            # imprecise. Move the estimate only as far as needed to bring it within this
+            # measurement's margin of error.
+            margin = timedelta(seconds=error)
+            self._origin = min(max(self._origin, origin - margin), origin + margin)
+            self._error_seconds = error + min(abs(step), error)
+
+    def take_steps(self) -> list[float]:
+        """Return the clock's jumps since the last call, in seconds.
+
+        A negative value means that the clock went backwards.
+        """
+        with self._lock:
+            steps, self._steps = self._steps, []
+        return steps

@@ -100,14 +100,10 @@ class LeaseRegistry:
         """Return the names of the locks that these runs hold."""
         return {grant.name for grant in map(self.grant_of, run_ids) if grant is not None}
 
-    def schedules(self) -> dict[int, datetime]:
-        """Return the exclusively locked schedules, each with the time of its latest claim."""
+    def schedules(self) -> set[int]:
+        """Return the ids of the exclusively locked schedules."""
         with self._lock:
-            return {
-                entry.schedule_id: entry.since
-                for entry in self._entries.values()
-                if entry.grant.is_exclusive
-            }
+            return {each.schedule_id for each in self._entries.values() if each.grant.is_exclusive}
 
     def grant_of(self, run_id: int) -> Grant | None:
         with self._lock:

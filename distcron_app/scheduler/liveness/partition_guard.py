@@ -17,7 +17,6 @@ import contextlib
 import logging
 import threading
 from collections.abc import Callable, Collection, Mapping
-from typing import Protocol
 
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
@@ -49,12 +48,6 @@ _LATE_HEARTBEATS = 1.2
 _WITNESS_PARTS = ("redis", "redlock", "file", "memory")
 
 
-class StopJobs(Protocol):
-    """Cancels or kills jobs, given as run id to cause. Called from the guard's thread."""
-
-    def __call__(self, causes: Mapping[int, str], *, kill: bool) -> None: ...
-
-
 def witness(config: Config) -> LockBackend:
     """Return the backend for liveness locks. Raise ConfigurationError."""
     parts = part_backends("standard", config=config)
@@ -67,7 +60,8 @@ class PartitionGuard:
     """The disconnected node's side: holds liveness locks, or stops the jobs.
 
     ``acknowledged_at`` returns the monotonic time at which the last successful heartbeat was
-    sent. The callbacks must not wait for the database.
+    sent. ``stop_jobs(causes, kill=...)`` cancels or kills jobs, given as run id to cause. The
+    callbacks are called from the guard's threads, and must not wait for the database.
     """
 
     def __init__(
@@ -77,7 +71,7 @@ class PartitionGuard:
         clock: Clock,
         acknowledged_at: Callable[[], float],
         executing: Callable[[], Collection[ClaimedRun]],
-        stop_jobs: StopJobs,
+        stop_jobs: Callable[..., None],
     ) -> None:
         self._config = config
         self._clock = clock

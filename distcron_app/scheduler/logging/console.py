@@ -99,9 +99,7 @@ class JsonConsole:
         self.each(event, [fields], dict)
 
     def each(self, event: str, items: Sequence[T], fields: Callable[[T], dict[str, Any]]) -> None:
-        if self._quiet:
-            items = _problems(event, items, fields)
-        if not items or (_is_debug(event) and not self._debug):
+        if not (items := _shown(event, items, fields, debug=self._debug, quiet=self._quiet)):
             return
         at = _to_json(self._clock.now())
         text = "".join([self._line(at, event, fields(item)) for item in items])
@@ -166,10 +164,7 @@ class TextConsole:
         self.each(event, [fields], dict)
 
     def each(self, event: str, items: Sequence[T], fields: Callable[[T], dict[str, Any]]) -> None:
-        if _is_debug(event) and not self._debug:
-            return
-        if self._quiet:
-            items = _problems(event, items, fields)
+        items = _shown(event, items, fields, debug=self._debug, quiet=self._quiet)
         if event == "run_finished" and are_failures_unhandled():
             # The project has no log handler for job failures, so these lines are their only trace
             # in the log. Exempt them from the rate limit.
@@ -223,13 +218,12 @@ class TextConsole:
             self._stream.flush()
 
 
-def _problems(event: str, items: Sequence[T], fields: Callable[[T], dict[str, Any]]) -> list[T]:
-    return [item for item in items if _style(event, fields(item))[0] in ("warning", "error")]
-
-
-def _is_debug(event: str) -> bool:
-    level, _symbol = _STYLES.get(event, _WARNING)
-    return level == "debug"
+def _shown(
+    event: str, items: Sequence[T], fields: Callable[[T], Fields], *, debug: bool, quiet: bool
+) -> Sequence[T]:
+    if quiet:
+        return [item for item in items if _style(event, fields(item))[0] in ("warning", "error")]
+    return items if debug or _STYLES.get(event, _WARNING)[0] != "debug" else ()
 
 
 def _style(event: str, fields: Fields) -> tuple[str, str]:

@@ -1,10 +1,10 @@
-"""The messages of the node's text log."""
+"""The node's log events: the fields of those about runs, and the messages of the text log."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from datetime import UTC, tzinfo
-from typing import Any
+from datetime import UTC, datetime, tzinfo
+from typing import TYPE_CHECKING, Any
 
 from django.utils import formats
 from django.utils.translation import gettext as _
@@ -12,6 +12,9 @@ from django.utils.translation import gettext_lazy, ngettext
 
 from distcron_app.clock import Clock
 from distcron_app.scheduler.workers.events import describe_fault, describe_growth
+
+if TYPE_CHECKING:
+    from distcron_app.lifecycle import ClaimedRun, SkippedRun
 
 Fields = Mapping[str, Any]
 
@@ -37,6 +40,17 @@ _MESSAGES = {
     "database_back": gettext_lazy("database connection restored"),
     "locks_back": gettext_lazy("lock level %(level)s available again"),
     "broker_back": gettext_lazy("Celery broker connection restored"),
+    "started": gettext_lazy("node %(node)s is active"),
+    "node_dead": gettext_lazy("node %(node)s declared dead: its lease expired"),
+    "fenced": gettext_lazy("this node was declared dead; rejoined as node %(node)s"),
+    "alive_file_unwritable": gettext_lazy(
+        "cannot write %(path)s, so the liveness probe will fail: %(cause)s; "
+        "set DISTCRON_ALIVE_FILE to a file in a writable directory"
+    ),
+    "no_trigger_interval": gettext_lazy(
+        "TRIGGER_INTERVAL_SECONDS is not set, so runs that wait for the next start count as missed"
+    ),
+    "log": "%(logger)s: %(message)s",
     "copied_work": "%(cause)s",
     "database_error": "%(cause)s",
     "locks_shared": "%(cause)s",
@@ -50,6 +64,39 @@ _SCHEDULE_MESSAGES = {
     "paused": gettext_lazy("paused automatically after repeated failures"),
     "resumed": gettext_lazy("resumed: the pause has expired"),
 }
+
+
+def run_fields(run: ClaimedRun) -> dict[str, Any]:
+    return {"run": run.run_id, "schedule": run.schedule.schedule_key, "job": run.schedule.job}
+
+
+def start_fields(run: ClaimedRun) -> dict[str, Any]:
+    return run_fields(run) | {
+        "scheduled_at": run.scheduled_at,
+        "due_at": run.due_at,
+        "attempt": run.attempt_number,
+    }
+
+
+def failure_fields(run: ClaimedRun, traceback: str) -> dict[str, Any]:
+    """Return the fields that a failed attempt's event carries in place of a log record."""
+    message = f"Run {run.run_id} of schedule {run.schedule.schedule_key} failed"
+    return {"message": f"{message} (attempt {run.attempt_number})", "traceback": traceback}
+
+
+def skip_fields(run: SkippedRun) -> dict[str, Any]:
+    # Stored times are parsed, so that they are logged in the same format as all others.
+    details = run.details and {
+        name: datetime.fromisoformat(value) if name in ("first_at", "last_at") else value
+        for name, value in run.details.items()
+    }
+    return {
+        "schedule": run.schedule_key,
+        "reason": run.reason,
+        "run": run.run_id,
+        "scheduled_at": run.scheduled_at,
+        "details": details,
+    }
 
 
 def describe_lock_outage(level: str, cause: str, *, waits: bool) -> str:
@@ -87,7 +134,7 @@ class EventFormatter:
 
     def format(self, event: str, fields: Fields) -> str:
         if event in _MESSAGES:
-            return str(_MESSAGES[event]) % fields
+            return str(_MESSAGES[event]) % {**fields, "node": str(fields.get("node"))[:8]}
         if event in _SCHEDULE_MESSAGES:
             return _about_schedule(fields, str(_SCHEDULE_MESSAGES[event]))
         if describe := getattr(self, f"_on_{event}", None):
@@ -164,12 +211,6 @@ class EventFormatter:
         cause = fields["cause"] or causes[fields["reason"]]
         return text % {"count": count, "keys": keys, "cause": cause}
 
-    def _on_no_trigger_interval(self, fields: Fields) -> str:
-        return _(
-            "TRIGGER_INTERVAL_SECONDS is not set, so runs that wait for the next start count as "
-            "missed"
-        )
-
     def _on_sleeping(self, fields: Fields) -> str:
         until: str = fields["until"].astimezone(self._zone).time().isoformat("seconds")
         return _("sleeping until %s, or until something changes") % until
@@ -196,15 +237,6 @@ class EventFormatter:
         return text % count
 
     # Nodes and workers
-
-    def _on_started(self, fields: Fields) -> str:
-        return _("node %(node)s is active") % _short_node_id(fields)
-
-    def _on_node_dead(self, fields: Fields) -> str:
-        return _("node %(node)s declared dead: its lease expired") % _short_node_id(fields)
-
-    def _on_fenced(self, fields: Fields) -> str:
-        return _("this node was declared dead; rejoined as node %(node)s") % _short_node_id(fields)
 
     def _on_node_hung(self, fields: Fields) -> str:
         text = _("node unresponsive for %(seconds)g s, exiting: %(stack)s")
@@ -244,13 +276,10 @@ class EventFormatter:
         }
         counts = fields["ended"]
         summary = ", ".join(text % counts[state] for state, text in labels.items() if counts[state])
-        stopped = _("node %(node)s stopped") % _short_node_id(fields)
+        stopped = _("node %(node)s stopped") % {"node": str(fields["node"])[:8]}
         return f"{stopped}: {summary}" if summary else stopped
 
     # The log itself
-
-    def _on_log(self, fields: Fields) -> str:
-        return f"{fields['logger']}: {fields['message']}"
 
     def _on_lines_dropped(self, fields: Fields) -> str:
         text = ngettext(
@@ -264,13 +293,6 @@ class EventFormatter:
 
     def _on_clock_stepped(self, fields: Fields) -> str:
         return _("the database clock jumped by %+d s") % round(float(fields["seconds"]))
-
-    def _on_alive_file_unwritable(self, fields: Fields) -> str:
-        text = _(
-            "cannot write %(path)s, so the liveness probe will fail: %(cause)s; "
-            "set DISTCRON_ALIVE_FILE to a file in a writable directory"
-        )
-        return text % fields
 
     def _on_locks_away(self, fields: Fields) -> str:
         return describe_lock_outage(fields["level"], fields["cause"], waits=fields["waits"])
@@ -292,10 +314,6 @@ def _about_schedule(fields: Fields, message: str) -> str:
 
 def _about_run(fields: Fields, message: str) -> str:
     return _about_schedule(fields, f"{_run_list([fields['run']])}  {message}")
-
-
-def _short_node_id(fields: Fields) -> dict[str, str]:
-    return {"node": str(fields["node"])[:8]}
 
 
 def _named_runs(fields: Fields) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterable, Iterator, KeysView, Mapping, Sequence
+from collections.abc import Iterable, Iterator, KeysView, Sequence
 
 from distcron_app import lifecycle
 from distcron_app.lifecycle import ClaimedRun
@@ -12,7 +12,7 @@ from distcron_app.models import Run
 
 @dataclasses.dataclass(slots=True)
 class ActiveRun:
-    """One claimed run. Only ``ActiveRuns`` changes these fields."""
+    """One claimed run."""
 
     claim: ClaimedRun
     # True while the start has been sent to the database and its commit is unconfirmed.
@@ -98,25 +98,6 @@ class ActiveRuns:
         run.claim = run.claim._replace(state=Run.State.RUNNING, attempt=run.claim.attempt_number)
         return run.claim
 
-    def count_dead_worker(self, run_id: int) -> int:
-        """Record that a worker died before it began the run; return how many have."""
-        self._runs[run_id].dead_worker_count += 1
-        return self._runs[run_id].dead_worker_count
-
-    def mark_stopping(self, causes: Mapping[int, str], reason: str) -> None:
-        for run_id, cause in causes.items():
-            run = self._runs[run_id]
-            run.stop_reason, run.stop_cause = reason, cause
-            run.is_cancelled |= reason == Run.Reason.CANCELLED
-
-    def mark_lease_lost(self, causes: Mapping[int, str]) -> None:
-        for run_id, cause in causes.items():
-            self._runs[run_id].unsaved_lease_loss = cause
-
-    def mark_timed_out(self, run_id: int) -> None:
-        run = self._runs[run_id]
-        run.is_overdue = run.unsaved_timeout = True
-
     def mark_ended(self, run_id: int, seconds: float, now: float) -> ClaimedRun | None:
         """Record the job's duration; return the run's claim, or None if it is no longer active.
 
@@ -128,9 +109,6 @@ class ActiveRuns:
         run.is_overdue = False
         run.duration_seconds = seconds or now - (run.submitted_at or now)
         return run.claim
-
-    def mark_recovered(self, run_id: int, state: str) -> None:
-        self._runs[run_id].recovered_state = state
 
     def save_flags(self, run_ids: Sequence[int]) -> None:
         """Write lost leases and timeouts to the rows. After a DatabaseError they stay unsaved."""

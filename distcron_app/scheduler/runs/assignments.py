@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import dataclasses
 
-from django.utils.translation import gettext as _
-
-from distcron_app.errors import JobError, RunTimedOut
-from distcron_app.jobs.context import EarlierAttempt
+from distcron_app.errors import JobError
+from distcron_app.jobs.context import TIMEOUT, EarlierAttempt
 from distcron_app.jobs.execution.failure_log import FailureRecord
 from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment, Outcome
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.models import Run, Schedule
 from distcron_app.scheduler.liveness.leases import LeaseRegistry
+from distcron_app.scheduler.workers.node_side.handle import StopRequest
 
 
 def transaction_lock_name(run: ClaimedRun, leases: LeaseRegistry) -> str:
@@ -72,20 +71,9 @@ def log_failure(run: ClaimedRun, reason: str, error: str) -> None:
 
 def timed_out_before_start(run: ClaimedRun, cause: str) -> Outcome:
     """Return the outcome of an attempt for which earlier attempts have left no time."""
-    return _timed_out(run, f"{cause}; this attempt did not start")
+    return StopRequest(TIMEOUT, cause).outcome(build_assignment(run), "this attempt did not start")
 
 
 def killed_after_timeout(run: ClaimedRun, detail: str) -> Outcome:
     """Return the outcome of a job that had timed out and was then killed with its worker."""
-    return _timed_out(run, f"it exceeded its timeout; {detail}")
-
-
-def _timed_out(run: ClaimedRun, cause: str) -> Outcome:
-    error = RunTimedOut(_("Run %d") % run.run_id, cause)
-    return Outcome(
-        run_id=run.run_id,
-        fencing_token=run.fencing_token,
-        state="failed",
-        reason=Run.Reason.TIMEOUT,
-        error=f"{RunTimedOut.__name__}: {error}",
-    )
+    return StopRequest(TIMEOUT, "it exceeded its timeout").outcome(build_assignment(run), detail)

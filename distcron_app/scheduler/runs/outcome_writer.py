@@ -1,9 +1,10 @@
-"""Write attempt outcomes in batches, then log them and send ``run_finished``."""
+"""Write the progress and outcomes of attempts in batches, and then announce the outcomes."""
 
 from __future__ import annotations
 
+import math
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime
 from typing import Any, TypeVar
 from uuid import UUID
@@ -13,25 +14,24 @@ from django.utils.translation import gettext as _
 from distcron_app import lifecycle, signals
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
-from distcron_app.database.rejections import Settle, write_apart
+from distcron_app.database.rejections import Settle, escaped, write_apart
 from distcron_app.jobs.execution.runner import Outcome
-from distcron_app.jobs.task_calls import is_task_job
 from distcron_app.jobs.workloads import workload_of
 from distcron_app.lifecycle import ClaimedRun, Failure, Finished, FinishResult, Recovered
+from distcron_app.lifecycle.attempts.output import Tokens
 from distcron_app.lifecycle.history.totals import NodeTotals
-from distcron_app.lifecycle.repairs.interruptions import report_ended_tasks
-from distcron_app.lifecycle.repairs.recovery import requeue_disconnected
+from distcron_app.lifecycle.repairs.recovery import report_ended_tasks, requeue_disconnected
 from distcron_app.lifecycle.repairs.rejected import fail_owned, store_reduced
 from distcron_app.lifecycle.sent_tasks import detach_sent
 from distcron_app.models import Run, Schedule
 from distcron_app.notifications.pings import RunPinger
 from distcron_app.notifications.scanner import rescan_from
-from distcron_app.scheduler.contention import BlockedRows
+from distcron_app.scheduler.contention import BlockedRows, locked_runs
 from distcron_app.scheduler.logging.console import EventLog
-from distcron_app.scheduler.logging.event_fields import failure_fields, run_fields
+from distcron_app.scheduler.logging.event_text import failure_fields, run_fields
 from distcron_app.scheduler.runs.active_runs import ActiveRuns
 from distcron_app.scheduler.runs.assignments import log_failure
-from distcron_app.scheduler.runs.progress_buffer import ProgressBuffer
+from distcron_app.scheduler.workers.events import Checkpointed, Printed, Progressed
 
 T = TypeVar("T", bound=Finished | ClaimedRun)
 
@@ -39,6 +39,11 @@ T = TypeVar("T", bound=Finished | ClaimedRun)
 FLUSH_SECONDS = 0.05
 FLUSH_ROWS = 500
 _INTERRUPTIONS = (*Run.SYSTEM_STOP_REASONS, Run.Reason.WORKER_DIED, Run.Reason.CONNECTION_LOST)
+
+ProgressEvent = Progressed | Checkpointed | Printed
+TokensOf = Callable[[Collection[int]], Tokens]
+Store = Callable[[Mapping[int, Any], Tokens], None]
+_WRITE_SECONDS = 1.0
 
 
 class OutcomeWriter:
@@ -148,7 +153,7 @@ class OutcomeWriter:
 
     def count_recovered(self, recovered: Recovered, final_state: str) -> None:
         """Count the runs that a recovery ended in ``final_state`` instead of requeuing them."""
-        ended = len(recovered.lost) + len(recovered.failed) - recovered.ended_task_count
+        ended = len(recovered.lost) + len(recovered.failed) - recovered.uncounted
         self._totals.ended(final_state, self._database_time(), ended)
         self.count_skipped(recovered.followers_skipped)
         self.pinger.interrupted(recovered.lost + recovered.failed)
@@ -234,10 +239,10 @@ class OutcomeWriter:
             )
         self.count_recovered(recovered, report.state)
         if recovered.requeued:
-            self._runs.mark_recovered(report.run_id, Run.State.QUEUED)
+            self._runs[report.run_id].recovered_state = Run.State.QUEUED
             self._log("recovered", requeued=recovered.requeued, lost=())
         elif recovered.failed:
-            self._runs.mark_recovered(report.run_id, report.state)
+            self._runs[report.run_id].recovered_state = report.state
 
     def _announce(self, reports: Sequence[Finished], result: FinishResult) -> None:
         final, retried = [], []
@@ -267,7 +272,9 @@ class OutcomeWriter:
                     self.pinger.finished(schedule.schedule_key, report.run_id, report.state)
         if signals.run_finished.receivers:
             for report in final:
-                self._send_signal(report, late=report.run_id in result.late)
+                pk, late = report.run_id, report.run_id in result.late
+                schedule_id = self._runs[pk].claim.schedule.schedule_id
+                signals.emit_finished(pk, schedule_id, report.state, report.reason, late=late)
 
     def _log_rejected(self, report: Finished, result: FinishResult) -> None:
         """Log an outcome that was not stored because the attempt no longer owned the run.
@@ -304,19 +311,9 @@ class OutcomeWriter:
             **(failure_fields(run.claim, report.traceback) if report.state == "failed" else {}),
         }
 
-    def _send_signal(self, report: Finished, *, late: bool) -> None:
-        signals.emit(
-            signals.run_finished,
-            run_id=report.run_id,
-            schedule_id=self._runs[report.run_id].claim.schedule.schedule_id,
-            state=report.state,
-            reason=report.reason,
-            late=late,
-        )
-
 
 def _build_report(run: ClaimedRun, outcome: Outcome, finished_at: datetime) -> Finished:
-    has_task_error = outcome.exceptions and is_task_job(run.schedule.job)
+    keeps_class = outcome.exceptions and workload_of(run.schedule.job).has_calls
     return Finished(
         run_id=run.run_id,
         fencing_token=run.fencing_token,
@@ -335,7 +332,7 @@ def _build_report(run: ClaimedRun, outcome: Outcome, finished_at: datetime) -> F
         caveats=outcome.caveats,
         exact_result=outcome.exact_result,
         chained_result=outcome.chained_result,
-        exception_class=outcome.exceptions[0] if has_task_error else "",
+        exception_class=outcome.exceptions[0] if keeps_class else "",
         failure=_retryable_failure(run, outcome) if outcome.state == "failed" else None,
     )
 
@@ -348,3 +345,100 @@ def _retryable_failure(run: ClaimedRun, outcome: Outcome) -> Failure | None:
     return Failure(
         exceptions=outcome.exceptions, retry_seconds=outcome.retry_seconds, timed_out=timed_out
     )
+
+
+class ProgressBuffer:
+    """Writes each run's latest progress, checkpoint and output once per second. Not thread-safe.
+
+    It keeps its data across a database outage.
+    """
+
+    def __init__(self, clock: Clock, blocked: BlockedRows | None = None) -> None:
+        self._blocked = blocked or BlockedRows(clock, locked_runs)
+        self._clock = clock
+        self._write_at = 0.0
+        self._progress: dict[int, tuple[float, str]] = {}
+        self._checkpoints: dict[int, Any] = {}
+        self._outputs: dict[int, str] = {}
+
+    def __bool__(self) -> bool:
+        return bool(self._progress or self._checkpoints or self._outputs)
+
+    def add(self, event: ProgressEvent) -> None:
+        if isinstance(event, Progressed):
+            self._progress[event.run_id] = (event.percent, event.message)
+        elif isinstance(event, Checkpointed):
+            self._checkpoints[event.run_id] = event.data
+        else:
+            self._outputs[event.run_id] = event.text
+
+    def discard(self, run_id: int, *, keep_checkpoint: bool) -> None:
+        """Drop the data that a run's outcome replaces. A retry still needs the checkpoint."""
+        self._progress.pop(run_id, None)
+        self._outputs.pop(run_id, None)
+        if not keep_checkpoint:
+            self._checkpoints.pop(run_id, None)
+
+    def forget(self, run_ids: Collection[int]) -> None:
+        """Drop all data of runs that this node no longer owns."""
+        if not self:
+            return
+        for run_id in run_ids:
+            self.discard(run_id, keep_checkpoint=False)
+
+    @property
+    def wait_seconds(self) -> float:
+        """Return the time until the next write, or infinity if the buffer is empty."""
+        if not self:
+            return math.inf
+        return max(0.0, self._write_at - self._clock.monotonic())
+
+    def write(self, tokens_of: TokensOf, *, now: Collection[int] = ()) -> None:
+        """Write the data of the runs in ``now``, and of all others if the interval has passed.
+
+        Uses a fixed number of statements. Raise DatabaseError. A locked row raises only if its run
+        is in ``now``, and is deferred otherwise.
+        """
+        if now:
+            self._store(tokens_of, now)
+        if self.wait_seconds <= 0.0:
+            self._write_at = self._clock.monotonic() + _WRITE_SECONDS
+            run_ids = list({*self._progress, *self._checkpoints, *self._outputs})
+            self._blocked.write(run_ids, lambda part: self._store(tokens_of, set(part)), key=int)
+
+    def _store(self, tokens_of: TokensOf, run_ids: Collection[int]) -> None:
+        for buffered, store, store_in_ascii in (
+            (self._progress, lifecycle.report_progress, _report_escaped_progress),
+            (self._checkpoints, lifecycle.store_checkpoints, _store_checkpoints_as_text),
+            (self._outputs, lifecycle.store_live_output, _store_escaped_output),
+        ):
+            part: dict[int, Any] = {pk: buffered[pk] for pk in buffered if pk in run_ids}
+            if part:
+                _store_apart(part, tokens_of(part), store, store_in_ascii)
+                for run_id in part:
+                    del buffered[run_id]
+
+
+def _store_apart(values: Mapping[int, Any], tokens: Tokens, store: Store, fallback: Store) -> None:
+    """Store the values by run id, using ``fallback`` for any that the database rejects.
+
+    A value that is rejected again is dropped.
+    """
+    write_apart(
+        list(values),
+        lambda run_ids: store({pk: values[pk] for pk in run_ids}, tokens),
+        lambda pk, _cause: fallback({pk: values[pk]}, tokens),
+    )
+
+
+def _report_escaped_progress(values: Mapping[int, Any], tokens: Tokens) -> None:
+    in_ascii = {pk: (percent, escaped(message)) for pk, (percent, message) in values.items()}
+    lifecycle.report_progress(in_ascii, tokens)
+
+
+def _store_checkpoints_as_text(values: Mapping[int, Any], tokens: Tokens) -> None:
+    lifecycle.store_checkpoints(values, tokens, as_text=True)
+
+
+def _store_escaped_output(values: Mapping[int, Any], tokens: Tokens) -> None:
+    lifecycle.store_live_output({pk: escaped(text) for pk, text in values.items()}, tokens)

@@ -8,6 +8,7 @@ thread, so the next thread reconnects.
 from __future__ import annotations
 
 import contextlib
+import functools
 import logging
 import queue
 import threading
@@ -15,10 +16,11 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future, wait
 from datetime import datetime
-from typing import Any, NamedTuple
+from typing import Any
 
 from django.db import Error, connections
 from django.db.models import Q
+from django.utils.translation import gettext as _
 
 from distcron_app import signals
 from distcron_app.clock import Clock
@@ -30,16 +32,24 @@ from distcron_app.database.limits import response_deadline
 from distcron_app.database.rejections import write_apart
 from distcron_app.errors import JobError
 from distcron_app.jobs import registry
+from distcron_app.jobs.execution import error_text, results
+from distcron_app.jobs.execution.caveats import RESULT_CUT
 from distcron_app.jobs.execution.failure_log import FailureRecord
 from distcron_app.jobs.middleware import task_observers
-from distcron_app.lifecycle import Finished, FinishResult
+from distcron_app.jobs.output.capture import clean_text
+from distcron_app.jobs.secrets.masking import find_secrets, secrets_masker
+from distcron_app.jobs.sending import celery_tasks, django_tasks
+from distcron_app.jobs.sending.celery_app import project_app
+from distcron_app.jobs.sending.sent_tasks import SentTask, TaskOutcome
+from distcron_app.lifecycle import Failure, Finished, FinishResult
 from distcron_app.lifecycle.attempts.execution import timeout_at
 from distcron_app.lifecycle.repairs.rejected import store_reduced
 from distcron_app.lifecycle.sent_tasks import finish_sent
 from distcron_app.models import Run, RunQuerySet
 from distcron_app.models.environments import is_own_run, starts_here, unless_label
-from distcron_app.scheduler.sent_tasks import outcomes
 from distcron_app.scheduler.session import NodeSession
+
+Reader = Callable[[], TaskOutcome | None]
 
 logger = logging.getLogger("distcron.tasks")
 
@@ -63,18 +73,107 @@ _MAX_THREADS = 8
 _EXTRA_THREAD_SECONDS = 60.0
 
 
+def reader(run: Run) -> Reader:
+    """Return a function that looks up the outcome of the run's task, in any thread."""
+    sent = SentTask.from_result(run.result)
+    if sent is None:
+        return lambda: None
+    if run.job != celery_tasks.CELERY_TASK:
+        return lambda: django_tasks.read_outcome(registry.get(run.job).django_task, sent)
+    return _with_app(celery_tasks.read_outcome, sent)
+
+
+def _with_app(function: Callable[[Any, SentTask], Any], sent: SentTask) -> Callable[[], Any]:
+    try:
+        # Get the app before the timed call: the first project_app() imports the project's tasks,
+        # which must not count towards the deadline.
+        return functools.partial(function, project_app(), sent)
+    except Exception:  # noqa: BLE001 - raised again by the call, where it is handled
+        return lambda: function(project_app(), sent)
+
+
+def check(
+    run: Run, now: datetime, limit_seconds: int, read: Reader | None = None
+) -> Finished | None:
+    """Return the report that ends the attempt, or None to keep waiting."""
+    sent = SentTask.from_result(run.result)
+    if sent is None:
+        return None
+    deadline = timeout_at(run)
+    is_overdue = deadline is not None and now > deadline
+    message = _("The task did not finish within the timeout.")
+    try:
+        outcome = (read or reader(run))()
+    except Exception as error:  # noqa: BLE001 - each backend has its own exceptions
+        logger.warning("task_lookup_failed run=%s error=%s", run.pk, type(error).__name__)
+        message = _("The task's result could not be read by the timeout (%s).")
+        message %= type(error).__name__
+    else:
+        if outcome is not None:
+            if not (outcome.reason == Run.Reason.EXPIRED and sent.expires_at_timeout):
+                return _report(run, outcome)
+            is_overdue = True
+    if run.cancel_requested_at is not None:
+        outcome = TaskOutcome(state="cancelled", reason="cancelled", result=run.result)
+    elif is_overdue:
+        outcome = TaskOutcome(state="failed", reason="timeout", error=message, result=run.result)
+    elif (now - run.started_at).total_seconds() > limit_seconds:
+        message = _("The task reported no outcome within TASK_RESULT_SECONDS.")
+        remedy = _(
+            "Check its worker and result backend. To wait less, give the schedule a timeout."
+        )
+        outcome = TaskOutcome(state="lost", reason="timeout", error=f"{message} {remedy}")
+    else:
+        return None
+    return _report(run, outcome)
+
+
+def revoker(run: Run, report: Finished) -> Callable[[], None] | None:
+    """Return a function that revokes the task of a cancelled or timed-out run, if possible.
+
+    The report of such a run still holds the ``SentTask`` as its result. Write the report before
+    revoking, or another node could record the revocation as the outcome.
+    """
+    sent = SentTask.from_result(report.result)
+    if sent is None or sent.is_duplicate or run.job != celery_tasks.CELERY_TASK:
+        return None  # Django's tasks cannot be cancelled.
+    return _with_app(celery_tasks.revoke, sent)
+
+
+def _report(run: Run, outcome: TaskOutcome) -> Finished:
+    secrets = list(find_secrets(run.arguments, registry.declared_secrets(run.job, run.arguments)))
+    mask = secrets_masker(secrets)
+    classes = outcome.exception_class.__mro__[:-1] if outcome.exception_class else ()
+    failure = Failure(
+        exceptions=tuple(f"{kind.__module__}.{kind.__qualname__}" for kind in classes),
+        timed_out=outcome.reason == Run.Reason.TIMEOUT,
+    )
+    sent = SentTask.from_result(run.result)
+    fingerprint = f"{classes[0].__name__} in {sent.task}" if classes and sent else ""
+    cut_notes: list[str] = []
+    result = results.result_fields(outcome.result, secrets, on_cut=cut_notes.append)
+    return Finished(
+        run_id=run.pk,
+        fencing_token=run.fencing_token,
+        owner_token=run.owner_token,
+        state=outcome.state,
+        finished_at=database_now(),
+        reason=outcome.reason,
+        **result,
+        caveats=[RESULT_CUT] if cut_notes else (),
+        error=" ".join(clean_text(mask(outcome.error)).split())[: error_text.ERROR_LENGTH],
+        fingerprint=fingerprint[: error_text.FINGERPRINT_LENGTH],
+        traceback=clean_text(mask(outcome.traceback))[-error_text.TRACEBACK_LIMIT_BYTES :],
+        failure=failure if outcome.state == "failed" else None,
+    )
+
+
 @compiled
 def _awaiting(environment: Environment) -> RunQuerySet:
     """Return the runs to track. Another environment's run is included only to cancel it."""
     is_own = unless_label(is_own_run(environment), Run, environment)
     is_tracked = starts_here(Run, environment) & is_own | Q(cancel_requested_at__isnull=False)
     return Run.objects.awaiting_task().filter(is_tracked).order_by()
-
-
-class _Written(NamedTuple):
-    run: Run
-    report: Finished
-    result: FinishResult
 
 
 class TaskTracker:
@@ -92,7 +191,7 @@ class TaskTracker:
         self._leftovers_at = self._clock.monotonic() + _LEFTOVER_SECONDS
         self._stopping = threading.Event()
         self._thread: threading.Thread | None = None
-        self._written: deque[_Written] = deque()
+        self._written: deque[tuple[Run, Finished, FinishResult]] = deque()
         self._poll_at: dict[int, float] = {}
         self._has_checked_all = False
         # Separate pools, so that revocations on a hung broker cannot use up the lookup threads.
@@ -166,7 +265,7 @@ class TaskTracker:
 
     def _check_all(self, runs: dict[int, Run], now: datetime) -> None:
         revokers: dict[int, Callable[[], None]] = {}
-        readers = {pk: outcomes.reader(run) for pk, run in runs.items()}
+        readers = {pk: reader(run) for pk, run in runs.items()}
         try:
             for pk, read in self._lookups.call_all(readers):
                 if self._stopping.is_set():
@@ -183,20 +282,20 @@ class TaskTracker:
         self,
         run: Run,
         now: datetime,
-        read: outcomes.Reader,
+        read: Reader,
         revokers: dict[int, Callable[[], None]],
     ) -> None:
         delay = min((now - run.started_at).total_seconds() / 10, _MAX_POLL_SECONDS)
         if (deadline := timeout_at(run)) is not None:
             delay = min(delay, (deadline - now).total_seconds())
         self._poll_at[run.pk] = self._clock.monotonic() + delay
-        report = outcomes.check(run, now, self._session.config.task_result_seconds, read)
+        report = check(run, now, self._session.config.task_result_seconds, read)
 
         def write(outcome: Finished) -> None:
             if result := finish_sent(outcome):
-                self._written.append(_Written(run, outcome, result))
+                self._written.append((run, outcome, result))
                 self._observe(run, outcome)
-                if revoke := outcomes.revoker(run, outcome):
+                if revoke := revoker(run, outcome):
                     revokers[run.pk] = revoke
 
         if report is not None:
@@ -240,14 +339,7 @@ class TaskTracker:
         if run.schedule is None or run.schedule.runs_here:
             session.outcomes.pinger.finished(key, run.pk, report.state)
         if report.state != Run.State.LOST:
-            signals.emit(
-                signals.run_finished,
-                run_id=run.pk,
-                schedule_id=run.schedule_id,
-                state=report.state,
-                reason=report.reason,
-                late=False,
-            )
+            signals.emit_finished(run.pk, run.schedule_id, report.state, report.reason)
 
 
 class Caller:

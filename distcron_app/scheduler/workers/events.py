@@ -76,7 +76,6 @@ class Stuck:
     """A job did not stop within the grace period after its timeout, and its process is killed."""
 
     run_id: int
-    is_replaced: bool
 
 
 @dataclasses.dataclass(frozen=True, slots=True)

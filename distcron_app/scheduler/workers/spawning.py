@@ -22,8 +22,7 @@ from distcron_app.platforms.origin import (
 from distcron_app.runtime.lazy import preload
 from distcron_app.scheduler.workers.fork_server.server import SPAWN_VARIABLE, WorkerKind
 from distcron_app.scheduler.workers.wire import WorkerOptions
-from distcron_app.scheduler.workers.worker_side.dedicated import DedicatedWorker
-from distcron_app.scheduler.workers.worker_side.fresh_worker import FreshWorker
+from distcron_app.scheduler.workers.worker_side.dedicated import DedicatedWorker, FreshWorker
 from distcron_app.scheduler.workers.worker_side.loop_worker import LoopWorker
 from distcron_app.scheduler.workers.worker_side.worker import SharedWorker
 

@@ -17,7 +17,6 @@ from distcron_app.errors import ScheduleBusy
 from distcron_app.lifecycle import ClaimedRun, Skip, nodes
 from distcron_app.lifecycle.cancel import CancelResult, StopRequests
 from distcron_app.lifecycle.repairs.recovery import cancel_orphans
-from distcron_app.lifecycle.types import TRANSITIONS
 from distcron_app.locks.base import new_owner_token
 from distcron_app.models import Attempt, Node, Run, RunOutput, Schedule
 from tests.factories import make_node, make_run, make_schedule
@@ -32,6 +31,7 @@ from tests.integration.lifecycle.fixtures import (
     started_run,
     whole_second,
 )
+from tests.transitions import TRANSITIONS
 
 # Only PostgreSQL has two ways to claim. Elsewhere, the usual one is the portable one.
 both_claims = pytest.mark.parametrize(

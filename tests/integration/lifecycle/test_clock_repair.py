@@ -10,7 +10,7 @@ from distcron_app import lifecycle
 from distcron_app.lifecycle import nodes
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import AuditEntry, Node, Run, RunDay, Schedule
-from distcron_app.scheduler.clocks import ClockRepair
+from distcron_app.scheduler.housekeeping.replanning import ClockRepair
 from tests.factories import make_schedule
 from tests.integration.lifecycle.fixtures import due_schedule, whole_second
 from tests.integration.scheduler.members import CONFIG, Member

@@ -18,6 +18,7 @@ from distcron_app import lifecycle
 from distcron_app.conf import Config
 from distcron_app.database.instants import database_now
 from distcron_app.errors import PartitionsRefused
+from distcron_app.lifecycle.history import partition_pruning
 from distcron_app.lifecycle.history.partitions import Period
 from distcron_app.models import Attempt, Backfill, Run, RunDay, RunOutput, Schedule
 from distcron_app.queries.history.statistics import daily_counts
@@ -209,7 +210,7 @@ class TestDropping:
                 occurrence(schedule, days=days, state="failed" if hours % 7 == 0 else "succeeded")
             occurrence(schedule, days=1)
         before = [daily_counts(each.pk, 30) for each in schedules]
-        dropped = lifecycle.drop_partitions()
+        dropped = partition_pruning.drop_partitions()
         assert Run.objects.count() == 3
         assert {each.end - each.start for each in dropped} == {timedelta(days=1)}
         assert dropped[-1].end <= database_now() - timedelta(days=3)
@@ -225,7 +226,7 @@ class TestDropping:
             Attempt.objects.create(
                 run=run, number=1, fencing_token=1, ended_at=run.due_at, reason="error"
             )
-        lifecycle.drop_partitions()
+        partition_pruning.drop_partitions()
         assert list(RunOutput.objects.values_list("run", flat=True)) == [kept.pk]
         assert list(Attempt.objects.values_list("run", flat=True)) == [kept.pk]
 
@@ -248,7 +249,7 @@ class TestDropping:
         for each in (schedule, edited):
             occurrence(each, days=23)
         occurrence(longer, days=23)
-        lifecycle.drop_partitions()
+        partition_pruning.drop_partitions()
         assert set(Run.objects.values_list("pk", flat=True)) == {run.pk for run in staying}
         assert partition_of(staying[0]) == "distcron_run_late"
         assert sum(day.succeeded for day in RunDay.objects.all()) == 3
@@ -262,7 +263,7 @@ class TestDropping:
         kept.append(occurrence(schedule, days=1))
         gone = occurrence(schedule, days=13)
         place = partition_of(gone)
-        assert place not in [each.name for each in lifecycle.drop_partitions()]
+        assert place not in [each.name for each in partition_pruning.drop_partitions()]
         assert partition_of(gone) == place
         assert lifecycle.prune().count == 1
         assert set(Run.objects.values_list("pk", flat=True)) == {run.pk for run in kept}
@@ -294,14 +295,16 @@ class TestDropping:
         def summed() -> int:
             return sum(day.succeeded for day in RunDay.objects.all())
 
-        lifecycle.drop_partitions(once)
+        partition_pruning.drop_partitions(once)
         assert 0 < reported[-1][1] < 100
         assert 0 < summed() < 300
         # Also if none are left.
         lifecycle.join_partitions()
-        assert lifecycle.has_partitions()
-        assert reported[-1][0] in [each.name for each in lifecycle.maintain_partitions().dropped]
-        assert not lifecycle.has_partitions()
+        assert partition_pruning.has_partitions()
+        assert reported[-1][0] in [
+            each.name for each in partition_pruning.maintain_partitions()["dropped"]
+        ]
+        assert not partition_pruning.has_partitions()
         assert summed() == 300
 
     def test_node_does_not_prune_rows_of_a_partition_that_is_dropped_soon(self) -> None:
@@ -316,7 +319,7 @@ class TestDropping:
 
     def test_nothing_is_dropped_if_runs_are_kept_forever(self) -> None:
         with override_settings(DISTCRON=settings.DISTCRON | {"KEEP_DAYS": 0}):
-            assert lifecycle.drop_partitions() == []
+            assert partition_pruning.drop_partitions() == []
 
 
 # --- concurrency ----------------------------------------------------------------------------
@@ -371,8 +374,8 @@ def test_it_aborts_cleanly_if_the_runs_table_is_in_use(
             lifecycle.partition_runs("month", say=say)
         occurrence(make_schedule(), days=0)
     assert lifecycle.partitions() is None
-    lifecycle.maintain_partitions()
-    assert not lifecycle.has_partitions()
+    partition_pruning.maintain_partitions()
+    assert not partition_pruning.has_partitions()
 
 
 @pytest.mark.usefixtures("one_table_afterwards")

@@ -36,15 +36,15 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.workloads import SCHEDULES, TASKS, WORKLOADS
 from distcron_app.lifecycle import ClaimedRun, Decision, Failure, Finished, nodes
 from distcron_app.lifecycle.nodes import NodeStats
+from distcron_app.lifecycle.repairs import clock_steps
 from distcron_app.lifecycle.task_runs import with_result_id
-from distcron_app.lifecycle.types import TRANSITIONS
 from distcron_app.locks.base import new_owner_token, schedule_lock_name
 from distcron_app.locks.levels import Level
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Attempt, Node, Run, Schedule
 from distcron_app.operations import pauses
 from distcron_app.scheduler.claiming.dispatch import Dispatcher
-from distcron_app.scheduler.due.lanes import ALL_WORK, TASK_LANE, Lane
+from distcron_app.scheduler.due.lanes import ALL_WORK, Lane
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.scheduler.liveness.leases import LeaseRegistry
 from distcron_app.transfer.task_schedules import store_task_schedules
@@ -53,6 +53,7 @@ from tests.clock import OffsetClock
 from tests.factories import make_node, make_schedule
 from tests.integration.manual_retries import queue_retry
 from tests.sizes import size
+from tests.transitions import TRANSITIONS
 
 EXAMPLES = int(os.environ.get("DISTCRON_MACHINE_EXAMPLES", size(5, full=12)))
 STEPS = int(os.environ.get("DISTCRON_MACHINE_STEPS", "25"))
@@ -81,9 +82,7 @@ class Process:
                 leases=self.leases,
                 lane=lane,
             )
-            for lane in (
-                [Lane(workload=each) for each in WORKLOADS] if registry.task_jobs() else (ALL_WORK,)
-            )
+            for lane in ([Lane(workload=each) for each in WORKLOADS] if TASKS.jobs else (ALL_WORK,))
         }
         # The dispatcher for the schedules.
         self.dispatcher = next(iter(self.dispatchers.values()))
@@ -742,7 +741,7 @@ class TaskMachine(Machine):
         waiting = Run.objects.of(TASKS).filter(state="queued", attempt=0)
         at_once = waiting.filter(pk__in=[pk for pk, after in self.calls.items() if not after])
         at_once.update(due_at=database_now() + timedelta(hours=1))
-        lifecycle.rewind_open_runs()
+        clock_steps.rewind_open_runs()
         assert not at_once.filter(due_at__gt=database_now()).exists()
         self.tick(pick, capacity=4, starts=True)
 
@@ -761,7 +760,7 @@ class TaskMachine(Machine):
         super().claim_queued(process, dispatcher, capacity)
         for run_id in process.owned.keys() - before:
             assert run_id not in held, f"task {run_id} was claimed during a pause"
-            is_task_lane = dispatcher is process.dispatchers[TASK_LANE]
+            is_task_lane = dispatcher is process.dispatchers[Lane(workload=TASKS)]
             assert (run_id in self.calls) == is_task_lane, f"run {run_id} took the wrong slot"
 
     def record_job_start(self, process: Process, run: ClaimedRun) -> None:

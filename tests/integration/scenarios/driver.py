@@ -22,7 +22,6 @@ from distcron_app import (
     cron,
     every,
     job,
-    lifecycle,
     models,
     once,
     schedules,
@@ -34,6 +33,7 @@ from distcron_app.errors import ScheduleBusy
 from distcron_app.jobs import registry
 from distcron_app.jobs.context import current_context
 from distcron_app.jobs.task_calls import CALL
+from distcron_app.lifecycle.repairs import clock_steps
 from distcron_app.notifications import incidents, outbox, scanner
 from distcron_app.queries.scheduling.forecast import build_forecast
 from distcron_app.testing import FrozenClock, frozen_clock
@@ -358,7 +358,7 @@ class Driver:
         self._stop_nodes()
 
     def repair_clock(self) -> None:
-        lifecycle.rewind_open_runs()
+        clock_steps.rewind_open_runs()
 
     def _stop_nodes(self) -> None:
         while self._nodes:

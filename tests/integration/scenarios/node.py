@@ -12,24 +12,22 @@ import functools
 from distcron_app import JobContext, lifecycle
 from distcron_app.clock import Clock, utc_now
 from distcron_app.conf import get_config
-from distcron_app.jobs import registry
 from distcron_app.jobs.context import TIMEOUT
 from distcron_app.jobs.execution.placement import Placement
 from distcron_app.jobs.execution.runner import Assignment
-from distcron_app.jobs.workloads import SCHEDULES
+from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.lifecycle import nodes
 from distcron_app.lifecycle.attempts.execution import Limits, describe_execution, record_executions
 from distcron_app.lifecycle.history.totals import NodeTotals
 from distcron_app.locks.levels import Level
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.scheduler.claiming.dispatch import Dispatcher
-from distcron_app.scheduler.due.lanes import TASK_LANE, Lane
+from distcron_app.scheduler.due.lanes import Lane
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.scheduler.liveness.leases import LeaseRegistry
 from distcron_app.scheduler.runs.active_runs import ActiveRuns
 from distcron_app.scheduler.runs.assignments import build_assignment
-from distcron_app.scheduler.runs.outcome_writer import OutcomeWriter
-from distcron_app.scheduler.runs.progress_buffer import ProgressBuffer
+from distcron_app.scheduler.runs.outcome_writer import OutcomeWriter, ProgressBuffer
 from distcron_app.scheduler.workers.events import Checkpointed, Progressed
 from distcron_app.testing.jobs import commit_callbacks, execute
 from distcron_app.testing.node import SilentLog
@@ -65,10 +63,8 @@ class Node:
         dispatcher = functools.partial(
             Dispatcher, config=config, clock=clock, find_level=lambda _: level, leases=self._leases
         )
-        self._dispatcher = dispatcher(
-            lane=Lane(workload=SCHEDULES if registry.task_jobs() else None)
-        )
-        self._task_dispatcher = dispatcher(lane=TASK_LANE)
+        self._dispatcher = dispatcher(lane=Lane(workload=SCHEDULES if TASKS.jobs else None))
+        self._task_dispatcher = dispatcher(lane=Lane(workload=TASKS))
         self._sweeper = Sweeper(config=config, clock=_StoppedClock())
         self._active = ActiveRuns()
         self._progress = ProgressBuffer(clock)

@@ -28,7 +28,7 @@ def make_pool(
     # These waits end as soon as the processes are ready; a slow machine must not cut them short.
     for limit in (
         "worker_side.children.DETACH_SECONDS",
-        "node_side.shared_handle.BLOCKED_SECONDS",
+        "node_side.handle.BLOCKED_SECONDS",
         "node_side.handle.TAKE_SECONDS",
         "node_side.pool.FLUSH_SECONDS",
         "node_side.timeouts.FLUSH_SECONDS",

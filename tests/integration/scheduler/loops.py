@@ -54,7 +54,7 @@ class Pool:
     def room(self, workload: Workload) -> int:
         return self.free_slots
 
-    def submit(self, assignments: Iterable[Assignment]) -> None:
+    def submit(self, assignments: Iterable[Assignment], *, on_loop: bool = False) -> None:
         self.runs += [each.run_id for each in assignments]
 
     def cancel(self, causes: dict[int, str], *, reason: str) -> None:

@@ -27,6 +27,7 @@ from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.errors import BrokerAway, NotYet
 from distcron_app.jobs.output import capture
+from distcron_app.lifecycle import celery_dispatch
 from distcron_app.lifecycle.celery_dispatch import start_if_ready
 from distcron_app.lifecycle.nodes import SINGLE_SHARD
 from distcron_app.lifecycle.repairs.recovery import cancel_orphans
@@ -35,10 +36,9 @@ from distcron_app.locks.levels import get_level
 from distcron_app.models import Node, Run, RunOutput, Schedule
 from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring.stalls import classify_schedules
-from distcron_app.scheduler.celery.broker import TASK_NAME, Broker
+from distcron_app.scheduler.celery.broker import TASK_NAME, Broker, Sender
 from distcron_app.scheduler.celery.consumer import Consumer, Delivery
 from distcron_app.scheduler.celery.publisher import CeleryPublisher
-from distcron_app.scheduler.celery.sender import Sender
 from tests.celery_apps import forget_celery_apps
 from tests.factories import make_node, make_run, make_schedule
 from tests.services import wait_for
@@ -146,17 +146,17 @@ def test_one_query_reads_a_dispatched_run_as_a_node_would(django_assert_num_quer
         node=node, trigger="manual", scheduled_at=None, nominal_at=run.due_at - timedelta(days=1)
     )
     with django_assert_num_queries(1):
-        claim = lifecycle.dispatched_run(run.pk, run.owner_token)
+        claim, _row = celery_dispatch.read_dispatched(run.pk, run.owner_token)
     assert [claim] == lifecycle.committed_claims([run.owner_token], node.pk)
 
 
 @pytest.mark.every_database
 def test_starting_a_dispatched_run_replaces_its_token() -> None:
     run, node = dispatched(), make_node()
-    claim = lifecycle.dispatched_run(run.pk, run.owner_token)
+    claim, _row = celery_dispatch.read_dispatched(run.pk, run.owner_token)
     assert claim is not None
-    assert lifecycle.start_dispatched(claim, node.pk, "first")
-    assert not lifecycle.start_dispatched(claim, node.pk, "second")
+    assert lifecycle.start([claim], node.pk, new_token="first")
+    assert not lifecycle.start([claim], node.pk, new_token="second")
     run.refresh_from_db()
     assert (run.state, run.attempt, run.owner_token) == ("running", 1, "first")
 
@@ -472,7 +472,7 @@ def test_a_run_that_is_not_started_in_time_is_resent_with_its_token(
     Run.objects.filter(pk=run.pk).update(claimed_at=database_now() - timedelta(hours=1))
     publisher.start()
     assert message(app) == [run.pk, run.owner_token]
-    assert lifecycle.messages_to_resend(timedelta(minutes=15)) == []
+    assert celery_dispatch.messages_to_resend(timedelta(minutes=15)) == []
 
 
 @pytest.mark.tier("ci")
@@ -493,7 +493,7 @@ def test_a_failed_resend_is_repeated_once_the_broker_is_back(
     publisher._broker.close()
     app.conf.broker_write_url = None
     assert publisher._log.events == ["broker_away", "broker_back", "sent_again"]
-    assert lifecycle.messages_to_resend(timedelta(minutes=15)) == []
+    assert celery_dispatch.messages_to_resend(timedelta(minutes=15)) == []
 
 
 def test_an_isolation_that_celery_has_not_is_refused() -> None:

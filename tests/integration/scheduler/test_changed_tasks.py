@@ -9,6 +9,7 @@ import pytest
 from distcron_app import lifecycle
 from distcron_app.database.instants import database_now
 from distcron_app.jobs.task_calls import CALL
+from distcron_app.jobs.workloads import TASKS
 from distcron_app.locks.base import new_owner_token
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Node, Run, Schedule
@@ -16,7 +17,7 @@ from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.monitoring.queue_lines import LONG_LINE
 from distcron_app.queries.monitoring.stalls import classify_schedules
 from distcron_app.scheduler.celery.consumer import Delivery
-from distcron_app.scheduler.due.lanes import TASK_LANE
+from distcron_app.scheduler.due.lanes import Lane
 from distcron_app.task_backend import registration
 from tests import sample_tasks
 from tests.factories import make_node
@@ -41,7 +42,7 @@ def deploy(use_tasks, monkeypatch):
 
 
 def node():
-    return Member(MemoryLockBackend(), lane=TASK_LANE)
+    return Member(MemoryLockBackend(), lane=Lane(workload=TASKS))
 
 
 def claimed(member, polls=2):

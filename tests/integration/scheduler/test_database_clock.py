@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 from django.db import connection
 
-from distcron_app.scheduler.clocks import DatabaseClock
+from distcron_app.scheduler.liveness.heartbeat import DatabaseClock
 from tests.clock import FrozenClock
 
 pytestmark = pytest.mark.django_db

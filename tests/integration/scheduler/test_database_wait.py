@@ -5,7 +5,7 @@ from uuid import uuid4
 import pytest
 from django.db import OperationalError, ProgrammingError, connection
 
-from distcron_app.scheduler.liveness.database_wait import wait_for_database
+from distcron_app.scheduler.liveness.health import wait_for_database
 from tests.clock import ManualClock
 
 pytestmark = pytest.mark.django_db(transaction=True)

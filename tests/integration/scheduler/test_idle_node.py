@@ -29,7 +29,6 @@ def idle(monkeypatch):
     job(name="idle.on_loop", shared_loop=True)(on_loop)
     make_schedule("daily", cron="0 0 * * *", starts_at=database_now() + timedelta(days=9))
     loop = Loop(4)
-    monkeypatch.setattr(loop.pool, "submit_to_loops", loop.pool.submit, raising=False)
     loop.scheduler._claim()
     return loop
 

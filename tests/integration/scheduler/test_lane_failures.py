@@ -2,6 +2,7 @@
 
 from datetime import timedelta
 from types import SimpleNamespace
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
@@ -26,6 +27,10 @@ def timeout():
     error = OperationalError("canceling statement due to statement timeout")
     error.__cause__ = Cancelled()
     return error
+
+
+def task_claimer(loop: Any) -> Any:
+    return next(each for each in loop.scheduler._claimers if each.workload is TASKS)
 
 
 def break_lane(loop, patch, claimer, error, seconds=0):
@@ -54,7 +59,7 @@ def test_a_schedule_starts_while_the_lane_for_tasks_fails(monkeypatch, caplog, e
     due = database_now() - timedelta(seconds=1)
     Schedule.objects.filter(pk=make_schedule().pk).update(next_run_at=due)
     with monkeypatch.context() as patch:
-        polls = break_lane(loop, patch, loop.scheduler._task_claimer, error, seconds=10)
+        polls = break_lane(loop, patch, task_claimer(loop), error, seconds=10)
         for _ in range(4):
             loop.scheduler._claim()
             loop.clock.ahead += 1
@@ -92,7 +97,7 @@ def write_at_once(_blocked, items, write, **_options):
 
 def test_an_outage_reaches_the_loop(monkeypatch):
     loop = Loop(4, Pool(4))
-    break_lane(loop, monkeypatch, loop.scheduler._task_claimer, OperationalError("no connection"))
+    break_lane(loop, monkeypatch, task_claimer(loop), OperationalError("no connection"))
     with pytest.raises(OperationalError):
         loop.scheduler._claim()
 

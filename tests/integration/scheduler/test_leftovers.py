@@ -1,6 +1,7 @@
 """The processes that a job leaves behind: detached ones outlive a success, and kills are noted."""
 
 import contextlib
+import functools
 import multiprocessing
 import os
 import signal
@@ -87,7 +88,7 @@ def run_script(pool, tmp_path):
         else:
             name = "leftovers.on_loop" if lane == "loop" else "leftovers.start"
             values = {"script": script, "pid_file": pid_file, "options": options, "end": end}
-            submit = pool.submit_to_loops if lane == "loop" else pool.submit
+            submit = functools.partial(pool.submit, on_loop=lane == "loop")
             submit([limited_assignment(run_id, name, **values, **LANES[lane])])
         if end == "crash":
             result = collect(pool, lambda seen: any(isinstance(each, Died) for each in seen))[-1]

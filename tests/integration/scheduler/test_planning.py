@@ -10,7 +10,7 @@ from distcron_app import job
 from distcron_app.database.instants import database_now
 from distcron_app.jobs import registry
 from distcron_app.models import Calendar, Run, Schedule
-from distcron_app.scheduler.housekeeping import replanning, sweeper, time_slice
+from distcron_app.scheduler.housekeeping import replanning, sweeper
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.testing import run_due
 from tests.clock import OffsetClock
@@ -88,7 +88,7 @@ def test_each_invalid_schedule_gets_its_own_reason():
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize("arrange", [unplanned, repaired, expired_pauses, old_zone_data, failing])
 def test_sweeps_stop_when_their_time_is_up_and_continue_later(arrange, monkeypatch):
-    monkeypatch.setattr(time_slice, "SLICE_SECONDS", 0)
+    monkeypatch.setattr(replanning, "SLICE_SECONDS", 0)
     monkeypatch.setattr(sweeper, "_RESUME_BATCH", 2)
     is_done = arrange(3, "slow")
     assert (sweep().has_backlog, is_done()) == (True, False)
@@ -97,7 +97,7 @@ def test_sweeps_stop_when_their_time_is_up_and_continue_later(arrange, monkeypat
 
 
 def test_schedules_that_stay_invalid_are_no_backlog_and_do_not_starve_others(monkeypatch):
-    monkeypatch.setattr(time_slice, "SLICE_SECONDS", 0)
+    monkeypatch.setattr(replanning, "SLICE_SECONDS", 0)
     insert(2, "broken", state="invalid", cron="never")
     insert(1, "fixed", state="invalid")
     node, each = make_node(), Sweeper(config=CONFIG, clock=OffsetClock())
@@ -119,7 +119,7 @@ def test_plan_is_dropped_if_the_row_changed_meanwhile(monkeypatch):
 
 
 def test_loop_starts_a_due_run_between_the_slices_of_a_backlog(monkeypatch, frozen_clock):
-    monkeypatch.setattr(time_slice, "SLICE_SECONDS", 0)
+    monkeypatch.setattr(replanning, "SLICE_SECONDS", 0)
     due = make_schedule()
     rows = insert(5)
     Schedule.objects.filter(pk=due.pk).update(next_run_at=database_now())

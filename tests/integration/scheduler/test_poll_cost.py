@@ -11,11 +11,12 @@ from django.utils import timezone
 from benchmarks.rows import analyze, copy_rows, earlier
 from distcron_app import lifecycle, schedules
 from distcron_app.clock import Clock
+from distcron_app.jobs.workloads import TASKS
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Run, Schedule
 from distcron_app.queries.monitoring.queue_lines import LONG_LINE, Line
-from distcron_app.scheduler.due.lanes import TASK_LANE
-from distcron_app.scheduler.due.line_search import KeySearch
+from distcron_app.scheduler.due.lanes import Lane
+from distcron_app.scheduler.due.queue import KeySearch
 from distcron_app.scheduler.once import pending_work
 from tests import sample_tasks as tasks
 from tests.integration.queries.sample_history import counting_reads
@@ -57,7 +58,7 @@ def backlog(use_tasks, policy, count, values):
 
 
 def node(**settings):
-    return Member(MemoryLockBackend(), replace(CONFIG, **settings), lane=TASK_LANE)
+    return Member(MemoryLockBackend(), replace(CONFIG, **settings), lane=Lane(workload=TASKS))
 
 
 def poll(member):

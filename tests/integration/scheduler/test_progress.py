@@ -15,7 +15,7 @@ from distcron_app.lifecycle import ClaimedRun
 from distcron_app.locks.base import new_owner_token
 from distcron_app.models import Attempt, Run, RunOutput, Schedule
 from distcron_app.scheduler.runs.assignments import build_assignment
-from distcron_app.scheduler.runs.progress_buffer import ProgressBuffer
+from distcron_app.scheduler.runs.outcome_writer import ProgressBuffer
 from distcron_app.scheduler.workers.events import Checkpointed, Printed, Progressed
 from tests.clock import ManualClock
 from tests.factories import make_node, make_schedule

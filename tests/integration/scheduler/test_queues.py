@@ -162,7 +162,7 @@ class TestQueuePolling:
         monkeypatch.setattr(loop.scheduler._claimers[0].dispatcher, "claim_queued", slowly)
         for run_id in loop.accept(0, 0, 0, 0):
             loop.end(run_id, seconds=0.0001)
-        loop.scheduler._supervisor.prefetch.record_poll(is_busy=True)
+        loop.scheduler._supervisor.slots.prefetch.record_poll(is_busy=True)
         assert loop.scheduler._supervisor.slots.has_short_jobs
         return loop, polls
 
@@ -275,7 +275,7 @@ class TestStarting:
         loop = Loop(1)
         _long, claimed, started = loop.accept(0, 0, 0)
         assert not loop.scheduler._supervisor.slots.is_blocked
-        loop.scheduler._supervisor.prefetch._ended_at -= 60
+        loop.scheduler._supervisor.slots.prefetch._ended_at -= 60
         assert loop.scheduler._supervisor.slots.is_blocked
         loop.scheduler._supervisor.requeue_waiting()
         waiting = Run.objects.filter(pk__in=[claimed, started])

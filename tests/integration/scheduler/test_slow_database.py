@@ -7,7 +7,7 @@ from distcron_app.database.instants import database_now
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Run, Schedule
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
-from distcron_app.scheduler.runs.isolation import IsolationPolicy
+from distcron_app.scheduler.runs.supervisor import IsolationPolicy
 from tests.clock import OffsetClock
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.lifecycle.fixtures import due_schedule

@@ -7,15 +7,15 @@ from django.utils import timezone
 
 from distcron_app import lifecycle, schedules
 from distcron_app.clock import Clock
-from distcron_app.jobs.workloads import SCHEDULES
+from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.lifecycle.repairs import unknown_jobs
 from distcron_app.models import Run, Schedule
 from distcron_app.queries.monitoring import queue_lines
 from distcron_app.queries.monitoring.queue_lines import LONG_LINE
 from distcron_app.scheduler.due import queue, reader
-from distcron_app.scheduler.due.lanes import TASK_LANE, Lane
+from distcron_app.scheduler.due.lanes import Lane
 from distcron_app.scheduler.due.queue import QueueReader
-from distcron_app.scheduler.due.reader import DueReader, TaskReader
+from distcron_app.scheduler.due.reader import DueReader
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests import sample_tasks as tasks
 from tests.clock import OffsetClock
@@ -42,7 +42,7 @@ def test_each_lane_reads_only_its_own_runs(no_search, count):
     schedules.run_now(make_schedule().key)
 
     assert triggers(DueReader(CONFIG, Clock(), lane=Lane(workload=SCHEDULES))) == ["manual"]
-    assert set(triggers(TaskReader(CONFIG, Clock(), lane=TASK_LANE))) == {"task"}
+    assert set(triggers(DueReader(CONFIG, Clock(), lane=Lane(workload=TASKS)))) == {"task"}
 
 
 @pytest.mark.every_database
@@ -51,7 +51,7 @@ def test_deferred_tasks_hide_no_due_one(no_search, priority):
     later = tasks.add.using(run_after=timezone.now() + timedelta(days=1))
     for number in range(5 * LONG_LINE):
         later.enqueue(number)
-    due = TaskReader(CONFIG, Clock(), lane=TASK_LANE)
+    due = DueReader(CONFIG, Clock(), lane=Lane(workload=TASKS))
     assert triggers(due) == []
 
     tasks.add.using(priority=priority).enqueue(1)
@@ -68,10 +68,10 @@ def test_paused_backlog_is_not_searched_but_a_retry_in_it_starts(monkeypatch):
     for module, name in ((queue, "behind_head"), (reader, "first_queued")):
         monkeypatch.setattr(module, name, lambda *_: pytest.fail("read the whole backlog"))
 
-    due = TaskReader(CONFIG, Clock(), lane=TASK_LANE)
+    due = DueReader(CONFIG, Clock(), lane=Lane(workload=TASKS))
     assert (triggers(due), due.may_have_work(without=())) == ([], True)
     queue_retry(last.pk)
-    assert triggers(TaskReader(CONFIG, Clock(), lane=TASK_LANE)) == ["task"]
+    assert triggers(DueReader(CONFIG, Clock(), lane=Lane(workload=TASKS))) == ["task"]
 
 
 def test_each_task_may_have_a_long_line(monkeypatch):
@@ -80,7 +80,7 @@ def test_each_task_may_have_a_long_line(monkeypatch):
     for number in range(queue_lines.SAMPLE_SIZE):
         tasks.add.enqueue(number)
         tasks.echo.enqueue(number)
-    rows = TaskReader(CONFIG, Clock(), lane=TASK_LANE).queued(8, 0, without=())
+    rows = DueReader(CONFIG, Clock(), lane=Lane(workload=TASKS)).queued(8, 0, without=())
     assert [row.pk for row in rows[:8]] == sorted(Run.objects.values_list("pk", flat=True))[:8]
 
 

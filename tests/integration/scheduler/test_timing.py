@@ -48,7 +48,7 @@ class TestStartJitter:
     def test_no_node_holds_the_lock_while_a_jittered_run_waits(self, member: Member) -> None:
         due_schedule(ago=1, interval_seconds=3600, spread_seconds=3000)
         member.tick()
-        assert member.leases.schedules() == {}
+        assert member.leases.schedules() == set()
 
     def test_all_nodes_agree_about_the_delay(self) -> None:
         schedule = make_schedule(spread_seconds=600, spread_by="random")

@@ -30,8 +30,7 @@ from distcron_app.models import ChainLink, Run, RunOutput
 from distcron_app.scheduler import transactional
 from distcron_app.scheduler.logging.console import TextConsole
 from distcron_app.scheduler.runs.active_runs import ActiveRuns
-from distcron_app.scheduler.runs.outcome_writer import OutcomeWriter
-from distcron_app.scheduler.runs.progress_buffer import ProgressBuffer
+from distcron_app.scheduler.runs.outcome_writer import OutcomeWriter, ProgressBuffer
 from distcron_app.scheduler.transactional import run_in_transaction
 from tests.factories import make_node, make_run, make_schedule
 from tests.services import HOST, free_port, wait_for

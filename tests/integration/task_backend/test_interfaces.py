@@ -274,7 +274,7 @@ def test_a_task_in_the_code_cannot_be_deleted(site):
 
 @pytest.mark.parametrize("interface", DELETIONS)
 def test_a_task_that_has_left_the_code_can_be_deleted(site, interface):
-    registry.remove_task_jobs()
+    registry.remove(TASKS.jobs)
     assert "Delete…" in site.page("schedule", site.task.pk)
     DELETIONS[interface](site)
     assert not Schedule.objects.filter(key=KEY).exists()

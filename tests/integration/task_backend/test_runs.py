@@ -228,7 +228,7 @@ def test_task_that_has_left_the_code_waits_and_alerts(use_tasks, scan, frozen_cl
     use_tasks({"*": {"concurrency_key": "ledger"}})
     result = tasks.add.enqueue(1)
     Run.objects.update(attempt=attempt)
-    registry.remove_task_jobs()
+    registry.remove(TASKS.jobs)
     frozen_clock.advance(3600)
     make_node(jobs=registry.names())
 

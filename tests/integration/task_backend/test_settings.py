@@ -54,7 +54,7 @@ def define(monkeypatch):
 
 def test_without_the_setting_no_task_is_registered(settings):
     settings.TASKS = {"default": {"BACKEND": f"{tasks.PACKAGE}.backends.dummy.DummyBackend"}}
-    assert registry.task_jobs() == []
+    assert TASKS.jobs == []
 
 
 def test_read_only_setting_loads_the_tasks(settings, monkeypatch):

@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import re
+import signal
 import threading
 from datetime import timedelta
+from unittest.mock import Mock
 
 import pytest
 
@@ -14,7 +16,7 @@ from distcron_app import job
 from distcron_app.errors import RunStopped, RunTimedOut
 from distcron_app.jobs.execution.runner import Outcome, execute
 from distcron_app.lifecycle import ClaimedRun, ScheduleSnapshot
-from distcron_app.scheduler.workers.node_side.timeouts import Deadlines
+from distcron_app.scheduler.workers.node_side.timeouts import TimeoutEnforcer
 from tests.clock import ManualClock
 from tests.unit.jobs.assignments import assignment
 from tests.unit.jobs.contexts import make_context
@@ -29,26 +31,26 @@ TOO_LONG = "it exceeded its timeout of 3 s"
 
 
 def test_steps_are_due_once_and_in_order() -> None:
-    deadlines = Deadlines()
-    deadlines.put(1, "kill", 30.0)
-    deadlines.put(2, "limit", 10.0)
-    deadlines.put(1, "terminate", 20.0)
-    assert deadlines.seconds_left(5.0) == 5.0
-    assert deadlines.take(9.9) == []
-    assert deadlines.take(20.0) == [(2, "limit"), (1, "terminate")]
-    assert deadlines.seconds_left(35.0) == 0.0
-    assert deadlines.take(35.0) == [(1, "kill")]
-    assert deadlines.seconds_left(35.0) == float("inf")
-
-
-def test_rescheduling_moves_a_step_and_finished_runs_have_none() -> None:
-    deadlines = Deadlines()
-    deadlines.put(1, "limit", 10.0)
-    deadlines.put(1, "limit", 12.0)
-    deadlines.put(2, "limit", 11.0)
-    deadlines.drop(2)
-    assert deadlines.take(11.0) == []
-    assert deadlines.take(12.0) == [(1, "limit")]
+    clock, sent = ManualClock(), []
+    enforcer = TimeoutEnforcer(
+        clock,
+        find_worker=lambda run_id: Mock(pid=run_id, stop=None),
+        send_signal=lambda *signalled: sent.append(signalled),
+    )
+    enforcer.plan(1, "kill", 30.0)
+    enforcer.plan(1, "terminate", 5.0)
+    enforcer.plan(1, "terminate", 20.0)
+    enforcer.plan(2, "terminate", 10.0)
+    enforcer.plan(3, "kill", 1.0)
+    enforcer.clear(3)
+    assert enforcer.wait_seconds == pytest.approx(10.0)
+    clock.seconds += 25
+    enforcer.enforce()
+    assert sent == [(2, signal.SIGTERM), (1, signal.SIGTERM)]
+    clock.seconds += 10
+    enforcer.enforce()
+    assert sent[2:] == [(1, signal.SIGKILL)]
+    assert enforcer.wait_seconds == float("inf")
 
 
 # --- attempt timeout -------------------------------------------------------------------

@@ -12,7 +12,6 @@ def refund(card: str) -> None:
 
 
 class Task:
-    __module__ = "django.tasks.base"
     func = staticmethod(refund)
     takes_context = False
 
@@ -22,6 +21,7 @@ class Task:
 )
 def test_a_restricted_task_gets_no_unrestricted_name(monkeypatch, options, count):
     monkeypatch.setattr(registry, "_jobs", {})
+    monkeypatch.setattr(django_tasks, "task_classes", lambda: (Task,))
     monkeypatch.setattr(django_tasks, "find_tasks", lambda _patterns: [Task()])
     job(name="shop.urgent_refund", **options)(Task())  # a copy, as from Task.using()
     registry.register_django_tasks()

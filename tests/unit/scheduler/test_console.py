@@ -19,8 +19,7 @@ from distcron_app.management.node.assembly import create_console
 from distcron_app.management.node.node_options import NodeOptions
 from distcron_app.scheduler.logging import event_text
 from distcron_app.scheduler.logging.console import JsonConsole, TextConsole
-from distcron_app.scheduler.logging.event_fields import skip_fields
-from distcron_app.scheduler.logging.event_text import EventFormatter
+from distcron_app.scheduler.logging.event_text import EventFormatter, skip_fields
 from tests.messages import assert_mentions
 
 NOON = datetime(2026, 1, 5, 12, tzinfo=UTC)

@@ -14,7 +14,7 @@ from logging.handlers import (
 
 import pytest
 
-from distcron_app.scheduler.logging.log_files import follow_rotations
+from distcron_app.scheduler.logging.log_records import follow_rotations
 
 FULL = "x" * 100
 

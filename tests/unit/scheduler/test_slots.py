@@ -6,7 +6,7 @@ import pytest
 
 from distcron_app.clock import Clock
 from distcron_app.conf import Config
-from distcron_app.scheduler.claiming.slots import PrefetchEstimator, Slots
+from distcron_app.scheduler.claiming.slots import Slots
 from tests.clock import OffsetClock
 
 CONFIG = Config(processes=2, threads=5)
@@ -26,7 +26,7 @@ class Pool:
 @pytest.mark.parametrize("job_seconds", [0.0001, 60])
 @pytest.mark.parametrize(("taken", "waiting", "started"), [(10, 100, 0), (3, 100, 7), (3, 2, 2)])
 def test_only_runs_with_a_free_slot_are_started(job_seconds, taken, waiting, started):
-    slots = Slots(CONFIG, Pool(taken), PrefetchEstimator(Clock(), CONFIG))
+    slots = Slots(CONFIG, Pool(taken), Clock())
     slots.record_run(job_seconds)
     schedule = SimpleNamespace(priority=0)
     slots.add([SimpleNamespace(run_id=number, schedule=schedule) for number in range(waiting)])
@@ -35,7 +35,7 @@ def test_only_runs_with_a_free_slot_are_started(job_seconds, taken, waiting, sta
 
 def test_a_node_whose_slots_hang_after_short_jobs_claims_nothing():
     clock = OffsetClock()
-    slots = Slots(CONFIG, Pool(CONFIG.slots), PrefetchEstimator(clock, CONFIG))
+    slots = Slots(CONFIG, Pool(CONFIG.slots), clock)
     slots.record_run(0.001)
     assert slots.capacity()[0] > 0
     clock.ahead += 3

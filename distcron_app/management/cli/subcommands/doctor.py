@@ -80,8 +80,21 @@ def add_arguments(parser: CommandParser) -> None:
 
 def handle(console: Console, options: dict[str, Any]) -> None:
     start_method = _check_start_method()
-    not_ready = _wait(console, options["wait"]) if options["wait"] else []
-    progress = _Progress(console)
+    not_ready = []
+    # call_command(wait=True) passes True instead of a number.
+    if limit := _WAIT_SECONDS if options["wait"] is True else options["wait"]:
+        text = _("Waiting up to %g s for the nodes.") % limit
+        not_ready = wait_for_nodes(limit, Clock(), lambda: console.info(text))
+    shown = ""
+
+    def progress(subject: str, fraction: float) -> None:
+        nonlocal shown
+        params = {"subject": subject, "percent": int(min(fraction, 1.0) * 100)}
+        line = _("measuring %(subject)s: %(percent)d %%") % params
+        if line != shown and console.err.is_tty and not console.options.is_quiet:
+            shown = line
+            console.err.overwrite(line)
+
     try:
         findings = diagnose(
             latency_seconds=options["redis_latency"],
@@ -93,25 +106,32 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         text = _("--supervisor-conf cannot be read: %s") % (error.strerror or error)
         raise Exit(USAGE, text) from error
     finally:
-        progress.clear()
+        if shown:
+            console.err.overwrite()
     findings += start_method + not_ready
     counts = {level: sum(each.level == level for each in findings) for level in _LEVEL_STYLES}
     has_warnings = any(each.level == WARNING and not each.is_advice for each in findings)
     healthy = not counts[PROBLEM] and not (options["strict"] and has_warnings)
     if console.options.as_json:
-        _show_json(console, findings, counts, healthy=healthy)
+        console.json(
+            "doctor",
+            at=iso(utc_now()),
+            distcron=distcron_app.__version__,
+            healthy=healthy,
+            problems=counts[PROBLEM],
+            warnings=counts[WARNING],
+            findings=[serialize_finding(finding) for finding in findings],
+        )
     elif options["fix_hints"]:
         console.details(list(_fixes(findings)))
     else:
         _show_table(console, findings)
-    _summarize(console, findings, counts, healthy=healthy)
-
-
-def _wait(console: Console, limit: float) -> list[Finding]:
-    # call_command(wait=True) passes True instead of a number.
-    limit = _WAIT_SECONDS if limit is True else limit
-    text = _("Waiting up to %g s for the nodes.") % limit
-    return wait_for_nodes(limit, Clock(), lambda: console.info(text))
+    problems = ngettext("%d problem", "%d problems", counts[PROBLEM]) % counts[PROBLEM]
+    warnings = ngettext("%d warning", "%d warnings", counts[WARNING]) % counts[WARNING]
+    if not healthy:
+        is_outage = any(finding.is_outage for finding in findings)
+        raise Exit(DEPENDENCY_DOWN if is_outage else FAILED, f"{problems}, {warnings}")
+    console.info(f"{problems}, {warnings}")
 
 
 def _check_start_method() -> list[Finding]:
@@ -134,33 +154,6 @@ def _check_start_method() -> list[Finding]:
     method = get_config().worker_start_method
     hazards, cpu_seconds = find_hazards(method), used.user + used.system
     return [evaluate_start_method(method, hazards, load_seconds=cpu_seconds, megabytes=megabytes)]
-
-
-def _summarize(
-    console: Console, findings: Sequence[Finding], counts: dict[str, int], *, healthy: bool
-) -> None:
-    problems = ngettext("%d problem", "%d problems", counts[PROBLEM]) % counts[PROBLEM]
-    warnings = ngettext("%d warning", "%d warnings", counts[WARNING]) % counts[WARNING]
-    text = f"{problems}, {warnings}"
-    if healthy:
-        console.info(text)
-        return
-    is_outage = any(finding.is_outage for finding in findings)
-    raise Exit(DEPENDENCY_DOWN if is_outage else FAILED, text)
-
-
-def _show_json(
-    console: Console, findings: Sequence[Finding], counts: dict[str, int], *, healthy: bool
-) -> None:
-    console.json(
-        "doctor",
-        at=iso(utc_now()),
-        distcron=distcron_app.__version__,
-        healthy=healthy,
-        problems=counts[PROBLEM],
-        warnings=counts[WARNING],
-        findings=[serialize_finding(finding) for finding in findings],
-    )
 
 
 def _fixes(findings: Sequence[Finding]) -> Iterator[tuple[str, str]]:
@@ -196,25 +189,3 @@ def _paragraphs(console: Console, finding: Finding, indent: int) -> Iterator[str
             yield from wrap(shown, max(_MIN_WIDTH, console.out.columns - indent))
         else:
             yield shown
-
-
-class _Progress:
-    """One-line progress display for latency sampling."""
-
-    def __init__(self, console: Console) -> None:
-        self._console = console
-        self._percent = -1
-
-    def __call__(self, subject: str, fraction: float) -> None:
-        percent = int(min(fraction, 1.0) * 100)
-        err = self._console.err
-        if percent == self._percent or not err.is_tty or self._console.options.is_quiet:
-            return
-        self._percent = percent
-        params = {"subject": subject, "percent": percent}
-        text = _("measuring %(subject)s: %(percent)d %%") % params
-        err.overwrite(text)
-
-    def clear(self) -> None:
-        if self._percent >= 0:
-            self._console.err.overwrite()

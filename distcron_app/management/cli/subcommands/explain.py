@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from datetime import datetime
 from typing import Any
 
@@ -11,11 +12,10 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.clock import EPOCH
 from distcron_app.database.instants import database_now
-from distcron_app.management.cli.exits import USAGE, Exit
+from distcron_app.management.cli.exits import usage_errors
 from distcron_app.management.cli.lookup import find_schedule
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.console import Console
-from distcron_app.models import Schedule
 from distcron_app.parsing.instants import read_datetime, read_relative
 from distcron_app.queries.json_schema import (
     DATETIME,
@@ -69,10 +69,10 @@ def add_arguments(parser: CommandParser) -> None:
 def handle(console: Console, options: dict[str, Any]) -> None:
     schedule = find_schedule(options["key"])
     now = database_now()
-    given = options["at"]
-    at = (
-        _parse_at(given, schedule.timezone, now) if given else _latest_scheduled_time(schedule, now)
-    )
+    if given := options["at"]:
+        at = _parse_at(given, schedule.timezone, now)
+    else:
+        at = latest(schedule.timetable(), after=EPOCH, until=now) or now
     explanation = explain_time(schedule, at, now=now)
     if console.options.as_json:
         console.json(
@@ -85,34 +85,21 @@ def handle(console: Console, options: dict[str, Any]) -> None:
             run=explanation.run and explanation.run.pk,
             state=explanation.run and explanation.run.state,
             reason=explanation.run and explanation.run.reason,
-            facts={fact.code: _json_value(fact) for fact in explanation.facts},
+            facts={fact.code: _value(fact, iso) for fact in explanation.facts},
         )
         return
     zone = console.options.zone or schedule.timezone
     console.line(f"{times.format_datetime(explanation.at, zone)}  {explanation.sentence}", "bold")
     for fact in explanation.facts:
-        console.line(f"  {fact.label}: {_display_value(fact, zone)}")
+        console.line(f"  {fact.label}: {_value(fact, lambda at: times.format_datetime(at, zone))}")
+
+
+def _value(fact: Detail, format_time: Callable[[datetime], str | None]) -> str | int | None:
+    return format_time(fact.value) if isinstance(fact.value, datetime) else fact.value
 
 
 def _parse_at(text: str, zone_name: str, now: datetime) -> datetime:
     """Parse ``--at``. A time of day means its latest occurrence in the schedule's time zone."""
-    try:
+    with usage_errors("--at"):
         recent = read_relative(text, times.zone_for_times(zone_name), now=now, direction=-1)
         return recent or read_datetime(text)
-    except ValueError as error:
-        raise Exit(USAGE, f"--at {error}") from None
-
-
-def _latest_scheduled_time(schedule: Schedule, now: datetime) -> datetime:
-    """Return the latest scheduled time, or ``now`` if there has been none."""
-    return latest(schedule.timetable(), after=EPOCH, until=now) or now
-
-
-def _json_value(fact: Detail) -> str | int | None:
-    return iso(fact.value) if isinstance(fact.value, datetime) else fact.value
-
-
-def _display_value(fact: Detail, zone: str) -> str:
-    if isinstance(fact.value, datetime):
-        return times.format_datetime(fact.value, zone)
-    return str(fact.value)

@@ -58,17 +58,26 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     result = forecast.build_forecast(database_now(), options["hours"])
     zone = console.zone
     warn_of_standstill(console)
+    hours, busiest = result.by_hour(find_zone(zone)), result.busiest(_BUSIEST)
     if console.options.as_json:
-        console.json("forecast", **_serialize(result, zone, options["hours"]))
+        console.json(
+            "forecast",
+            start=iso(result.start),
+            hours=options["hours"],
+            schedules=result.schedules,
+            total=result.total,
+            by_hour=[{"at": iso(at), "count": count} for at, count in hours],
+            busiest=[{"at": iso(at), "count": count} for at, count in busiest],
+            minutes=list(result.counts),
+        )
         return
-    hours = result.by_hour(find_zone(zone))
     peak = max(count for _at, count in hours)
     rows: list[list[Cell | str]] = [
         [times.format_datetime(at, zone), str(count), Cell(_bar(count, peak), "cyan")]
         for at, count in hours
     ]
     console.table(_COLUMNS, rows)
-    if busiest := result.busiest(_BUSIEST):
+    if busiest:
         console.line(_("Busiest minutes:"), "bold")
         console.table(
             _COLUMNS,
@@ -91,17 +100,3 @@ def _total(result: forecast.Forecast, hours: int) -> str:
         result.schedules,
     )
     return message % params
-
-
-def _serialize(result: forecast.Forecast, zone: str, hours: int) -> dict[str, Any]:
-    return {
-        "start": iso(result.start),
-        "hours": hours,
-        "schedules": result.schedules,
-        "total": result.total,
-        "by_hour": [
-            {"at": iso(at), "count": count} for at, count in result.by_hour(find_zone(zone))
-        ],
-        "busiest": [{"at": iso(at), "count": count} for at, count in result.busiest(_BUSIEST)],
-        "minutes": list(result.counts),
-    }

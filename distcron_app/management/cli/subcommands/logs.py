@@ -63,7 +63,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         )
     elif not follow:
         text = _selected_text(run, options["attempt"])
-        _print(console, _readable(_with_final_newline(text)))
+        _print(console, _readable(text and text.removesuffix("\n") + "\n"))
         if not text:
             params = {"run": run.pk, "state": run.get_state_display()}
             console.info(_("run %(run)d (%(state)s) has no output") % params)
@@ -127,10 +127,6 @@ def _readable(text: str) -> str:
 def _print(console: Console, text: str) -> None:
     console.out.write(text, end="")
     console.out.flush()
-
-
-def _with_final_newline(text: str) -> str:
-    return text if not text or text.endswith("\n") else f"{text}\n"
 
 
 def _load_run(run_id: int) -> Run:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Sequence
 from typing import Any
 
@@ -55,17 +54,13 @@ _POLL_SECONDS = 0.5
 _NAMED_RUNS = 5
 
 
-@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class WaitResult:
-    """The state at the end of a wait. ``runs`` has the ID and the job of each active run."""
+def _wait_until_idle(
+    console: Console, timeout_seconds: float | None
+) -> tuple[dict[str, Any], Exit | None]:
+    """Block until no run is active or can start, the mode ends, or the timeout passes.
 
-    is_on: bool
-    is_idle: bool
-    runs: Sequence[tuple[int, str]]
-
-
-def _wait_until_idle(console: Console, timeout_seconds: float | None) -> WaitResult:
-    """Block until no run is active or can start, the mode ends, or the timeout passes."""
+    Return the JSON fields of the state at that point, and the error to raise unless it is idle.
+    """
     # Only nodes that are active now need time to notice. A node that starts or wakes later reads
     # the mode before its first claim.
     may_claim = Node.objects.scheduling().filter(state=Node.State.ACTIVE).exists()
@@ -83,7 +78,15 @@ def _wait_until_idle(console: Console, timeout_seconds: float | None) -> WaitRes
             shown = runs
             console.info(_("Waiting for these runs: %s") % _name_runs(runs))
     _warn_of_dead_nodes(console)
-    return WaitResult(is_on=is_on, is_idle=is_idle, runs=runs)
+    state = {"on": is_on, "active_runs": [run_id for run_id, _job in runs]}
+    if not is_on:
+        message = _("maintenance mode ended during the wait, so runs can start again.")
+        return state, Exit(FAILED, message)
+    if runs:
+        message = _("timed out waiting for %s. Maintenance mode is still on.")
+        return state, Exit(TIMED_OUT, message % _name_runs(runs))
+    message = _("timed out before all nodes could notice maintenance mode. It is still on.")
+    return state, None if is_idle else Exit(TIMED_OUT, message)
 
 
 def _name_runs(runs: Sequence[tuple[int, str]]) -> str:
@@ -161,35 +164,20 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     elif not console.options.as_json:
         console.info((_dry_run_message if dry_run else _message)(maintenance, zone_name))
     is_waiting = options["wait"] and not dry_run
-    waited = _wait_until_idle(console, options["timeout"]) if is_waiting else None
+    waited, error = _wait_until_idle(console, options["timeout"]) if is_waiting else ({}, None)
     if console.options.as_json:
-        data = _serialize(maintenance) | {"changed": changed is not None}
-        if waited:
-            data.update(on=waited.is_on, active_runs=[run_id for run_id, _job in waited.runs])
-        console.json("maintenance", dry_run=dry_run, **data)
-    if waited:
-        _require_idle(waited)
+        data = {
+            "on": maintenance is not None and maintenance.is_on,
+            "reason": maintenance.reason if maintenance else "",
+            "by": maintenance.by if maintenance else "",
+            "until": iso(maintenance.until) if maintenance else None,
+            "changed": changed is not None,
+        }
+        console.json("maintenance", dry_run=dry_run, **data | waited)
+    if error:
+        raise error
+    if is_waiting:
         console.info(_("No job is running."))
-
-
-def _require_idle(waited: WaitResult) -> None:
-    if not waited.is_on:
-        raise Exit(FAILED, _("maintenance mode ended during the wait, so runs can start again."))
-    if waited.runs:
-        message = _("timed out waiting for %s. Maintenance mode is still on.")
-        raise Exit(TIMED_OUT, message % _name_runs(waited.runs))
-    if not waited.is_idle:
-        message = _("timed out before all nodes could notice maintenance mode. It is still on.")
-        raise Exit(TIMED_OUT, message)
-
-
-def _serialize(maintenance: Maintenance | None) -> dict[str, Any]:
-    return {
-        "on": maintenance is not None and maintenance.is_on,
-        "reason": maintenance.reason if maintenance else "",
-        "by": maintenance.by if maintenance else "",
-        "until": iso(maintenance.until) if maintenance else None,
-    }
 
 
 def _describe_other(maintenance: Maintenance, zone_name: str) -> str:

@@ -102,41 +102,51 @@ def add_arguments(parser: CommandParser) -> None:
 
 def handle(console: Console, options: dict[str, Any]) -> None:
     now = Clock().now()
-    preview = _preview(options, now)
-    scheduled = _scheduled_times(preview.schedule, options["start"], now)
-    upcoming = list(upcoming_runs(preview.schedule, itertools.islice(scheduled, options["count"])))
-    if preview.is_stored:
+    schedule, rule, marks = _preview(options, now)
+    is_stored = schedule.pk is not None
+    scheduled = _scheduled_times(schedule, options["start"], now)
+    upcoming = list(upcoming_runs(schedule, itertools.islice(scheduled, options["count"])))
+    if is_stored:
         warn_of_standstill(console)
     if console.options.as_json:
-        tz = times.zone_for_times(console.options.zone or preview.schedule.timezone)
-        data = [serialize_occurrence(preview.schedule, occurrence, tz) for occurrence in upcoming]
-        console.json("next", **_serialize_preview(preview), occurrences=data)
+        tz = times.zone_for_times(console.options.zone or schedule.timezone)
+        data = [serialize_occurrence(schedule, occurrence, tz) for occurrence in upcoming]
+        console.json(
+            "next",
+            key=schedule.key if is_stored else None,
+            rule=rule,
+            timezone=schedule.timezone,
+            words=schedule.in_words(),
+            state=schedule.state if is_stored else None,
+            spread_seconds=schedule.spread_seconds,
+            runs_planned=schedule.runs_planned,
+            max_runs=schedule.max_runs,
+            marks=[dataclasses.asdict(warning) for warning in marks],
+            occurrences=data,
+        )
         return
     if console.options.has_header:
-        console.line(describe_timing(preview.schedule), "bold")
-    _show_table(console, preview.schedule, upcoming, now)
-    for line in _notes(preview):
+        console.line(describe_timing(schedule), "bold")
+    _show_table(console, schedule, upcoming, now)
+    for line in _notes(schedule, marks):
         console.line(line, "yellow")
-    if preview.is_stored and (note := preview.schedule.environment_note()):
+    if is_stored and (note := schedule.environment_note()):
         console.line(note, "yellow")
-    _print_state(console, preview.schedule, is_empty=not upcoming)
+    _print_state(console, schedule, is_empty=not upcoming)
 
 
-@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class _Preview:
-    """A stored schedule, or an unsaved one built from cron expressions."""
-
-    schedule: Schedule
-    rule: str
-    is_stored: bool
-    marks: Sequence[TimetableWarning]
-
-
-def _preview(options: dict[str, Any], now: datetime) -> _Preview:
+def _preview(
+    options: dict[str, Any], now: datetime
+) -> tuple[Schedule, str, Sequence[TimetableWarning]]:
+    """Return the stored schedule or an unsaved one, with its rule and its warnings."""
     expressions, gap, fold = options["rules"], options["gap"], options["fold"]
     if len(expressions) > 1 or not _KEY.fullmatch(expressions[0]):
         timezone = options["timezone"] or options["tz"] or settings.TIME_ZONE
-        return _preview_expressions(expressions, timezone, gap or "shift", fold or "first", now)
+        gap, fold = gap or "shift", fold or "first"
+        text = "\n".join(validate_cron_lines(expressions, timezone, gap, fold))
+        schedule = Schedule(cron=text, timezone=timezone, gap=gap, fold=fold)
+        marks = [*spelling_warnings(text), *timetable_warnings(schedule.timetable(), after=now)]
+        return schedule, text, marks
     if options["timezone"]:
         message = _("schedule %r: has its own time zone. Use --tz to show times in another.")
         raise Exit(USAGE, message % expressions[0])
@@ -146,21 +156,7 @@ def _preview(options: dict[str, Any], now: datetime) -> _Preview:
     schedule = find_schedule(expressions[0])
     load_parents([schedule])
     newest = run_page(runs_matching(schedule_id=schedule.pk))
-    return _Preview(
-        schedule=schedule,
-        rule=rule_text(schedule),
-        is_stored=True,
-        marks=schedule_warnings(schedule, now, newest.rows),
-    )
-
-
-def _preview_expressions(
-    expressions: Sequence[str], timezone: str, gap: str, fold: str, now: datetime
-) -> _Preview:
-    text = "\n".join(validate_cron_lines(expressions, timezone, gap, fold))
-    schedule = Schedule(cron=text, timezone=timezone, gap=gap, fold=fold)
-    general = [*spelling_warnings(text), *timetable_warnings(schedule.timetable(), after=now)]
-    return _Preview(schedule=schedule, rule=text, is_stored=False, marks=general)
+    return schedule, rule_text(schedule), schedule_warnings(schedule, now, newest.rows)
 
 
 def _scheduled_times(schedule: Schedule, start: str | None, now: datetime) -> Iterable[datetime]:
@@ -211,16 +207,15 @@ def _note_cell(occurrence: UpcomingRun) -> Cell | str:
     return Cell(f"⚠ {note}", "yellow") if note else ""
 
 
-def _notes(preview: _Preview) -> Iterator[str]:
+def _notes(schedule: Schedule, marks: Sequence[TimetableWarning]) -> Iterator[str]:
     """Yield notes and warnings about the schedule as a whole."""
-    schedule = preview.schedule
     if schedule.spread_seconds:
         data = {"seconds": schedule.spread_seconds, "how": schedule.get_spread_by_display()}
         yield _("Start jitter: up to %(seconds)d s (%(how)s).") % data
     if schedule.max_runs is not None:
         data = {"done": schedule.runs_planned, "most": schedule.max_runs}
         yield _("Run limit: %(done)d of %(most)d used.") % data
-    for warning in preview.marks:
+    for warning in marks:
         yield f"⚠ {warning.text}"
 
 
@@ -231,18 +226,3 @@ def _print_state(console: Console, schedule: Schedule, *, is_empty: bool) -> Non
         console.info(_("No upcoming runs."))
     if schedule.state == Schedule.State.PAUSED:
         console.info(describe_pause(schedule), "yellow")
-
-
-def _serialize_preview(preview: _Preview) -> dict[str, Any]:
-    schedule = preview.schedule
-    return {
-        "key": schedule.key if preview.is_stored else None,
-        "rule": preview.rule,
-        "timezone": schedule.timezone,
-        "words": schedule.in_words(),
-        "state": schedule.state if preview.is_stored else None,
-        "spread_seconds": schedule.spread_seconds,
-        "runs_planned": schedule.runs_planned,
-        "max_runs": schedule.max_runs,
-        "marks": [dataclasses.asdict(warning) for warning in preview.marks],
-    }

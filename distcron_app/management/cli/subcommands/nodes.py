@@ -80,19 +80,16 @@ def _show(console: Console, options: dict[str, Any]) -> None:
         console.json("nodes", nodes=data, **NODE_WARNINGS.serialize(members))
     elif listed:
         zone_data = node_warnings.warning_texts(members, node_warnings.ZONE_DATA)
-        console.table(
-            _columns(differ=bool(zone_data)),
-            [
-                _row(
-                    node,
-                    now,
-                    console.options.zone,
-                    tasks[node.pk],
-                    is_paused=node.pk in members.paused,
-                )
-                for node in listed
-            ],
-        )
+        # Show the tzdata version if it differs between nodes.
+        columns = [
+            dataclasses.replace(each, wide_only=not zone_data) if each.title is _ZONE_DATA else each
+            for each in _COLUMNS
+        ]
+        zone, paused = console.options.zone, members.paused
+        rows = [
+            _row(node, now, zone, tasks[node.pk], is_paused=node.pk in paused) for node in listed
+        ]
+        console.table(columns, rows)
         for node in members.live:
             if runs := finishing_runs(node):
                 message = _("Retired node %(node)s is finishing: %(runs)s")
@@ -104,16 +101,6 @@ def _show(console: Console, options: dict[str, Any]) -> None:
         if not members.waiting:
             raise Exit(FAILED, _("no node is alive. Start one: python manage.py runscheduler"))
         console.info(_("waiting for the next trigger"))
-
-
-def _columns(*, differ: bool) -> list[Column]:
-    """Return the columns, including the tzdata version if it differs between nodes."""
-    return [
-        dataclasses.replace(column, wide_only=False)
-        if differ and column.title is _ZONE_DATA
-        else column
-        for column in _COLUMNS
-    ]
 
 
 def _row(

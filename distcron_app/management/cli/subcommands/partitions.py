@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+import functools
+from collections.abc import Callable, Sequence
 from datetime import datetime
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal
 
 from django.core.management.base import CommandParser
 from django.utils.translation import gettext as _
@@ -12,6 +13,7 @@ from django.utils.translation import gettext_lazy, ngettext
 
 from distcron_app import lifecycle
 from distcron_app.lifecycle import PARTITIONS_AHEAD, PERIODS, Partition
+from distcron_app.lifecycle.history import partition_pruning
 from distcron_app.management.cli.arguments import add_actions, add_change_flags, integer_between
 from distcron_app.management.cli.exits import INTERRUPTED, Exit
 from distcron_app.management.cli.lookup import actor_kwargs, authorize
@@ -89,8 +91,23 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def handle(console: Console, options: dict[str, Any]) -> None:
-    changes = {"enable": _enable, "extend": _extend, "prune": _prune, "disable": _disable}
-    changes.get(options["action"], _list)(console, options)
+    action = options["action"]
+    if action == "enable":
+        change = functools.partial(lifecycle.partition_runs, options["by"], say=console.info)
+        planned = change(dry_run=True)
+        question = _("Partition runs from %s onwards?") % _day(planned[0].start)
+        _change(console, options, "made", planned, change, question)
+    elif action == "extend":
+        change = functools.partial(lifecycle.extend_partitions, options["ahead"], options["by"])
+        _change(console, options, "made", change(dry_run=True), change)
+    elif action == "disable":
+        planned = lifecycle.join_partitions(dry_run=True)
+        question = _("Copy all runs into one table? All nodes are blocked until this finishes.")
+        _change(console, options, "joined", planned, lifecycle.join_partitions, question)
+    elif action == "prune":
+        _prune(console, options)
+    else:
+        _list(console, options)
 
 
 def _list(console: Console, options: dict[str, Any]) -> None:
@@ -104,33 +121,8 @@ def _list(console: Console, options: dict[str, Any]) -> None:
         _table(console, partitions)
 
 
-def _enable(console: Console, options: dict[str, Any]) -> None:
-    by = options["by"]
-    planned = lifecycle.partition_runs(by, say=console.info, dry_run=True)
-    question = _("Partition runs from %s onwards?") % _day(planned[0].start)
-    _change(
-        console,
-        options,
-        _Change("made", planned, question),
-        lambda: lifecycle.partition_runs(by, say=console.info),
-    )
-
-
-def _extend(console: Console, options: dict[str, Any]) -> None:
-    ahead, by = options["ahead"], options["by"]
-    planned = lifecycle.extend_partitions(ahead, by, dry_run=True)
-    change = _Change("made", planned)
-    _change(console, options, change, lambda: lifecycle.extend_partitions(ahead, by))
-
-
-def _disable(console: Console, options: dict[str, Any]) -> None:
-    planned = lifecycle.join_partitions(dry_run=True)
-    question = _("Copy all runs into one table? All nodes are blocked until this finishes.")
-    _change(console, options, _Change("joined", planned, question), lifecycle.join_partitions)
-
-
 def _prune(console: Console, options: dict[str, Any]) -> None:
-    planned = lifecycle.expired_partitions()
+    planned = partition_pruning.expired_partitions()
     count = len(planned)
     question = ngettext("Drop %d partition?", "Drop %d partitions?", count) % count
     with defer_interrupt() as stopped:
@@ -142,45 +134,37 @@ def _prune(console: Console, options: dict[str, Any]) -> None:
             return not stopped.is_set()
 
         def operation() -> Sequence[Partition]:
-            dropped = lifecycle.drop_partitions(should_continue)
+            dropped = partition_pruning.drop_partitions(should_continue)
             if not stopped.is_set():
-                for name in _names(planned) - _names(dropped):
+                for name in {each.name for each in planned} - {each.name for each in dropped}:
                     message = _("%s: too many runs must be retained, so it is pruned row by row.")
                     console.info(message % name)
             return dropped
 
-        _change(console, options, _Change("dropped", planned, question), operation)
+        _change(console, options, "dropped", planned, operation, question)
     if stopped.is_set():
         message = _("interrupted; runs in detached partitions are hidden. To continue: %s")
         raise Exit(INTERRUPTED, message % current_command_line())
 
 
-class _Change(NamedTuple):
-    """A planned partition change. If ``question`` is set, the user has to confirm it."""
-
-    verb: Literal["made", "dropped", "joined"]
-    planned: Sequence[Partition]
-    question: str = ""
-
-
 def _change(
     console: Console,
     options: dict[str, Any],
-    change: _Change,
+    verb: Literal["made", "dropped", "joined"],
+    planned: Sequence[Partition],
     operation: Callable[[], Sequence[Partition]],
+    question: str = "",
 ) -> None:
     user = authorize(options, actions.CHANGE_PARTITIONS)
     dry_run = options["dry_run"]
-    changed = change.planned
+    changed = planned
     if not dry_run:
-        if change.planned and change.question:
-            console.confirm(change.question, confirmed=options["yes"])
-        changed = actions.CHANGE_PARTITIONS.perform(
-            change.verb, operation, **actor_kwargs(user, options)
-        )
+        if planned and question:
+            console.confirm(question, confirmed=options["yes"])
+        changed = actions.CHANGE_PARTITIONS.perform(verb, operation, **actor_kwargs(user, options))
     if console.options.as_json:
         rows = _PARTITION.serialize_all(changed)
-        console.json(f"partitions {options['action']}", dry_run=dry_run, **{change.verb: rows})
+        console.json(f"partitions {options['action']}", dry_run=dry_run, **{verb: rows})
         return
     if changed:
         _table(console, changed)
@@ -202,10 +186,6 @@ def _table(console: Console, partitions: Sequence[Partition]) -> None:
         for partition in partitions
     ]
     console.table(_COLUMNS, rows)
-
-
-def _names(partitions: Iterable[Partition]) -> set[str]:
-    return {partition.name for partition in partitions}
 
 
 def _day(at: datetime) -> str:

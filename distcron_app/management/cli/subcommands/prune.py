@@ -83,10 +83,16 @@ def add_arguments(parser: CommandParser) -> None:
 
 def handle(console: Console, options: dict[str, Any]) -> None:
     user = authorize(options, actions.PRUNE)
-    limits = _limits(options)
+    key = options["schedule"]
+    limits = lifecycle.PruneOptions(
+        schedule_id=None if key is None else find_schedule(key).pk,
+        keep_days=options["keep_days"],
+        keep_failed=options["keep_failed"],
+    )
+    runs = Run.objects.all() if key is None else Run.objects.filter(schedule=limits.schedule_id)
     prunable, protected = count_prunable_and_protected(limits)
     counts = _Counts(
-        runs=_total(limits),
+        runs=runs.count(),
         prunable=prunable,
         protected=protected,
         prunable_one_offs=expired_one_offs(limits.schedule_id).count(),
@@ -120,22 +126,6 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     if stopped.is_set():
         message = _("interrupted; the remaining runs were not deleted. To continue: %s")
         raise Exit(INTERRUPTED, message % current_command_line())
-
-
-def _limits(options: dict[str, Any]) -> lifecycle.PruneOptions:
-    key = options["schedule"]
-    return lifecycle.PruneOptions(
-        schedule_id=None if key is None else find_schedule(key).pk,
-        keep_days=options["keep_days"],
-        keep_failed=options["keep_failed"],
-    )
-
-
-def _total(limits: lifecycle.PruneOptions) -> int:
-    runs = Run.objects.order_by()
-    if limits.schedule_id is not None:
-        runs = runs.filter(schedule=limits.schedule_id)
-    return runs.count()
 
 
 def _show_result(console: Console, options: dict[str, Any], counts: _Counts) -> None:

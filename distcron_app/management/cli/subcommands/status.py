@@ -28,7 +28,7 @@ from distcron_app.management.cli.output.progress import watch
 from distcron_app.management.cli.standstill import warn_of_nodes
 from distcron_app.models import Incident, Node, Run, Schedule
 from distcron_app.queries.cluster import node_warnings
-from distcron_app.queries.cluster.nodes import Membership, read_membership
+from distcron_app.queries.cluster.nodes import read_membership
 from distcron_app.queries.cluster.versions import shorten_names
 from distcron_app.queries.json_schema import (
     BOOLEAN,
@@ -112,7 +112,8 @@ class _Status:
         started_at = clock.monotonic()
         self.now = database_now()
         self.database_ms = round((clock.monotonic() - started_at) * 1000, 1)
-        self.database = _database_label()
+        version = ".".join(map(str, connection.get_database_version()))
+        self.database = f"{connection.display_name} {version}"
         self.locks = get_backend().name
         nodes = [(node, computed_state(node, self.now)) for node in Node.objects.scheduling()]
         self.retired = sum(bool(node.retired_at) for node, state in nodes if state in ALIVE)
@@ -145,7 +146,7 @@ def _show(console: Console, *, scheduler_only: bool) -> None:
         console.json("status", **_serialize(status))
     else:
         columns = [Column(title=""), Column(title=""), Column(title="", flexible=True)]
-        console.table(columns, _rows(status), has_header=False)
+        console.table(columns, list(_rows(status)), has_header=False)
     warn_of_nodes(console, status.members)
     health = status.scheduler_health if scheduler_only else status.health
     if not health.is_healthy:
@@ -153,12 +154,7 @@ def _show(console: Console, *, scheduler_only: bool) -> None:
         raise Exit(code, _("unhealthy: %s") % "; ".join(health.problems))
 
 
-def _database_label() -> str:
-    version = ".".join(map(str, connection.get_database_version()))
-    return f"{connection.display_name} {version}"
-
-
-def _rows(status: _Status) -> list[list[Cell | str]]:
+def _rows(status: _Status) -> Iterator[list[Cell | str]]:
     ping_message = _("%(name)s, ping %(ms)s ms")
     locks = (
         _("%(name)s, unavailable: %(cause)s")
@@ -176,36 +172,25 @@ def _rows(status: _Status) -> list[list[Cell | str]]:
         if names := [node.name for node in status.members.without_locks]:
             locks = _("unavailable on these nodes: %s") % ", ".join(names)
     rare = (("stuck_locks", _("stuck locks")), ("undelivered", _("unreachable recipients")))
-    warnings: list[list[Cell | str]] = []
-    mark = states.cell("warn", _("warning"))
-    if status.members.maintenance is not None:
-        reason = _("no runs will start: %s") % status.members.maintenance.reason
-        warnings.append([mark, _("maintenance"), reason])
-    warnings += [[mark, _("time zone data"), text] for text in status.zone_data]
-    warnings += [[mark, _("queues"), text] for text in status.unserved]
-    if status.over_limit:
-        warnings.append([mark, _("timeout exceeded"), _timeout_summary(status.over_limit)])
-    return [
-        _row(True, _("database"), database),
-        _row(not checks["locks_unavailable"], _("locks"), locks),
-        _row(not (checks["no_nodes"] or checks["all_paused"]), _("nodes"), _node_summary(status)),
-        *_alert_rows(status.members),
-        *warnings,
-        *(_row(False, label, str(checks[name])) for name, label in rare if checks[name]),
-        _row(not checks["invalid"], _("schedules"), _schedule_summary(status)),
-        *_schedule_rows(status.health),
-        _row(True, _("runs"), _run_summary(status)),
-        _history_row(_("lost in 24 h"), status.lost),
-        _history_row(_("failed in 24 h"), status.failed),
-    ]
-
-
-def _alert_rows(members: Membership) -> Iterator[list[Cell | str]]:
-    for node in members.reporting:
-        if node.is_unhealthy:
-            yield _row(False, node.name, node.alert)
-        elif node.alert:
-            yield [states.cell("warn", _("warning")), node.name, node.alert]
+    yield _row(True, _("database"), database)
+    yield _row(not checks["locks_unavailable"], _("locks"), locks)
+    yield _row(not (checks["no_nodes"] or checks["all_paused"]), _("nodes"), _node_summary(status))
+    for node in status.members.reporting:
+        if node.is_unhealthy or node.alert:
+            yield _row(False if node.is_unhealthy else None, node.name, node.alert)
+    if maintenance := status.members.maintenance:
+        yield _row(None, _("maintenance"), _("no runs will start: %s") % maintenance.reason)
+    yield from (_row(None, _("time zone data"), text) for text in status.zone_data)
+    yield from (_row(None, _("queues"), text) for text in status.unserved)
+    if count := status.over_limit:
+        message = ngettext("%d run was asked to stop", "%d runs were asked to stop", count)
+        yield _row(None, _("timeout exceeded"), message % count)
+    yield from (_row(False, label, str(checks[name])) for name, label in rare if checks[name])
+    yield _row(not checks["invalid"], _("schedules"), _schedule_summary(status))
+    yield from _schedule_rows(status.health)
+    yield _row(True, _("runs"), _("%(running)d running, %(queued)d queued") % vars(status))
+    for label, count in ((_("lost in 24 h"), status.lost), (_("failed in 24 h"), status.failed)):
+        yield _row(None if count else True, label, str(count))
 
 
 def _schedule_rows(health: Health) -> Iterator[list[Cell | str]]:
@@ -250,16 +235,10 @@ def _count_and_keys(ids: list[int], health: Health) -> str:
     return f"{len(ids)} ({', '.join(keys)}{more})" if ids else "0"
 
 
-def _history_row(label: str, count: int) -> list[Cell | str]:
-    """Return the row for past failures, which are only a warning and not unhealthy."""
-    if not count:
-        return _row(True, label, "0")
-    return [states.cell("warn", _("warning")), label, str(count)]
-
-
-def _row(is_ok: bool, label: str, text: str) -> list[Cell | str]:
-    mark = states.cell("ok", _("ok")) if is_ok else states.cell("bad", _("problem"))
-    return [mark, label, text]
+def _row(is_ok: bool | None, label: str, text: str) -> list[Cell | str]:
+    """Return a row of the table. If ``is_ok`` is None, it is a warning, which is not unhealthy."""
+    marks = {True: ("ok", _("ok")), None: ("warn", _("warning")), False: ("bad", _("problem"))}
+    return [states.cell(*marks[is_ok]), label, text]
 
 
 def _node_summary(status: _Status) -> str:
@@ -284,16 +263,6 @@ def _schedule_summary(status: _Status) -> str:
         if count
     )
     return ", ".join(parts) or _("none yet")
-
-
-def _run_summary(status: _Status) -> str:
-    params = {"running": status.running, "queued": status.queued}
-    return _("%(running)d running, %(queued)d queued") % params
-
-
-def _timeout_summary(count: int) -> str:
-    message = ngettext("%d run was asked to stop", "%d runs were asked to stop", count)
-    return message % count
 
 
 def _serialize(status: _Status) -> dict[str, Any]:

@@ -231,7 +231,8 @@ class _Tail:
             parts.append(error_summary(run))
         out = self._console.out
         label = out.colourize(pad(out.escape(state_cell.text), _STATE_CELLS), state_cell.colour)
-        out.write(f"{self._time(at)}  {label}  {out.escape(' · '.join(filter(None, parts)))}")
+        time = times.format_log_time(at, self._console.zone)
+        out.write(f"{time}  {label}  {out.escape(' · '.join(filter(None, parts)))}")
 
     def _output(self, run: Run, line: str) -> None:
         if self._console.options.as_json:
@@ -248,9 +249,6 @@ class _Tail:
             self._console.json("tail", **event)
         else:
             self.events.append(event)
-
-    def _time(self, at: datetime) -> str:
-        return times.format_log_time(at, self._console.zone)
 
 
 class _RunCursor:

@@ -114,9 +114,7 @@ def _create(console: Console, options: dict[str, Any]) -> None:
     owner = permitted_user(options["owner"])
     if owner is None or not options["name"].strip():
         raise Exit(USAGE, _("--name must not be empty."))
-    until = None
-    if options["until"]:
-        until = until_option(options["until"], console.zone)
+    until = until_option(options["until"], console.zone) if options["until"] else None
     dry_run = options["dry_run"]
     with usage_errors(), console.rollback_if_dry_run(dry_run):
         token, text = create_token(

@@ -47,11 +47,11 @@ class FreshPool(ProcessPool):
         loading = self._workers.starting_count(workload) + len(self._waiting_in(workload))
         return min(super().room(workload), max(0, self._max_starting - loading))
 
-    def submit(self, assignments: Iterable[Assignment]) -> None:
+    def submit(self, assignments: Iterable[Assignment], *, on_loop: bool = False) -> None:
         super().submit(each._replace(own_process=True) for each in assignments)
 
-    def _ensure_shared_workers(self) -> list[WorkerHandle]:
-        return []
+    def _ensure_shared_workers(self) -> None:
+        """Start none, because each run gets a new process."""
 
     def _find_processes(self, assignments: Sequence[Assignment], workload: Workload) -> None:
         for assignment in assignments:

@@ -1,4 +1,4 @@
-"""The node's record of one worker process, and the outcome of the runs that die with it."""
+"""The node's records of its worker processes, and the outcome of the runs that die with one."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import socket
 import sys
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Literal
+from typing import Any, Literal
 
 from django.utils.translation import gettext as _
 
@@ -23,7 +23,7 @@ from distcron_app.jobs.execution.memory import resident_mb
 from distcron_app.jobs.execution.runner import Assignment, Outcome
 from distcron_app.jobs.workloads import Workload
 from distcron_app.platforms import IS_POSIX, SIGKILL, native
-from distcron_app.scheduler.workers.events import Died, Ended, Growing, WorkerEvent
+from distcron_app.scheduler.workers.events import Broken, Died, Ended, Fault, Growing, WorkerEvent
 from distcron_app.scheduler.workers.fork_server.server import WorkerKind
 from distcron_app.scheduler.workers.ipc import WorkerConnection
 from distcron_app.scheduler.workers.wire import assignment_commands
@@ -47,6 +47,15 @@ SAMPLE_SECONDS = 0.25 if sys.platform == "linux" else 10.0
 # Besides the job with the largest share of the growth, the warning names those whose share exceeds
 # this fraction.
 _NAMED_SHARE = 0.2
+
+# A worker is blocked, and gets no runs, if it does not answer a probe within this time.
+BLOCKED_SECONDS = 2.0
+# A worker with a stuck job is killed despite its other runs if it is unresponsive for this long.
+UNRESPONSIVE_SECONDS = 30.0
+
+# Once this many event loops are blocked, each job that may be blocking one runs in a separate
+# process, so that it cannot block the other loops too.
+_MAX_BLOCKED_LOOPS = 2
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -320,3 +329,150 @@ class GrowthMonitor:
             return []
         self._is_reported = True
         return [event]
+
+
+class SharedHandle(WorkerHandle):
+    """A worker with several runs, of which one can block the others."""
+
+    _FAULT: Fault = "worker_blocked"
+    # How long a worker is blocked before all of its runs are reported as suspects. Healthy jobs
+    # can hold the GIL for seconds, for example to parse a large document.
+    _BLAME_SECONDS = 15.0
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self._probed_at = math.inf
+        self._blocked_at = math.inf
+        # Set while the worker is blocked, once the cause is known.
+        self.blockage: Broken | None = None
+
+    def probe(self) -> Broken | None:
+        """Send the worker a message to check that it responds, or follow up on the last one.
+
+        Return a ``Broken`` event once it has been blocked for too long.
+        """
+        now = self._clock.monotonic()
+        if self._probed_at == math.inf:
+            if self.is_ready and self.running:
+                self._probed_at = now
+                self.connection.send("probe")
+        elif not self.is_blocked and now - self._probed_at >= BLOCKED_SECONDS:
+            self._mark_blocked()
+        elif now - self._blocked_at >= self._BLAME_SECONDS:
+            return self.blame(
+                list(dict.fromkeys(run.schedule_key for run in self.running.values()))
+            )
+        return None
+
+    def _mark_blocked(self) -> None:
+        self.is_blocked, self._blocked_at = True, self._clock.monotonic()
+
+    def blame(self, schedules: list[str]) -> Broken | None:
+        """Record the keys of the schedules that may be blocking the worker.
+
+        Return a ``Broken`` event the first time for each blockage, and None after that.
+        """
+        if self.blockage or not (self.is_blocked and schedules):
+            return None
+        self.blockage = Broken(self.pid, self._FAULT, tuple(schedules))
+        return self.blockage
+
+    def mark_turning(self) -> None:
+        self._probed_at = self._blocked_at = math.inf
+        self.is_blocked, self.blockage = False, None
+
+    @property
+    def suspect_jobs(self) -> set[str]:
+        """Return the jobs that may be blocking the worker."""
+        keys = self.blockage.schedules if self.blockage else None
+        return {run.job for run in self.running.values() if not keys or run.schedule_key in keys}
+
+
+class LoopHandle(SharedHandle):
+    _FAULT = "loop_blocked"
+    # The worker has this long to name the blocking job, which it cannot if that job holds the GIL.
+    _BLAME_SECONDS = 1.0
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        # Runs that are still executing after their grace period.
+        self._stuck: set[int] = set()
+        self._answer_by = math.inf
+
+    def _mark_blocked(self) -> None:
+        """Ask the worker to name the blocking job, and to return the runs that wait behind it."""
+        super()._mark_blocked()
+        self.connection.send_all([("blame", []), ("return", [])])
+
+    def release(self, run_id: int) -> None:
+        super().release(run_id)
+        self.mark_job_ended(run_id)
+
+    def mark_job_ended(self, run_id: int) -> None:
+        self.stops.pop(run_id, None)
+        self._stuck.discard(run_id)
+
+    def mark_stuck(self, run_id: int) -> bool:
+        """Record that a job has outlasted its grace period; return True the first time for it.
+
+        The worker gets no more runs, and is pinged to check that it still responds.
+        """
+        is_new = run_id not in self._stuck
+        self._stuck.add(run_id)
+        self.retire()
+        if self._answer_by == math.inf:
+            self._answer_by = self._clock.monotonic() + UNRESPONSIVE_SECONDS
+            self.connection.send("ping")
+        return is_new
+
+    def mark_responsive(self) -> None:
+        self._answer_by = math.inf
+
+    @property
+    def should_be_killed(self) -> bool:
+        """Return True if all of the worker's runs are stuck, or it has stopped responding."""
+        return len(self._stuck) == len(self.running) or self._clock.monotonic() > self._answer_by
+
+    def exit_events(self, exit_code: int) -> list[WorkerEvent]:
+        if self.stop is not None or self._killed_at is None:
+            return super().exit_events(exit_code)
+        events = super().exit_events(exit_code) if self.stops else []
+        if others := tuple(self.spared_runs):
+            cause = "worker process killed because a job blocked its event loop"
+            events.append(Died(others, cause, is_crash=False))
+        return events
+
+
+class WorkerList(list[WorkerHandle]):
+    """Workers in the order in which they were requested."""
+
+    def accepting(self, kind: WorkerKind) -> list[WorkerHandle]:
+        return [worker for worker in self if worker.kind == kind and not worker.is_retired]
+
+    def serving(self, kind: WorkerKind, workload: Workload) -> list[WorkerHandle]:
+        usable = (worker for worker in self.accepting(kind) if not worker.is_blocked)
+        return [worker for worker in usable if worker.workload is workload]
+
+    def idle(self, kind: WorkerKind) -> list[WorkerHandle]:
+        return [worker for worker in self.accepting(kind) if not worker.running]
+
+    def available(self, kind: WorkerKind, workload: Workload) -> list[WorkerHandle]:
+        return [worker for worker in self.idle(kind) if worker.workload is workload]
+
+    def starting_count(self, workload: Workload) -> int:
+        return sum(not worker.is_ready and worker.workload is workload for worker in self)
+
+    def shared(self) -> list[SharedHandle]:
+        return [worker for worker in self if isinstance(worker, SharedHandle)]
+
+    def blocking_jobs(self) -> set[str]:
+        """Return the jobs that may be blocking event loops, once too many loops are blocked.
+
+        They get a separate process, or they would block one new worker after another.
+        """
+        blocked = [
+            worker for worker in self.shared() if worker.kind == "loop" and worker.is_blocked
+        ]
+        if len(blocked) < _MAX_BLOCKED_LOOPS:
+            return set()
+        return {job for worker in blocked for job in worker.suspect_jobs}

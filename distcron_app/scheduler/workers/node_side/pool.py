@@ -24,7 +24,7 @@ from distcron_app.jobs.execution import stop_signal
 from distcron_app.jobs.execution.memory import resident_mb
 from distcron_app.jobs.execution.placement import Placement
 from distcron_app.jobs.execution.runner import Assignment, Outcome, Transact
-from distcron_app.jobs.workloads import SCHEDULES, TASKS, WORKLOADS, Workload, workload_of
+from distcron_app.jobs.workloads import SCHEDULES, WORKLOADS, Workload, workload_of
 from distcron_app.platforms import SIGKILL, native
 from distcron_app.platforms.origin import Invocation
 from distcron_app.scheduler.workers.events import (
@@ -44,17 +44,19 @@ from distcron_app.scheduler.workers.fork_server.server import WorkerKind
 from distcron_app.scheduler.workers.node_side.handle import (
     SHARED_KINDS,
     TAKE_SECONDS,
+    LoopHandle,
+    SharedHandle,
     StopRequest,
     WorkerHandle,
+    WorkerList,
 )
 from distcron_app.scheduler.workers.node_side.server_client import (
-    Launcher,
+    ForkServerClient,
     fork_server,
     spawn_server,
 )
-from distcron_app.scheduler.workers.node_side.shared_handle import LoopHandle, SharedHandle
 from distcron_app.scheduler.workers.node_side.timeouts import FLUSH_SECONDS, TimeoutEnforcer
-from distcron_app.scheduler.workers.node_side.worker_list import WorkerList
+from distcron_app.scheduler.workers.node_side.windows_launcher import WindowsLauncher
 from distcron_app.scheduler.workers.processes import ProcessTable, kill_all
 from distcron_app.scheduler.workers.spawning import loading_limit, run_worker
 from distcron_app.scheduler.workers.wire import WorkerOptions, decode_outcome
@@ -147,7 +149,8 @@ class ProcessPool:
         # The submitted runs that wait for a separate process to start, by id.
         self._waiting: dict[int, Assignment] = {}
         self._pending_events: list[WorkerEvent] = []
-        self._is_spawning = False
+        # Whether each new worker has to load the project.
+        self.is_spawning = False
         # The runs passed to reserve(), by id. They may already have a worker, but are not sent to
         # it until begin().
         self._reserved: dict[int, _Reservation] = {}
@@ -191,11 +194,6 @@ class ProcessPool:
         except BaseException:
             self.kill()
             raise
-
-    @property
-    def is_spawning(self) -> bool:
-        """Return True if each new worker has to load the project."""
-        return self._is_spawning
 
     @property
     def run_ids(self) -> list[int]:
@@ -259,44 +257,26 @@ class ProcessPool:
         self._wakeup.set()
 
     @_synchronized
-    def submit(self, assignments: Iterable[Assignment]) -> None:
+    def submit(self, assignments: Iterable[Assignment], *, on_loop: bool = False) -> None:
         """Send runs to the workers with the most free threads, in one frame per worker.
 
         Submit no more than ``room``. A run that needs a separate process waits until one is
-        available.
+        available. With ``on_loop``, the runs go to up to ``processes`` loop workers instead.
         """
         batches: dict[WorkerHandle, list[Assignment]] = {}
-        shared, blocking = self._ensure_shared_workers(), self.blocking_jobs
+        blocking = self.blocking_jobs
         for assignment in assignments:
-            if self._needs_process(assignment) or assignment.job in blocking:
+            if not on_loop and (self._needs_process(assignment) or assignment.job in blocking):
                 self._waiting[assignment.run_id] = assignment
                 continue
-            is_task = workload_of(assignment.job) is TASKS
-            worker = self._on_demand("shared", TASKS) if is_task else min(shared, key=_load)
+            worker = self._on_demand("loop" if on_loop else "shared", workload_of(assignment.job))
             self._assign(worker, assignment)
             batches.setdefault(worker, []).append(assignment)
             if self._max_runs and worker.run_count >= self._max_runs:
                 self._recycle(worker, f"after {worker.run_count} runs")
-                shared = self._ensure_shared_workers()
         for worker, batch in batches.items():
             self._send(worker, batch)
         self._start_waiting()
-
-    @_synchronized
-    def submit_to_loops(self, assignments: Iterable[Assignment]) -> None:
-        """Send async runs to up to ``processes`` loop workers, which are started on demand.
-
-        A blocked loop gets no runs and does not count.
-        """
-        batches: dict[WorkerHandle, list[Assignment]] = {}
-        for each in assignments:
-            worker = self._on_demand("loop", SCHEDULES)
-            self._assign(worker, each)
-            batches.setdefault(worker, []).append(each)
-            if self._max_runs and worker.run_count >= self._max_runs:
-                self._recycle(worker, f"after {worker.run_count} runs")
-        for worker, batch in batches.items():
-            self._send(worker, batch)
 
     @_synchronized
     def reserve(self, assignments: Iterable[Assignment], *, on_loop: bool = False) -> None:
@@ -307,7 +287,7 @@ class ProcessPool:
         assignments = list(assignments)
         for each in assignments:
             self._reserved.setdefault(each.run_id, _Reservation(each, on_loop))
-        (self.submit_to_loops if on_loop else self.submit)(assignments)
+        self.submit(assignments, on_loop=on_loop)
 
     @_synchronized
     def begin(self, assignments: Iterable[Assignment]) -> list[WorkerEvent]:
@@ -381,11 +361,9 @@ class ProcessPool:
         """
         for run_id in self._reserved.keys() & causes if reason == CANCELLED else ():
             self._unplace(run_id)
-            stop, assignment = (
-                StopRequest(reason, causes[run_id]),
-                self._reserved[run_id].assignment,
-            )
-            self._early_ends[run_id] = Ended(stop.outcome(assignment, "it had not started"))
+            stop = StopRequest(reason, causes[run_id])
+            outcome = stop.outcome(self._reserved[run_id].assignment, "it had not started")
+            self._early_ends[run_id] = Ended(outcome)
         causes = {pk: cause for pk, cause in causes.items() if pk not in self._reserved}
         for run_id in [run_id for run_id in self._waiting if run_id in causes]:
             stop = StopRequest(reason, causes[run_id])
@@ -469,8 +447,8 @@ class ProcessPool:
 
     # Starting and stopping
 
-    def _connect(self, server: Launcher, *, is_spawning: bool) -> None:
-        self._is_spawning = is_spawning
+    def _connect(self, server: ForkServerClient | WindowsLauncher, *, is_spawning: bool) -> None:
+        self.is_spawning = is_spawning
         self._max_starting = min(MAX_STARTING, loading_limit()) if is_spawning else MAX_STARTING
         self._server = server
         self._timeouts = TimeoutEnforcer(
@@ -528,10 +506,9 @@ class ProcessPool:
             worker.connection.send("drain")
         return worker
 
-    def _ensure_shared_workers(self) -> list[WorkerHandle]:
-        """Return the shared workers that accept runs, starting any that are missing."""
-        workers = self._workers.serving("shared", SCHEDULES)
-        return workers + [self._spawn("shared") for _ in range(self._processes - len(workers))]
+    def _ensure_shared_workers(self) -> None:
+        for _missing in range(self._processes - len(self._workers.serving("shared", SCHEDULES))):
+            self._spawn("shared")
 
     def _on_demand(self, kind: WorkerKind, workload: Workload) -> WorkerHandle:
         """Return the least busy of these workers, starting another if none is idle."""
@@ -631,7 +608,7 @@ class ProcessPool:
             worker = (
                 max(idle, key=lambda each: each.is_ready) if idle else self._spawn(kind, workload)
             )
-            if self._is_spawning and not worker.is_ready:
+            if self.is_spawning and not worker.is_ready:
                 awaited.append(worker)
             else:
                 self._start_in_process(worker, assignment)
@@ -786,7 +763,7 @@ class ProcessPool:
         if worker.stop is not None:
             # The job was asked to stop, but threads that it started may still be working. Kill the
             # worker if it has not flushed its buffers and exited in time.
-            self._timeouts.kill_after(outcome.run_id, FLUSH_SECONDS)
+            self._timeouts.plan(outcome.run_id, "kill", FLUSH_SECONDS)
         worker.retire_with(outcome)
         return None
 
@@ -806,7 +783,7 @@ class ProcessPool:
         # First handle the messages that the worker sent before it died, which are still in the
         # socket.
         events = self._read_worker(worker)
-        if self._is_spawning and not (worker.is_ready or worker.is_retired or worker.running):
+        if self.is_spawning and not (worker.is_ready or worker.is_retired or worker.running):
             self._assign_to_failed(worker)
         displaced = self._take_reserved(worker, exit_code)
         events += self._take_back(worker, worker.returnable_runs, worker.describe_exit(exit_code))

@@ -6,7 +6,7 @@ import contextlib
 import json
 import os
 import socket
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from distcron_app.jobs.output import capture
 from distcron_app.platforms.origin import Invocation, python_command
@@ -90,20 +90,6 @@ def _control_sockets() -> tuple[socket.socket, socket.socket]:
     for end in pair:
         end.setblocking(True)  # Override any socket.setdefaulttimeout().
     return pair
-
-
-class Launcher(Protocol):
-    """Starts, signals and watches the workers of a pool; see ``ForkServerClient``."""
-
-    is_alive: bool
-
-    @property
-    def is_closed(self) -> bool: ...
-    def fileno(self) -> int: ...
-    def spawn(self, kind: WorkerKind) -> socket.socket: ...
-    def send_signal(self, pid: int, signum: int) -> None: ...
-    def receive(self) -> list[dict[str, Any]]: ...
-    def close(self) -> bool: ...
 
 
 class ForkServerClient:

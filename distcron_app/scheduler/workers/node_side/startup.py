@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Literal, NamedTuple
+from typing import Literal
 
 from django.utils.translation import gettext as _
 
@@ -15,13 +15,6 @@ from distcron_app.scheduler.workers.fork_safety.forking import (
     fork_hazards,
 )
 from distcron_app.scheduler.workers.node_side.pool import ProcessPool
-
-
-class Started(NamedTuple):
-    """The start method in use, and the reasons against forking."""
-
-    method: Literal["fork", "spawn"]
-    hazards: list[str]
 
 
 def find_hazards(method: str) -> list[str]:
@@ -38,18 +31,20 @@ def start_workers(
     method: str,
     command: Invocation | None,
     before_spawn: Callable[[], None] = lambda: None,
-) -> Started:
+) -> tuple[Literal["fork", "spawn"], list[str]]:
     """Start ``pool`` according to ``WORKER_START_METHOD``; ``command`` spawns one worker.
 
     "auto" forks if that is safe and otherwise spawns. If the project cannot be loaded twice,
     because it binds a port on import for example, it forks after all. Raise PoolBroken if
     "spawn" or "fresh" was requested and fails. ``before_spawn`` may start threads.
+
+    Return the method in use, and the reasons against forking.
     """
     hazards = find_hazards(method)
     if method == "auto" and not hazards:
         try:
             pool.start()
-            return Started("fork", hazards)
+            return "fork", hazards
         except UnsafeToFork as error:
             hazards.append(str(error))
     if method != "fork":
@@ -58,9 +53,9 @@ def start_workers(
                 raise PoolBroken(_("Spawned workers need DJANGO_SETTINGS_MODULE."))
             before_spawn()
             pool.start_spawned(command)
-            return Started("spawn", hazards)
+            return "spawn", hazards
         except PoolBroken:
             if method != "auto":
                 raise
     pool.start()
-    return Started("fork", hazards)
+    return "fork", hazards

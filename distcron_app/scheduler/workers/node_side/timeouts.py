@@ -14,8 +14,7 @@ from distcron_app.clock import Clock
 from distcron_app.jobs.context import TIMEOUT
 from distcron_app.platforms import SIGKILL
 from distcron_app.scheduler.workers.events import OverLimit, Stuck, WorkerEvent
-from distcron_app.scheduler.workers.node_side.handle import StopRequest, WorkerHandle
-from distcron_app.scheduler.workers.node_side.shared_handle import LoopHandle
+from distcron_app.scheduler.workers.node_side.handle import LoopHandle, StopRequest, WorkerHandle
 
 # The delay of a signal to a worker whose pid the fork server has not reported yet.
 _PID_WAIT_SECONDS = 0.05
@@ -45,23 +44,26 @@ class TimeoutEnforcer:
         self._clock = clock
         self._find_worker = find_worker
         self._send_signal = send_signal
-        self._deadlines = Deadlines()
+        # The monotonic time of each step, by run id. There are few, so they are searched linearly.
+        self._deadlines: dict[int, dict[Step, float]] = {}
 
     @property
     def wait_seconds(self) -> float:
         """Return the time until ``enforce`` has something to do, or infinity."""
-        return self._deadlines.seconds_left(self._clock.monotonic())
+        times = (at for steps in self._deadlines.values() for at in steps.values())
+        return max(0.0, min(times, default=math.inf) - self._clock.monotonic())
 
     def start_timeout(self, worker: WorkerHandle, run_id: int, started_at: float) -> None:
         """Count a run's timeout from the monotonic time at which its worker started the job."""
         seconds = worker.running[run_id].timeout_seconds or 0.0
-        self._deadlines.put(run_id, "limit", started_at + seconds)
+        self._deadlines.setdefault(run_id, {})["limit"] = started_at + seconds
 
     def clear(self, run_id: int) -> None:
-        self._deadlines.drop(run_id)
+        self._deadlines.pop(run_id, None)
 
-    def kill_after(self, run_id: int, seconds: float) -> None:
-        self._deadlines.put(run_id, "kill", self._clock.monotonic() + seconds)
+    def plan(self, run_id: int, step: Step, seconds: float) -> None:
+        """Schedule a step after ``seconds``, replacing its previous deadline."""
+        self._deadlines.setdefault(run_id, {})[step] = self._clock.monotonic() + seconds
 
     def stop(
         self,
@@ -77,19 +79,20 @@ class TimeoutEnforcer:
         With ``within``, no kill is scheduled, because the caller kills the pool after that many
         seconds.
         """
+        grace = worker.running[run_id].kill_grace_seconds
+        steps: tuple[Step, Step]
         if isinstance(worker, LoopHandle):
-            self._stop_on_loop(worker, run_id, StopRequest(reason, cause), within)
-            return
-        worker_was_stopping = worker.stop is not None
-        worker.mark_stopping(reason, cause)
-        now = self._clock.monotonic()
-        (assignment,) = worker.running.values()
+            steps, is_new = ("interrupt", "evict"), run_id not in worker.stops
+            if within is None:
+                worker.stops.setdefault(run_id, StopRequest(reason, cause))
+        else:
+            steps, is_new = ("terminate", "kill"), worker.stop is None
+            worker.mark_stopping(reason, cause)
         if within is not None:
-            self._deadlines.put(assignment.run_id, "terminate", now + within / 2)
-        elif not worker_was_stopping:
-            grace = assignment.kill_grace_seconds
-            self._deadlines.put(assignment.run_id, "terminate", now + grace / 2)
-            self._deadlines.put(assignment.run_id, "kill", now + grace)
+            self.plan(run_id, steps[0], within / 2)
+        elif is_new:
+            self.plan(run_id, steps[0], grace / 2)
+            self.plan(run_id, steps[1], max(grace, _EVICT_SECONDS) if "evict" in steps else grace)
 
     def force(self, worker: WorkerHandle, run_id: int, request: StopRequest) -> None:
         """Stop a job in a thread by killing its worker, once the worker's other runs have ended.
@@ -97,12 +100,15 @@ class TimeoutEnforcer:
         The caller must have retired the worker, so that it gets no new runs.
         """
         worker.stops[run_id] = request
-        self._deadlines.put(run_id, "evict", self._clock.monotonic())
+        self.plan(run_id, "evict", 0.0)
 
     def enforce(self) -> list[WorkerEvent]:
-        """Carry out the steps that are due."""
+        """Carry out the steps that are due, earliest first."""
+        now, deadlines = self._clock.monotonic(), self._deadlines.items()
+        due = [(at, pk, step) for pk, steps in deadlines for step, at in steps.items() if at <= now]
         events: list[WorkerEvent] = []
-        for run_id, step in self._deadlines.take(self._clock.monotonic()):
+        for _at, run_id, step in sorted(due):
+            del self._deadlines[run_id][step]
             if worker := self._find_worker(run_id):
                 events += self.apply(worker, run_id, step)
         return events
@@ -115,44 +121,29 @@ class TimeoutEnforcer:
             self.stop(worker, run_id, TIMEOUT, cause)
             return [OverLimit(run_id, cause)]
         if not worker.pid:
-            self._deadlines.put(run_id, step, self._clock.monotonic() + _PID_WAIT_SECONDS)
+            self.plan(run_id, step, _PID_WAIT_SECONDS)
         elif step == "interrupt":
             worker.connection.send("interrupt", [run_id])
         elif step == "evict" and isinstance(worker, LoopHandle):
             return self._evict(worker, run_id)
+        elif step == "evict" and worker.spared_runs:
+            self.plan(run_id, "evict", _EVICT_SECONDS)
         elif step == "evict":
-            self._evict_thread(worker, run_id)
+            self._abort(worker, run_id)
         elif step == "terminate":
             self._send_signal(worker.pid, signal.SIGTERM)
         else:
             worker.mark_killed()
             self._send_signal(worker.pid, SIGKILL)
             if worker.stop and worker.stop.reason == TIMEOUT and worker.outcome is None:
-                return [Stuck(run_id, is_replaced=True)]
+                return [Stuck(run_id)]
         return []
-
-    def _stop_on_loop(
-        self, worker: LoopHandle, run_id: int, request: StopRequest, within: float | None
-    ) -> None:
-        now, grace = self._clock.monotonic(), worker.running[run_id].kill_grace_seconds
-        if within is not None:
-            self._deadlines.put(run_id, "interrupt", now + within / 2)
-        elif run_id not in worker.stops:
-            worker.stops[run_id] = request
-            self._deadlines.put(run_id, "interrupt", now + grace / 2)
-            self._deadlines.put(run_id, "evict", now + max(grace, _EVICT_SECONDS))
-
-    def _evict_thread(self, worker: WorkerHandle, run_id: int) -> None:
-        if worker.spared_runs:
-            self._deadlines.put(run_id, "evict", self._clock.monotonic() + _EVICT_SECONDS)
-        else:
-            self._abort(worker, run_id)
 
     def _abort(self, worker: WorkerHandle, run_id: int) -> None:
         """Kill a worker once it has flushed its buffers and cancelled its SQL statements."""
         worker.mark_killed()
         worker.connection.send("abort")
-        self.kill_after(run_id, FLUSH_SECONDS)
+        self.plan(run_id, "kill", FLUSH_SECONDS)
 
     def _evict(self, worker: LoopHandle, run_id: int) -> list[WorkerEvent]:
         """Keep interrupting a stuck job, and kill its worker once that harms no other run."""
@@ -161,49 +152,6 @@ class TimeoutEnforcer:
             self._abort(worker, run_id)
         else:
             worker.connection.send("interrupt", [run_id])
-            self._deadlines.put(run_id, "evict", self._clock.monotonic() + _EVICT_SECONDS)
+            self.plan(run_id, "evict", _EVICT_SECONDS)
         is_timeout = worker.stops[run_id].reason == TIMEOUT
-        return [Stuck(run_id, is_replaced=True)] if is_new and is_timeout else []
-
-
-class Deadlines:
-    """Deadlines in monotonic seconds. There are few of them, so they are searched linearly.
-
-    >>> deadlines = Deadlines()
-    >>> deadlines.put(7, "limit", 100.0)
-    >>> deadlines.seconds_left(98.5)
-    1.5
-    >>> deadlines.take(100.0)
-    [(7, 'limit')]
-    >>> deadlines.take(100.0)
-    []
-    """
-
-    def __init__(self) -> None:
-        self._at: dict[int, dict[Step, float]] = {}
-
-    def put(self, run_id: int, step: Step, at: float) -> None:
-        """Schedule a step, replacing its previous deadline."""
-        self._at.setdefault(run_id, {})[step] = at
-
-    def drop(self, run_id: int) -> None:
-        self._at.pop(run_id, None)
-
-    def seconds_left(self, now: float) -> float:
-        """Return the time until the next step, or infinity if there is none."""
-        first = min((at for steps in self._at.values() for at in steps.values()), default=math.inf)
-        return max(0.0, first - now)
-
-    def take(self, now: float) -> list[tuple[int, Step]]:
-        """Remove and return the steps that are due, earliest first."""
-        due = sorted(
-            (at, run_id, step)
-            for run_id, steps in self._at.items()
-            for step, at in steps.items()
-            if at <= now
-        )
-        for _at, run_id, step in due:
-            del self._at[run_id][step]
-            if not self._at[run_id]:
-                del self._at[run_id]
-        return [(run_id, step) for _at, run_id, step in due]
+        return [Stuck(run_id)] if is_new and is_timeout else []

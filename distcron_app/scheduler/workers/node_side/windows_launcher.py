@@ -18,8 +18,12 @@ from typing import Any
 from distcron_app.platforms import SIGKILL, windows
 from distcron_app.platforms.origin import Invocation
 from distcron_app.scheduler.workers.events import PoolBroken
-from distcron_app.scheduler.workers.fork_server.error_pipes import TAIL_BYTES, tail_text
-from distcron_app.scheduler.workers.fork_server.server import SPAWN_VARIABLE, WorkerKind
+from distcron_app.scheduler.workers.fork_server.server import (
+    SPAWN_VARIABLE,
+    TAIL_BYTES,
+    WorkerKind,
+    tail_text,
+)
 from distcron_app.scheduler.workers.worker_side.windows_worker import INTERRUPT_VARIABLE
 
 # How long to wait for the last messages and output of a worker that has exited.

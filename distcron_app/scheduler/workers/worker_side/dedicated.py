@@ -20,14 +20,16 @@ from collections.abc import Iterator, Mapping
 from types import FrameType
 from typing import Any
 
-from distcron_app.jobs.context import LEASE_LOST
+from distcron_app.jobs.context import LEASE_LOST, JobContext
 from distcron_app.jobs.execution import stop_signal
-from distcron_app.jobs.execution.runner import Assignment, Outcome
+from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment, Outcome
 from distcron_app.jobs.output import capture
+from distcron_app.runtime.lazy import resolve
 from distcron_app.runtime.private_apis import has_private
 from distcron_app.scheduler.workers import worker_signals
+from distcron_app.scheduler.workers.fork_safety import forking
 from distcron_app.scheduler.workers.fork_safety.forking import join_threads
-from distcron_app.scheduler.workers.wire import WorkerOptions
+from distcron_app.scheduler.workers.wire import WorkerOptions, encode_outcome
 from distcron_app.scheduler.workers.worker_side.worker import Worker
 
 # Time for the main thread to handle SIGTERM before it is interrupted again.
@@ -99,7 +101,7 @@ class DedicatedWorker(Worker):
     def _report(self, outcome: Outcome) -> None:
         # Send directly: there is nothing to batch the outcome with, and waking the sender thread
         # takes longer than a short job.
-        self._events.send(self._ended_event(outcome))
+        self._events.send(["ended", *encode_outcome(outcome)])
 
     def _handle(self, command: str, payload: list[Any]) -> None:
         super()._handle(command, payload)
@@ -209,3 +211,32 @@ def _forget_closed_event_loop() -> None:
             loop = policy._local._loop
             if loop is None or loop.is_closed():
                 vars(policy._local).clear()
+
+
+class FreshWorker(DedicatedWorker):
+    """The single-use worker of a ``--fresh`` node. All of its output belongs to its run."""
+
+    def __init__(self, link: socket.socket, options: WorkerOptions) -> None:
+        super().__init__(link, options, is_reusable=False)
+        self._log_stream = capture.dedicate_process()
+
+    def _run_one(self, assignment: Assignment) -> bool:
+        context = self._contexts[assignment.run_id]
+        if assignment.delivery == TRANSACTIONAL:
+            # Import the transaction code now, so that the import does not count towards the
+            # timeout.
+            resolve(self._options.transact)
+        super()._run_one(assignment)
+        self._events.send(["final_output", final_output(context)])
+        return False
+
+
+def final_output(context: JobContext) -> str:
+    """Run the interpreter's exit steps, and return the run's output including what they print.
+
+    The node holds back the outcome until this process has exited.
+    """
+    join_threads()
+    forking.run_exit_handlers()
+    capture.drain()
+    return context.output()

@@ -15,8 +15,8 @@ from distcron_app.jobs.output import capture
 from distcron_app.platforms import windows
 from distcron_app.runtime.lazy import resolve
 from distcron_app.scheduler.workers.fork_safety.forking import join_threads
-from distcron_app.scheduler.workers.wire import WorkerOptions
-from distcron_app.scheduler.workers.worker_side.fresh_worker import final_output
+from distcron_app.scheduler.workers.wire import WorkerOptions, encode_outcome
+from distcron_app.scheduler.workers.worker_side.dedicated import final_output
 from distcron_app.scheduler.workers.worker_side.worker import Worker
 
 # Holds the handle of the event with which the node interrupts the job.
@@ -54,7 +54,7 @@ class WindowsWorker(Worker):
         outcome = self._execute(assignment)
         if outcome.state == "succeeded":
             join_threads()
-        self._events.send(["retire"], self._ended_event(outcome))
+        self._events.send(["retire"], ["ended", *encode_outcome(outcome)])
         if assignment.memory_limit_mb is not None:
             note = _("The memory limit is not enforced on Windows.")
             capture.write(f"[{note}]\n")

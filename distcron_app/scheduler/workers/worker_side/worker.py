@@ -31,8 +31,7 @@ from distcron_app.jobs.execution.environment import save_startup_context
 from distcron_app.jobs.execution.error_text import with_hint
 from distcron_app.jobs.execution.runner import Assignment, Outcome, execute
 from distcron_app.jobs.output import capture
-from distcron_app.scheduler.logging.log_files import follow_rotations
-from distcron_app.scheduler.logging.log_records import RecordHandler
+from distcron_app.scheduler.logging.log_records import RecordHandler, follow_rotations
 from distcron_app.scheduler.workers import worker_signals
 from distcron_app.scheduler.workers.events import describe_fault
 from distcron_app.scheduler.workers.fork_safety import forking
@@ -227,10 +226,7 @@ class Worker(abc.ABC):
         return outcome._replace(error=with_hint(outcome.error, f"{hint}."))
 
     def _report(self, outcome: Outcome) -> None:
-        self._events.put(self._ended_event(outcome))
-
-    def _ended_event(self, outcome: Outcome) -> list[Any]:
-        return ["ended", *encode_outcome(outcome)]
+        self._events.put(["ended", *encode_outcome(outcome)])
 
 
 class SharedWorker(Worker):

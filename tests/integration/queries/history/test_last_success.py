@@ -165,11 +165,11 @@ def test_it_is_right_while_and_after_a_partition_is_dropped(settings):
     schedule, now = make_schedule(), database_now()
     ended(schedule, now - 15 * DAY)
     ended(schedule, now - DAY, "failed")
-    for partition in lifecycle.expired_partitions():
+    for partition in partition_pruning.expired_partitions():
         partition_pruning._try_detach(partition)
     assert not Run.objects.filter(state="succeeded").exists()
     assert context(schedule, now).last_success_at == now - 15 * DAY
-    lifecycle.drop_partitions()
+    partition_pruning.drop_partitions()
     assert context(schedule, now).last_success_at == now - 15 * DAY
     assert [day.succeeded for day in schedule.pruned_days.all()] == [1]
 

@@ -1,6 +1,7 @@
 """A job's local objects are freed when its attempt ends, without the garbage collector."""
 
 import copy
+import functools
 import gc
 import logging
 import logging.handlers
@@ -107,7 +108,7 @@ def survivors():
 def test_a_worker_keeps_nothing_for_the_next_run(make_pool, use_handler, middleware, job, fields):
     use_handler(VariableReader())
     pool = make_pool(processes=1, threads=1)
-    submit = pool.submit_to_loops if job == "loop" else pool.submit
+    submit = functools.partial(pool.submit, on_loop=job == "loop")
     for assignment in attempts(job, **fields):
         ending = assignment.arguments["ending"]
         submit([assignment])

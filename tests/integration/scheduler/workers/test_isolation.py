@@ -14,7 +14,7 @@ from distcron_app.clock import utc_now
 from distcron_app.jobs import inspection
 from distcron_app.jobs.execution.runner import Assignment
 from distcron_app.models import IsolatedSchedule
-from distcron_app.scheduler.runs.isolation import IsolationPolicy
+from distcron_app.scheduler.runs.supervisor import IsolationPolicy
 from tests.factories import make_schedule
 
 

@@ -17,9 +17,9 @@ from distcron_app.clock import Clock
 from distcron_app.jobs import registry
 from distcron_app.jobs.execution.runner import Assignment, Outcome
 from distcron_app.models import IsolatedSchedule, Run, Schedule
-from distcron_app.scheduler.due.lanes import Lane, loop_job_names
+from distcron_app.scheduler.due.lanes import node_lanes
 from distcron_app.scheduler.workers.events import Died, OverLimit, Progressed, Stuck
-from distcron_app.scheduler.workers.node_side import shared_handle, timeouts
+from distcron_app.scheduler.workers.node_side import handle, timeouts
 from distcron_app.scheduler.workers.node_side.pool import ProcessPool
 from tests.factories import make_run, make_schedule
 from tests.integration.scheduler.pools import collect, ended, limited_assignment, outcome_of
@@ -52,7 +52,7 @@ def call(run_id: int, name: str, **fields: Any) -> Assignment:
 
 
 def run_all(pool: ProcessPool, *assignments: Assignment) -> list[Outcome]:
-    pool.submit_to_loops(assignments)
+    pool.submit(assignments, on_loop=True)
     events = ended(collect(pool, lambda seen: len(ended(seen)) == len(assignments)))
     return [events[each.run_id].outcome for each in assignments]
 
@@ -62,7 +62,7 @@ def wait_for_event(pool: ProcessPool, kind: type) -> list[Any]:
 
 
 def start_job(pool: ProcessPool, assignment: Assignment) -> None:
-    pool.submit_to_loops([assignment])
+    pool.submit([assignment], on_loop=True)
     wait_for_event(pool, Progressed)
 
 
@@ -171,7 +171,7 @@ def test_a_run_stays_open_until_its_thread_has_stopped(start: Start) -> None:
 def test_an_unresponsive_loop_is_killed(
     start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(shared_handle, "UNRESPONSIVE_SECONDS", 0.1)
+    monkeypatch.setattr(handle, "UNRESPONSIVE_SECONDS", 0.1)
     monkeypatch.setattr(timeouts, "_EVICT_SECONDS", 0.05)
     pool = start()
     start_job(pool, call(1, "hold", gate=str(tmp_path / "gate")))
@@ -183,7 +183,7 @@ def test_an_unresponsive_loop_is_killed(
 
 def test_a_crashed_worker_is_replaced(start: Start) -> None:
     pool = start()
-    pool.submit_to_loops([call(1, "crash")])
+    pool.submit([call(1, "crash")], on_loop=True)
     (death,) = wait_for_event(pool, Died)
     assert death == Died((1,), death.cause)
     assert death.cause.endswith("exit code 7")
@@ -271,7 +271,7 @@ def test_each_schedule_and_run_is_in_one_lane() -> None:
     for each in (on_loop, *others):
         make_run(schedule=each, job=each.job, delivery=each.delivery)
     for is_loop, expected in ((True, {on_loop}), (False, set(others))):
-        lane = Lane(loop_job_names(), is_loop)
+        lane = next(each for each in node_lanes(has_loops=True) if each.is_loop == is_loop)
         assert set(Schedule.objects.filter(lane.condition())) == expected
         assert {
             run.schedule for run in Run.objects.filter(lane.condition("schedule__"))

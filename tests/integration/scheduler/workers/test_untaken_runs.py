@@ -1,12 +1,13 @@
 """A run that no thread has begun survives its worker's death, and is not stranded in it."""
 
+import functools
 import os
 import signal
 
 import pytest
 
 from distcron_app.scheduler.workers.events import Broken, Died, describe_fault
-from distcron_app.scheduler.workers.node_side import shared_handle
+from distcron_app.scheduler.workers.node_side import handle
 from tests.clock import OffsetClock
 from tests.integration.scheduler.pools import (
     assignment,
@@ -50,7 +51,7 @@ def test_a_dead_worker_fails_only_the_runs_that_it_had_begun(frozen):
 @pytest.mark.parametrize("kind", ["loop", "dedicated"])
 def test_other_kinds_of_worker_return_their_runs_too(make_pool, kind):
     pool = make_pool(processes=1)
-    submit = pool.submit_to_loops if kind == "loop" else pool.submit
+    submit = functools.partial(pool.submit, on_loop=kind == "loop")
     run = limited_assignment(1, "tests.await", dedicated_process=kind == "dedicated")
     submit([run])
     collect(pool, lambda seen: seen and pool.placement(1).pid)
@@ -116,8 +117,8 @@ def test_a_shared_worker_returns_the_runs_that_a_node_of_0_9_0_has_sent_ahead(ma
 
 @pytest.mark.tier("ci")
 def test_a_worker_that_holds_the_gil_gets_no_runs_and_is_reported(make_pool, tmp_path, monkeypatch):
-    monkeypatch.setattr(shared_handle, "BLOCKED_SECONDS", 0.5)
-    monkeypatch.setattr(shared_handle.SharedHandle, "_BLAME_SECONDS", 0.5)
+    monkeypatch.setattr(handle, "BLOCKED_SECONDS", 0.5)
+    monkeypatch.setattr(handle.SharedHandle, "_BLAME_SECONDS", 0.5)
     pool, pipe, trace = make_pool(processes=1, threads=4), tmp_path / "pipe", tmp_path / "trace"
     (worker,) = pool._workers
     os.mkfifo(pipe)
@@ -143,7 +144,7 @@ def test_a_worker_that_holds_the_gil_gets_no_runs_and_is_reported(make_pool, tmp
 
 @pytest.mark.tier("ci")
 def test_a_worker_that_releases_the_gil_is_used_again(make_pool, tmp_path, monkeypatch):
-    monkeypatch.setattr(shared_handle, "BLOCKED_SECONDS", 0.5)
+    monkeypatch.setattr(handle, "BLOCKED_SECONDS", 0.5)
     pool, pipe = make_pool(processes=1), tmp_path / "pipe"
     (worker,) = pool._workers
     os.mkfifo(pipe)

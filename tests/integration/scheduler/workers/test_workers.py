@@ -351,7 +351,7 @@ def test_a_job_is_asked_to_stop_at_its_timeout(pool: ProcessPool) -> None:
 def test_a_job_that_ends_in_time_is_left_alone(pool: ProcessPool) -> None:
     pool.submit([limited_assignment(1, "tests.echo", text="quick", timeout_seconds=60)])
     assert outcome_of(pool, 1).state == "succeeded"
-    assert pool._timeouts._deadlines.take(float("inf")) == []
+    assert pool._timeouts.wait_seconds == float("inf")
 
 
 def test_an_async_job_is_cancelled_at_its_limit(pool: ProcessPool) -> None:
@@ -803,7 +803,7 @@ def test_killing_a_shared_worker_ends_its_statements(pool, how):
         job = limited_assignment(
             1, "tests.repeat_slow_statement_on_loop", alias=alias, kill_grace_seconds=0
         )
-        pool.submit_to_loops([job])
+        pool.submit([job], on_loop=True)
     else:
         pool.submit([assignment(1, "tests.repeat_slow_statement", alias=alias)])
     collect(pool, lambda seen: count_running(f"AS {alias}$"))

@@ -22,7 +22,7 @@ from distcron_app.models import AuditEntry, Calendar, Run, Schedule
 from distcron_app.operations import pauses
 from distcron_app.scheduler.contention import BlockedRows
 from distcron_app.scheduler.housekeeping import sweeper
-from distcron_app.scheduler.housekeeping.time_slice import TimeSlices
+from distcron_app.scheduler.housekeeping.replanning import TimeSlices
 from distcron_app.transfer.sync import synchronizer
 from distcron_app.transfer.sync.post_migrate import sync_after_migrate
 from distcron_app.transfer.sync.synchronizer import SyncActor, SyncReport

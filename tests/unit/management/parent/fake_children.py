@@ -5,9 +5,9 @@ import signal
 from types import SimpleNamespace
 
 from distcron_app.conf import Config
+from distcron_app.management.parent.children import describe_sleep
 from distcron_app.management.parent.loop import Parent
 from distcron_app.management.parent.plan import Plan
-from distcron_app.management.parent.sleeper import describe_sleep
 from distcron_app.platforms.origin import Invocation
 from tests.clock import ManualClock
 

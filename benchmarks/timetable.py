@@ -123,7 +123,7 @@ def mean_us(
 
 def time_calls(next_after: Callable[[datetime], object], starts: Sequence[datetime]) -> float:
     """Return the CPU seconds needed to call ``next_after`` for every start."""
-    kinds.clear_cache()
+    kinds._next.cache_clear()
     started_at = time.thread_time()
     for start in starts:
         next_after(start)

@@ -15,9 +15,8 @@ from django.core.checks import CheckMessage, Error, Warning
 from django.utils.module_loading import import_string
 from django.utils.translation import gettext as _
 
-from distcron_app.conf import Config, get_config
+from distcron_app.conf import Config
 from distcron_app.database.connection import db_alias
-from distcron_app.errors import ConfigurationError
 from distcron_app.locks.levels import level_problem
 from distcron_app.locks.lock_directory import directory_problem
 from distcron_app.locks.redis_clients import (
@@ -39,23 +38,6 @@ else:
     django_redis_client = deferred("django_redis.client")
     redis_connection = deferred("redis.connection")
 
-ALIAS_MISSING = "distcron.E010"
-BACKEND_WITHOUT_CLIENT = "distcron.E011"
-DATABASE_SHARED = "distcron.E013"
-SEVERAL_SERVERS = "distcron.E015"
-SESSIONS_ON_ALIAS = "distcron.E016"
-CLIENT_UNSUPPORTED = "distcron.E017"
-DIRECTORY_UNSUITABLE = "distcron.E018"
-TOO_FEW_INSTANCES = "distcron.E019"
-EVEN_INSTANCES = "distcron.E020"
-SERVER_TWICE = "distcron.E021"
-INSTANCE_REPLICATED = "distcron.E022"
-LEVEL_UNSUITABLE = "distcron.E023"
-LOCK_DATABASE_MISSING = "distcron.E024"
-LOCK_DATABASE_UNSUITABLE = "distcron.E025"
-SLOW_TIME_LIMIT = "distcron.W010"
-TTL_TOO_SHORT = "distcron.W013"
-ALIAS_IGNORED = "distcron.W015"
 # These ids are retired and must not be reused: E012, E014, W011, W012 and W014.
 
 _REDIS_CACHE = "django_redis.cache.RedisCache"
@@ -69,21 +51,16 @@ _RENEWALS_PER_TTL = 3
 _MIN_INSTANCES = 3
 
 
-def check_lock_settings(app_configs: object, **kwargs: object) -> list[CheckMessage]:
-    """Check the lock settings. Skipped if ``DISTCRON`` is invalid, which E001 reports."""
-    try:
-        config = get_config()
-    except ConfigurationError:
-        return []
-    messages = [*_check_ttl(config), *_check_lock_database(config)]
+def check_lock_settings(config: Config) -> Iterator[CheckMessage]:
+    yield from _check_ttl(config)
+    yield from _check_lock_database(config)
     if config.effective_lock_backend == "redis":
-        messages.extend(_check_redis(config.redis_source))
-    messages.extend(_check_ignored_alias(config))
+        yield from _check_redis(config.redis_source)
+    yield from _check_ignored_alias(config)
     if config.quorum_aliases:
-        messages.extend(_check_quorum(config.quorum_aliases))
+        yield from _check_quorum(config.quorum_aliases)
     if config.effective_lock_backend == "file":
-        messages.extend(_check_directory(config))
-    return messages
+        yield from _check_directory(config)
 
 
 def caches_sharing_database(source: str) -> list[str]:
@@ -108,7 +85,7 @@ def _check_ignored_alias(config: Config) -> Iterator[CheckMessage]:
             _("DISTCRON['REDIS_ALIAS'] is %r, which is not in CACHES. File locks are used instead.")
             % config.redis_alias,
             hint=_("Choose one of %s.") % ", ".join(settings.CACHES),
-            id=ALIAS_IGNORED,
+            id="distcron.W015",
         )
 
 
@@ -121,7 +98,7 @@ def _check_ttl(config: Config) -> Iterator[CheckMessage]:
             )
             % {"ttl": config.lock_ttl_seconds, "poll": config.poll_seconds},
             hint=_("Increase LOCK_TTL_SECONDS or decrease POLL_SECONDS."),
-            id=TTL_TOO_SHORT,
+            id="distcron.W013",
         )
 
 
@@ -137,7 +114,7 @@ def _check_lock_database(config: Config) -> Iterator[CheckMessage]:
             _("DISTCRON['LOCK_DATABASE'] is %(alias)r, which is not in DATABASES.")
             % {"alias": alias},
             hint=_("Choose one of %s.") % ", ".join(settings.DATABASES),
-            id=LOCK_DATABASE_MISSING,
+            id="distcron.E024",
         )
         return
     custom_levels = [name for name, parts in config.lock_levels if "database" in parts]
@@ -147,14 +124,14 @@ def _check_lock_database(config: Config) -> Iterator[CheckMessage]:
             yield Error(
                 f"DISTCRON['LOCK_LEVELS']: {problem}",
                 hint=_("Set DISTCRON['LOCK_DATABASE'] to a PostgreSQL or MariaDB alias."),
-                id=LEVEL_UNSUITABLE,
+                id="distcron.E023",
             )
     problem = level_problem("critical", config)
     if alias != db_alias() and not custom_levels and problem:
         yield Error(
             f"DISTCRON['LOCK_DATABASE']: {problem}",
             hint=_("Set DISTCRON['LOCK_DATABASE'] to a PostgreSQL or MariaDB alias."),
-            id=LOCK_DATABASE_UNSUITABLE,
+            id="distcron.E025",
         )
 
 
@@ -169,7 +146,7 @@ def _check_directory(config: Config) -> Iterator[CheckMessage]:
             hint=_(
                 "Use a directory on a local disk, with mode 700 for one user or 2770 for a group."
             ),
-            id=DIRECTORY_UNSUITABLE,
+            id="distcron.E018",
         )
 
 
@@ -184,7 +161,7 @@ def _check_quorum(aliases: Sequence[str]) -> Iterator[CheckMessage]:
                 )
                 % {"alias": alias},
                 hint=_("Use a single server (redis://host:port/db) without automatic failover."),
-                id=INSTANCE_REPLICATED,
+                id="distcron.E022",
             )
             continue
         yield from _check_redis(alias, setting="QUORUM_ALIASES")
@@ -204,7 +181,7 @@ def _check_instance_count(count: int) -> Iterator[CheckMessage]:
             )
             % {"count": count},
             hint=_("List three or five independent servers."),
-            id=TOO_FEW_INSTANCES,
+            id="distcron.E019",
         )
     elif count % 2 == 0:
         yield Error(
@@ -215,7 +192,7 @@ def _check_instance_count(count: int) -> Iterator[CheckMessage]:
             )
             % {"count": count, "fewer": count - 1},
             hint=_("Use an odd number of instances."),
-            id=EVEN_INSTANCES,
+            id="distcron.E020",
         )
 
 
@@ -234,7 +211,7 @@ def _check_distinct_servers(aliases: Sequence[str]) -> Iterator[CheckMessage]:
                         "Use a separate server for each alias. A different database number is "
                         "not enough."
                     ),
-                    id=SERVER_TWICE,
+                    id="distcron.E021",
                 )
             alias_by_server.setdefault(server, alias)
 
@@ -256,7 +233,7 @@ def _check_redis(source: str, *, setting: str = "REDIS_ALIAS") -> Iterator[Check
             % {"alias": source, "backend": cache.get("BACKEND")},
             hint=_("Use %(backend)s or Django's own RedisCache, or set DISTCRON['REDIS_URL'].")
             % {"backend": _REDIS_CACHE},
-            id=BACKEND_WITHOUT_CLIENT,
+            id="distcron.E011",
         )
     else:
         # Skip the pool check if the client class is unsupported, as it would only repeat that
@@ -274,7 +251,7 @@ def _alias_missing(alias: str, setting: str) -> CheckMessage:
             % {"alias": alias},
             hint=_("Add the alias with the backend %(backend)s, or remove it from QUORUM_ALIASES.")
             % {"backend": _REDIS_CACHE},
-            id=ALIAS_MISSING,
+            id="distcron.E010",
         )
     return Error(
         _(
@@ -283,7 +260,7 @@ def _alias_missing(alias: str, setting: str) -> CheckMessage:
         )
         % {"alias": alias},
         hint=_("Set DISTCRON['REDIS_URL'], or set DISTCRON['REDIS_ALIAS'] to a Redis cache."),
-        id=ALIAS_MISSING,
+        id="distcron.E010",
     )
 
 
@@ -296,7 +273,7 @@ def _check_servers(alias: str, cache: Mapping[str, Any]) -> Iterator[CheckMessag
             )
             % {"alias": alias},
             hint=_("Use exactly one server for each quorum alias."),
-            id=SEVERAL_SERVERS,
+            id="distcron.E015",
         )
 
 
@@ -316,7 +293,7 @@ def _check_client_class(alias: str, cache: Mapping[str, Any]) -> Iterator[CheckM
                 "Redis Cluster set CONNECTION_FACTORY to %(factory)s."
             )
             % {"factory": _CLUSTER_FACTORY},
-            id=CLIENT_UNSUPPORTED,
+            id="distcron.E017",
         )
     elif _is_cluster(cache):
         yield from _check_cluster(alias, cache)
@@ -330,14 +307,14 @@ def _check_cluster(alias: str, cache: Mapping[str, Any]) -> Iterator[CheckMessag
             _("CACHES[%(alias)r] combines Redis Cluster with %(other)s, which is not supported.")
             % {"alias": alias, "other": local[0] if local else client},
             hint=_("Remove CLIENT_CLASS, and set LOCATION to a cluster node (redis://host:port)."),
-            id=CLIENT_UNSUPPORTED,
+            id="distcron.E017",
         )
     elif any(number != 0 for _server, number in _databases(cache)):
         yield Error(
             _("CACHES[%(alias)r] selects a database number, but Redis Cluster only has database 0.")
             % {"alias": alias},
             hint=_("Set LOCATION to redis://host:port, and do not use this cluster for caching."),
-            id=CLIENT_UNSUPPORTED,
+            id="distcron.E017",
         )
 
 
@@ -355,7 +332,7 @@ def _check_shared_database(alias: str, cache: Mapping[str, Any]) -> Iterator[Che
                     "Use a separate database number for CACHES[%(alias)r], such as redis://host/9."
                 )
                 % {"alias": alias},
-                id=DATABASE_SHARED,
+                id="distcron.E013",
             )
 
 
@@ -372,7 +349,7 @@ def _check_sessions(alias: str) -> Iterator[CheckMessage]:
             )
             % {"alias": alias},
             hint=_("Store sessions in another alias with a different database number."),
-            id=SESSIONS_ON_ALIAS,
+            id="distcron.E016",
         )
 
 
@@ -386,7 +363,7 @@ def _check_pool(source: str) -> Iterator[CheckMessage]:
             _("%(setting)s cannot be used (%(error)s). Locks will not work.")
             % {"setting": setting, "error": f"{type(error).__name__}: {error}"},
             hint=_("Correct the address and options in %s.") % setting,
-            id=CLIENT_UNSUPPORTED,
+            id="distcron.E017",
         )
         return
     longest = max(seconds or 0 for seconds in timeouts)
@@ -395,7 +372,7 @@ def _check_pool(source: str) -> Iterator[CheckMessage]:
             _("%(setting)s has a socket timeout of %(seconds)g s. A hung Redis slows nodes down.")
             % {"setting": setting, "seconds": longest},
             hint=_("Use at most 1 s. With DISTCRON['REDIS_URL'], the default is 0.5 s."),
-            id=SLOW_TIME_LIMIT,
+            id="distcron.W010",
         )
 
 

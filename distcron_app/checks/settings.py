@@ -21,7 +21,7 @@ from django.db.models import DO_NOTHING, ManyToOneRel
 from django.utils.translation import gettext as _
 
 from distcron_app import conf
-from distcron_app.conf.email_backend import sender
+from distcron_app.conf.email_backend import class_paths, sender
 from distcron_app.conf.environments import normalize_environments, unnamed_fix, unnamed_problem
 from distcron_app.database.atomicity import setting_problem
 from distcron_app.database.connection import is_separate, other_alias
@@ -55,6 +55,13 @@ def _check(find: Callable[[], Iterator[CheckMessage]]) -> Callable[..., list[Che
     return check
 
 
+def _config_check(
+    find: Callable[[conf.Config], Iterator[CheckMessage]],
+) -> Callable[..., list[CheckMessage]]:
+    """Like ``_check()``, for a check that needs valid settings. E001 reports invalid ones."""
+    return _check(lambda: iter(()) if conf.setting_errors() else find(conf.get_config()))
+
+
 @_check
 def check_settings() -> Iterator[CheckMessage]:
     """Report unknown keys and invalid values in ``settings.DISTCRON``."""
@@ -64,17 +71,15 @@ def check_settings() -> Iterator[CheckMessage]:
         )
 
 
-@_check
-def check_locks() -> Iterator[CheckMessage]:
-    yield from locks.check_lock_settings(None)
+@_config_check
+def check_locks(config: conf.Config) -> Iterator[CheckMessage]:
+    yield from locks.check_lock_settings(config)
 
 
-@_check
-def check_celery() -> Iterator[CheckMessage]:
+@_config_check
+def check_celery(config: conf.Config) -> Iterator[CheckMessage]:
     """Report ``CELERY_QUEUES`` if Celery is not installed."""
-    if conf.setting_errors() or not conf.get_config().celery_queues:
-        return
-    if importlib.util.find_spec("celery") is None:
+    if config.celery_queues and importlib.util.find_spec("celery") is None:
         yield Error(
             _("DISTCRON['CELERY_QUEUES'] is set, but Celery is not installed."),
             hint="pip install 'distcron[celery]'",
@@ -187,12 +192,9 @@ def check_job_permissions() -> Iterator[CheckMessage]:
             )
 
 
-@_check
-def check_notifications() -> Iterator[CheckMessage]:
+@_config_check
+def check_notifications(config: conf.Config) -> Iterator[CheckMessage]:
     """Warn if notifications would have no links, or a sender that mail servers reject."""
-    if conf.setting_errors():
-        return  # Invalid settings are reported as E001.
-    config = conf.get_config()
     # Installing distcron must not add a warning, so ignore the default recipients from ADMINS.
     recipients = config.notify if conf.is_set("NOTIFY") else ()
     if (recipients or config.notify_channels) and not config.site_url:
@@ -239,39 +241,32 @@ def check_relations() -> Iterator[CheckMessage]:
                 yield Error(text % model._meta.label, hint=hint, obj=key, id="distcron.E041")
 
 
-@_check
-def check_middleware() -> Iterator[CheckMessage]:
+@_config_check
+def check_middleware(config: conf.Config) -> Iterator[CheckMessage]:
     """Report unusable middleware, and ``SENTRY_MONITORS`` without Sentry's middleware.
 
     Factories are imported, but only workers call them.
     """
-    if conf.setting_errors():
-        return
-    config = conf.get_config()
     # The loop adds each middleware's base classes, so that a subclass of Sentry's middleware
     # counts.
     installed = set(config.job_middleware)
     for path in config.job_middleware:
         try:
-            bases = getattr(import_factory(path), "__mro__", ())
+            installed |= class_paths(import_factory(path))
         except Exception as error:  # noqa: BLE001 - importing runs the project's code
             extra = _EXTRAS.get(error.name or "") if isinstance(error, ImportError) else None
             text = f"DISTCRON['JOB_MIDDLEWARE']: {path!r}: {type(error).__name__}: {error}"
             yield Error(text, hint=extra and f"pip install 'distcron[{extra}]'", id="distcron.E060")
-        else:
-            installed.update(f"{base.__module__}.{base.__name__}" for base in bases)
     if config.sentry_monitors and SENTRY not in installed:
         text = _("DISTCRON['SENTRY_MONITORS'] has no effect without the Sentry middleware.")
         yield Warning(text, hint=_("Add %r to JOB_MIDDLEWARE.") % SENTRY, id="distcron.W060")
 
 
-@_check
-def check_django_tasks() -> Iterator[CheckMessage]:
+@_config_check
+def check_django_tasks(config: conf.Config) -> Iterator[CheckMessage]:
     """Warn about entries of ``DJANGO_TASKS`` that match no task."""
-    if conf.setting_errors():
-        return
     paths = [job.django_task.module_path for job in registry.all_jobs() if job.django_task]
-    for pattern in conf.get_config().django_tasks:
+    for pattern in config.django_tasks:
         if not any(is_allowed(path, [pattern]) for path in paths):
             yield Warning(
                 _("DISTCRON['DJANGO_TASKS']: %r matches no task.") % pattern,
@@ -296,10 +291,10 @@ def check_huey_tasks() -> Iterator[CheckMessage]:
             )
 
 
-@_check
-def check_celery_app() -> Iterator[CheckMessage]:
+@_config_check
+def check_celery_app(config: conf.Config) -> Iterator[CheckMessage]:
     """Report a ``CELERY_APP`` that does not name an app."""
-    if conf.setting_errors() or not conf.get_config().celery_app:
+    if not config.celery_app:
         return
     try:
         selected_app()

@@ -17,7 +17,7 @@ from django.core.exceptions import EmptyResultSet
 from django.db import connections
 from django.db.models import Expression, Field, Model, QuerySet, Value
 
-from distcron_app.database.connection import db_alias
+from distcron_app.database.connection import db_alias, wrapped
 from distcron_app.database.instants import NOW_SQL, decode_now
 from distcron_app.database.plans import force_index
 from distcron_app.database.rowlocks import skip_locked_sql
@@ -143,14 +143,10 @@ class ExistsBatch:
         self._regular = [query for query in self._asked if query in before]
         self._asked_before, self._asked, self._answers = self._asked, {}, {}
         token = _current_batch.set(self)
-        wrappers = connections[db_alias()].execute_wrappers
-        # Add and remove the wrapper directly. On exit, execute_wrapper() removes whichever wrapper
-        # was added last, which may be a different one.
-        wrappers.append(self._notice_write)
         try:
-            yield
+            with wrapped([connections[db_alias()]], self._notice_write):
+                yield
         finally:
-            wrappers.remove(self._notice_write)
             _current_batch.reset(token)
 
     def read_clock(self) -> datetime:

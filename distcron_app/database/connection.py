@@ -13,7 +13,7 @@ import contextvars
 import functools
 import os
 import shlex
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, cast
 
 from django.apps import apps
@@ -162,3 +162,17 @@ def _on_setting_changed(*, setting: str, **_kwargs: object) -> None:
 
 
 setting_changed.connect(_on_setting_changed)
+
+
+@contextlib.contextmanager
+def wrapped(targets: Iterable[Any], wrapper: Callable[..., Any]) -> Iterator[None]:
+    """Give the connections an outermost execute wrapper for the block.
+
+    On exit, Django's ``execute_wrapper()`` removes whichever wrapper was added last. That may be a
+    different one, such as one that a ``connection_created`` receiver has added since.
+    """
+    with contextlib.ExitStack() as stack:
+        for each in targets:
+            each.execute_wrappers.insert(0, wrapper)
+            stack.callback(each.execute_wrappers.remove, wrapper)
+        yield

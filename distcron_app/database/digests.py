@@ -9,19 +9,13 @@ from collections.abc import Iterable
 from typing import Any
 
 from django.db.backends.base.base import BaseDatabaseWrapper
-from django.db.models import Aggregate, Field, Func
+from django.db.models import Aggregate, Field
 from django.db.models.sql.compiler import SQLCompiler
 
-# The hash function for each database. MD5 is avoided, because it is unavailable under FIPS and in
-# recent versions of MySQL. Django provides the SHA256 function on SQLite.
-_TEMPLATES = {
-    "postgresql": "hash_record_extended(ROW(%(expressions)s), 0)",
-    "mysql": "CRC32(JSON_ARRAY(%(expressions)s))",
-    "sqlite": "SHA256(JSON_ARRAY(%(expressions)s))",
-}
+from distcron_app.database.instants import PortableFunc
 
 
-class Digest(Func):
+class Digest(PortableFunc):
     """A hash of the expressions: text on SQLite, and an integer on other databases.
 
     Callers must cast JSON expressions to text.
@@ -29,10 +23,13 @@ class Digest(Func):
 
     output_field: Any = Field()
 
-    def as_sql(  # type: ignore[override]
-        self, compiler: SQLCompiler, connection: BaseDatabaseWrapper, **options: Any
-    ) -> Any:
-        return super().as_sql(compiler, connection, template=_TEMPLATES[connection.vendor])
+    # MD5 is avoided, because it is unavailable under FIPS and in recent versions of MySQL. Django
+    # provides the SHA256 function on SQLite.
+    templates = {
+        "postgresql": "hash_record_extended(ROW(%(expressions)s), 0)",
+        "mysql": "CRC32(JSON_ARRAY(%(expressions)s))",
+        "sqlite": "SHA256(JSON_ARRAY(%(expressions)s))",
+    }
 
 
 class CombinedDigest(Aggregate):
@@ -49,4 +46,4 @@ class CombinedDigest(Aggregate):
 
 def digest_sql(vendor: str, expressions: Iterable[str]) -> str:
     """Return the SQL of ``Digest``, for a hand-written statement."""
-    return _TEMPLATES[vendor] % {"expressions": ", ".join(expressions)}
+    return Digest.templates[vendor] % {"expressions": ", ".join(expressions)}

@@ -97,7 +97,7 @@ class DatabaseNow(models.Expression):
         return f"STRFTIME('{_SQLITE_FORMAT}', 'now', %s)", (f"{seconds:+.3f} seconds",)
 
 
-class _PortableFunc(models.Func):
+class PortableFunc(models.Func):
     """A function that has a template for each database vendor."""
 
     templates: ClassVar[dict[str, str]]
@@ -108,7 +108,7 @@ class _PortableFunc(models.Func):
         return sql, tuple(params) * template.count("%(expressions)s")
 
 
-class Microseconds(_PortableFunc):
+class Microseconds(PortableFunc):
     """Converts a datetime to microseconds since the epoch, which are much faster to fetch."""
 
     output_field = models.BigIntegerField()
@@ -125,7 +125,7 @@ class Microseconds(_PortableFunc):
     }
 
 
-class UtcDay(_PortableFunc):
+class UtcDay(PortableFunc):
     """The UTC date of a datetime, regardless of the session's time zone."""
 
     output_field = models.DateField()
@@ -136,7 +136,7 @@ class UtcDay(_PortableFunc):
     }
 
 
-class PeriodNumber(_PortableFunc):
+class PeriodNumber(PortableFunc):
     """The number of whole periods of ``seconds`` between the epoch and a datetime."""
 
     output_field = models.BigIntegerField()
@@ -150,7 +150,7 @@ class PeriodNumber(_PortableFunc):
         super().__init__(column, seconds=int(seconds), **options)
 
 
-class SecondsBetween(_PortableFunc):
+class SecondsBetween(PortableFunc):
     """The seconds from the first datetime to the second, or NULL if either is NULL."""
 
     arity = 2

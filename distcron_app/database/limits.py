@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import socket
 import threading
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -21,8 +20,8 @@ from typing import Any
 from django.db import DEFAULT_DB_ALIAS, connections  # noqa: TID251
 from django.db.backends.signals import connection_created
 
-from distcron_app.database.connection import atomic, db_alias
-from distcron_app.database.pooler import is_direct
+from distcron_app.database.connection import atomic, db_alias, wrapped
+from distcron_app.database.pooler import is_direct, shut_down
 
 CONNECT_TIMEOUT_SECONDS = 3
 _MYSQL_TIMEOUT_SECONDS = 15
@@ -161,24 +160,18 @@ def response_deadline(seconds: float = RESPONSE_SECONDS) -> Iterator[None]:
         return
     monitor = _Monitor(connection, seconds)
     monitor.start()
-    # Add and remove the wrapper directly. On exit, execute_wrapper() removes whichever wrapper was
-    # added last, which may be a different one.
-    connection.execute_wrappers.insert(0, monitor.note_statement)
     try:
-        yield
+        with wrapped([connection], monitor.note_statement):
+            yield
     finally:
-        connection.execute_wrappers.remove(monitor.note_statement)
         monitor.finished.set()
 
 
 def interrupt(connection: Any, driver: Any) -> None:
     """Make the current and later calls on a PostgreSQL connection fail. Safe from any thread."""
     if connection.vendor == "postgresql" and connection.connection is driver:
-        with (
-            contextlib.suppress(OSError, connection.Database.Error),
-            socket.fromfd(driver.fileno(), socket.AF_INET, socket.SOCK_STREAM) as duplicate,
-        ):
-            duplicate.shutdown(socket.SHUT_RDWR)
+        with contextlib.suppress(OSError, connection.Database.Error):
+            shut_down(driver.fileno())
 
 
 class _Monitor(threading.Thread):

@@ -1,4 +1,4 @@
-"""Show advice instead of an error if ``migrate`` has yet to create a table or column."""
+"""Handle a database that lacks migrations: show advice instead of an error, or refuse to go on."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ import threading
 from collections.abc import Callable
 from typing import TypeVar
 
-from django.db import Error
+from django.core.management import CommandError
+from django.db import Error, connections
+from django.db.migrations.recorder import MigrationRecorder
 from django.utils.translation import gettext as _
 
 from distcron_app.database.connection import atomic, connection, database_option
@@ -18,6 +20,9 @@ _T = TypeVar("_T")
 # Set once all migrations are applied. It is never cleared, because a new migration arrives only
 # with new code, and so with a new process.
 known_migrated = threading.Event()
+
+# The numbers of the first and the last step of each migration that replaces several.
+_FOLDED = (("0001", "0009"), ("0011", "0017"))
 
 
 def migration_advice() -> str:
@@ -57,3 +62,20 @@ def is_pending() -> bool:
 
 def migrate_command() -> str:
     return f"python manage.py migrate{database_option()}"
+
+
+def refuse_interrupted_upgrade(using: str) -> None:
+    """Refuse to migrate a database that stopped within the steps that one migration now replaces.
+
+    Django would leave that migration out and apply the later ones, so its tables would be missing.
+    """
+    applied = MigrationRecorder(connections[using]).applied_migrations()
+    numbers = {name[:4] for app, name in applied if app == "distcron"}
+    for first, last in _FOLDED:
+        steps = [number for number in numbers if first <= number <= last]
+        if steps and last not in steps:
+            message = _(
+                "distcron's migrations stopped after %(number)s, and this version cannot continue "
+                "from there. Install distcron 0.9.0 and run migrate, then upgrade again."
+            )
+            raise CommandError(message % {"number": max(steps)})

@@ -37,23 +37,32 @@ def brief_connection(connection: Any, seconds: int) -> Iterator[Any]:
     A full pooler accepts a connection, but keeps its first query waiting.
     """
     params = connection.get_connection_params() | {"connect_timeout": seconds}
-    with (
-        contextlib.closing(connection.Database.connect(**params)) as raw,
-        socket.fromfd(raw.fileno(), socket.AF_INET, socket.SOCK_STREAM) as link,
-    ):
+    with contextlib.closing(connection.Database.connect(**params)) as raw:
         raw.autocommit = True
-        timer = threading.Timer(seconds, shut_down, [link])
+        with broken_after(seconds, raw.fileno()):
+            yield raw
+
+
+@contextlib.contextmanager
+def broken_after(seconds: float, descriptor: int) -> Iterator[None]:
+    """Shut a socket down if the block takes too long, which unblocks the driver that uses it."""
+    with socket.fromfd(descriptor, socket.AF_INET, socket.SOCK_STREAM) as duplicate:
+        timer = threading.Timer(seconds, shut_down, [duplicate.fileno()])
         timer.start()
         try:
-            yield raw
+            yield
         finally:
             timer.cancel()
             timer.join()
 
 
-def shut_down(link: socket.socket) -> None:
-    with contextlib.suppress(OSError):
-        link.shutdown(socket.SHUT_RDWR)
+def shut_down(descriptor: int) -> None:
+    """Make all calls on a socket fail, also those that other threads are blocked in."""
+    with (
+        contextlib.suppress(OSError),
+        socket.fromfd(descriptor, socket.AF_INET, socket.SOCK_STREAM) as duplicate,
+    ):
+        duplicate.shutdown(socket.SHUT_RDWR)
 
 
 def shares_sessions(first: Callable[[str], Any], second: Callable[[str], Any]) -> bool:

@@ -14,6 +14,7 @@ from typing import Any
 
 from django.db import DatabaseError
 
+from distcron_app.database.error_kinds import sqlstate
 from distcron_app.database.pooler import is_direct
 
 Params = Sequence[Any] | Mapping[str, Any]
@@ -49,8 +50,7 @@ def execute_prepared(cursor: Any, sql: str, params: Params) -> None:
     try:
         cursor.execute(calls[sql], params)
     except DatabaseError as error:
-        cause = error.__cause__
-        if getattr(cause, "sqlstate", getattr(cause, "pgcode", None)) not in _PREPARED_ONLY_STATES:
+        if sqlstate(error) not in _PREPARED_ONLY_STATES:
             raise
         del calls[sql]
         cursor.execute(sql, params)

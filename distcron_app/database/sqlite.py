@@ -14,7 +14,7 @@ from typing import Any
 
 from django.db import DEFAULT_DB_ALIAS, Error, connections  # noqa: TID251
 
-from distcron_app.database.connection import db_alias, reserve_write
+from distcron_app.database.connection import db_alias, reserve_write, wrapped
 
 # The timeout lets the transactions of parallel jobs take turns, and ends before a node's watchdog
 # would take the wait for a hang.
@@ -63,11 +63,8 @@ def reserving_writes() -> Iterator[None]:
     """
     with contextlib.ExitStack() as stack:
         for connection in written_connections():
-            # Add and remove the wrapper directly. On exit, execute_wrapper() removes whichever
-            # wrapper was added last, which may be a different one.
             reserver = WriteReserver(is_begun=connection.in_atomic_block)
-            connection.execute_wrappers.insert(0, reserver)
-            stack.callback(connection.execute_wrappers.remove, reserver)
+            stack.enter_context(wrapped([connection], reserver))
         yield
 
 

@@ -10,13 +10,14 @@ import contextlib
 import dataclasses
 import re
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 from django.db import OperationalError
 from django.db.backends.signals import connection_created
 
 from distcron_app.clock import Clock
+from distcron_app.database.connection import wrapped
 from distcron_app.database.error_kinds import is_sqlite_locked
 from distcron_app.database.sqlite import written_connections
 
@@ -155,15 +156,9 @@ def take_turns_in_worker(current_run: Callable[[], int | None]) -> None:
     connection_created.connect(add, weak=False, dispatch_uid="distcron_sqlite")
 
 
-@contextlib.contextmanager
-def taking_turns(run_id: int) -> Iterator[None]:
+def taking_turns(run_id: int) -> contextlib.AbstractContextManager[None]:
     """Make a job take turns in this thread, for a process that also runs other code."""
-    taker = TurnTaker(lambda: run_id)
-    with contextlib.ExitStack() as stack:
-        for connection in written_connections():
-            connection.execute_wrappers.insert(0, taker)
-            stack.callback(connection.execute_wrappers.remove, taker)
-        yield
+    return wrapped(written_connections(), TurnTaker(lambda: run_id))
 
 
 def _is_reading(connection: Any) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import json
 import math
@@ -78,7 +79,11 @@ def json_problem(arguments: object) -> str:
             return too_large_message()
         if problem := _scalar_problem(value):
             return problem
-    return "" if _json_size(arguments) <= SIZE_LIMIT_BYTES else too_large_message()
+    # json.dumps() refuses an integer of more than 4,300 digits. Treat it as too large.
+    with contextlib.suppress(ValueError):
+        if json_size(arguments) <= SIZE_LIMIT_BYTES:
+            return ""
+    return too_large_message()
 
 
 def is_too_deep(arguments: object) -> bool:
@@ -122,14 +127,6 @@ def _scalar_problem(value: object) -> str:
         "value": short_repr(value),
         "type": type(value).__name__,
     }
-
-
-def _json_size(arguments: object) -> float:
-    try:
-        return json_size(arguments)
-    # json.dumps() refuses an integer of more than 4,300 digits. Treat it as too large.
-    except ValueError:
-        return math.inf
 
 
 def too_large_message() -> str:

@@ -30,7 +30,7 @@ from distcron_app.jobs.commands.shell_environment import (
     working_directory,
 )
 from distcron_app.jobs.context import JobContext
-from distcron_app.jobs.execution import log_libraries
+from distcron_app.jobs.execution import logged_errors
 from distcron_app.jobs.output import capture
 from distcron_app.jobs.output.descriptors import UNBUFFERED
 from distcron_app.jobs.output.notes import DETACH_SECONDS, kill_note
@@ -121,7 +121,7 @@ def management_command(command: str, args: list[str] | None = None) -> None:
         # reads_command_line() imports the command. It must come before watch_new_imports(), which
         # hooks into the logging libraries that the command has imported.
         has_own_parsing = reads_command_line(command)
-        log_libraries.watch_new_imports()
+        logged_errors.watch_new_imports()
         if has_own_parsing and run_command_line(command, args or []):
             return
         stream = _CaptureStream()

@@ -201,7 +201,7 @@ class JobContext:
         """
         known = self._shared.last_success
         if known is None:
-            if _is_in_event_loop():
+            if is_in_event_loop():
                 raise RuntimeError(
                     _(
                         "ctx.last_success_at reads the database. In async code, use "
@@ -384,7 +384,7 @@ def current_context() -> JobContext | None:
     return _current.get()
 
 
-def _is_in_event_loop() -> bool:
+def is_in_event_loop() -> bool:
     try:
         asyncio.get_running_loop()
     except RuntimeError:

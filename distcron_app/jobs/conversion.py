@@ -115,7 +115,7 @@ def to_json(value: object, *, field_values: bool = True) -> Any:
         return to_json(item, field_values=field_values)
 
     if isinstance(value, enum.Enum):
-        return _enum_form(value)
+        return value.value if isinstance(value.value, str | int | float) else value.name
     if isinstance(value, datetime.date):
         return value.isoformat()
     if isinstance(value, decimal.Decimal | pathlib.PurePath):
@@ -150,11 +150,6 @@ def _field_text(value: object) -> object:
 def short_repr(value: object) -> str:
     """Return a truncated ``repr`` for error messages."""
     return _SHORT.repr(value)
-
-
-def _enum_form(member: enum.Enum) -> object:
-    value = member.value
-    return value if isinstance(value, str | int | float) else member.name
 
 
 def _to_str(value: object, _type: ValueType) -> str:
@@ -231,10 +226,6 @@ def _to_timedelta(value: object, type_: ValueType) -> datetime.timedelta:
     raise ValueError(message % short_repr(value))
 
 
-def _to_path(value: object, type_: ValueType) -> pathlib.Path:
-    return pathlib.Path(_to_str(value, type_))
-
-
 def _to_choice(value: object, type_: ValueType) -> object:
     for form, member in type_.choices:
         # Compare the types too, because True == 1 in Python but not in JSON.
@@ -266,13 +257,14 @@ def _to_object(value: object, type_: ValueType) -> dict[str, Any]:
         raise ValueError(_('must be an object such as {"size": 5}, got %s.') % short_repr(value))
     if type_.item is None:
         return value
-    converted = {}
-    for name, each in value.items():
-        try:
-            converted[name] = type_.item.convert(each)
-        except ValueError as error:
-            raise ValueError(f"{short_repr(name)}: {error}") from error
-    return converted
+    return {name: _entry(short_repr(name), each, type_.item) for name, each in value.items()}
+
+
+def _entry(label: str, value: object, type_: ValueType) -> Any:
+    try:
+        return type_.convert(value)
+    except ValueError as error:
+        raise ValueError(f"{label}: {error}") from error
 
 
 def _to_record(value: object, type_: ValueType) -> object:
@@ -283,10 +275,7 @@ def _to_record(value: object, type_: ValueType) -> object:
             allowed = ", ".join(known) or _("none")
             message = _("%(name)s: unknown field. Allowed: %(allowed)s.")
             raise ValueError(message % {"name": short_repr(name), "allowed": allowed})
-        try:
-            converted[name] = known[name].type.convert(each)
-        except ValueError as error:
-            raise ValueError(f"{name}: {error}") from error
+        converted[name] = _entry(name, each, known[name].type)
     for field in type_.fields:
         if field.is_required and field.name not in data:
             raise ValueError(f"{field.name}: " + _("is required."))
@@ -304,7 +293,7 @@ _CONVERTERS: dict[str, Callable[[Any, ValueType], Any]] = {
     "UUID": _to_uuid,
     "time": _to_time,
     "timedelta": _to_timedelta,
-    "Path": _to_path,
+    "Path": lambda value, type_: pathlib.Path(_to_str(value, type_)),
     "choice": _to_choice,
     "list": _to_list,
     "object": _to_object,

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import dataclasses
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any, Literal, NamedTuple, TypedDict, Unpack, get_args
 
@@ -219,42 +219,27 @@ def default_name(key: str) -> str:
 
 
 def _definition(function: str, rule: dict[str, Any], options: Options) -> Definition:
+    known = Options.__annotations__
     for keyword in options:
-        if keyword not in Options.__annotations__:
-            raise TypeError(f"{function}(): {_unknown_keyword_message(keyword)}")
+        if keyword not in known:
+            nearest, listed = suggest_option(keyword, known), ", ".join(known)
+            hint = f"Did you mean {nearest!r}?" if nearest else f"Valid keywords: {listed}."
+            raise TypeError(f"{function}(): got the unknown keyword {keyword!r}. {hint}")
     return Definition(columns=option_values(options) | rule)
 
 
 def option_values(options: Mapping[str, Any]) -> dict[str, Any]:
     """Return the options with each sequence joined into the text that its field stores."""
+    forms: dict[str, tuple[str, Callable[[Any], str]]] = {
+        **dict.fromkeys(("retry_on", "give_up_on"), ("\n", _dotted_name)),
+        **dict.fromkeys(("notify", "notify_on"), (" ", str)),
+        "environments": (" ", _environment_name),
+        "backoff_delays": (", ", str),
+    }
     values = dict(options)
-    for keyword in ("retry_on", "give_up_on"):
-        if keyword in values:
-            values[keyword] = _join(values[keyword], "\n", _dotted_name)
-    for keyword in ("notify", "notify_on"):
-        if keyword in values:
-            values[keyword] = _join(values[keyword], " ", str)
-    if "environments" in values:
-        values["environments"] = _join(values["environments"], " ", _environment_name)
-    if "backoff_delays" in values:
-        values["backoff_delays"] = _join(values["backoff_delays"], ", ", str)
-    return values
-
-
-def _unknown_keyword_message(keyword: str) -> str:
-    nearest = suggest_option(keyword, Options.__annotations__)
-    hint = (
-        f"Did you mean {nearest!r}?"
-        if nearest
-        else f"Valid keywords: {', '.join(Options.__annotations__)}."
-    )
-    return f"got the unknown keyword {keyword!r}. {hint}"
-
-
-def _join(values: Any, separator: str, to_text: Any) -> Any:
-    """Join a sequence into the string that the field stores. Return other values unchanged."""
-    if isinstance(values, Iterable) and not isinstance(values, str):
-        return separator.join(to_text(value) for value in values)
+    for keyword, (separator, to_text) in forms.items():
+        if isinstance(items := values.get(keyword), Iterable) and not isinstance(items, str):
+            values[keyword] = separator.join(map(to_text, items))
     return values
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import datetime
 import decimal
@@ -113,13 +114,8 @@ def _annotations(owner: object) -> dict[str, Any]:
 
 
 def _hints(function: Callable[..., object]) -> dict[str, Any]:
-    try:
+    with contextlib.suppress(Exception):  # An annotation is any expression.
         return typing.get_type_hints(function)
-    except Exception:  # noqa: BLE001 - an annotation is any expression
-        return _hints_one_by_one(function)
-
-
-def _hints_one_by_one(function: Callable[..., object]) -> dict[str, Any]:
     # Resolve each annotation separately, so that a name imported under TYPE_CHECKING does not
     # invalidate the other annotations.
     names = getattr(inspect.unwrap(function), "__globals__", {})
@@ -169,7 +165,8 @@ def _value_type(hint: Any, convert: bool, parents: tuple[object, ...] = ()) -> V
     if origin is typing.Annotated:
         return _value_type(inner[0], convert, parents)
     if origin is typing.Literal:
-        return _literal(inner)
+        choices = tuple((to_json(value), value) for value in inner if value is not None)
+        return ValueType(kind="choice", choices=choices, is_nullable=None in inner)
     if origin is list:
         return ValueType(kind="list", item=_value_type(inner[0], convert, parents))
     if origin is dict:
@@ -216,11 +213,6 @@ def _is_optional_key(hint: Any, name: str) -> bool:
     annotation = _annotations(hint)[name]
     text = annotation if isinstance(annotation, str) else getattr(annotation, "__forward_arg__", "")
     return name not in hint.__required_keys__ or text.rpartition("[")[0].endswith("NotRequired")
-
-
-def _literal(values: tuple[object, ...]) -> ValueType:
-    choices = tuple((to_json(value), value) for value in values if value is not None)
-    return ValueType(kind="choice", choices=choices, is_nullable=None in values)
 
 
 def _parameter_help(function: Callable[..., object]) -> dict[str, str]:

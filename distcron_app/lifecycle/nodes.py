@@ -383,10 +383,10 @@ def declare_dead(grace_seconds: float = 0.0) -> list[UUID]:
     return ids
 
 
-def prune_nodes(older_than: timedelta = timedelta(days=1)) -> int:
-    """Delete old stopped or dead nodes that own no active run, and return how many."""
+def prune_nodes() -> int:
+    """Delete the nodes that ended over a day ago and own no active run, and return how many."""
     stale = Node.objects.exclude(state__in=Node.MEMBER_STATES).filter(
-        heartbeat_at__lt=DatabaseNow(-older_than)
+        heartbeat_at__lt=DatabaseNow(-timedelta(days=1))
     )
     _count, by_model = unprotected(stale.exclude(runs__state__in=["claimed", "running"])).delete()
     return by_model.get(Node._meta.label, 0)

@@ -23,6 +23,7 @@ Key = TypeVar("Key")
 
 # How long a forced release waits for the holder's session to terminate.
 _TERMINATE_SECONDS = 2
+_NOT_TERMINATED = f"the session did not terminate within {_TERMINATE_SECONDS} s"
 
 
 class SessionLocks(abc.ABC, Generic[Key]):
@@ -202,9 +203,7 @@ class _PostgreSQLLocks(SessionLocks[_AdvisoryKey]):
         columns = [2, self._class_id, number] if paired else [1, *divmod(number % 2**64, 2**32)]
         ended = [done for (done,) in session.query(_TERMINATE, columns)]
         if not all(ended):
-            raise LockUnavailable(
-                BACKEND, f"the session did not terminate within {_TERMINATE_SECONDS} s"
-            )
+            raise LockUnavailable(BACKEND, _NOT_TERMINATED)
         return bool(ended)
 
     def _run_per_key(
@@ -266,18 +265,14 @@ class _MySQLLocks(SessionLocks[str]):
         session.query("SET SESSION wait_timeout = 31536000")
 
     def acquire(self, session: LockSession, keys: Collection[str]) -> set[str]:
-        return {
-            key for key, result in _call_per_key(session, "GET_LOCK(%s, 0)", keys) if result == 1
-        }
+        return _succeeding(session, "GET_LOCK(%s, 0)", keys)
 
     def held(self, session: LockSession, keys: Collection[str]) -> set[str]:
         owners = _call_per_key(session, "IS_USED_LOCK(%s)", keys)
         return {key for key, owner in owners if owner == session.id}
 
     def release(self, session: LockSession, keys: Collection[str]) -> set[str]:
-        return {
-            key for key, result in _call_per_key(session, "RELEASE_LOCK(%s)", keys) if result == 1
-        }
+        return _succeeding(session, "RELEASE_LOCK(%s)", keys)
 
     def holders(self, session: LockSession, keys: Collection[str]) -> dict[str, str]:
         owners = {
@@ -300,13 +295,14 @@ class _MySQLLocks(SessionLocks[str]):
             return False
         session.query("KILL %s", [owner])
         # KILL is asynchronous. Wait for the lock to confirm that the session has ended.
-        taken = list(_call_per_key(session, f"GET_LOCK(%s, {_TERMINATE_SECONDS})", [key]))
-        self.release(session, [key for key, result in taken if result == 1])
+        self.release(session, _succeeding(session, f"GET_LOCK(%s, {_TERMINATE_SECONDS})", [key]))
         if owner in dict(_call_per_key(session, "IS_USED_LOCK(%s)", [key])).values():
-            raise LockUnavailable(
-                BACKEND, f"the session did not terminate within {_TERMINATE_SECONDS} s"
-            )
+            raise LockUnavailable(BACKEND, _NOT_TERMINATED)
         return True
+
+
+def _succeeding(session: LockSession, call: str, keys: Collection[str]) -> set[str]:
+    return {key for key, result in _call_per_key(session, call, keys) if result == 1}
 
 
 def _call_per_key(
@@ -351,7 +347,9 @@ class TransactionLock:
 
     def __init__(self, connection: BaseDatabaseWrapper, namespace: str, name: str) -> None:
         self._connection = connection
-        self._key = self._make_key(namespace, name)
+        key = session_locks(connection.alias, namespace).key(f"effects:{name}")
+        # A PostgreSQL key is (is_schedule, number), and only the number is needed here.
+        self._key = key[1] if isinstance(key, tuple) else key
 
     def try_take(self) -> bool:
         """Try to acquire the lock. Call it inside the transaction. May raise DatabaseError."""
@@ -363,11 +361,6 @@ class TransactionLock:
         """Release the lock after the transaction has ended. May raise DatabaseError."""
         if self._connection.vendor == "mysql" and self._connection.connection is not None:
             self._fetch_value("SELECT RELEASE_LOCK(%s)")
-
-    def _make_key(self, namespace: str, name: str) -> Any:
-        key = session_locks(self._connection.alias, namespace).key(f"effects:{name}")
-        # A PostgreSQL key is (is_schedule, number), and only the number is needed here.
-        return key[1] if isinstance(key, tuple) else key
 
     def _fetch_value(self, sql: str) -> Any:
         with self._connection.cursor() as cursor:

@@ -11,7 +11,7 @@ import dataclasses
 import hashlib
 import secrets
 import weakref
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 
@@ -69,6 +69,28 @@ class LockInfo:
         if self.granted_ms is None or self.ttl_ms is None:
             return True
         return self.ttl_ms >= self.granted_ms / 2
+
+
+@dataclasses.dataclass(slots=True)
+class HeldLock:
+    """A lock whose details this process keeps. ``since`` is the time of its first grant."""
+
+    lease: Lease
+    note: str
+    since: float
+    granted_ms: int
+    renewals: int = 0
+
+    def info(self, now: float) -> LockInfo:
+        return LockInfo(
+            name=self.lease.name,
+            owner_token=self.lease.owner_token,
+            note=self.note,
+            ttl_ms=max(0, round((self.lease.expires_at - now) * 1000)),
+            granted_ms=self.granted_ms,
+            age_ms=round((now - self.since) * 1000),
+            renewals=self.renewals,
+        )
 
 
 class LockBackend(abc.ABC):
@@ -140,6 +162,11 @@ class LockBackend(abc.ABC):
     @abc.abstractmethod
     def close(self) -> None:
         """Free this object's resources in the current process."""
+
+
+def leases_for(owners: Iterable[tuple[str, str]], expires_at: float) -> dict[str, Lease]:
+    """Return a lease for each pair of lock name and owner token, by name."""
+    return {name: Lease(name, token, expires_at) for name, token in owners}
 
 
 def new_owner_token() -> str:

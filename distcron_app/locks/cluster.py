@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import threading
 from typing import Any
 
@@ -53,7 +54,7 @@ class ClusterConnectionFactory(ConnectionFactory):  # type: ignore[misc]
         # RedisCluster does not accept parser_class, and retry is set below.
         del params["parser_class"]
         params.pop("retry", None)
-        nodes = [_node(*address) for address in self.options.get("CLUSTER_NODES", ())]
+        nodes = list(itertools.starmap(ClusterNode, self.options.get("CLUSTER_NODES", ())))
         try:
             return RedisCluster(
                 startup_nodes=nodes,
@@ -68,10 +69,6 @@ class ClusterConnectionFactory(ConnectionFactory):  # type: ignore[misc]
             if isinstance(rejection, NoPermissionError):
                 raise rejection from None
             raise
-
-
-def _node(host: str, port: int) -> ClusterNode:
-    return ClusterNode(host, port)  # type: ignore[no-untyped-call]
 
 
 def _reset_after_fork() -> None:

@@ -25,7 +25,15 @@ from django.utils.translation import gettext as _
 from distcron_app.clock import Clock
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks.advisory import session_locks
-from distcron_app.locks.base import Lease, LockBackend, LockInfo, reset_in_children, validate_ttl
+from distcron_app.locks.base import (
+    HeldLock,
+    Lease,
+    LockBackend,
+    LockInfo,
+    leases_for,
+    reset_in_children,
+    validate_ttl,
+)
 from distcron_app.locks.session import BACKEND, LockSession, SessionLost, SessionMoved
 
 # Minimum interval between connection attempts, since each may take several seconds.
@@ -35,13 +43,9 @@ _RECONNECT_DELAY_SECONDS = 1.0
 _PROBE_ROUNDS = 5
 
 
-@dataclasses.dataclass(slots=True)
-class _SessionLock:
-    lease: Lease
+@dataclasses.dataclass(slots=True, kw_only=True)
+class _SessionLock(HeldLock):
     key: Any
-    granted_ms: int
-    acquired_at: float
-    renewals: int = 0
 
 
 class DatabaseLockBackend(LockBackend):
@@ -77,15 +81,13 @@ class DatabaseLockBackend(LockBackend):
 
     def acquire(self, wanted: Mapping[str, str], ttl_ms: int) -> dict[str, Lease]:
         expires_at = self._clock.monotonic() + validate_ttl(ttl_ms) / 1000
-        leases = {
-            name: Lease(name=name, owner_token=token, expires_at=expires_at)
-            for name, token in wanted.items()
-        }
+        leases = leases_for(wanted.items(), expires_at)
         with self._operation():
             reacquired = self._still_held([lease for lease in leases.values() if self._owns(lease)])
             won = self._acquire_new([name for name in leases if name not in self._held])
             for name, key in won.items():
-                self._held[name] = _SessionLock(leases[name], key, ttl_ms, self._clock.monotonic())
+                now = self._clock.monotonic()
+                self._held[name] = _SessionLock(leases[name], self._note, now, ttl_ms, key=key)
             for name in reacquired:
                 self._held[name].lease = leases[name]
                 self._held[name].granted_ms = ttl_ms
@@ -218,16 +220,13 @@ class DatabaseLockBackend(LockBackend):
         except SessionLost:
             raise
         except LockUnavailable:
-            self._roll_back(session, wanted)
+            # Release any locks that the server granted before the statement failed.
+            try:
+                self._locks.release(session, wanted)
+            except LockUnavailable as error:
+                raise SessionLost(self.name, error.cause) from error
             raise
         return {name: key for key, name in wanted.items() if key in won}
-
-    def _roll_back(self, session: LockSession, keys: Collection[Any]) -> None:
-        """Release any locks that the server granted before the statement failed."""
-        try:
-            self._locks.release(session, keys)
-        except LockUnavailable as error:
-            raise SessionLost(self.name, error.cause) from error
 
     def _still_held(self, leases: Collection[Lease]) -> set[str]:
         """Return the names that the session still holds, and forget the others."""
@@ -253,19 +252,9 @@ class DatabaseLockBackend(LockBackend):
         return held is not None and held.lease.owner_token == lease.owner_token
 
     def _info(self, name: str, note: str) -> LockInfo:
-        held = self._held.get(name)
-        if held is None:
-            return LockInfo(name=name, owner_token=None, note=note, ttl_ms=None)
-        now = self._clock.monotonic()
-        return LockInfo(
-            name=name,
-            owner_token=held.lease.owner_token,
-            note=self._note,
-            ttl_ms=max(0, round((held.lease.expires_at - now) * 1000)),
-            granted_ms=held.granted_ms,
-            age_ms=round((now - held.acquired_at) * 1000),
-            renewals=held.renewals,
-        )
+        if name in self._held:
+            return self._held[name].info(self._clock.monotonic())
+        return LockInfo(name=name, owner_token=None, note=note, ttl_ms=None)
 
     @contextlib.contextmanager
     def _operation(self) -> Iterator[None]:

@@ -29,6 +29,7 @@ from django.utils.translation import gettext as _
 from distcron_app.clock import Clock
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks.base import (
+    HeldLock,
     Lease,
     LockBackend,
     LockInfo,
@@ -57,25 +58,21 @@ _UNWRITABLE = {errno.EACCES, errno.EDQUOT, errno.ENOENT, errno.ENOSPC, errno.ENO
 
 
 @dataclasses.dataclass(slots=True, kw_only=True)
-class _LockFile:
-    lease: Lease
+class _LockFile(HeldLock):
     path: str
     fd: int
-    since: float
-    granted_ms: int
-    renewals: int = 0
     # End of the minimum hold, by the monotonic clock and as a Unix time.
     reserved_until: tuple[float, float] | None = None
     # The path and the descriptor of the lock's guard.
     guard: tuple[str, int] | None = None
 
-    def write_record(self, note: str) -> None:
+    def write_record(self) -> None:
         """Write the lock's details to its file, for other processes to inspect."""
         content = json.dumps(
             {
                 "name": self.lease.name,
                 "owner": self.lease.owner_token,
-                "note": note,
+                "note": self.note,
                 "expires_at": self.lease.expires_at,
                 "granted_ms": self.granted_ms,
                 "since": self.since,
@@ -249,12 +246,11 @@ class FileLockBackend(LockBackend):
         if _is_reserved(fd, self._clock):
             os.close(fd)
             return False
-        self._held[lease.name] = _LockFile(
-            lease=lease, path=path, fd=fd, since=self._clock.monotonic(), granted_ms=ttl_ms
-        )
+        now = self._clock.monotonic()
+        held = self._held[lease.name] = _LockFile(lease, self._note, now, ttl_ms, path=path, fd=fd)
         try:
-            self._held[lease.name].write_record(self._note)
-            if self._take_guard(self._held[lease.name]):
+            held.write_record()
+            if self._take_guard(held):
                 return True
         except OSError:
             self._drop(lease.name)
@@ -285,7 +281,7 @@ class FileLockBackend(LockBackend):
     def _extend(self, lease: Lease, ttl_ms: int) -> None:
         held = self._held[lease.name]
         held.lease, held.granted_ms = lease, ttl_ms
-        held.write_record(self._note)
+        held.write_record()
 
     def _reserve(self, lease: Lease, hold_ms: int) -> bool:
         if not self._owns(lease):
@@ -293,7 +289,7 @@ class FileLockBackend(LockBackend):
         held, seconds = self._held[lease.name], hold_ms / 1000
         ends_at = self._clock.monotonic() + seconds
         held.reserved_until = (ends_at, self._clock.now().timestamp() + seconds)
-        held.write_record(self._note)
+        held.write_record()
         return True
 
     def _owns(self, lease: Lease) -> bool:
@@ -346,16 +342,13 @@ class FileLockBackend(LockBackend):
             renewals=content.get("renewals"),
         )
 
-    def _drop_expired(self) -> None:
-        now = self._clock.monotonic()
-        for name in [name for name, held in self._held.items() if held.lease.expires_at <= now]:
-            self._drop(name)
-
     @contextlib.contextmanager
     def _operation(self) -> Iterator[None]:
         try:
             with self._mutex:
-                self._drop_expired()
+                now = self._clock.monotonic()
+                for name in [n for n, held in self._held.items() if held.lease.expires_at <= now]:
+                    self._drop(name)
                 yield
         except OSError as error:
             cause = str(error)

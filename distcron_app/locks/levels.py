@@ -182,13 +182,9 @@ def _build_redis(config: Config, note: str) -> LockBackend:
 
 
 def _build_redlock(config: Config, note: str) -> LockBackend:
-    return CircuitBreaker(_redlock_backend(config, note))
-
-
-def _redlock_backend(config: Config, note: str) -> redlock.RedlockBackend:
     for alias in config.quorum_aliases:
         _require_client("QUORUM_ALIASES", alias)
-    return redlock.RedlockBackend(
+    backend = redlock.RedlockBackend(
         config.quorum_aliases,
         config.namespace,
         rejoin_ms=int(config.lock_ttl_seconds * 1000),
@@ -196,6 +192,7 @@ def _redlock_backend(config: Config, note: str) -> redlock.RedlockBackend:
         retry_delay_ms=config.quorum_retry_delay_ms,
         note=note,
     )
+    return CircuitBreaker(backend)
 
 
 _BUILDERS: dict[str, Callable[[Config, str], LockBackend]] = {

@@ -2,21 +2,11 @@
 
 from __future__ import annotations
 
-import dataclasses
 import threading
 from collections.abc import Collection, Mapping
 
 from distcron_app.clock import Clock
-from distcron_app.locks.base import Lease, LockBackend, LockInfo, validate_ttl
-
-
-@dataclasses.dataclass(slots=True, kw_only=True)
-class _MemoryLock:
-    lease: Lease
-    note: str
-    since: float
-    granted_ms: int
-    renewals: int = 0
+from distcron_app.locks.base import HeldLock, Lease, LockBackend, LockInfo, leases_for, validate_ttl
 
 
 class MemoryLockBackend(LockBackend):
@@ -37,7 +27,7 @@ class MemoryLockBackend(LockBackend):
     ) -> None:
         self._note = note
         self._clock = clock or Clock()
-        self._held: dict[str, _MemoryLock] = {}
+        self._held: dict[str, HeldLock] = {}
         self._mutex = threading.RLock()
         if shared_with is not None:
             self._held, self._mutex = shared_with._held, shared_with._mutex
@@ -46,14 +36,10 @@ class MemoryLockBackend(LockBackend):
         now = self._clock.monotonic()
         expires_at = now + validate_ttl(ttl_ms) / 1000
         with self._mutex:
-            acquired = {
-                name: Lease(name=name, owner_token=token, expires_at=expires_at)
-                for name, token in wanted.items()
-                if self._owner(name) in (None, token)
-            }
+            free = [each for each in wanted.items() if self._owner(each[0]) in (None, each[1])]
+            acquired = leases_for(free, expires_at)
             for name, lease in acquired.items():
-                first = _MemoryLock(lease=lease, note=self._note, since=now, granted_ms=ttl_ms)
-                held = self._held.setdefault(name, first)
+                held = self._held.setdefault(name, HeldLock(lease, self._note, now, ttl_ms))
                 held.lease, held.granted_ms = lease, ttl_ms
         return acquired
 
@@ -74,7 +60,8 @@ class MemoryLockBackend(LockBackend):
 
     def inspect(self, names: Collection[str]) -> dict[str, LockInfo]:
         with self._mutex:
-            return {name: self._info(name) for name in names if self._owner(name) is not None}
+            held = [name for name in names if self._owner(name) is not None]
+            return {name: self._held[name].info(self._clock.monotonic()) for name in held}
 
     def held(self) -> list[LockInfo]:
         with self._mutex:
@@ -105,18 +92,6 @@ class MemoryLockBackend(LockBackend):
             return None
         return held.lease.owner_token
 
-    def _info(self, name: str) -> LockInfo:
-        held, now = self._held[name], self._clock.monotonic()
-        return LockInfo(
-            name=name,
-            owner_token=held.lease.owner_token,
-            note=held.note,
-            ttl_ms=round((held.lease.expires_at - now) * 1000),
-            granted_ms=held.granted_ms,
-            age_ms=round((now - held.since) * 1000),
-            renewals=held.renewals,
-        )
-
 
 class NoLockBackend(LockBackend):
     """Provides no mutual exclusion.
@@ -130,11 +105,7 @@ class NoLockBackend(LockBackend):
         self._clock = clock or Clock()
 
     def acquire(self, wanted: Mapping[str, str], ttl_ms: int) -> dict[str, Lease]:
-        expires_at = self._clock.monotonic() + validate_ttl(ttl_ms) / 1000
-        return {
-            name: Lease(name=name, owner_token=token, expires_at=expires_at)
-            for name, token in wanted.items()
-        }
+        return leases_for(wanted.items(), self._clock.monotonic() + validate_ttl(ttl_ms) / 1000)
 
     def renew(self, leases: Collection[Lease], ttl_ms: int) -> dict[str, Lease]:
         return self.acquire({lease.name: lease.owner_token for lease in leases}, ttl_ms)

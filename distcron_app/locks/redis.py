@@ -12,13 +12,13 @@ from __future__ import annotations
 import collections
 import contextlib
 import itertools
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 from distcron_app.clock import Clock
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks import scripts
-from distcron_app.locks.base import Lease, LockBackend, LockInfo, validate_ttl
+from distcron_app.locks.base import Lease, LockBackend, LockInfo, leases_for, validate_ttl
 from distcron_app.locks.redis_connection import RedisConnection
 
 
@@ -48,16 +48,21 @@ class RedisLockBackend(LockBackend):
         try:
             replies = self._run(scripts.ACQUIRE, owners, str(validate_ttl(ttl_ms)), self._note)
         except LockUnavailable as error:
-            self._abandon(owners, now=error.refused)
+            # Redis may have granted the locks although no reply arrived. The tokens are released
+            # with the next request, or at once if Redis is responding.
+            self._abandoned.extend(owners)
+            if error.refused:
+                with contextlib.suppress(LockUnavailable):
+                    self.release(())
             raise
         won = [reply == scripts.WON for reply in replies]
-        return _leases(owners, won, sent_at + ttl_ms / 1000)
+        return leases_for(itertools.compress(owners, won), sent_at + ttl_ms / 1000)
 
     def renew(self, leases: Collection[Lease], ttl_ms: int) -> dict[str, Lease]:
         sent_at = self._clock.monotonic()
         owners = scripts.owners_of(leases)
         granted = self._run(scripts.RENEW, owners, str(validate_ttl(ttl_ms)))
-        return _leases(owners, granted, sent_at + ttl_ms / 1000)
+        return leases_for(itertools.compress(owners, granted), sent_at + ttl_ms / 1000)
 
     def release(self, leases: Collection[Lease]) -> set[str]:
         """Delete the keys that still hold the leases' tokens.
@@ -121,17 +126,6 @@ class RedisLockBackend(LockBackend):
             raise
         return list(itertools.chain.from_iterable(replies[len(cleanup_calls) :]))
 
-    def _abandon(self, owners: Iterable[scripts.Owner], *, now: bool) -> None:
-        """Queue the release of tokens whose acquire request failed.
-
-        Redis may have granted the locks although no reply arrived. The tokens are released with the
-        next request, or immediately with ``now``.
-        """
-        self._abandoned.extend(owners)
-        if now:
-            with contextlib.suppress(LockUnavailable):
-                self.release(())
-
     def _take_abandoned(self) -> list[scripts.Owner]:
         # Pop the tokens one by one, so that a token that another thread adds meanwhile is not lost.
         taken = []
@@ -139,11 +133,3 @@ class RedisLockBackend(LockBackend):
             while self._abandoned:
                 taken.append(self._abandoned.popleft())
         return taken
-
-
-def _leases(owners: list[scripts.Owner], flags: list[Any], expires_at: float) -> dict[str, Lease]:
-    return {
-        name: Lease(name, token, expires_at)
-        for (name, token), granted in zip(owners, flags, strict=True)
-        if granted
-    }

@@ -7,8 +7,8 @@ import contextlib
 import os
 import re
 import weakref
-from collections.abc import Sequence
-from typing import Any, Protocol
+from collections.abc import Callable, Sequence
+from typing import Any
 
 import redis
 from redis.backoff import NoBackoff
@@ -52,6 +52,14 @@ def suggests_failover(reply: object) -> bool:
         return False
     is_replica = isinstance(reply, redis.ReadOnlyError | MasterDownError)
     return is_replica or bool(_FORMER_PRIMARY_CODES.search(str(reply)))
+
+
+def reply_or_error(call: Callable[..., Any], *args: Any, **options: Any) -> Any:
+    """Call redis-py, and return an error reply instead of raising it, as a pipeline does."""
+    try:
+        return call(*args, **options)
+    except redis.ResponseError as error:
+        return error
 
 
 def failover_count() -> int:
@@ -179,12 +187,6 @@ class RedisConnection:
             return _open_route(self._source)
 
 
-class _Route(Protocol):
-    def execute(self, commands: Sequence[_Command], now: float) -> list[Any]: ...
-
-    def close(self) -> None: ...
-
-
 class _ServerRoute:
     """A connection to one server, checked out of the pool until closed or garbage collected."""
 
@@ -227,13 +229,7 @@ class _ServerRoute:
 
     def _exchange(self, commands: Sequence[_Command]) -> list[Any]:
         self._connection.send_packed_command([b"".join(map(_pack, commands))])
-        return [self._read() for _ in commands]
-
-    def _read(self) -> Any:
-        try:
-            return self._connection.read_response()
-        except redis.ResponseError as error:
-            return error
+        return [reply_or_error(self._connection.read_response) for _ in commands]
 
 
 class _SentinelRoute(_ServerRoute):
@@ -272,7 +268,7 @@ class _ClusterRoute:
     def execute(self, commands: Sequence[_Command], now: float) -> list[Any]:
         try:
             if len(commands) == 1:
-                return [self._execute_one(commands[0])]
+                return [reply_or_error(self._client.execute_command, *commands[0])]
             with self._client.pipeline() as pipe:
                 for args in commands:
                     pipe.execute_command(*args)
@@ -285,11 +281,8 @@ class _ClusterRoute:
     def close(self) -> None:
         """Do nothing: the client manages its own connections."""
 
-    def _execute_one(self, args: _Command) -> Any:
-        try:
-            return self._client.execute_command(*args)
-        except redis.ResponseError as error:
-            return error
+
+_Route = _ServerRoute | _ClusterRoute
 
 
 def _pack(command: _Command) -> bytes:

@@ -19,6 +19,8 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
+from django.utils.encoding import force_str
+
 from distcron_app.locks.base import Lease, LockInfo
 
 # The result of ACQUIRE for a granted lock.
@@ -239,7 +241,7 @@ def lock_name(namespace: str, key: bytes | str) -> str:
     >>> lock_name("distcron", b"{distcron:lock}:schedule:42")
     'schedule:42'
     """
-    return _decode(key).removeprefix(lock_key(namespace, ""))
+    return force_str(key, errors="replace").removeprefix(lock_key(namespace, ""))
 
 
 def index_key(namespace: str) -> str:
@@ -272,7 +274,7 @@ def build_calls(
 def parse_lock_infos(names: Sequence[str], results: Sequence[Any]) -> dict[str, LockInfo]:
     """Parse the results of INSPECT, omitting the locks that are not held."""
     return {
-        name: _parse_lock_info(name, _decode(value or b""), ttl_ms, now_ms)
+        name: _parse_lock_info(name, force_str(value or b"", errors="replace"), ttl_ms, now_ms)
         for name, (value, ttl_ms, now_ms) in zip(names, results, strict=True)
         if ttl_ms != -2
     }
@@ -296,10 +298,6 @@ def _parse_lock_info(name: str, value: str, ttl_ms: int, now_ms: int) -> LockInf
         age_ms=None if granted_at is None else max(0, now_ms - granted_at),
         renewals=renewals,
     )
-
-
-def _decode(value: bytes | str) -> str:
-    return value.decode("utf-8", "replace") if isinstance(value, bytes) else value
 
 
 def owners_of(leases: Iterable[Lease]) -> list[Owner]:

@@ -10,9 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import socket
-import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -20,7 +18,7 @@ from django.db import Error, connections
 
 from distcron_app.database.failover import current_primary, is_outdated
 from distcron_app.database.identity import SERVER_SQL
-from distcron_app.database.pooler import shut_down
+from distcron_app.database.pooler import broken_after
 from distcron_app.errors import LockUnavailable
 from distcron_app.runtime.private_apis import has_private
 
@@ -29,6 +27,14 @@ APPLICATION = "distcron-lock"
 _CONNECT_SECONDS = 3
 # The client's limit for a response. It is longer than the server's statement timeout of 3 s.
 _RESPONSE_SECONDS = 5
+_KEEPALIVES: dict[str, object] = {
+    "keepalives": 1,
+    "keepalives_idle": 5,
+    "keepalives_interval": 5,
+    "keepalives_count": 3,
+    "tcp_user_timeout": 15_000,
+}
+_SESSION_ID_SQL = {"postgresql": "SELECT pg_backend_pid()", "mysql": "SELECT CONNECTION_ID()"}
 
 
 class SessionLost(LockUnavailable):
@@ -54,9 +60,6 @@ class LockSession:
         try:
             with self._wrapper.wrap_database_errors:
                 self._wrapper.connection = _connect(self._wrapper)
-        except Error as error:
-            raise LockUnavailable(BACKEND, _describe(error)) from error
-        try:
             with self._timeout():
                 # Set the session up directly, because Django's connect() would run more queries,
                 # without a timeout.
@@ -157,25 +160,10 @@ class LockSession:
                 return int(connection._sock.fileno())
         raise OSError("The driver does not expose its socket.")
 
-    @contextlib.contextmanager
-    def _timeout(self) -> Iterator[None]:
-        """Shut down the socket if the server does not respond in time, to unblock the driver."""
+    def _timeout(self) -> contextlib.AbstractContextManager[None]:
         if self.vendor != "postgresql":
-            # MySQL drivers enforce their own read_timeout, so they need no timer.
-            yield
-            return
-        sock = socket.fromfd(self._descriptor(), socket.AF_INET, socket.SOCK_STREAM)
-        timer = threading.Timer(_RESPONSE_SECONDS, shut_down, [sock])
-        timer.start()
-        try:
-            yield
-        finally:
-            timer.cancel()
-            timer.join()
-            sock.close()
-
-
-_SESSION_ID_SQL = {"postgresql": "SELECT pg_backend_pid()", "mysql": "SELECT CONNECTION_ID()"}
+            return contextlib.nullcontext()  # MySQL drivers enforce their own read_timeout.
+        return broken_after(_RESPONSE_SECONDS, self._descriptor())
 
 
 def _connect(wrapper: Any) -> Any:
@@ -195,33 +183,14 @@ def _create_wrapper(alias: str, label: str) -> Any:
     database = connections.settings[alias]
     template = connections[alias]
     options = {key: value for key, value in database["OPTIONS"].items() if key != "pool"}
-    limits = _postgresql_options(label) if template.vendor == "postgresql" else _mysql_options()
-    return type(template)(
-        {**database, "OPTIONS": options | limits},
-        alias=alias,
-    )
-
-
-def _postgresql_options(label: str) -> dict[str, Any]:
-    # Replace anything but printable ASCII with "?", as the server itself would.
-    name = "".join(letter if " " <= letter <= "~" else "?" for letter in label)
-    return {
-        "application_name": f"{APPLICATION} {name}".strip(),
-        "connect_timeout": _CONNECT_SECONDS,
-        "keepalives": 1,
-        "keepalives_idle": 5,
-        "keepalives_interval": 5,
-        "keepalives_count": 3,
-        "tcp_user_timeout": 15_000,
-    }
-
-
-def _mysql_options() -> dict[str, Any]:
-    return {
-        "connect_timeout": _CONNECT_SECONDS,
-        "read_timeout": _RESPONSE_SECONDS,
-        "write_timeout": _RESPONSE_SECONDS,
-    }
+    options["connect_timeout"] = _CONNECT_SECONDS
+    if template.vendor == "postgresql":
+        # Replace anything but printable ASCII with "?", as the server itself would.
+        name = "".join(letter if " " <= letter <= "~" else "?" for letter in label)
+        options |= _KEEPALIVES | {"application_name": f"{APPLICATION} {name}".strip()}
+    else:
+        options |= dict.fromkeys(("read_timeout", "write_timeout"), _RESPONSE_SECONDS)
+    return type(template)({**database, "OPTIONS": options}, alias=alias)
 
 
 def _describe(error: Error) -> str:

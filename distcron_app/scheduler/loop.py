@@ -49,7 +49,7 @@ from distcron_app.scheduler.logging.console import EventLog
 from distcron_app.scheduler.logging.event_text import skip_fields
 from distcron_app.scheduler.runs.outcome_writer import FLUSH_SECONDS
 from distcron_app.scheduler.runs.supervisor import RunSupervisor, SpawningSupervisor
-from distcron_app.scheduler.sent_tasks.tracker import TaskTracker
+from distcron_app.scheduler.sent_tasks import TaskTracker
 from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.shutdown import Shutdown
 from distcron_app.scheduler.workers.events import (

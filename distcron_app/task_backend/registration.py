@@ -15,10 +15,8 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
 from django.apps import apps
-from django.utils.module_loading import module_has_submodule
 from django.utils.translation import gettext as _
 
-from distcron_app.conf.config import get_setting
 from distcron_app.jobs import registry, task_calls
 from distcron_app.jobs.conversion import Parameter, ValueType
 from distcron_app.jobs.definitions import Definition
@@ -112,11 +110,8 @@ def _is_importable(task: Any) -> bool:
 
 
 def _import_app_tasks() -> None:
-    excluded = get_setting("AUTODISCOVER_EXCLUDE")
-    for app in apps.get_app_configs():
-        if app.name == "distcron_app" or app.name in excluded or app.label in excluded:
-            continue
-        if app.module is None or not module_has_submodule(app.module, "tasks"):
+    for app in registry.apps_with("tasks"):
+        if app.name == "distcron_app":
             continue
         try:
             _import_submodules(import_module(f"{app.name}.tasks"))

@@ -41,7 +41,11 @@ def with_details(runs: RunQuerySet) -> RunQuerySet:
 
 def of_run(run: Run) -> Any:
     """Return the result of a run from ``with_details()``, or None if its task has left the code."""
-    if not isinstance(job := _job_of(run), TaskJob):
+    try:
+        job = registry.get(run.job)
+    except UnknownJob:
+        return None
+    if not isinstance(job, TaskJob):
         return None
     status = base.TaskResultStatus(_STATUSES.get(run.state, "FAILED"))
     text = getattr(run, "text", None) or RunOutput()
@@ -63,7 +67,7 @@ def of_run(run: Run) -> Any:
         started_at=calls.in_project_time(attempts[0].started_at if attempts else None),
         last_attempted_at=calls.in_project_time(attempts[-1].started_at if attempts else None),
         finished_at=calls.in_project_time(run.finished_at),
-        errors=[_stored_error(each) for each in failures],
+        errors=[task_error(e.reason, e.exception_class, e.traceback, e.error) for e in failures],
         worker_ids=[each.node.name if each.node else "" for each in attempts],
     )
     if status == "SUCCESSFUL":
@@ -81,13 +85,6 @@ def task_error(reason: str, exception_class: str | None, traceback: str | None, 
     return base.TaskError(exception_class_path=exception_class, traceback=text)
 
 
-def _job_of(run: Run) -> registry.Job | None:
-    try:
-        return registry.get(run.job)
-    except UnknownJob:
-        return None
-
-
 def _earlier_attempts(run: Run) -> list[Attempt]:
     """Return the attempts that have a row of their own. A first attempt needs no query."""
     if run.attempt <= (0 if run.is_waiting or run.state == Run.State.CANCELLED else 1):
@@ -96,7 +93,3 @@ def _earlier_attempts(run: Run) -> list[Attempt]:
     last = run.attempt - (run.state in (Run.State.RUNNING, Run.State.SUCCEEDED))
     rows = run.attempts.filter(number__lte=last).select_related("node").defer("output")
     return list({each.number: each for each in rows.order_by("number", "pk")}.values())
-
-
-def _stored_error(attempt: Attempt) -> Any:
-    return task_error(attempt.reason, attempt.exception_class, attempt.traceback, attempt.error)

@@ -21,13 +21,13 @@ from distcron_app.locks.base import new_owner_tokens
 from distcron_app.locks.levels import Level
 from distcron_app.locks.memory import NoLockBackend
 from distcron_app.models import Maintenance, Run, Schedule, ScheduleQuerySet
+from distcron_app.scheduler import sent_tasks
 from distcron_app.scheduler.claiming.planner import Planner
 from distcron_app.scheduler.due.reader import DueReader
 from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from distcron_app.scheduler.runs.active_runs import ActiveRuns
 from distcron_app.scheduler.runs.assignments import build_assignment, timed_out_before_start
 from distcron_app.scheduler.runs.outcome_writer import OutcomeWriter, ProgressBuffer
-from distcron_app.scheduler.sent_tasks import tracker
 from distcron_app.scheduler.workers.events import Checkpointed, Progressed
 from distcron_app.testing.clock import clock_at, resolve_time
 from distcron_app.testing.jobs import commit_callbacks, execute, without_redis
@@ -175,7 +175,7 @@ class _InlineNode:
     def _finish_tasks(self) -> None:
         """Record the outcomes that Celery and Django tasks have reported, without waiting."""
         for run in Run.objects.awaiting_task().here().own().select_related("schedule"):
-            report = tracker.check(run, utc_now(), self._config.task_result_seconds)
+            report = sent_tasks.check(run, utc_now(), self._config.task_result_seconds)
             if report is None or (result := finish_sent(report)) is None:
                 continue
             if run.pk not in result.retried and report.state != Run.State.LOST:

@@ -246,11 +246,6 @@ def epoch_seconds(at: datetime) -> int:
     return elapsed.days * _DAY + elapsed.seconds
 
 
-def clear_cache() -> None:
-    """Clear the cache of next occurrences, for benchmarks."""
-    _next.cache_clear()
-
-
 @functools.lru_cache(maxsize=_CACHE_SIZE)
 def _next(rule: WallRule, timezone: str, after: int) -> datetime | None:
     found = zone_walk.next_second(rule, timezone, after)

@@ -22,7 +22,7 @@ from distcron_app.timetable.fields import fields
 from distcron_app.timetable.grammar import AND, FIELDS
 from distcron_app.timetable.limits import MAX_CRON_LINES
 from distcron_app.timetable.text.outlines import Outline, even_step, outline
-from distcron_app.timetable.text.phrases import MIN_RANGE_LENGTH
+from distcron_app.timetable.text.phrases import MIN_RANGE_LENGTH, consecutive_ranges
 
 # In ``Repeat.days``, this stands for the last day of the month. As ``Repeat.nth``, it stands for
 # the last such weekday of the month.
@@ -215,11 +215,8 @@ def _list_text(
     ordered = sorted(set(numbers))
     if len(ordered) in (0, size):
         return "*"
-    terms = []
-    for _offset, pairs in groupby(enumerate(ordered), key=lambda pair: pair[1] - pair[0]):
-        names = [name(number) for _index, number in pairs]
-        terms += [f"{names[0]}-{names[-1]}"] if len(names) >= MIN_RANGE_LENGTH else names
-    return ",".join(terms)
+    ranges = consecutive_ranges(ordered)
+    return ",".join(name(a) if a == b else f"{name(a)}-{name(b)}" for a, b in ranges)
 
 
 def _weekday_name(weekday: int) -> str:

@@ -224,7 +224,8 @@ def plan(
     if now - due_from <= misfire_grace:
         return Plan(run=due_from, next=first_after(timetable, due_from, ends_at=ends_at))
     if catchup_window is None:
-        catchup_window = _default_catchup(timetable, due_from)
+        period = timetable.period_after(due_from) or _LONGEST_CATCHUP
+        catchup_window = min(max(period, SHORTEST_CATCHUP), _LONGEST_CATCHUP)
     before = due_from - MICROSECOND
     # A time within the grace period is never a misfire, even if the catch-up window is shorter.
     allowed = misfire_grace if misfire == SKIP else max(misfire_grace, catchup_window)
@@ -236,44 +237,18 @@ def plan(
             misfired=span(timetable, after=before, until=cutoff),
             next=first_after(timetable, cutoff, ends_at=ends_at),
         )
-    if misfire == RUN_ALL:
-        return _plan_run_all(
-            timetable, before=before, cutoff=cutoff, until=until, limit=catchup_max, ends_at=ends_at
-        )
-    run = latest(timetable, after=cutoff, until=until)
+    runs: list[datetime] = []
+    most, rest_until = catchup_max if misfire == RUN_ALL else 1, until
+    while len(runs) < most and (at := latest(timetable, after=cutoff, until=rest_until)):
+        runs.append(at)
+        rest_until = at - MICROSECOND
+    if misfire == RUN_ALL and runs:
+        cutoff = rest_until  # The times beyond ``catchup_max`` are misfires too.
     return Plan(
-        run=run,
-        coalesced=span(timetable, after=cutoff, until=run - MICROSECOND) if run else None,
+        run=runs.pop() if runs else None,
+        then=tuple(reversed(runs)),
+        coalesced=span(timetable, after=cutoff, until=rest_until) if rest_until < until else None,
         misfired=span(timetable, after=before, until=cutoff),
-        next=first_after(timetable, until, ends_at=ends_at),
-    )
-
-
-def _plan_run_all(
-    timetable: Timetable,
-    *,
-    before: datetime,
-    cutoff: datetime,
-    until: datetime,
-    limit: int,
-    ends_at: datetime | None,
-) -> Plan:
-    """Apply the "run_all" policy: run the latest ``limit`` times in (cutoff, until].
-
-    They run oldest first. Earlier times after ``before`` are misfires.
-    """
-    selected: list[datetime] = []
-    occurrence = latest(timetable, after=cutoff, until=until)
-    while occurrence is not None and len(selected) < limit:
-        selected.append(occurrence)
-        occurrence = latest(timetable, after=cutoff, until=occurrence - MICROSECOND)
-    selected.reverse()
-    return Plan(
-        run=selected[0] if selected else None,
-        then=tuple(selected[1:]),
-        misfired=span(
-            timetable, after=before, until=selected[0] - MICROSECOND if selected else cutoff
-        ),
         next=first_after(timetable, until, ends_at=ends_at),
     )
 
@@ -286,22 +261,13 @@ def clock_change(timetable: Timetable, at: datetime) -> ClockChange | None:
     """
     for rule in parts(timetable):
         if isinstance(rule, WallTimetable) and rule.matches(at):
-            change = _change_of(rule, epoch_seconds(at))
-            if change is not None:
-                return change
+            place = rule.rule, rule.timezone, epoch_seconds(at)
+            if (moved := zone_walk.moved_wall(*place)) is not None:
+                return ClockChange(kind="gap", wall=_naive(moved))
+            if (repeated := zone_walk.repeated_wall(*place)) is not None:
+                fold = "first" if rule.rule.policy.first_pass else "second"
+                return ClockChange(kind="fold", wall=_naive(repeated), fold=fold)
     return None
-
-
-def _change_of(timetable: WallTimetable, second: int) -> ClockChange | None:
-    rule = timetable.rule
-    moved = zone_walk.moved_wall(rule, timetable.timezone, second)
-    if moved is not None:
-        return ClockChange(kind="gap", wall=_naive(moved))
-    repeated = zone_walk.repeated_wall(rule, timetable.timezone, second)
-    if repeated is None:
-        return None
-    fold = "first" if rule.policy.first_pass else "second"
-    return ClockChange(kind="fold", wall=_naive(repeated), fold=fold)
 
 
 def _naive(wall: int) -> datetime:
@@ -318,8 +284,7 @@ def _checked_choice(field: str, value: str, allowed: Sequence[str]) -> str:
 
 def _checked_every(every: int | None, unit: str) -> int:
     largest = MAX_CALENDAR_EVERY[unit]
-    is_integer = isinstance(every, int) and not isinstance(every, bool)
-    if is_integer and every is not None and 1 <= every <= largest:
+    if isinstance(every, int) and not isinstance(every, bool) and 1 <= every <= largest:
         return every
     message = _("Every %(every)r %(unit)s: must be a whole number from 1 to %(largest)d.")
     params = {"every": str(every)[:40], "unit": unit, "largest": largest}
@@ -344,8 +309,11 @@ def _checked_start(start: datetime | None) -> datetime:
 
 
 def _checked_seconds(seconds: int | None) -> int:
-    is_integer = isinstance(seconds, int) and not isinstance(seconds, bool)
-    if is_integer and seconds is not None and 1 <= seconds <= MAX_INTERVAL_SECONDS:
+    if (
+        isinstance(seconds, int)
+        and not isinstance(seconds, bool)
+        and 1 <= seconds <= MAX_INTERVAL_SECONDS
+    ):
         return seconds
     message = _("Interval %(seconds)r: must be a whole number of seconds from 1 to %(largest)d.")
     params = {"seconds": str(seconds)[:40], "largest": MAX_INTERVAL_SECONDS}
@@ -369,7 +337,7 @@ def _check_occurs(expression: str) -> str:
         return expression
     expanded = fields(expression)
     day = min(expanded.days, default=0)
-    if all(day > _max_days(month) for month in expanded.months):
+    if all(day > calendar.monthrange(2000, month)[1] for month in expanded.months):
         message = _(
             "Cron expression %(rule)r never runs: none of its months has a day %(day)d. "
             "Choose another day, or L for the last day of the month."
@@ -380,17 +348,6 @@ def _check_occurs(expression: str) -> str:
             "weekday. Choose another day or month."
         )
     raise TimetableError("cron", message % {"rule": expression, "day": day})
-
-
-def _max_days(month: int) -> int:
-    return calendar.monthrange(2000, month)[1]
-
-
-def _default_catchup(timetable: Timetable, due_from: datetime) -> timedelta:
-    period = timetable.period_after(due_from)
-    if period is None:
-        return _LONGEST_CATCHUP
-    return min(max(period, SHORTEST_CATCHUP), _LONGEST_CATCHUP)
 
 
 def span(timetable: Timetable, *, after: datetime, until: datetime) -> Span | None:

@@ -47,7 +47,7 @@ def _celery_term(field: Field, term: str) -> list[int]:
     match = _CELERY_RANGE.match(term)
     if match is None:
         return [_celery_number(field, term)]
-    numbers = _all_numbers(field)
+    numbers = list(range(field.first, field.top + 1))
     if match[1]:
         first, last = _celery_number(field, match[1]), _celery_number(field, match[2])
         start = first - field.first
@@ -151,10 +151,6 @@ def _spelling(index: int, numbers: set[int], text: str) -> str:
 def _numbers(index: int, text: str) -> frozenset[int]:
     parsed = fields(" ".join(text if i == index else "*" for i in range(len(FIELDS))))
     return (parsed.minutes, parsed.hours, parsed.days, parsed.months, parsed.weekdays)[index]
-
-
-def _all_numbers(field: Field) -> list[int]:
-    return list(range(field.first, field.top + 1))
 
 
 def _compact(numbers: Collection[int]) -> str:

@@ -14,7 +14,7 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, get_args
 
 from django.core.exceptions import ValidationError
 from django.utils.translation import gettext as _
@@ -119,11 +119,14 @@ def apply_entries(
         removed, protected = call.preview_removal(others)
     for key, message in protected.items():
         logger.warning("schedule_protected key=%s reason=%s", key, message)
-    keys = functools.partial(_keys_with, outcomes)
+    keys = {
+        kind: tuple(key for key in outcomes if outcomes[key] == kind)
+        for kind in get_args(importer.Outcome)
+    }
     return Changes(
-        created=keys("created"),
-        updated=keys("changed"),
-        unchanged=keys("unchanged"),
+        created=keys["created"],
+        updated=keys["changed"],
+        unchanged=keys["unchanged"],
         removed=tuple(sorted(removed)),
         protected=tuple(sorted(protected)),
     )
@@ -306,10 +309,6 @@ def _edited(read: Mapping[str, tuple[int, int] | None]) -> Iterator[str]:
         rows = Schedule.objects.filter(key__in=keys).order_by().values_list("key", "pk", "version")
         current = {key: (pk, version) for key, pk, version in rows}
         yield from (key for key in keys if current.get(key) != read[key])
-
-
-def _keys_with(outcomes: Mapping[str, Outcome], outcome: Outcome) -> tuple[str, ...]:
-    return tuple(key for key, each in outcomes.items() if each == outcome)
 
 
 def _with_field_names(error: ValidationError) -> Iterator[ValidationError]:

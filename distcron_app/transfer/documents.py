@@ -202,19 +202,16 @@ def read_document(document: Any) -> list[ImportEntry]:
         message = _("unsupported version %(given).40r. This release reads version %(known)d.")
         raise ValueError(message % {"given": document["version"], "known": VERSION})
     _check_top_level(document)
-    rows = document.get("schedules")
-    if not isinstance(rows, list | None):
-        raise ValueError(
-            _("%s must be a list. In YAML, start each item with a dash.") % "schedules"
-        )
-    if len(rows or ()) > MAX_SCHEDULES:
+    rows = _list(document, "schedules")
+    if len(rows) > MAX_SCHEDULES:
         raise ValueError(_("The document has more than %d schedules. Split it.") % MAX_SCHEDULES)
     entries, malformed = [], []
     # Cache the warnings for this document only, because they are in the active language.
     warnings = functools.cache(cron_warnings)
-    for number, row in enumerate(rows or (), 1):
+    for number, row in enumerate(rows, 1):
         entry = _read_entry(number, row, warnings)
-        if not entry.problem and _is_exported(document, row):
+        # An entry counts as exported if it and its document have the keys of an export.
+        if not entry.problem and {"version", "calendars"} <= {*document} and {*_ALWAYS} <= {*row}:
             entry = _as_exported(entry, row)
         entries.append(entry)
         if entry.problem:
@@ -222,11 +219,6 @@ def read_document(document: Any) -> list[ImportEntry]:
         if len(malformed) > _MAX_MALFORMED:
             raise ValueError(malformed[0])
     return entries
-
-
-def _is_exported(document: Mapping[str, Any], row: Mapping[str, Any]) -> bool:
-    """Return whether an entry looks exported: it and its document have an export's keys."""
-    return {"version", "calendars"} <= document.keys() and {*_ALWAYS} <= row.keys()
 
 
 def _as_exported(entry: ImportEntry, row: Mapping[str, Any]) -> ImportEntry:

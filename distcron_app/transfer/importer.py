@@ -49,7 +49,6 @@ from distcron_app.text.formatting import field_error
 from distcron_app.timetable.grammar import MAX_TEXT
 from distcron_app.timetable.zones import zone
 from distcron_app.transfer.by_key import read_by_key, write_in_parts
-from distcron_app.transfer.link_updates import update_links
 from distcron_app.transfer.validated_values import Checked
 from distcron_app.transfer.values import comparable, field_value, job_arguments, unknown_keys
 
@@ -207,18 +206,6 @@ class _Lookups:
         return name, calendar
 
 
-def import_schedules(
-    wanted: Sequence[ImportEntry], author: Actor, *, dry_run: bool = False
-) -> list[ImportResult]:
-    """Create or update a schedule for each entry, then their chain links.
-
-    Each batch is one transaction. For a schedule defined in code, only OVERRIDABLE_FIELDS may
-    change. Permissions are not checked. Raise StaleVersion if a schedule was edited concurrently.
-    """
-    results = import_rows(wanted, author, dry_run=dry_run)
-    return update_links(results, author, dry_run=dry_run)
-
-
 def import_rows(
     wanted: Sequence[ImportEntry],
     author: Actor,
@@ -288,7 +275,9 @@ def import_batch(
 
     def prepare(entry: ImportEntry, stored: Schedule | None, lookups: _Lookups) -> _Prepared:
         if entry.if_missing and stored is not None and not entry.problem:
-            return _kept(entry, stored, lookups.describe(stored)), None
+            entry = dataclasses.replace(entry, imported_from=None, notes=())
+            kept = ImportResult(wanted=entry, outcome="unchanged", words=lookups.describe(stored))
+            return dataclasses.replace(kept, before=stored, after=stored), None
         if entry.problem:
             refused = _refused(entry, None, ())
             return dataclasses.replace(refused, problems=(entry.problem,)), None
@@ -318,11 +307,6 @@ def _record_sources(results: Sequence[ImportResult]) -> None:
         if each.after and each.wanted.imported_from is not None
     }
     update_rows(Schedule, ["imported_from"], sources)
-
-
-def _kept(entry: ImportEntry, stored: Schedule, words: str) -> ImportResult:
-    entry = dataclasses.replace(entry, imported_from=None, notes=())
-    return ImportResult(wanted=entry, outcome="unchanged", words=words, before=stored, after=stored)
 
 
 def _refused(
@@ -555,16 +539,10 @@ def _verbatim_fields(row: Schedule, entry: ImportEntry, stored: Schedule | None)
 
 
 def _field_errors(error: ValidationError, *, keep_codes: bool = False) -> tuple[FieldError, ...]:
-    by_field = error.update_error_dict({})
-    return tuple(
-        FieldError(
-            field,
-            (errors[0].code or "") if keep_codes else _error_code(errors[0]),
-            " ".join(ValidationError(errors).messages),
-        )
-        for field, errors in by_field.items()
-    )
-
-
-def _error_code(error: ValidationError) -> str:
-    return "required" if error.code in ("blank", "null") else "invalid"
+    found = []
+    for field, errors in error.update_error_dict({}).items():
+        code = errors[0].code or ""
+        if not keep_codes:
+            code = "required" if code in ("blank", "null") else "invalid"
+        found.append(FieldError(field, code, " ".join(ValidationError(errors).messages)))
+    return tuple(found)

@@ -5,15 +5,12 @@ from __future__ import annotations
 import dataclasses
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from distcron_app.operations.actor import Actor
 from distcron_app.operations.link_plans import Link, LinkPlan, LinkRequest
 from distcron_app.operations.links import LinkChange, change_links, describe_changes
 from distcron_app.operations.permissions import require
-
-if TYPE_CHECKING:
-    from distcron_app.transfer.importer import ImportResult
+from distcron_app.transfer.importer import ImportResult
 
 _MAX_PROBLEMS = 50  # The number of problems that are reported for each entry.
 # The index of an entry, and the field that changes: "starts", "after", or "" for neither.

@@ -6,7 +6,6 @@ recurse without limit and discard how a scalar was spelled.
 
 from __future__ import annotations
 
-import dataclasses
 import json
 import re
 from collections.abc import Iterator, Sequence
@@ -140,18 +139,13 @@ def _syntax_hint(text: str, problem: str) -> str:
     return ""
 
 
-@dataclasses.dataclass(frozen=True, slots=True)
-class _Anchor:
-    value: Any
-    size: int
-
-
 class _YamlBuilder:
     """Build plain values from YAML events."""
 
     def __init__(self, yaml: Any, events: Iterator[Any]) -> None:
         self._yaml, self._events = yaml, events
-        self._anchors: dict[str, _Anchor] = {}
+        # The value and the size of each anchor.
+        self._anchors: dict[str, tuple[Any, int]] = {}
         self._size = self._alias_size = self._count = 0
 
     def document(self) -> Any:
@@ -187,7 +181,7 @@ class _YamlBuilder:
         if event.anchor:
             if len(self._anchors) == MAX_ANCHORS:
                 _fail(event, _("The document has more than %d anchors.") % MAX_ANCHORS)
-            self._anchors[event.anchor] = _Anchor(value, self._size - start)
+            self._anchors[event.anchor] = value, self._size - start
         return value
 
     def _children(self) -> Iterator[Any]:
@@ -197,14 +191,14 @@ class _YamlBuilder:
             yield event
 
     def _alias(self, event: Any) -> Any:
-        anchor = self._anchors.get(event.anchor)
-        if anchor is None:
+        if event.anchor not in self._anchors:
             _fail(event, _("The alias %.60r is undefined or contains itself.") % event.anchor)
-        self._size += anchor.size
-        self._alias_size += anchor.size
+        value, size = self._anchors[event.anchor]
+        self._size += size
+        self._alias_size += size
         if self._alias_size > MAX_ALIAS_BYTES:
             _fail(event, _("Aliases expand to more than %d MB.") % (MAX_ALIAS_BYTES >> 20))
-        return anchor.value
+        return value
 
     def _mapping(self, depth: int) -> dict[str, Any]:
         mapping: dict[str, Any] = YamlMapping() if depth == 1 else {}

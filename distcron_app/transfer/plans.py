@@ -1,4 +1,4 @@
-"""Plan an import without writing, apply exactly that plan, and find what has left its source."""
+"""Import entries at once or by a plan, and find the schedules that have left their source."""
 
 from __future__ import annotations
 
@@ -12,6 +12,18 @@ from distcron_app.models import Schedule
 from distcron_app.operations.actor import Actor
 from distcron_app.transfer.importer import ImportEntry, ImportResult, import_rows
 from distcron_app.transfer.link_updates import update_links
+
+
+def import_schedules(
+    wanted: Sequence[ImportEntry], author: Actor, *, dry_run: bool = False
+) -> list[ImportResult]:
+    """Create or update a schedule for each entry, then their chain links.
+
+    Each batch is one transaction. For a schedule defined in code, only OVERRIDABLE_FIELDS may
+    change. Permissions are not checked. Raise StaleVersion if a schedule was edited concurrently.
+    """
+    results = import_rows(wanted, author, dry_run=dry_run)
+    return update_links(results, author, dry_run=dry_run)
 
 
 def plan_import(

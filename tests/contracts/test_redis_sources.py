@@ -9,7 +9,7 @@ import redis
 from django.core.cache import caches
 
 from distcron_app.checks.doctor.redis import check_redis
-from distcron_app.checks.locks import check_lock_settings
+from distcron_app.checks.settings import check_locks
 from distcron_app.conf import get_config, setting_errors
 from distcron_app.errors import LockNotAcquired, LockUnavailable
 from distcron_app.locks import lock, wakeup
@@ -84,7 +84,7 @@ def source(request, settings, url):
 
 def test_one_setting_gives_redis_locks(source, client, settings):
     before = copy.deepcopy(settings.CACHES)
-    assert check_lock_settings(None) == []
+    assert check_locks(None) == []
     assert get_timeouts(source) == (0.5, 0.5)
     with lock("export", ttl=60):
         assert client.exists(KEY)
@@ -172,7 +172,7 @@ def test_invalid_url_is_rejected_without_repeating_it(value):
 
 def test_unknown_url_option_fails_the_system_check(settings, url):
     settings.DISTCRON = {"REDIS_URL": f"{url}?colour=red"}
-    (message,) = check_lock_settings(None)
+    (message,) = check_locks(None)
     assert (message.id, "colour" in message.msg) == ("distcron.E017", True)
     assert PASSWORD not in str(message)
 
@@ -191,7 +191,7 @@ def test_empty_url_means_not_set(settings, value):
 
 def test_misspelled_alias_is_reported(settings):
     settings.DISTCRON = {"REDIS_ALIAS": "defualt"}
-    assert [message.id for message in check_lock_settings(None)] == ["distcron.W015"]
+    assert [message.id for message in check_locks(None)] == ["distcron.W015"]
 
 
 def test_doctor_names_the_alias_that_shares_a_database(settings, url):

@@ -54,6 +54,7 @@ from distcron_app.task_backend import framework
 from distcron_app.testing import run_job
 from distcron_app.transfer.other_schedulers import calls, celery_beat_tasks
 from distcron_app.transfer.other_schedulers.scheduler_tables import UnsupportedRow
+from tests.capture import uninstall_capture
 from tests.celery_apps import forget_celery_apps
 from tests.code import Code
 from tests.docs import ROOT
@@ -73,7 +74,7 @@ def listed(table, target):
 @pytest.fixture(autouse=True)
 def _unpatched(monkeypatch):
     Code(monkeypatch)
-    capture.uninstall()
+    uninstall_capture()
     private_apis.warn_missing.cache_clear()
 
 
@@ -661,5 +662,5 @@ def test_wrapper_that_a_job_adds_survives_and_captures_once():
             theirs = logging.Logger.callHandlers
         assert logging.Logger.callHandlers is theirs
         assert output_of(lambda: logging.getLogger("shop").error("once")) == "ERROR shop: once\n"
-    capture.uninstall()
+    uninstall_capture()
     assert logging.Logger.callHandlers is ours.__wrapped__

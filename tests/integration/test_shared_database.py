@@ -14,7 +14,7 @@ from distcron_app.notifications.pings import RunPinger, ping_fleet
 from distcron_app.notifications.scanner import clean_up, scan_until_now
 from distcron_app.operations.backfills import BackfillRequest, backfill
 from distcron_app.operations.runs import retry_run
-from distcron_app.scheduler.sent_tasks.tracker import _awaiting
+from distcron_app.scheduler.sent_tasks import _awaiting
 from distcron_app.testing import frozen_clock, run_due, run_until
 from tests.code import Code
 from tests.factories import make_node, make_past_run, make_schedule

@@ -27,7 +27,7 @@ from distcron_app.checks.doctor.database_rules import (
 )
 from distcron_app.clock import Clock
 from distcron_app.conf import get_config
-from distcron_app.database.connection import atomic, db_alias
+from distcron_app.database.connection import atomic, connection, db_alias
 from distcron_app.database.error_kinds import describe_failure, is_outage
 from distcron_app.database.pooler import is_direct, shares_sessions
 from distcron_app.errors import LockUnavailable
@@ -87,19 +87,16 @@ WHERE table_schema = DATABASE() AND table_name = 'distcron_run'
 }
 
 
-def check_database(
-    alias: str | None = None, *, clock: Clock | None = None
-) -> tuple[DatabaseInfo | None, list[Finding]]:
+def check_database(*, clock: Clock | None = None) -> tuple[DatabaseInfo | None, list[Finding]]:
     """Return the database's details (None if they could not be read) and the findings."""
-    alias = alias or db_alias()
     try:
-        info = _read_info(alias, clock or Clock())
-        pending = _pending_migrations(alias)
-        if not pending and _was_migrated_without_router(alias):
-            return None, [_wrong_tables(alias)]
-        indexes = [] if pending else [evaluate_indexes(_missing_indexes(alias), _count_runs(alias))]
+        info = _read_info(clock or Clock())
+        pending = _pending_migrations()
+        if not pending and _was_migrated_without_router():
+            return None, [_wrong_tables()]
+        indexes = [] if pending else [evaluate_indexes(_missing_indexes(), _count_runs())]
         if not pending:
-            _run_node_queries(alias)
+            _run_node_queries()
     except NotSupportedError as error:
         # If no driver error caused this exception, Django itself has rejected the server as too
         # old.
@@ -114,38 +111,38 @@ def check_database(
     ]
 
 
-def _read_info(alias: str, clock: Clock) -> DatabaseInfo:
-    connection = connections[alias]
+def _read_info(clock: Clock) -> DatabaseInfo:
     # Read the settings inside a transaction, because its isolation level is not visible outside
     # one.
-    with atomic(using=alias, writes=False), connection.cursor() as cursor:
+    with atomic(writes=False), connection.cursor() as cursor:
         samples = [_round_trip_ms(cursor, clock) for _number in range(_LATENCY_SAMPLES)]
+        version = ".".join(map(str, connection.get_database_version()))
         return DatabaseInfo(
             vendor=connection.vendor,
-            label=f"{connection.display_name} {_version(connection)}",
+            label=f"{connection.display_name} {version}",
             latency_ms=sorted(samples)[_LATENCY_SAMPLES // 2],
             settings=_SETTINGS_READERS[connection.vendor](cursor),
             unsafe_tables=_unsafe_tables(cursor) if connection.vendor == "mysql" else (),
         )
 
 
-def _was_migrated_without_router(alias: str) -> bool:
+def _was_migrated_without_router() -> bool:
     """Return whether a separate database was migrated before the router was set up.
 
     Such a database lacks distcron's tables, or has foreign keys to its own user table.
     """
-    if alias != db_alias() or not other_user_alias():
+    if not other_user_alias():
         return False
-    introspection, table = connections[alias].introspection, ApiToken._meta.db_table
-    with connections[alias].cursor() as cursor:
+    introspection, table = connection.introspection, ApiToken._meta.db_table
+    with connection.cursor() as cursor:
         has_table = table in introspection.table_names(cursor)
         return not has_table or "user_id" in introspection.get_relations(cursor, table)
 
 
-def _wrong_tables(alias: str) -> Finding:
+def _wrong_tables() -> Finding:
     return Finding.problem(
         "database.router",
-        _("the database %r was migrated before the router sent distcron to it") % alias,
+        _("the database %r was migrated before the router sent distcron to it") % db_alias(),
         consequence=_("distcron's tables are missing, or refer to the wrong users."),
         fix=_(
             "Dump any data that you need from it. Then replace it with an empty one, and migrate."
@@ -153,11 +150,11 @@ def _wrong_tables(alias: str) -> Finding:
     )
 
 
-def _run_node_queries(alias: str) -> None:
+def _run_node_queries() -> None:
     """Raise DatabaseError if the database rejects the queries by which nodes find work."""
-    Schedule.objects.using(alias).due().first()
+    Schedule.objects.due().first()
     # No run has the id 0, so this checks the statement without reading a long queue.
-    Run.objects.using(alias).queued_due().startable().filter(pk=0).first()
+    Run.objects.queued_due().startable().filter(pk=0).first()
 
 
 def _round_trip_ms(cursor: Any, clock: Clock) -> float:
@@ -165,10 +162,6 @@ def _round_trip_ms(cursor: Any, clock: Clock) -> float:
     cursor.execute("SELECT 1")
     cursor.fetchall()
     return (clock.monotonic() - sent_at) * 1000
-
-
-def _version(connection: Any) -> str:
-    return ".".join(map(str, connection.get_database_version()))
 
 
 def _postgres_settings(cursor: Any) -> dict[str, str]:
@@ -206,16 +199,16 @@ _SETTINGS_READERS: dict[str, Callable[[Any], dict[str, str]]] = {
 }
 
 
-def _pending_migrations(alias: str) -> list[str]:
-    executor = MigrationExecutor(connections[alias])
+def _pending_migrations() -> list[str]:
+    executor = MigrationExecutor(connections[db_alias()])
     targets = [node for node in executor.loader.graph.leaf_nodes() if node[0] == "distcron"]
     plan = executor.migration_plan(targets)
     return [f"{migration.app_label}.{migration.name}" for migration, _backwards in plan]
 
 
-def _missing_indexes(alias: str) -> list[str]:
+def _missing_indexes() -> list[str]:
     """Return the models' indexes that are missing or invalid in the database."""
-    connection, tables = connections[alias], (Run, Schedule)
+    tables = (Run, Schedule)
     with connection.cursor() as cursor:
         if connection.vendor == "postgresql":
             cursor.execute(_VALID_INDEXES)
@@ -238,9 +231,8 @@ def _missing_indexes(alias: str) -> list[str]:
     ]
 
 
-def _count_runs(alias: str) -> int:
+def _count_runs() -> int:
     """Return the database's estimate of the number of runs."""
-    connection = connections[alias]
     with connection.cursor() as cursor:
         cursor.execute(_RUN_COUNT_SQL[connection.vendor])
         return int(cursor.fetchone()[0] or 0)
@@ -280,7 +272,7 @@ def check_sessions() -> list[Finding]:
     A PostgreSQL pooler may let a job inherit the session of an earlier one.
     """
     aliases = sorted({DEFAULT_DB_ALIAS, db_alias()})
-    return [_check_proxy(alias) for alias in aliases if _is_behind_proxy(connections[alias])]
+    return [_check_proxy(alias) for alias in aliases if _is_behind_proxy(alias)]
 
 
 def _check_proxy(alias: str) -> Finding:
@@ -314,13 +306,13 @@ def _check_proxy(alias: str) -> Finding:
     )
 
 
-def _is_behind_proxy(connection: Any) -> bool:
-    if connection.vendor != "postgresql":
+def _is_behind_proxy(alias: str) -> bool:
+    if (wrapper := connections[alias]).vendor != "postgresql":
         return False
     try:
-        connection.ensure_connection()
-        with connection.wrap_database_errors:
-            return not is_direct(connection.connection)
+        wrapper.ensure_connection()
+        with wrapper.wrap_database_errors:
+            return not is_direct(wrapper.connection)
     except (DatabaseError, InterfaceError):
         return False
 

@@ -115,11 +115,8 @@ def evaluate_start_method(
 
 def evaluate_disk(path: str, free_bytes: int, free_files: int | None) -> Finding:
     """Evaluate the space in the lock directory. ``free_files`` is None if it is unlimited."""
-    megabytes = free_bytes // (1024 * 1024)
-    text = _("%(path)s: %(megabytes)s MB free") % {
-        "path": path,
-        "megabytes": group_digits(megabytes),
-    }
+    megabytes = group_digits(free_bytes // (1024 * 1024))
+    text = _("%(path)s: %(megabytes)s MB free") % {"path": path, "megabytes": megabytes}
     if free_bytes >= _MIN_FREE_BYTES and free_files != 0:
         return Finding.ok("host.disk", text)
     if free_files == 0:

@@ -100,10 +100,9 @@ def evaluate_nodes(alive: Sequence[Node], *, suspect: Sequence[str] = ()) -> lis
     current = [node for node in alive if not node.retired_at]
     if not current:
         return [
-            Finding(
-                code="nodes.alive",
-                level=PROBLEM,
-                text=_("no nodes are running"),
+            Finding.problem(
+                "nodes.alive",
+                _("no nodes are running"),
                 consequence=_("No jobs can run."),
                 # If ``alive`` is not empty, a hot restart has retired all of its nodes. Their
                 # parent process is already trying to start a new one, so point to the log instead.

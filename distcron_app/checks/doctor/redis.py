@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import redis
+from django.utils.encoding import force_str
 from django.utils.translation import gettext as _
 from redis.cluster import RedisCluster
 from redis.connection import SSLConnection
@@ -36,7 +37,7 @@ Progress = Callable[[str, float], None]
 
 _PINGS = 200
 _MAX_SAMPLE_SECONDS = 2.0  # Limits the default latency sample if Redis is slow.
-_PING_PAUSE_SECONDS = 0.01  # The wait between the pings of a long sample.
+_PING_PAUSE_SECONDS = 0.01  # Between the pings of a long sample, to spare the server.
 _PROBE_TTL_MS = 1000
 _CONFIG_KEYS = (
     *("save", "stop-writes-on-bgsave-error", "min-replicas-to-write"),
@@ -57,13 +58,7 @@ def check_redis(
     ``database_offset`` is how many seconds the database clock is ahead of this host's, or None if
     unknown. ``latency_seconds`` requests a longer latency sample.
     """
-    prober = _Prober(
-        namespace=config.namespace,
-        database_offset=database_offset,
-        latency_seconds=latency_seconds,
-        progress=progress,
-        clock=clock or Clock(),
-    )
+    prober = _Prober(config.namespace, database_offset, latency_seconds, progress, clock or Clock())
     if any("redis" in parts for parts in config.levels.values()):
         yield from prober.check(config.redis_source, is_needed=True)
         yield from _shared_database(config.redis_source)
@@ -78,7 +73,7 @@ class _UnusableAlias(Exception):
     """No Redis client can be created from a cache alias's settings."""
 
 
-@dataclasses.dataclass(kw_only=True)
+@dataclasses.dataclass
 class _Prober:
     """Checks Redis servers, each given as a URL or a cache alias, which is its "source".
 
@@ -100,7 +95,11 @@ class _Prober:
         findings: list[Finding] = []
         try:
             for subject, client in _servers(source):
-                self._check_server(source, subject, client, findings)
+                self.reachable[source] = server = _read_server(subject, client)
+                findings += evaluate_server(server)
+                findings.append(evaluate_latency(subject, self._latencies_ms(subject, client)))
+                if (offset := self._clock_offset(client)) is not None:
+                    findings.append(evaluate_clock(subject, offset))
             findings.extend(self._try_lock(source))
         except _UnusableAlias as error:
             findings.append(_unusable(source, error))
@@ -115,17 +114,6 @@ class _Prober:
             findings.append(_unreachable(source, error, is_needed=is_needed))
         return findings
 
-    def _check_server(
-        self, source: str, subject: str, client: Any, findings: list[Finding]
-    ) -> None:
-        instance = _read_server(subject, client)
-        self.reachable[source] = instance
-        findings += evaluate_server(instance)
-        findings.append(evaluate_latency(subject, self._latencies_ms(subject, client)))
-        offset = self._clock_offset(client)
-        if offset is not None:
-            findings.append(evaluate_clock(subject, offset))
-
     def _latencies_ms(self, subject: str, client: Any) -> list[float]:
         started = self.clock.monotonic()
         limit = self.latency_seconds or _MAX_SAMPLE_SECONDS
@@ -137,26 +125,21 @@ class _Prober:
             _try_command(client.ping)
             samples.append((self.clock.monotonic() - sent_at) * 1000)
             if self.latency_seconds is not None:
-                self._pause_between_pings(subject, elapsed / limit)
+                if self.progress is not None:
+                    self.progress(subject, elapsed / limit)
+                self.clock.wait(threading.Event(), _PING_PAUSE_SECONDS)
             elif len(samples) >= _PINGS:
                 break
         return samples
-
-    def _pause_between_pings(self, subject: str, fraction: float) -> None:
-        """Report progress and wait, so that a long sample does not load the server."""
-        if self.progress is not None:
-            self.progress(subject, fraction)
-        self.clock.wait(threading.Event(), _PING_PAUSE_SECONDS)
 
     def _clock_offset(self, client: Any) -> float | None:
         """Return how many seconds this Redis is ahead of the database."""
         if self.database_offset is None:
             return None
         before = self.clock.now().timestamp()
-        try:
-            seconds, microseconds = client.time()
-        except redis.ResponseError:
+        if (reply := _try_command(client.time)) is None:
             return None
+        seconds, microseconds = reply
         after = self.clock.now().timestamp()
         redis_time = float(seconds) + int(microseconds) / 1_000_000
         return redis_time - (before + after) / 2 - self.database_offset
@@ -229,7 +212,9 @@ def _read_config(client: Any) -> dict[str, str] | None:
     # Before Redis 7, CONFIG GET takes only one parameter.
     for name in _CONFIG_KEYS:
         reply |= _try_command(functools.partial(client.config_get, name)) or {}
-    return {_decode(key): _decode(value) for key, value in reply.items()} or None
+    return {
+        force_str(key): force_str(value, errors="replace") for key, value in reply.items()
+    } or None
 
 
 def _has_password(
@@ -238,7 +223,7 @@ def _has_password(
     """Return whether the "default" user is disabled or requires a password."""
     reply = _try_command(lambda: client.acl_getuser("default"))
     if reply:
-        flags = {_decode(flag) for flag in reply.get("flags", ())}
+        flags = {force_str(flag) for flag in reply.get("flags", ())}
         return "nopass" not in flags or "off" in flags
     if settings is not None and "requirepass" in settings:
         return bool(settings["requirepass"])
@@ -253,10 +238,6 @@ def _try_command(command: Callable[[], Any]) -> Any:
         return command()
     except redis.ResponseError:
         return None
-
-
-def _decode(value: object) -> str:
-    return value.decode("utf-8", "replace") if isinstance(value, bytes) else str(value)
 
 
 def _is_loopback(host: str) -> bool:

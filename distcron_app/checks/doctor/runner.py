@@ -1,9 +1,13 @@
-"""Run all health checks, in the order in which they are displayed."""
+"""Run all health checks, with Django's system checks, in the order in which they are displayed."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+import dataclasses
+from collections.abc import Callable, Iterable, Iterator
 
+from django.apps import apps
+from django.conf import settings
+from django.core import checks
 from django.db import DatabaseError, InterfaceError
 from django.utils.translation import gettext as _
 
@@ -22,22 +26,18 @@ from distcron_app.checks.doctor.notifications import check_alerting, check_notif
 from distcron_app.checks.doctor.redis import Progress, check_redis
 from distcron_app.checks.doctor.schedules import check_schedules, count_in_separate_processes
 from distcron_app.checks.doctor.shutdown import check_killed_drains, check_long_jobs, check_shutdown
-from distcron_app.checks.doctor.system_checks import (
-    check_admin,
-    run_deployment_checks,
-    run_system_checks,
-)
 from distcron_app.checks.doctor.timing import check_trigger, evaluate_timing
 from distcron_app.clock import Clock
 from distcron_app.conf import Config, get_config
 from distcron_app.conf import setting_errors as setting_problems
+from distcron_app.conf.routes import admin_url
 from distcron_app.database.instants import database_now
 from distcron_app.jobs.workloads import SCHEDULES, workload_of
 from distcron_app.models import Node
 from distcron_app.notifications.events import has_recipients
 from distcron_app.queries.cluster import node_warnings
 from distcron_app.queries.cluster.nodes import read_membership
-from distcron_app.queries.findings import Finding
+from distcron_app.queries.findings import OK, PROBLEM, WARNING, Finding
 
 
 def diagnose(
@@ -103,16 +103,12 @@ def _database_offset(clock: Clock) -> float | None:
 
 
 def _check_tables(config: Config, info: DatabaseInfo, offset: float) -> list[Finding]:
+    areas = (check_schedules, check_notifications, check_trigger)
     return [
         *_run_or_warn("nodes", lambda: _check_live_nodes(config, info, round(offset * 1000))),
-        *_run_or_warn("schedules", lambda: _check_schedules_and_alerts(config)),
+        *_run_or_warn("schedules", lambda: (each for check in areas for each in check(config))),
         *_run_or_warn("imports", check_imports),
     ]
-
-
-def _check_schedules_and_alerts(config: Config) -> list[Finding]:
-    checks = (check_schedules, check_notifications, check_trigger)
-    return [finding for check in checks for finding in check(config)]
 
 
 def _all_slots(node: Node) -> int:
@@ -157,3 +153,54 @@ def _run_or_warn(area: str, check: Callable[[], Iterable[Finding]]) -> list[Find
                 fix=_("Fix the database errors first."),
             )
         ]
+
+
+def run_system_checks() -> list[Finding]:
+    """Run distcron's system checks, without network access, and return them as findings."""
+    return list(evaluate_messages(checks.run_checks(tags=["distcron"])))
+
+
+def run_deployment_checks() -> list[Finding]:
+    """Run Django's security and email checks, as ``check --deploy`` does.
+
+    The email checks, which Django has since 6.1, are only advice, because jobs run without email.
+    """
+    messages = checks.run_checks(tags=["security"], include_deployment_checks=True)
+    findings = list(evaluate_messages(messages, code="security.checks"))
+    messages = checks.run_checks(tags=["mail"], include_deployment_checks=True)
+    for finding in evaluate_messages(messages):
+        if finding.level != OK:
+            findings.append(dataclasses.replace(finding, level=WARNING, is_advice=True))
+    return findings
+
+
+def evaluate_messages(
+    messages: Iterable[checks.CheckMessage], code: str = "settings.checks"
+) -> Iterator[Finding]:
+    """Yield a finding for each unsilenced warning or error, or a single passing one."""
+    shown = [
+        message
+        for message in messages
+        if message.level >= checks.WARNING and not message.is_silenced()
+    ]
+    if not shown:
+        yield Finding.ok(code, _("system checks passed"))
+    for message in shown:
+        yield Finding(
+            code=message.id or code,
+            level=PROBLEM if message.level >= checks.ERROR else WARNING,
+            text=str(message.msg),
+            fix=str(message.hint or ""),
+        )
+
+
+def check_admin() -> Iterator[Finding]:
+    """Warn if the project uses the admin, but no site in its URLconf has any of the models."""
+    has_admin = apps.is_installed("django.contrib.admin") and hasattr(settings, "ROOT_URLCONF")
+    if has_admin and not admin_url("app_list", "distcron"):
+        yield Finding.warning(
+            "admin.registered",
+            _("no admin site in the URLconf has distcron's pages"),
+            consequence=_("Schedules cannot be added or edited in the browser."),
+            fix=_("Call distcron_app.admin.register(site) before you use site.urls."),
+        )

@@ -119,15 +119,13 @@ def evaluate_service(service: Service, drain_seconds: float | None) -> Finding:
         "needed": advised,
     }
     if needed < service.stop_seconds < advised:
-        return Finding(
-            code="stopping.wait",
-            level=WARNING,
+        # This is only advice, because the server's shutdown time is an estimate.
+        return Finding.advice(
+            "stopping.wait",
+            text,
             subject=service.name,
-            text=text,
             consequence=_("The server stops after the drain, so its requests can be cut off."),
             fix=fix,
-            # This is only advice, because the server's shutdown time is an estimate.
-            is_advice=True,
         )
     if service.stop_seconds > needed:
         return Finding.ok("stopping.wait", text, subject=service.name)

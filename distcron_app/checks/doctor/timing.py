@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import functools
 import itertools
-from collections.abc import Iterator, Sequence
-from datetime import datetime
+from collections.abc import Iterator
+from datetime import UTC, datetime
 from typing import Any
 
 from django.utils.translation import gettext as _
@@ -20,8 +20,6 @@ from distcron_app.models import TIMETABLE_FIELDS, Schedule, ScheduleQuerySet
 from distcron_app.models.timetables import timetable_of
 from distcron_app.queries.findings import Finding
 from distcron_app.queries.scheduling.dropped_work import list_keys
-from distcron_app.timetable.kinds import Timetable
-from distcron_app.timetable.rules import first_after
 
 # The longest interval between a node's sweeps for dead nodes.
 _SWEEP_SECONDS = 3.0
@@ -33,6 +31,7 @@ _SAMPLE_SIZE = 62
 # that a daily schedule does not count as more frequent than a daily trigger.
 _DST_SECONDS = 3600
 _DAY_SECONDS = 86_400
+_NO_END = datetime.max.replace(tzinfo=UTC)
 
 
 def evaluate_timing(config: Config) -> Finding:
@@ -60,17 +59,32 @@ def evaluate_timing(config: Config) -> Finding:
     )
 
 
-def check_trigger(config: Config) -> list[Finding]:
+def check_trigger(config: Config) -> Iterator[Finding]:
     """Warn about schedules that are more frequent than the trigger, or expire before it."""
     seconds = config.trigger_interval_seconds
     if not seconds:
-        return []
+        return
     active = Schedule.objects.here().filter(state=Schedule.State.ACTIVE).order_by("key")
     frequent = _more_frequent(active, seconds)
     expiring = active.filter(start_deadline_seconds__lt=seconds).values_list("key", flat=True)
-    findings = [*_too_frequent(frequent, seconds), *_expiring(list(expiring), seconds)]
-    passed = Finding.ok("timing.trigger", _("trigger every %d s") % seconds)
-    return findings or [passed]
+    if frequent:
+        text = _("more frequent than the trigger, which comes every %(seconds)d s: %(keys)s")
+        yield Finding.warning(
+            "timing.trigger",
+            text % {"seconds": seconds, "keys": list_keys(frequent)},
+            consequence=_("Several runs start together at each trigger, and may overlap."),
+            fix=_("Trigger more often, run these schedules less often, or keep a node running."),
+        )
+    if expiring:
+        text = _("start deadline shorter than the trigger's %(seconds)d s: %(keys)s")
+        yield Finding.warning(
+            "timing.deadline",
+            text % {"seconds": seconds, "keys": list_keys(expiring)},
+            consequence=_("A run that is due between two triggers may expire before it starts."),
+            fix=_("Trigger more often, or increase the start deadline."),
+        )
+    if not (frequent or expiring):
+        yield Finding.ok("timing.trigger", _("trigger every %d s") % seconds)
 
 
 def _more_frequent(schedules: ScheduleQuerySet, seconds: int) -> list[str]:
@@ -82,35 +96,8 @@ def _more_frequent(schedules: ScheduleQuerySet, seconds: int) -> list[str]:
 
 def _is_frequent(seconds: int, now: datetime, columns: tuple[Any, ...]) -> bool:
     try:
-        times = list(itertools.islice(_times(timetable_of(columns, None, ""), now), _SAMPLE_SIZE))
+        times = list(timetable_of(columns, None, "").between(now, _NO_END, limit=_SAMPLE_SIZE))
     except TimetableError:
         return False  # Another check reports the schedule as invalid.
     limit = min(seconds, _DAY_SECONDS - _DST_SECONDS)
     return any((b - a).total_seconds() < limit for a, b in itertools.pairwise(times))
-
-
-def _times(rule: Timetable, after: datetime) -> Iterator[datetime]:
-    while (at := first_after(rule, after)) is not None:
-        yield (after := at)
-
-
-def _too_frequent(keys: Sequence[str], seconds: int) -> Iterator[Finding]:
-    if keys:
-        text = _("more frequent than the trigger, which comes every %(seconds)d s: %(keys)s")
-        yield Finding.warning(
-            "timing.trigger",
-            text % {"seconds": seconds, "keys": list_keys(keys)},
-            consequence=_("Several runs start together at each trigger, and may overlap."),
-            fix=_("Trigger more often, run these schedules less often, or keep a node running."),
-        )
-
-
-def _expiring(keys: Sequence[str], seconds: int) -> Iterator[Finding]:
-    if keys:
-        text = _("start deadline shorter than the trigger's %(seconds)d s: %(keys)s")
-        yield Finding.warning(
-            "timing.deadline",
-            text % {"seconds": seconds, "keys": list_keys(keys)},
-            consequence=_("A run that is due between two triggers may expire before it starts."),
-            fix=_("Trigger more often, or increase the start deadline."),
-        )

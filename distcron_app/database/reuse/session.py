@@ -5,11 +5,10 @@ from __future__ import annotations
 import abc
 import contextlib
 import copy
-import os
-import socket
 from typing import Any
 
 from distcron_app.database.failover import current_primary, is_demoted
+from distcron_app.database.pooler import shut_down
 
 
 class Session(abc.ABC):
@@ -57,8 +56,7 @@ class Session(abc.ABC):
 
     def interrupt(self) -> None:
         """Shut down the socket, if there is one, so that a call blocked in another thread fails."""
-        with contextlib.suppress(OSError), socket.socket(fileno=os.dup(self._descriptor)) as link:
-            link.shutdown(socket.SHUT_RDWR)
+        shut_down(self._descriptor)
 
     def fileno(self) -> int:
         return int(self.raw.fileno()) if hasattr(self.raw, "fileno") else -1

@@ -6,7 +6,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import sys
 import threading
@@ -18,6 +17,7 @@ from django.core.management import BaseCommand, CommandError, get_commands, load
 from django.db import connections
 from django.utils.translation import gettext as _
 
+from distcron_app.jobs.context import is_in_event_loop
 from distcron_app.jobs.output import capture
 from distcron_app.runtime.private_apis import has_private
 
@@ -92,11 +92,7 @@ def own_argv(name: str, args: Sequence[str], masked: Sequence[str]) -> Iterator[
 
 def _shares_process() -> bool:
     """Return whether other jobs may run now, which takes a thread pool or an event loop."""
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return threading.current_thread() is not threading.main_thread()
-    return True
+    return is_in_event_loop() or threading.current_thread() is not threading.main_thread()
 
 
 def reads_command_line(name: str) -> bool:

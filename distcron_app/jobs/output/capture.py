@@ -82,16 +82,11 @@ class OutputBuffer:
         self._tail_limit = limit_bytes - self._head_limit
         self._head = bytearray()
         self._tail = bytearray()
-        self._total = 0
+        self.total_bytes = 0  # including truncated ones
         self._lines = 0
         self.lock = threading.RLock()  # reentrant, because a job's signal handler may print
         self.is_closed = False
         self.takes_records = True
-
-    @property
-    def total_bytes(self) -> int:
-        """The number of bytes written, including truncated ones."""
-        return self._total
 
     def write(self, text: str) -> None:
         for start in range(0, len(text), _SLICE_LENGTH):
@@ -101,11 +96,11 @@ class OutputBuffer:
 
     def text(self) -> str:
         """Return the buffered text, with a marker line if the middle was truncated."""
-        if not self._total:
+        if not self.total_bytes:
             return ""
         with self.lock:
             head, tail = bytes(self._head), bytes(self._tail)
-            total, lines = self._total, self._lines
+            total, lines = self.total_bytes, self._lines
         if total == len(head) + len(tail) and total <= self._head_limit + self._tail_limit:
             return (head + tail).decode()
         # Ignore decoding errors, because the two cut edges may hold part of a character.
@@ -118,7 +113,7 @@ class OutputBuffer:
         return f"{first}{gap}{_TRUNCATION_LINE.format(bytes=cut, line=line)}{last}"
 
     def _append(self, encoded: bytes) -> None:
-        self._total += len(encoded)
+        self.total_bytes += len(encoded)
         self._lines += encoded.count(b"\n")
         remaining = self._head_limit - len(self._head)
         if remaining > 0:
@@ -256,17 +251,6 @@ def after_fork() -> None:
     """
     global _is_forked
     _is_forked = True
-
-
-def uninstall() -> None:
-    """Put the original streams and methods back."""
-    with _install_lock:
-        for patch in _PATCHES:
-            patch.uninstall()
-        if isinstance(sys.stdout, _Router):
-            sys.stdout = sys.stdout.original
-        if isinstance(sys.stderr, _Router):
-            sys.stderr = sys.stderr.original
 
 
 def _route_streams() -> None:

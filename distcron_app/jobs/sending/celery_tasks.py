@@ -19,8 +19,7 @@ from distcron_app.errors import InvalidArguments, JobError
 from distcron_app.jobs.context import JobContext
 from distcron_app.jobs.registry import job
 from distcron_app.jobs.sending.celery_app import broker_connection, project_app
-from distcron_app.jobs.sending.celery_messages import message_problems
-from distcron_app.jobs.sending.celery_publishing import Publication
+from distcron_app.jobs.sending.celery_publishing import Publication, message_problems
 from distcron_app.jobs.sending.sent_tasks import SentTask, TaskOutcome, is_allowed, report_not_sent
 
 CELERY_TASK = "distcron.celery_task"

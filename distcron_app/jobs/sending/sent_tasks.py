@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
 from fnmatch import fnmatchcase
 from typing import Any, Literal
@@ -54,24 +54,19 @@ class SentTask:
     @classmethod
     def from_result(cls, result: object) -> SentTask | None:
         """Return the receipt in a run's result, or None for any other result."""
+        if not isinstance(result, Mapping) or result.get("outcome") != _SENT_ONLY:
+            return None
         match result:
-            case {
-                "outcome": kind,
-                "task": str(task),
-                "task_id": str(pk),
-                "tracked": tracked,
-                **rest,
-            }:
-                if kind == _SENT_ONLY:
-                    return cls(
-                        task=task,
-                        task_id=pk,
-                        tracked=bool(tracked),
-                        is_duplicate=bool(rest.get("is_duplicate")),
-                        expires_at_timeout=bool(rest.get("expires_at_timeout")),
-                        stale_outcome_at=str(rest.get("stale_outcome_at", "")),
-                        traceparent=str(rest.get("traceparent", "")),
-                    )
+            case {"task": str(task), "task_id": str(pk), "tracked": tracked}:
+                return cls(
+                    task=task,
+                    task_id=pk,
+                    tracked=bool(tracked),
+                    is_duplicate=bool(result.get("is_duplicate")),
+                    expires_at_timeout=bool(result.get("expires_at_timeout")),
+                    stale_outcome_at=str(result.get("stale_outcome_at", "")),
+                    traceparent=str(result.get("traceparent", "")),
+                )
         return None
 
 

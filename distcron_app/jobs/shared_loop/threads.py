@@ -20,6 +20,7 @@ from django.db.backends.signals import connection_created
 from django.dispatch import receiver
 
 from distcron_app.database import tenants
+from distcron_app.database.connection import wrapped
 from distcron_app.jobs.execution.connections import clean_up_connections, prepare_connections
 
 T = TypeVar("T")
@@ -133,15 +134,8 @@ class SessionWatcher:
         self._changed_aliases: set[str] = set()
         self._cursors: weakref.WeakSet[Any] = weakref.WeakSet()
 
-    @contextlib.contextmanager
-    def watching(self) -> Iterator[None]:
-        with contextlib.ExitStack() as stack:
-            for connection in _available_connections():
-                # Add and remove the wrapper directly. execute_wrapper() removes the last wrapper,
-                # which may be one that a connection_created receiver has added since.
-                connection.execute_wrappers.append(self)
-                stack.callback(connection.execute_wrappers.remove, self)
-            yield
+    def watching(self) -> contextlib.AbstractContextManager[None]:
+        return wrapped(_available_connections(), self)
 
     @property
     def is_in_use(self) -> bool:

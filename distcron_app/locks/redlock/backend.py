@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import random
 import threading
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 from django.utils.translation import gettext as _
@@ -13,7 +13,7 @@ from django.utils.translation import gettext as _
 from distcron_app.clock import Clock
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks import scripts
-from distcron_app.locks.base import Lease, LockBackend, LockInfo, validate_ttl
+from distcron_app.locks.base import Lease, LockBackend, LockInfo, leases_for, validate_ttl
 from distcron_app.locks.redlock.instances import (
     Ballot,
     InstanceGroup,
@@ -136,13 +136,14 @@ class RedlockBackend(LockBackend):
             if retry:
                 self._wait_before_retry()
             expires_at = lease_end(self._clock.monotonic(), ttl_ms)
-            ballots = self._vote(owners, ttl_ms)
+            calls = self._acquire_calls(owners, ttl_ms)
+            ballots = self._instances.broadcast(calls, owners, quorum=self.quorum, is_vote=True)
             if len(cast_ballots(ballots)) < self.quorum:
                 self._instances.roll_back(list(wanted.items()), owners, ballots)
                 raise self._unavailable(ballots)
             won, lost, split = self._tally(owners, ballots, expires_at)
             self._instances.roll_back(lost + split, owners, ballots)
-            leases |= _leases(won, expires_at)
+            leases |= leases_for(won, expires_at)
             owners = split
         return {name: leases[name] for name in wanted if name in leases}
 
@@ -231,10 +232,6 @@ class RedlockBackend(LockBackend):
                 "that time, and the locks it lost must have expired by then."
             )
 
-    def _vote(self, owners: list[Owner], ttl_ms: int) -> list[Ballot]:
-        calls = self._acquire_calls(owners, ttl_ms)
-        return self._instances.broadcast(calls, owners, quorum=self.quorum, is_vote=True)
-
     def _tally(self, owners: list[Owner], ballots: list[Ballot], expires_at: float) -> Tally:
         """Count the votes. If ``expires_at`` has already passed, granted locks count as lost."""
         won, lost, split = tally(owners, ballots, self.quorum)
@@ -257,7 +254,7 @@ class RedlockBackend(LockBackend):
         if any(missing) and remaining_ms > 0:
             requests = [self._acquire_calls(each, remaining_ms) for each in missing]
             self._instances.fanout.execute(requests)
-        return _leases(kept, expires_at)
+        return leases_for(kept, expires_at)
 
     def _acquire_calls(self, owners: list[Owner], ttl_ms: int) -> list[ScriptCall]:
         calls = build_calls(GUARDED_ACQUIRE, self._namespace, owners, str(ttl_ms), self._note)
@@ -309,7 +306,3 @@ def _status(voter: Voter, ballot: Ballot) -> InstanceStatus:
     if isinstance(ballot, NotVoting):
         return InstanceStatus(alias=voter.alias, state="kept out", cause=text)
     return InstanceStatus(alias=voter.alias, state="down", cause=f"{type(ballot).__name__}: {text}")
-
-
-def _leases(owners: Iterable[Owner], expires_at: float) -> dict[str, Lease]:
-    return {name: Lease(name, token, expires_at) for name, token in owners}

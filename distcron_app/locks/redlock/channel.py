@@ -21,7 +21,7 @@ import redis
 
 from distcron_app.clock import Clock
 from distcron_app.locks.redis_clients import get_client
-from distcron_app.locks.redis_connection import suggests_failover
+from distcron_app.locks.redis_connection import reply_or_error, suggests_failover
 from distcron_app.locks.redlock.voters import Voter
 from distcron_app.locks.scripts import ScriptCall
 
@@ -143,8 +143,9 @@ class InstanceChannel:
         """Wait for the reply to the oldest request and deliver it."""
         if not self._in_flight:
             return
+        read, calls = self._connection.read_response, self._in_flight[0].calls
         try:
-            results = [self._read_result() for _ in self._in_flight[0].calls]
+            results = [reply_or_error(read, disconnect_on_error=False) for _ in calls]
         except redis.TimeoutError:
             # The instance has timed out, but may still execute the request when it recovers. If
             # that request acquires a lock, one of the queued requests may release it. Write them to
@@ -159,12 +160,6 @@ class InstanceChannel:
             # now.
             raise errors[0]
         self._in_flight.popleft().on_reply(errors[0] if errors else results)
-
-    def _read_result(self) -> Any:
-        try:
-            return self._connection.read_response(disconnect_on_error=False)
-        except redis.ResponseError as error:
-            return error
 
     def _requeue(self, error: Exception) -> None:
         """Put the requests of a broken connection back in their original order, or fail them."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Iterable, Sequence
 from datetime import date, datetime, timedelta, tzinfo
+from itertools import groupby
 from typing import ParamSpec, TypeVar
 
 from django.utils import formats
@@ -35,7 +36,7 @@ def format_ranges(
     ``name`` formats a number, ``join`` joins the items, and ``more`` has extra items for the end.
     Beyond MAX_ITEMS items, the list ends in "and N more".
     """
-    ranges = _ranges(numbers)
+    ranges = consecutive_ranges(numbers)
     kept = (
         ranges[: max(0, MAX_ITEMS - len(more))] if len(ranges) + len(more) > MAX_ITEMS else ranges
     )
@@ -48,21 +49,13 @@ def format_ranges(
     return ngettext("%(items)s and %(count)d more", "%(items)s and %(count)d more", rest) % params
 
 
-def _ranges(numbers: Sequence[int]) -> list[tuple[int, int]]:
+def consecutive_ranges(numbers: Iterable[int]) -> list[tuple[int, int]]:
     """Group consecutive numbers as (first, last). Short ranges stay separate numbers."""
     ranges: list[tuple[int, int]] = []
-    for number in numbers:
-        if ranges and ranges[-1][1] == number - 1:
-            ranges[-1] = (ranges[-1][0], number)
-        else:
-            ranges.append((number, number))
-    split: list[tuple[int, int]] = []
-    for first, last in ranges:
-        if last - first + 1 >= MIN_RANGE_LENGTH:
-            split.append((first, last))
-        else:
-            split.extend((number, number) for number in range(first, last + 1))
-    return split
+    for _offset, pairs in groupby(enumerate(numbers), key=lambda pair: pair[1] - pair[0]):
+        run = [number for _index, number in pairs]
+        ranges += [(run[0], run[-1])] if len(run) >= MIN_RANGE_LENGTH else [(n, n) for n in run]
+    return ranges
 
 
 def _format_range(name: Callable[[int], str], first: int, last: int) -> str:

@@ -5,6 +5,7 @@ Each has a code, so that callers need not match text. Statistics from the databa
 
 from __future__ import annotations
 
+import calendar
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -35,7 +36,7 @@ from distcron_app.timetable.text.phrases import (
 RARE = timedelta(days=400)
 HERD = 20  # warn if this many other schedules start in the same second
 
-_SHORTEST_MONTH, _LONGEST_MONTH = 28, 31
+_SHORTEST_MONTH = 28
 _FIFTH = 5
 _DAY = 86_400
 _FAR_FUTURE = datetime(9999, 1, 1, tzinfo=UTC)  # leaves room for any UTC offset
@@ -86,7 +87,7 @@ def drift_warning(timetable: Timetable, timezone: str, after: datetime) -> str:
 
     The runs of the year that follows ``after`` are checked.
     """
-    rule = timetable.timetable if isinstance(timetable, Excluding) else timetable
+    rule = _without_calendar(timetable)
     if not isinstance(rule, Interval) or rule.seconds % _DAY:
         return ""
     zone = zones.zone(timezone)
@@ -122,6 +123,10 @@ def cron_warnings(text: str) -> list[str]:
     return list(dict.fromkeys(warning.text for warning in [*spelling_warnings(text), *general]))
 
 
+def _without_calendar(timetable: Timetable) -> Timetable:
+    return timetable.timetable if isinstance(timetable, Excluding) else timetable
+
+
 def _lines(text: str) -> list[str]:
     return [line.strip() for line in text.splitlines() if line.strip()]
 
@@ -152,9 +157,7 @@ def _check_occurrence(timetable: Timetable, at: datetime) -> Iterator[TimetableW
 
 
 def _check_dst(timetable: Timetable, at: datetime) -> Iterator[TimetableWarning]:
-    if isinstance(timetable, Excluding):
-        timetable = timetable.timetable
-    for rule in kinds.parts(timetable):
+    for rule in kinds.parts(_without_calendar(timetable)):
         change = clock_change(rule, at)
         if change is not None and isinstance(rule, (Cron, CalendarInterval)):
             local = at.astimezone(zones.zone(rule.timezone))
@@ -179,7 +182,7 @@ def _change_message(change: ClockChange) -> str:
 def _check_timetable(
     timetable: Timetable, after: datetime | None, p95: timedelta | None
 ) -> Iterator[TimetableWarning]:
-    inner = timetable.timetable if isinstance(timetable, Excluding) else timetable
+    inner = _without_calendar(timetable)
     for rule in kinds.parts(inner):
         if isinstance(rule, Cron):
             yield from _check_cron(rule.expression)
@@ -252,9 +255,7 @@ def _check_missing_days(expression: str) -> Iterator[TimetableWarning]:
 
 
 def _min_days(month: int) -> int:
-    if month == 2:
-        return _SHORTEST_MONTH
-    return _LONGEST_MONTH - (month in (4, 6, 9, 11))
+    return calendar.monthrange(2001, month)[1]
 
 
 def _check_short_months(rule: CalendarInterval) -> Iterator[TimetableWarning]:
@@ -277,9 +278,7 @@ def _check_next_run(timetable: Timetable, after: datetime) -> Iterator[Timetable
 
 def _local(timetable: Timetable, at: datetime) -> datetime:
     """Convert to the timetable's time zone."""
-    if isinstance(timetable, Excluding):
-        timetable = timetable.timetable
-    for rule in kinds.parts(timetable):
+    for rule in kinds.parts(_without_calendar(timetable)):
         if isinstance(rule, (Cron, CalendarInterval)):
             return at.astimezone(zones.zone(rule.timezone))
     return at
@@ -290,11 +289,7 @@ def _check_overlap(
 ) -> Iterator[TimetableWarning]:
     if p95 is None:
         return
-    starts: list[datetime] = []
-    occurrence = timetable.next_after(after)
-    while occurrence is not None and len(starts) <= _SAMPLE_SIZE:
-        starts.append(occurrence)
-        occurrence = timetable.next_after(occurrence)
+    starts = timetable.between(after, _FAR_FUTURE, limit=_SAMPLE_SIZE + 1)
     periods = [later - earlier for earlier, later in pairwise(starts)]
     if periods and min(periods) < p95:
         message = _("Runs take up to %(taken)d s, but the next one starts after %(period)d s.")
@@ -332,15 +327,11 @@ def suggest_fix(code: str, timetable: Timetable) -> SuggestedFix | None:
         return None
     columns = canonical(timetable.expression).split(" ")
     if code == "either":
-        return _require_both(columns)
+        weekdays = f"{cron_grammar.AND}{columns[4]}"
+        return _cron_fix(_("Require both to match"), [*columns[:4], weekdays])
     if code == "uneven":
         return _use_interval(columns)
     return _use_last_day(columns) if code == "missing_days" else None
-
-
-def _require_both(columns: list[str]) -> SuggestedFix:
-    weekdays = f"{cron_grammar.AND}{columns[4]}"
-    return _cron_fix(_("Require both to match"), [*columns[:4], weekdays])
 
 
 def _use_interval(columns: list[str]) -> SuggestedFix | None:

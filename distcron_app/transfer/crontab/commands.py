@@ -63,7 +63,7 @@ class ProgramNotFound(NeedsShell):
     """The program has no absolute path and is not on the crontab's PATH."""
 
 
-@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+@dataclasses.dataclass(frozen=True, slots=True)
 class Step:
     """One job of a line. ``operator`` (``&&``, ``||`` or ``;``) joins it to the previous one.
 
@@ -131,7 +131,7 @@ def as_program(line: CrontabLine) -> Translation:
 
 def as_shell_script(line: CrontabLine) -> Translation:
     """Return the line as a script for the crontab's shell."""
-    tokens, notes = tokenize(line.command), []
+    tokens, notes = list(tokenize(line.command)), []
     if tokens[-1].text == "&":
         tokens.pop()
     script = line.command[: tokens[-1].end]
@@ -289,15 +289,7 @@ class _ManagementReader:
         if call := _manage_call(words):
             self.manage_path = posixpath.normpath(posixpath.join(self._state.directory, call[0]))
             arguments = self._arguments(call[1:], command)
-            operator = command.operator
-            self._add(
-                Step(
-                    job=MANAGEMENT_COMMAND,
-                    arguments=arguments,
-                    operator=operator,
-                    wrappers=wrappers,
-                )
-            )
+            self._add(Step(MANAGEMENT_COMMAND, arguments, command.operator, wrappers))
         elif _may_call_manage(words) and (wrapped := unwrap(words)):
             wrappers = (*wrappers, *self._keep_wrapper(wrapped))
             if wrapped.script:

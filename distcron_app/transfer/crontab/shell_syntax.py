@@ -54,13 +54,15 @@ class SimpleCommand:
     redirects: list[tuple[str, str]] = dataclasses.field(default_factory=list)
 
 
-def tokenize(text: str) -> list[Token]:
+# Cached, because each line is tried as several kinds of job.
+@functools.lru_cache(maxsize=4)
+def tokenize(text: str) -> tuple[Token, ...]:
     """Return the tokens before any comment. Raise ShellSyntaxError for an incomplete command.
 
     >>> [token.text for token in tokenize("echo 'a; b' 2>&1 # nightly")]
     ['echo', "'a; b'", '2>&', '1']
     """
-    tokens = list(_cached_tokens(text))
+    tokens = tuple(_tokens(text))
     if not tokens:
         raise ShellSyntaxError(text)
     first, last = tokens[0], tokens[-1]
@@ -69,12 +71,6 @@ def tokenize(text: str) -> list[Token]:
     if last.kind != "word" and last.text not in (";", "&", ")"):
         raise ShellSyntaxError(text)
     return tokens
-
-
-@functools.lru_cache(maxsize=4)
-def _cached_tokens(text: str) -> tuple[Token, ...]:
-    """Tokenize a line, with a cache because each line is tried as several kinds of job."""
-    return tuple(_tokens(text))
 
 
 def _tokens(text: str) -> Iterator[Token]:
@@ -117,7 +113,7 @@ def _part_end(text: str, position: int) -> int:
 
 def simple_commands(text: str) -> list[SimpleCommand]:
     """Split a command list. Raise NeedsShell for grouping that could change the control flow."""
-    tokens = tokenize(text)
+    tokens = list(tokenize(text))
     if tokens[-1].text in (";", "&"):
         tokens.pop()
     commands = [SimpleCommand(";")]

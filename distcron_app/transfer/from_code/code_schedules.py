@@ -1,13 +1,14 @@
-"""Validate the schedules defined in code and build an unsaved ``Schedule`` for each."""
+"""Validate the schedules defined in code, and compare them with the stored ones."""
 
 from __future__ import annotations
 
 import contextlib
 import dataclasses
+import difflib
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, Literal, cast
 
 from django.apps import AppConfig
 from django.conf import settings
@@ -18,21 +19,23 @@ from django.utils import timezone, translation
 from django.utils.translation import gettext as _
 
 from distcron_app import conf
+from distcron_app.database.exact_json import same_value
 from distcron_app.errors import InvalidArguments, TimetableError
 from distcron_app.jobs import registry
 from distcron_app.jobs.checks import definition_problem
 from distcron_app.jobs.conversion import to_json
-from distcron_app.jobs.defined import all_definitions, defined_parents
-from distcron_app.jobs.definitions import default_name
+from distcron_app.jobs.defined import all_definitions, defined_keys, defined_parents
+from distcron_app.jobs.definitions import default_key, default_name
+from distcron_app.jobs.secrets.restoring import ExposedSecret
 from distcron_app.models import DEFINED_FIELDS, Calendar, ChainLink, Schedule
-from distcron_app.models.code_changes import split_calendar_start
-from distcron_app.operations.saving import validate_schedule
+from distcron_app.models.code_changes import changed_fields, split_calendar_start
+from distcron_app.operations.saving import keep_arguments, validate_schedule
 from distcron_app.text.formatting import field_error
 from distcron_app.timetable.rules import build
 
 if TYPE_CHECKING:
     from distcron_app.jobs.definitions import After, Definition
-
+    from distcron_app.operations.link_plans import LinkPlan
 
 E030 = "distcron.E030"
 E031 = "distcron.E031"
@@ -41,6 +44,10 @@ COLUMNS = {
     name: cast("models.Field[Any, Any]", Schedule._meta.get_field(name)) for name in DEFINED_FIELDS
 }
 _KEY = "key"
+
+SyncOutcome = Literal[
+    "created", "changed", "adopted", "returned", "left", "unchanged", "refused", "unusable"
+]
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,7 +80,9 @@ def code_schedules(
     ]
     for key in sorted(key for key, count in uses.items() if count > 1):
         jobs = [job for other, job, _definition in found if other == key]
-        problem = (_KEY, _duplicate_key_message(key, [job.source for job in jobs]))
+        message = _("%(key)r is used by %(count)d definitions: %(places)s. Give each a unique key.")
+        places = ", ".join(job.source for job in jobs)
+        problem = (_KEY, message % {"key": key, "count": len(jobs), "places": places})
         schedules.append(CodeSchedule(key=key, job=jobs[-1], row=None, problems=(problem,)))
     return sorted(schedules, key=lambda each: each.key)
 
@@ -96,11 +105,6 @@ def check_definitions(app_configs: Sequence[AppConfig] | None, **kwargs: Any) ->
     ]
 
 
-def _duplicate_key_message(key: str, places: Sequence[str]) -> str:
-    message = _("%(key)r is used by %(count)d definitions: %(places)s. Give each a unique key.")
-    return message % {"key": key, "count": len(places), "places": ", ".join(places)}
-
-
 def build_schedule(
     key: str,
     job: registry.Job,
@@ -116,7 +120,11 @@ def build_schedule(
     problems |= {} if problems else _resolve_fields(columns, calendars)
     if not problems:
         row = Schedule(**columns, defined_in=job.source)
-        problems = _row_problems(row)
+        try:
+            # Skip the calendar, because all calendars were already looked up in one query.
+            validate_schedule(row, exclude={"calendar"})
+        except ValidationError as error:
+            problems = {field: " ".join(texts) for field, texts in error.message_dict.items()}
     listed = tuple((field, str(problem)) for field, problem in problems.items())
     return CodeSchedule(
         key=key, job=job, row=None if listed else row, problems=listed, after=definition.after
@@ -147,7 +155,11 @@ def _value_problems(columns: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
             if problem:
                 yield name, problem
     if columns["kind"] == Schedule.Kind.CALENDAR:
-        yield from _start_problems(columns)
+        names = ("kind", "calendar_every", "calendar_unit", "calendar_start")
+        try:
+            build(**{name: columns[name] for name in names})
+        except TimetableError as error:
+            yield error.field, error.message
 
 
 def _value_problem(column: models.Field[Any, Any], value: Any) -> object:
@@ -166,15 +178,6 @@ def _value_problem(column: models.Field[Any, Any], value: Any) -> object:
         message = _("got %r. Use an aware datetime: datetime(..., tzinfo=UTC).")
         return "" if is_aware else message % (value,)
     return ""
-
-
-def _start_problems(columns: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
-    """Yield the errors of a calendar interval and its start time."""
-    names = ("calendar_every", "calendar_unit", "calendar_start")
-    try:
-        build(kind=columns["kind"], **{name: columns[name] for name in names})
-    except TimetableError as error:
-        yield error.field, error.message
 
 
 def _serialize_arguments(columns: dict[str, Any], job: registry.Job) -> dict[str, object]:
@@ -211,11 +214,111 @@ def _resolve_fields(
     return {}
 
 
-def _row_problems(row: Schedule) -> dict[str, object]:
-    """Validate and normalize the schedule, and return its errors by field."""
+def compare(
+    definition: CodeSchedule, stored: Schedule | None, adopt: Collection[str] = ()
+) -> tuple[SyncOutcome, tuple[str, ...]]:
+    """Return what a sync would do with the definition, and the fields that changed in code."""
+    if definition.row is None:
+        return "unusable", ()
+    if stored is None:
+        return "created", ()
+    changed = changed_fields(stored, definition.row, DEFINED_FIELDS)
+    if not stored.defined_in:
+        return ("adopted", changed) if definition.key in adopt else ("refused", ())
+    if _exposure(definition, stored):
+        return "refused", ()
+    if stored.left_code_at is not None:
+        return "returned", changed
+    # The stored schedule is marked invalid, but its definition is valid. Treat it as changed, so
+    # that the sync writes it again and thereby repairs it.
+    is_broken = stored.state == Schedule.State.INVALID and not _override_error(definition, stored)
+    return ("changed" if changed or is_broken else "unchanged"), changed
+
+
+def is_applied(outcome: SyncOutcome) -> bool:
+    """Return whether the schedule follows its definition after a sync with this outcome."""
+    return outcome not in ("refused", "unusable")
+
+
+def sync_errors(
+    definition: CodeSchedule, stored: Schedule | None, outcome: SyncOutcome
+) -> tuple[str, ...]:
+    """Return the errors that prevent the definition from taking effect."""
+    if outcome == "refused":
+        message = _(
+            "a user-created schedule already has this key. Change the key in code, or adopt "
+            "the schedule: python manage.py schedulerctl sync --adopt %s"
+        )
+        return (_exposure(definition, stored) or message % definition.key,)
+    if error := _override_error(definition, stored):
+        return (error,)
+    return tuple(field_error(Schedule, field, problem) for field, problem in definition.problems)
+
+
+def overridden_fields(definition: CodeSchedule, stored: Schedule | None) -> tuple[str, ...]:
+    """Return the fields that keep a user's value instead of the one in code."""
+    overrides = (stored and stored.overridden) or {}
+    return tuple(
+        name
+        for name in overrides
+        if not same_value(getattr(stored, name), getattr(definition.row, name, None))
+    )
+
+
+def _override_error(definition: CodeSchedule, stored: Schedule | None) -> str:
+    """Return an error if the job no longer accepts the overridden arguments, or ""."""
+    if stored is None or "arguments" not in overridden_fields(definition, stored):
+        return ""
     try:
-        # Skip the calendar, because all calendars were already looked up in one query.
-        validate_schedule(row, exclude={"calendar"})
-    except ValidationError as error:
-        return {field: " ".join(texts) for field, texts in error.message_dict.items()}
-    return {}
+        definition.job.check(stored.arguments)
+    except InvalidArguments as error:
+        message = _("the job does not accept the overridden values: %s Edit the schedule.")
+        return f"arguments: {message % error}"
+    return ""
+
+
+def _exposure(definition: CodeSchedule, stored: Schedule | None) -> str:
+    """Return an error if the new job would unmask a secret in the overridden arguments, or ""."""
+    if stored is None or "arguments" not in overridden_fields(definition, stored):
+        return ""
+    try:
+        keep_arguments(stored, definition.job.name)
+    except ExposedSecret:
+        message = _(
+            "the new job would show a secret in the overridden values. Declare it as secret, or "
+            "reset the arguments in the admin."
+        )
+        return f"arguments: {message}"
+    return ""
+
+
+def after_problems(plan: LinkPlan) -> dict[str, str]:
+    """Return a message for each schedule whose ``after()`` has no effect, by its key."""
+    problems, keys = {}, defined_keys()
+    for link in plan.from_code:
+        refusal, parent = plan.left_out.get(link), plan.schedules.get(link.parent)
+        if refusal and refusal.reason == "cycle":
+            problems[link.follower] = _(
+                "after: the link would create a cycle, because the parent already runs after this "
+                "schedule. Remove that link in the admin."
+            )
+            continue
+        if refusal and refusal.reason == "task":
+            problems[link.follower] = f"after: {refusal}"
+            continue
+        if refusal:
+            message = _(
+                "after: no schedule has the key %r, so this one runs only manually. Create that "
+                "schedule, or correct the key."
+            )
+        elif parent and parent.waits_for_code and link.parent not in keys:
+            message = _(
+                "after: the schedule %r was removed from the code, so this one runs only manually. "
+                "Restore that schedule, or correct the key."
+            )
+        else:
+            continue
+        nearest = difflib.get_close_matches(default_key(link.parent), keys - {link.follower}, n=1)
+        hints = (_("Did you mean %r?") % key for key in nearest)
+        problems[link.follower] = " ".join([message % link.parent, *hints])
+    return problems

@@ -22,13 +22,14 @@ from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.models import Calendar, Node, Schedule, ScheduleQuerySet
 from distcron_app.operations.link_plans import LinkRequest, plan_links
 from distcron_app.queries.cluster.old_code import is_foreign
-from distcron_app.transfer.from_code.code_comparison import (
+from distcron_app.transfer.from_code.code_schedules import (
+    CodeSchedule,
     after_problems,
+    code_schedules,
     compare,
     is_applied,
     sync_errors,
 )
-from distcron_app.transfer.from_code.code_schedules import CodeSchedule, code_schedules
 
 logger = logging.getLogger("distcron.sync")
 
@@ -96,23 +97,15 @@ def problems_of(schedule: Schedule) -> list[DeployProblem]:
     # and a finished one needs no job.
     may_run = schedule.state in (Schedule.State.ACTIVE, Schedule.State.PAUSED)
     if may_run and schedule.runs_here and schedule.job not in registry.names():
-        unknown = _unknown_jobs(row, _active_nodes())
-        problems += map(_as_removed, unknown) if schedule.is_removed else unknown
+        problems += _unknown_jobs(row, _active_nodes())
+    if problems and schedule.is_removed:
+        # The usual message would suggest that the job's name is misspelled.
+        text = _("The schedule is no longer defined in code.")
+        fix = _("Restore its definition and sync, or delete the schedule.")
+        problems = [dataclasses.replace(each, text=text, fix=fix) for each in problems]
     if schedule.is_in_code or schedule.key in defined_keys():
         problems += code_problems(schedule.key)
     return problems
-
-
-def _as_removed(problem: DeployProblem) -> DeployProblem:
-    """Reword an unknown-job problem for a job that was removed from code with its schedule.
-
-    The usual message would suggest that the job's name is misspelled.
-    """
-    return dataclasses.replace(
-        problem,
-        text=_("The schedule is no longer defined in code."),
-        fix=_("Restore its definition and sync, or delete the schedule."),
-    )
 
 
 def code_problems(key: str | None = None) -> list[DeployProblem]:

@@ -308,12 +308,11 @@ def _switch_off_celery(ids: Collection[int]) -> None:
 def _read_q(jobs: Mapping[str, str]) -> list[Draft]:
     drafts, now = [], database_now()
     for pk, row in _rows(_QSchedule).items():
-        name, is_disabled = (row["name"] or "").strip(), row["repeats"] == 0
         draft = Draft(
             pk=pk,
-            name=name,
+            name=(row["name"] or "").strip(),
             function=row["func"],
-            is_disabled=is_disabled,
+            is_disabled=row["repeats"] == 0,
             counts_down=True,
             read_at=now,
         )

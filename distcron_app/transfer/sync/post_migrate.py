@@ -7,12 +7,12 @@ import sys
 from typing import TYPE_CHECKING, Any
 
 from django.db import connections, router
-from django.db.migrations.loader import MigrationLoader
 from django.utils import timezone
 from django.utils.translation import gettext as _
 
 from distcron_app.conf import get_config
 from distcron_app.database.connection import database_option, db_alias, is_separate
+from distcron_app.database.error_kinds import unapplied_migrations
 from distcron_app.locks import wakeup, wakeup_pipes
 from distcron_app.models import Node, Schedule, wakeups
 from distcron_app.transfer.from_code.deploy_problems import (
@@ -57,7 +57,9 @@ def sync_after_migrate(
         wakeup_pipes.wake_host()
     if not (syncs or is_migrate) or router.db_for_write(Schedule) != using:
         return
-    if not _is_up_to_date(using):
+    # After a migration to an older state, columns or tables may be missing.
+    tables = connections[using].introspection.table_names()
+    if Schedule._meta.db_table not in tables or unapplied_migrations():
         return
     warnings: list[str] = []
     has_changes = bool(options.get("plan"))
@@ -94,15 +96,3 @@ def _deploy_warnings(*, compares: bool) -> list[str]:
     )
     message = _("Schedule %(key)s: %(problem)s")
     return [message % {"key": problem.subject, "problem": problem} for problem in problems]
-
-
-def _is_up_to_date(using: str) -> bool:
-    """Return whether all of distcron's migrations are applied.
-
-    After a migration to an older state, columns or tables may be missing.
-    """
-    connection = connections[using]
-    loader = MigrationLoader(connection)
-    leaves = loader.graph.leaf_nodes(Schedule._meta.app_label)
-    has_table = Schedule._meta.db_table in connection.introspection.table_names()
-    return has_table and loader.applied_migrations.keys() >= set(leaves)

@@ -27,15 +27,16 @@ from distcron_app.operations.saving import Write, prepare_write, save_with_audit
 from distcron_app.queries.chains.lost_parents import followers_warning
 from distcron_app.queries.scheduling.duplicates import find_duplicates
 from distcron_app.transfer.by_key import read_by_key, write_in_parts
-from distcron_app.transfer.from_code.code_comparison import (
+from distcron_app.transfer.from_code.code_schedules import (
+    CodeSchedule,
     SyncOutcome,
     after_problems,
+    code_schedules,
     compare,
     is_applied,
     overridden_fields,
     sync_errors,
 )
-from distcron_app.transfer.from_code.code_schedules import CodeSchedule, code_schedules
 
 if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractBaseUser
@@ -155,7 +156,8 @@ def sync(author: SyncActor, *, adopt: Collection[str] = (), dry_run: bool = Fals
     linker = Actor(author.actor, author.user, "code", author.reason)
     request = LinkRequest(in_code=wanted, new_keys=created)
     links = change_links(request, linker, trusted=True, dry_run=dry_run)
-    busy = _with_active_runs(dropped) if created else set()
+    active = Run.objects.filter(schedule__in=dropped, state__in=Run.ACTIVE_STATES).order_by()
+    busy = set(active.values_list("schedule", flat=True)) if created else set()
     left = [_left_result(row, created, is_busy=row.pk in busy) for row in dropped]
     if not dry_run:
         for rows in batches(dropped):
@@ -227,12 +229,6 @@ def _result(
         overridden=overridden_fields(definition, snapshot),
         problems=sync_errors(definition, snapshot, outcome),
     )
-
-
-def _with_active_runs(schedules: Sequence[Schedule]) -> set[int | None]:
-    ids = [row.pk for row in schedules]
-    active = Run.objects.filter(schedule__in=ids, state__in=Run.ACTIVE_STATES).order_by()
-    return set(active.values_list("schedule", flat=True))
 
 
 def _left_result(snapshot: Schedule, created: Sequence[str], *, is_busy: bool) -> SyncResult:

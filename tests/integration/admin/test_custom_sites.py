@@ -15,7 +15,7 @@ from django.urls import include, path, re_path
 
 from distcron_app import admin as cron_admin
 from distcron_app import urls
-from distcron_app.checks.doctor.system_checks import check_admin
+from distcron_app.checks.doctor.runner import check_admin
 from distcron_app.models import Attempt, Calendar, Dashboard, Run, Schedule
 from distcron_app.operations.tokens import create_token
 from tests.factories import make_node, make_run, make_schedule, make_user

@@ -11,7 +11,8 @@ from django_redis.cache import RedisCache
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from distcron_app.checks.locks import caches_sharing_database, check_lock_settings
+from distcron_app.checks.locks import caches_sharing_database
+from distcron_app.checks.settings import check_locks
 from distcron_app.conf import get_config
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks.file import FileLockBackend
@@ -42,7 +43,7 @@ def check(settings):
     def check(caches=None):
         if caches is not None:
             settings.CACHES = caches
-        found = check_lock_settings(None)
+        found = check_locks(None)
         by_id = {message.id: message for message in found}
         assert len(by_id) == len(found)
         return by_id

@@ -9,8 +9,7 @@ from django.core import checks
 from django.urls import reverse
 
 from distcron_app.checks.doctor.notifications import check_alerting
-from distcron_app.checks.doctor.runner import diagnose
-from distcron_app.checks.doctor.system_checks import evaluate_messages
+from distcron_app.checks.doctor.runner import diagnose, evaluate_messages
 from distcron_app.conf import get_config
 from distcron_app.conf.email_backend import create_mailer
 from distcron_app.locks.memory import MemoryLockBackend

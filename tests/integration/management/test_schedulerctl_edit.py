@@ -16,7 +16,7 @@ from distcron_app.management.cli.subcommands import edit
 from distcron_app.models import AuditEntry, Schedule
 from distcron_app.operations.actor import Actor
 from distcron_app.transfer.documents import editable_text, parse_edited
-from distcron_app.transfer.importer import import_schedules
+from distcron_app.transfer.plans import import_schedules
 from tests.factories import make_invoice_schedule
 from tests.integration.schedulerctl import ctl
 

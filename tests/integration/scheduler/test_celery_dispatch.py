@@ -39,6 +39,7 @@ from distcron_app.queries.monitoring.stalls import classify_schedules
 from distcron_app.scheduler.celery.broker import TASK_NAME, Broker, Sender
 from distcron_app.scheduler.celery.consumer import Consumer, Delivery
 from distcron_app.scheduler.celery.publisher import CeleryPublisher
+from tests.capture import uninstall_capture
 from tests.celery_apps import forget_celery_apps
 from tests.factories import make_node, make_run, make_schedule
 from tests.services import wait_for
@@ -85,7 +86,7 @@ def consumer(monkeypatch: pytest.MonkeyPatch) -> Iterator[Consumer]:
     member.start()
     yield member
     member.stop()
-    capture.uninstall()
+    uninstall_capture()
 
 
 def dispatched(**values: Any) -> Run:
@@ -397,7 +398,7 @@ def test_a_process_that_ends_leaves() -> None:
     member = Consumer(log=RecordingLog())
     member.start()
     member.stop()
-    capture.uninstall()
+    uninstall_capture()
     assert [node.state for node in Node.objects.filter(is_celery=True)] == ["left"]
 
 

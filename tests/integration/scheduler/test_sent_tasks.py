@@ -25,9 +25,9 @@ from distcron_app.jobs.execution.runner import execute
 from distcron_app.jobs.sending.celery_tasks import CELERY_TASK
 from distcron_app.jobs.sending.sent_tasks import SentTask
 from distcron_app.models import Node, Run, Schedule
+from distcron_app.scheduler import sent_tasks
 from distcron_app.scheduler.runs.assignments import build_assignment
-from distcron_app.scheduler.sent_tasks import tracker
-from distcron_app.scheduler.sent_tasks.tracker import TaskTracker
+from distcron_app.scheduler.sent_tasks import TaskTracker
 from tests.docs import code_blocks, schedulerctl_calls
 from tests.integration.import_builders import outcomes, report, run_import
 from tests.integration.scheduler.running_job import RunningJob
@@ -192,7 +192,7 @@ def test_a_hanging_lookup_holds_up_no_other_run(app, monkeypatch):
         return released.wait() if hanging.task_id.encode() in key else get(self, key)
 
     monkeypatch.setattr(type(app.backend), "get", hang)
-    monkeypatch.setattr(tracker, "DEADLINE_SECONDS", 1)
+    monkeypatch.setattr(sent_tasks, "DEADLINE_SECONDS", 1)
     Run.objects.update(started_at=done.run.started_at - timedelta(hours=2))
     try:
         assert hanging.poll(hours=2) == ("failed", "timeout")

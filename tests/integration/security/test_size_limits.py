@@ -16,7 +16,8 @@ from distcron_app.operations.tokens import create_token
 from distcron_app.parsing.calendars import read_file
 from distcron_app.timetable.ical import Zones
 from distcron_app.timetable.ical_source import split_source
-from distcron_app.transfer.importer import ImportEntry, import_schedules
+from distcron_app.transfer.importer import ImportEntry
+from distcron_app.transfer.plans import import_schedules
 from tests.factories import make_schedule
 
 pytestmark = pytest.mark.django_db

@@ -8,8 +8,8 @@ from django.db import connection
 from distcron_app import cron
 from distcron_app.models import Calendar, Schedule
 from distcron_app.operations.actor import Actor
-from distcron_app.transfer.importer import ImportEntry, import_schedules
-from distcron_app.transfer.plans import apply_plan, plan_import
+from distcron_app.transfer.importer import ImportEntry
+from distcron_app.transfer.plans import apply_plan, import_schedules, plan_import
 from distcron_app.transfer.sync.synchronizer import SyncActor, sync
 from tests.code import Code
 from tests.factories import make_schedule, make_user

@@ -29,6 +29,7 @@ from distcron_app.checks.doctor.redis_rules import (
     evaluate_server,
     evaluate_stuck,
 )
+from distcron_app.checks.doctor.runner import evaluate_messages
 from distcron_app.checks.doctor.schedules import (
     evaluate_invalid,
     evaluate_levels,
@@ -40,7 +41,6 @@ from distcron_app.checks.doctor.shutdown import (
     supervisor_services,
     systemd_service,
 )
-from distcron_app.checks.doctor.system_checks import evaluate_messages
 from distcron_app.checks.doctor.timing import evaluate_timing
 from distcron_app.conf import Config
 from distcron_app.models import Node

@@ -19,6 +19,7 @@ from hypothesis import strategies as st
 from distcron_app.errors import RunStopped
 from distcron_app.jobs.output import capture
 from distcron_app.jobs.output.capture import OutputBuffer, captured
+from tests.capture import uninstall_capture
 
 
 def routed(test):
@@ -30,7 +31,7 @@ def routed(test):
         try:
             test(capsys)
         finally:
-            capture.uninstall()
+            uninstall_capture()
 
     return with_routers
 
@@ -295,7 +296,7 @@ def test_uninstall_restores_streams(capsys):
     before = state()
     capture.install()
     assert all(now is not then for now, then in zip(state(), before, strict=True))
-    capture.uninstall()
+    uninstall_capture()
     assert state() == before
 
 

@@ -23,6 +23,7 @@ from distcron_app.jobs.execution.results import result_fields
 from distcron_app.jobs.execution.runner import Outcome, execute
 from distcron_app.jobs.output import capture
 from distcron_app.jobs.output.capture import write
+from tests.capture import uninstall_capture
 from tests.unit.jobs.assignments import assignment, raising, run
 
 pytestmark = pytest.mark.usefixtures("own_registry")
@@ -426,7 +427,7 @@ def test_output_of_two_runs_at_once_is_never_mixed(capsys):
         for thread in threads:
             thread.join(60)
     finally:
-        capture.uninstall()
+        uninstall_capture()
     assert outputs == {"a": "a\n" * 500, "b": "b\n" * 500}
 
 

@@ -6,12 +6,12 @@ import pytest
 from django.db import OperationalError
 
 from distcron_app.clock import Clock
-from distcron_app.scheduler.sent_tasks import tracker
+from distcron_app.scheduler import sent_tasks
 
 
 @pytest.fixture
 def caller():
-    caller = tracker.Caller(Clock())
+    caller = sent_tasks.Caller(Clock())
     yield caller
     caller.close()
 
@@ -25,8 +25,8 @@ def hang(monkeypatch):
         released.wait()
 
     released, hang.threads = threading.Event(), []
-    monkeypatch.setattr(tracker, "_PATIENCE_SECONDS", 0.01)
-    monkeypatch.setattr(tracker, "DEADLINE_SECONDS", 0.01)
+    monkeypatch.setattr(sent_tasks, "_PATIENCE_SECONDS", 0.01)
+    monkeypatch.setattr(sent_tasks, "DEADLINE_SECONDS", 0.01)
     yield hang
     released.set()
 
@@ -35,7 +35,7 @@ def test_a_call_that_keeps_hanging_leaves_threads_for_others(caller, hang, monke
     for _ in range(10):
         with pytest.raises(TimeoutError):
             dict(caller.call_all({1: hang}))[1]()
-    monkeypatch.setattr(tracker, "DEADLINE_SECONDS", 30)
+    monkeypatch.setattr(sent_tasks, "DEADLINE_SECONDS", 30)
     assert dict(caller.call_all({1: hang, 2: lambda: "read"}))[2]() == "read"
     assert len(hang.threads) <= 4
 
@@ -43,8 +43,8 @@ def test_a_call_that_keeps_hanging_leaves_threads_for_others(caller, hang, monke
 def test_threads_are_limited_but_a_recovery_is_noticed(caller, hang, monkeypatch):
     assert len(list(caller.call_all(dict.fromkeys(range(100), hang)))) == 100
     assert len(hang.threads) <= 8
-    monkeypatch.setattr(tracker, "_EXTRA_THREAD_SECONDS", 0)
-    monkeypatch.setattr(tracker, "DEADLINE_SECONDS", 30)
+    monkeypatch.setattr(sent_tasks, "_EXTRA_THREAD_SECONDS", 0)
+    monkeypatch.setattr(sent_tasks, "DEADLINE_SECONDS", 30)
     assert dict(caller.call_all({0: lambda: "read"}))[0]() == "read"
 
 

@@ -386,7 +386,7 @@ class TestMemos:
                 ]
             )
 
-        kinds.clear_cache()
+        kinds._next.cache_clear()
         threads = [threading.Thread(target=compute) for _ in range(8)]
         for thread in threads:
             thread.start()

@@ -52,7 +52,8 @@ from distcron_app.queries.json_schema import (
     record,
 )
 from distcron_app.timetable.zones import parse_zone
-from distcron_app.transfer.importer import ImportEntry, import_schedules
+from distcron_app.transfer.importer import ImportEntry
+from distcron_app.transfer.plans import import_schedules
 
 HELP = gettext_lazy("Create a schedule.")
 EXAMPLES = (

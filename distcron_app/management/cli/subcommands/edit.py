@@ -49,7 +49,8 @@ from distcron_app.queries.json_schema import (
 )
 from distcron_app.timetable.zones import zone
 from distcron_app.transfer.documents import editable_text, parse_edited
-from distcron_app.transfer.importer import ImportEntry, ImportResult, import_schedules
+from distcron_app.transfer.importer import ImportEntry, ImportResult
+from distcron_app.transfer.plans import import_schedules
 
 HELP = gettext_lazy("Edit a schedule with --set or in a text editor.")
 EXAMPLES = (

@@ -17,8 +17,12 @@ from typing import Any
 
 from distcron_app.jobs.execution.environment import new_context
 from distcron_app.jobs.execution.runner import Assignment
-from distcron_app.jobs.shared_loop.attempt import LoopAttempt
-from distcron_app.jobs.shared_loop.scope import JobScope, interrupt_blocking_job, new_event_loop
+from distcron_app.jobs.shared_loop.attempt import (
+    JobScope,
+    LoopAttempt,
+    interrupt_blocking_job,
+    new_event_loop,
+)
 from distcron_app.jobs.shared_loop.threads import LoopThreads
 from distcron_app.scheduler.workers import worker_signals
 from distcron_app.scheduler.workers.wire import WorkerOptions

@@ -18,7 +18,8 @@ from distcron_app.testing import frozen_clock, run_due
 from distcron_app.transfer.documents import export_document, read_document
 from distcron_app.transfer.from_code.code_schedules import check_definitions
 from distcron_app.transfer.from_code.deploy_problems import code_problems
-from distcron_app.transfer.importer import ImportResult, import_schedules
+from distcron_app.transfer.importer import ImportResult
+from distcron_app.transfer.plans import import_schedules
 from distcron_app.transfer.sync import synchronizer
 from tests.factories import make_run, make_schedule
 from tests.integration.admin.form_data import ADD, inputs, new_schedule_data

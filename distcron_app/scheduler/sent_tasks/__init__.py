@@ -1,1 +1,0 @@
-"""Follow the tasks that were sent to Celery or to a Django task backend."""

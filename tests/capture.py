@@ -1,0 +1,15 @@
+"""Undo ``capture.install()`` after a test. The app keeps it for the life of a process."""
+
+from __future__ import annotations
+
+import sys
+
+from distcron_app.jobs.output import capture
+
+
+def uninstall_capture() -> None:
+    for patch in capture._PATCHES:
+        patch.uninstall()
+    for name in ("stdout", "stderr"):
+        if isinstance(stream := getattr(sys, name), capture._Router):
+            setattr(sys, name, stream.original)

@@ -229,18 +229,14 @@ def _record_release(release: str) -> None:
 
 def heartbeat(config: Config, node_id: UUID, vitals: NodeStats) -> bool:
     """Renew the node's lease. Return False if it is dead or stopped, and must not claim."""
-    changed = Node.objects.filter(pk=node_id, state__in=Node.MEMBER_STATES).update(
-        heartbeat_at=DatabaseNow(),
-        expires_at=DatabaseNow(_lease(config)),
-        running=vitals.running,
-        tick_lag_ms=_clamped(vitals.tick_lag_ms),
-        clock_offset_ms=_clamped(vitals.clock_offset_ms),
-        memory_mb=vitals.memory_mb,
-        claimed_last_hour=vitals.claimed_last_hour,
-        leases_lost=vitals.leases_lost,
-        alert=vitals.alert[:_ALERT_LENGTH],
-        code_changed_at=vitals.code_changed_at,
-        follows_code=vitals.follows_code,
+    values = dataclasses.asdict(vitals) | {
+        "tick_lag_ms": _clamped(vitals.tick_lag_ms),
+        "clock_offset_ms": _clamped(vitals.clock_offset_ms),
+        "alert": vitals.alert[:_ALERT_LENGTH],
+    }
+    member = Node.objects.filter(pk=node_id, state__in=Node.MEMBER_STATES)
+    changed = member.update(
+        heartbeat_at=DatabaseNow(), expires_at=DatabaseNow(_lease(config)), **values
     )
     return changed == 1
 
@@ -387,10 +383,10 @@ def declare_dead(grace_seconds: float = 0.0) -> list[UUID]:
     return ids
 
 
-def prune_nodes(older_than: timedelta = timedelta(days=1)) -> int:
-    """Delete old stopped or dead nodes that own no active run, and return how many."""
+def prune_nodes() -> int:
+    """Delete the nodes that ended over a day ago and own no active run, and return how many."""
     stale = Node.objects.exclude(state__in=Node.MEMBER_STATES).filter(
-        heartbeat_at__lt=DatabaseNow(-older_than)
+        heartbeat_at__lt=DatabaseNow(-timedelta(days=1))
     )
     _count, by_model = unprotected(stale.exclude(runs__state__in=["claimed", "running"])).delete()
     return by_model.get(Node._meta.label, 0)
@@ -408,13 +404,11 @@ def computed_state(node: Node, now: datetime) -> str:
         return "dead"
     if node.wakes_at is not None:
         return "sleeping"
-    if now - node.heartbeat_at > _suspect_after():
+    if (
+        now - node.heartbeat_at
+    ).total_seconds() > get_config().heartbeat_seconds * _SUSPECT_INTERVALS:
         return "suspect"
     return "draining" if node.state == Node.State.DRAINING else "alive"
-
-
-def _suspect_after() -> timedelta:
-    return timedelta(seconds=get_config().heartbeat_seconds * _SUSPECT_INTERVALS)
 
 
 def _lease(config: Config) -> timedelta:

@@ -16,10 +16,13 @@ from distcron_app.models.base import PrimaryModel, PrimaryQuerySet
 class MaintenanceQuerySet(PrimaryQuerySet["Maintenance"]):
     """Filters on the maintenance row."""
 
+    def started(self) -> MaintenanceQuerySet:
+        """Return the row if maintenance mode is on, or if no node has recorded its expiry yet."""
+        return self.filter(pk=Maintenance.ONLY, is_on=True)
+
     def on(self) -> MaintenanceQuerySet:
         """Return the row if maintenance mode is on and has not expired."""
-        lasts = Q(until=None) | Q(until__gt=DatabaseNow())
-        return self.filter(lasts, pk=Maintenance.ONLY, is_on=True)
+        return self.started().filter(Q(until=None) | Q(until__gt=DatabaseNow()))
 
 
 class Maintenance(PrimaryModel):

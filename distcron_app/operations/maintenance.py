@@ -15,7 +15,7 @@ from distcron_app.conf import current_environment
 from distcron_app.database.connection import atomic
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle import audit, copies
-from distcron_app.models import AuditEntry, Maintenance, Origin
+from distcron_app.models import AuditEntry, Maintenance, Origin, Schedule
 from distcron_app.operations.actor import (
     Actor,
     Authorship,
@@ -72,6 +72,15 @@ def end_maintenance(*, force: bool = False, **by: Unpack[Request]) -> Maintenanc
         return _save(row, holds, "maintenance_off", author, key)
 
     return idempotent(key, _current_state, end)
+
+
+def expire_maintenance() -> None:
+    """Record that the last hold has reached its end, unless another node has."""
+    with atomic():
+        row, holds = _lock_state()
+        if row.is_on and not holds:
+            author = identify(actor=Schedule.SCHEDULER_ACTOR, via="scheduler", reason=row.reason)
+            _save(row, holds, "maintenance_off", author, None)
 
 
 def _current_state(_after: dict[str, Any]) -> Maintenance:

@@ -618,5 +618,7 @@ def _describe_caveats(run: Run) -> str:
             "The result was too large or not JSON serializable, so only a part of it was stored."
         ),
     }
+    if run.workload.has_calls:
+        sentences[caveats.RESULT_CUT] = _("The result is cut here. get_result() returns all of it.")
     stored = _details(run).get(CAVEATS, ())
     return " ".join(text for code, text in sentences.items() if code in stored)

@@ -101,7 +101,7 @@ class SlotUsage:
     def _blocking(self, job: str, queue: str) -> FullSlots | None:
         """Return the runs in the way, if every node that could run the job is full."""
         workload, runs = workload_of(job), defaultdict[str, list[int]](list)
-        reserved = self._config.reserved_slots if workload is SCHEDULES else 0
+        reserved = self._config.reserved_slots if workload.reserves_slots else 0
         for node in self._nodes:
             if node.may_run(job, queue) and queue not in self._config.celery_queues:
                 taken = self._taken[node.pk, workload]

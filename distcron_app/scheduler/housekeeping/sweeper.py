@@ -43,6 +43,7 @@ from distcron_app.notifications.notifier import Notifier
 from distcron_app.notifications.outbox import prune_notifications
 from distcron_app.operations import pauses
 from distcron_app.operations.actor import REASON_LENGTH, Actor
+from distcron_app.operations.maintenance import expire_maintenance
 from distcron_app.operations.pauses import resume
 from distcron_app.scheduler.contention import BlockedRows
 from distcron_app.scheduler.housekeeping import replanning
@@ -70,7 +71,7 @@ _PARTITIONS_SECONDS = 600.0
 # step of the sweep may (SLICE_SECONDS).
 _RESUME_BATCH = 200
 
-_active_maintenance = compiled(Maintenance.objects.on)
+_started_maintenance = compiled(Maintenance.objects.started)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -213,9 +214,7 @@ class Sweeper:
             reactivated=()
             if is_draining
             else step("invalid", lambda: self._reactivator.reactivate(slices), no_keys),
-            maintenance=_active_maintenance().queryset.first()
-            if _active_maintenance().exists()
-            else None,
+            maintenance=self._maintenance(),
             is_draining=is_draining,
             has_backlog=slices.has_backlog,
         )
@@ -236,6 +235,15 @@ class Sweeper:
             lambda: lifecycle.recover_untracked(node_id, known_runs, _STRAY_AFTER),
             Recovered(),
         )
+
+    def _maintenance(self) -> Maintenance | None:
+        """Return the maintenance mode if it is on, and record its end if it has expired."""
+        if not _started_maintenance().exists():
+            return None
+        mode = Maintenance.objects.on().first()
+        if mode is None:
+            self._blocked.call("maintenance", expire_maintenance, None)
+        return mode
 
     def _end_abandoned(self) -> int:
         """End the waiting runs whose schedule or job is gone; return the former, without tasks."""

@@ -24,7 +24,6 @@ pytestmark = pytest.mark.django_db
 
 MAX_WORDS = 16
 REQUIRED = {
-    "RetryForm": {"changed": None},
     "SendTestAlertForm": {"recipients": []},
     "ReleaseForm": {"names": ["export"]},
 }

@@ -422,6 +422,7 @@ class TestLocks:
             "name": f"schedule:{schedule.pk}",
             "level": "standard",
             "schedule": "invoice-close",
+            "job_schedule": None,
             "concurrency_key": "",
             "owner_token": "f" * 32,
             "node": "web-1",

@@ -492,7 +492,7 @@ NOON = datetime(2026, 11, 30, 12, tzinfo=UTC)  # 19:00 in Jakarta
         ("+1d", "2026-12-01 12:00:00"),
         ("20:30", "2026-11-30 13:30:00"),
         ("18:00", "2026-12-01 11:00:00"),
-        ("19:00", "2026-12-01 12:00:00"),
+        ("18:45", "2026-12-01 11:45:00"),
         ("2026-12-24", "2026-12-23 17:00:00"),
         ("2026-12-24T06:00", "2026-12-23 23:00:00"),
         ("2026-12-24T06:00+01:00", "2026-12-24 05:00:00"),
@@ -503,7 +503,7 @@ def test_the_end_of_a_pause_is_read(text: str, expected: str) -> None:
     assert at.strftime("%Y-%m-%d %H:%M:%S") == expected
 
 
-@pytest.mark.parametrize("text", ["", "soon", "+h", "+2y", "-2h", "25:00", "2026-13-01"])
+@pytest.mark.parametrize("text", ["", "soon", "+h", "+2y", "-2h", "25:00", "2026-13-01", "19:00"])
 def test_an_invalid_time_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r"."):
         times.parse_until(text, "Asia/Jakarta", NOON)

@@ -209,3 +209,20 @@ def test_the_start_delay_of_a_catch_up_counts_from_its_scheduled_time(jitter, de
     times = {"due_at": now, "started_at": now + timedelta(seconds=1)}
     run = make_past_run(schedule, scheduled_at=now - timedelta(minutes=4), **times)
     assert run.lag_seconds == delay
+
+
+def test_the_expiry_of_maintenance_is_audited_once(frozen_clock):
+    maintenance.begin_maintenance(until=in_hours(1), **OTHER)
+    ends = AuditEntry.objects.filter(verb="maintenance_off").values_list("actor", "reason")
+    for seconds, expected in ((0, 0), (3601, 1), (60, 1)):
+        frozen_clock.advance(seconds)
+        run_due()
+        assert list(ends.all()) == [(Schedule.SCHEDULER_ACTOR, OTHER["reason"])] * expected
+
+
+def test_a_task_says_that_its_result_is_cut(admin_client, use_tasks):
+    result = tasks.repeat.enqueue("x", 100_000)
+    (run,) = run_due()
+    assert "get_result() returns all of it" in admin_client.get(run.get_absolute_url()).text
+    result.refresh()
+    assert len(result.return_value) == 100_000

@@ -55,7 +55,7 @@ if TYPE_CHECKING:
     from distcron_app.forms.schedule import ScheduleForm
     from distcron_app.lifecycle import audit
     from distcron_app.operations import actor as actors
-    from distcron_app.operations import edits, links, permissions, saving
+    from distcron_app.operations import batches, edits, links, permissions, saving
     from distcron_app.queries.chains import lost_parents, parents
     from distcron_app.queries.history import runs as run_queries
     from distcron_app.queries.run_explanations import upcoming
@@ -68,6 +68,7 @@ if TYPE_CHECKING:
 else:
     timetable_warnings = deferred("distcron_app.timetable.text.warnings")
     schedule_actions = deferred("distcron_app.admin.schedule_actions")
+    batches = deferred("distcron_app.operations.batches")
     fieldsets = deferred("distcron_app.admin.fieldsets")
     preview = deferred("distcron_app.admin.preview")
     retry_preview = deferred("distcron_app.admin.retry_preview")
@@ -239,11 +240,6 @@ class ScheduleAdmin(EditingMixin, ScheduleListAdmin):
         schedules = self.get_queryset(request)
         return schedules if self.has_view_or_change_permission(request) else schedules.none()
 
-    def _is_task(self, object_id: str | None) -> bool:
-        if not (TASKS.is_used and object_id and object_id.isdecimal()):
-            return False
-        return Schedule.objects.of(TASKS).filter(pk=object_id[:18]).exists()
-
     def _copied(self, request: HttpRequest) -> Schedule | None:
         """Return the schedule that "Save as new" is copying, or None.
 
@@ -360,7 +356,8 @@ class ScheduleAdmin(EditingMixin, ScheduleListAdmin):
         form_url: str = "",
         extra_context: dict[str, Any] | None = None,
     ) -> HttpResponse:
-        if self._is_task(object_id) and self.has_view_or_change_permission(request):
+        tasks = Schedule.objects.in_use(TASKS).filter(pk__in=batches.parse_ids(object_id or ""))
+        if tasks.exists() and self.has_view_or_change_permission(request):
             # The pages of runs and audit entries link here, and Django would report a deletion.
             self.message_user(request, TASKS.refusal, messages.WARNING)
             return self._redirect(Schedule, "changelist")

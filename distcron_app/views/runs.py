@@ -118,9 +118,9 @@ class RunsPage(FilteredPage):
         if not text or self.is_poll or not self.request.user.has_perm("distcron.view_schedule"):
             return {}
         matches = list(search_schedules(text).only("name")[: _MAX_SCHEDULES + 1])
-        tasks = Schedule.objects.of(TASKS).filter(search_condition(text)).only("name")
+        tasks = Schedule.objects.in_use(TASKS).filter(search_condition(text)).only("name")
         return {
-            "matching_tasks": tasks.order_by("name")[:_MAX_SCHEDULES] if TASKS.is_used else (),
+            "matching_tasks": tasks.order_by("name")[:_MAX_SCHEDULES],
             "matching_schedules": matches[:_MAX_SCHEDULES],
             "has_more_schedules": len(matches) > _MAX_SCHEDULES,
         }

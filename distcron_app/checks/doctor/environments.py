@@ -36,10 +36,8 @@ def check_environment() -> list[Finding]:
 
 def check_stranded_tasks(members: Membership) -> list[Finding]:
     """Warn of queued tasks of another environment that has no node, for example after a rename."""
-    if not TASKS.is_used:
-        return []
     served = {current_environment().name, *(node.environment or "" for node in members.schedulers)}
-    queued = Run.objects.in_lines().of(TASKS).filter(requested_in__isnull=False)
+    queued = Run.objects.in_lines().in_use(TASKS).filter(requested_in__isnull=False)
     counts = queued.order_by("requested_in").values_list("requested_in").annotate(Count("pk"))
     return [
         Finding.warning(

@@ -284,10 +284,8 @@ def running_tasks() -> Counter[UUID]:
 
     A project without tasks needs no query.
     """
-    if not TASKS.is_used:
-        return Counter()
     # Count in Python, because a GROUP BY could make the database read each node's history.
-    active = Run.objects.of(TASKS).filter(state__in=Run.ACTIVE_STATES).order_by()
+    active = Run.objects.in_use(TASKS).filter(state__in=Run.ACTIVE_STATES).order_by()
     # A Celery worker has no separate slots, so its ``running`` includes its tasks.
     active = active.exclude(queue__in=get_valid_config().celery_queues)
     return Counter(active.values_list("node", flat=True))

@@ -37,6 +37,10 @@ else:
 
 _KEY_INPUT = "idempotency_key"
 _ATTRIBUTES = r"""(?:[^<>"']|"[^"]*"|'[^']*')*?"""
+# A project's template may give the form any id, and a theme may have ">" in an attribute.
+_POST_FORM = re.compile(
+    rf"""(<form\s{_ATTRIBUTES}\bmethod=(["']?)post\2{_ATTRIBUTES})>""".encode(), re.I
+)
 
 
 class EditingMixin(AnyAdmin):
@@ -111,7 +115,7 @@ class EditingMixin(AnyAdmin):
                 for message in (text, *formset.differences()):
                     self.message_user(request, message, messages.ERROR)
                 return HttpResponseRedirect(request.get_full_path())
-            _add_inputs(response, "changelist-form", _versions([formset]))
+            _add_inputs(response, _versions([formset]))
         return response
 
     def render_change_form(
@@ -125,7 +129,7 @@ class EditingMixin(AnyAdmin):
             context["errors"] = AdminErrorList(form, formsets)
         response = super().render_change_form(request, context, *args, **options)
         key = request.POST.get(_KEY_INPUT) or uuid.uuid4().hex
-        _add_inputs(response, f"{self.opts.model_name}_form", {_KEY_INPUT: key} | _versions(parts))
+        _add_inputs(response, {_KEY_INPUT: key} | _versions(parts))
         return response
 
     def response_repeated(self, request: HttpRequest, entry: AuditEntry) -> HttpResponse:
@@ -155,19 +159,17 @@ def _versions(parts: Iterable[conflicts.Versioned]) -> dict[str, str]:
     return {part.add_prefix(name): part.seen_version for part in parts if part.row_forms}
 
 
-def _add_inputs(response: HttpResponse, form_id: str, values: dict[str, str]) -> None:
-    """Add hidden inputs to a form, and keep the browser from refilling it after Back or a reload.
+def _add_inputs(response: HttpResponse, values: dict[str, str]) -> None:
+    """Add hidden inputs to the POST forms, and keep the browser from refilling them after Back.
 
     The browser would put the old values beside the new versions, and only into the inputs that no
     script has touched. The HTML is edited because no template block reaches the form's tag.
     """
     inputs = format_html_join("", '<input type="hidden" name="{}" value="{}">', values.items())
     ending = f' autocomplete="off">{inputs}'.encode()
-    # A theme may prefix the id, or have a script with ">" in an attribute.
-    tag = re.compile(rf'(<form\s{_ATTRIBUTES}\bid="[\w-]*{form_id}"{_ATTRIBUTES})>'.encode())
 
     def edit(rendered: HttpResponse) -> None:
-        rendered.content = tag.sub(lambda match: match[1] + ending, rendered.content, 1)
+        rendered.content = _POST_FORM.sub(lambda match: match[1] + ending, rendered.content)
 
     if isinstance(response, TemplateResponse):
         response.add_post_render_callback(edit)

@@ -51,8 +51,21 @@ def finish_sent(report: Finished) -> FinishResult | None:
         if not lock_owned(tokens_of([report]), [Run.State.RUNNING]):
             return None
         rows = Run.objects.filter(pk=pk)
+        result, details, output = rows.values_list("result", "details", "text__output").get()
+        # Only a task on distcron's own backend has a run.
+        sent = SentTask.from_result(result)
+        task = with_result_id(sent and sent.task_id)
+        for task_id, task_output in task.values_list("pk", "text__output"):
+            if report.state == Run.State.SUCCEEDED or report.reason == Run.Reason.ERROR:
+                details = (details or {}) | {Run.TASK_RUN: task_id}
+                output = (output or "") + (task_output or "")
+            else:
+                # The run has stopped waiting, so the task now counts and alerts by itself.
+                Run.objects.filter(pk=task_id).update(triggered_by="")
         if report.state != Run.State.LOST:
-            return finish([report._replace(output=_take_over(pk) + report.output)])
+            # Clear the reference to the sent task, or the run would keep it if it is retried.
+            rows.update(result=None, details=details)
+            return finish([report._replace(output=(output or "") + report.output)])
         rows.update(
             state=report.state,
             reason=report.reason,
@@ -62,19 +75,3 @@ def finish_sent(report: Finished) -> FinishResult | None:
         )
         report_interrupted(list(rows), ())
         return FinishResult(accepted=frozenset({pk}), followers_skipped=queue_followers([pk]))
-
-
-def _take_over(run_id: int) -> str:
-    """Replace the run's reference to its task with a link, and return the output of both.
-
-    Only a task on distcron's own backend has a run to link to. The reference must go, or the run
-    would keep it as its result if it is retried.
-    """
-    rows = Run.objects.filter(pk=run_id)
-    result, details, output = rows.values_list("result", "details", "text__output").get()
-    sent = SentTask.from_result(result)
-    task = with_result_id(sent and sent.task_id).values_list("pk", "text__output")
-    for pk, task_output in task:
-        details, output = (details or {}) | {Run.TASK_RUN: pk}, (output or "") + (task_output or "")
-    rows.update(result=None, details=details)
-    return output or ""

@@ -69,7 +69,8 @@ def latest_task_failure(run_model: Any, schedule: OuterRef) -> Case:
     """Return an expression for the id of a task's latest outcome, or NULL if that is no failure."""
 
     def last(state: str, column: str) -> Any:
-        return run_model.objects.filter(schedule=schedule, state=state).last_finished(column)
+        runs = run_model.objects.filter(schedule=schedule, state=state)
+        return (runs if state == "succeeded" else runs.not_awaited()).last_finished(column)
 
     succeeded, failed, lost = (
         Coalesce(last(state, "finished_at"), Value(EPOCH, InstantField()))

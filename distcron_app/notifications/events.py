@@ -43,6 +43,7 @@ Event = Notification.Event
 FLAPPING_COUNT = 3
 STABLE_AFTER = timedelta(hours=1)
 DROPPED_CHILD = "dropped_child"
+FAILED_BACKFILL = "failed_backfill"
 # The causes of skips that none of the user's settings asked for. One burst of runs can have both
 # causes, so an alert for either suppresses an alert for the other.
 _UNASKED_SKIPS = (Run.CATCHING_UP, DROPPED_CHILD)
@@ -94,6 +95,7 @@ class _Failure(NamedTuple):
     trigger: str
     fingerprint: str | None
     details: Any
+    backfill__created_at: datetime | None
 
     @property
     def is_call(self) -> bool:
@@ -233,8 +235,10 @@ class _Search:
         """Return the recoveries, failures and late runs."""
         recovered = list(self._recoveries())
         recovered_at = {each.schedule_id: each.at for each in recovered}
-        failures = self._unsilenced(self._failed_run_ids())
+        found = self._unsilenced(self._failed_run_ids())
+        failures = [run for run in found if run.trigger != Run.Trigger.BACKFILL]
         return [
+            *self._backfills([run for run in found if run.trigger == Run.Trigger.BACKFILL]),
             *self._dropped([run.pk for run in failures if run.is_dropped], recovered_at),
             *self._failures([run for run in failures if not run.is_dropped], recovered_at),
             *recovered,
@@ -311,6 +315,29 @@ class _Search:
                     dropped=span_of(new),
                 )
 
+    def _backfills(self, failures: Sequence[_Failure]) -> Iterator[DetectedEvent]:
+        """Yield an event for each schedule with a failed backfill that has not been reported.
+
+        It opens no alert: no other time's success makes up for the failure, and an open alert
+        would suppress the failure of a scheduled run.
+        """
+        newest = {run.schedule_id: run for run in failures}
+        audience, history = self._audience(newest), self._history(newest)
+        for pk, run in newest.items():
+            began_at = run.backfill__created_at or run.finished_at
+            past = (each for each in history[pk] if each.cause == FAILED_BACKFILL)
+            told = {each.recipient for each in past if each.at >= began_at}
+            if names := [name for name in audience[pk].of(run.state) if name not in told]:
+                yield DetectedEvent(
+                    schedule_id=pk,
+                    event=run.state,
+                    at=run.finished_at,
+                    recipients=dict.fromkeys(names),
+                    ended_at=run.finished_at,
+                    run_id=run.pk,
+                    cause=FAILED_BACKFILL,
+                )
+
     def _failures(
         self, failures: Sequence[_Failure], recovered_at: Mapping[int, datetime]
     ) -> Iterator[DetectedEvent]:
@@ -335,7 +362,8 @@ class _Search:
             alerts = [
                 each
                 for each in history[pk]
-                if each.event in Notification.FAILURE_EVENTS and each.cause != Run.NEEDS_BACKFILL
+                if each.event in Notification.FAILURE_EVENTS
+                and each.cause not in (Run.NEEDS_BACKFILL, FAILED_BACKFILL)
             ]
             if any(each.ended_at is not None and each.ended_at >= at for each in alerts):
                 # This failure happened before an alert was resolved, so it must not open a new one.
@@ -481,7 +509,7 @@ class _Search:
         # A task's success can be older than the last scan, because it waits for ``STABLE_AFTER``.
         since = min(self._since, *(last for _first, last in spans.values()))
         succeeded = runs.filter(state=Run.State.SUCCEEDED, finished_at__gte=since)
-        failed = runs.filter(state__in=Run.BROKEN_STATES, trigger__in=Run.ALERTING_TRIGGERS)
+        failed = runs.filter(state__in=Run.BROKEN_STATES, trigger__in=Run.AUTOMATIC_TRIGGERS)
         latest = Run.objects.filter(pk=latest_outcome(Run, OuterRef(OuterRef("pk")), is_own_run()))
         schedules = (
             self._schedules.filter(pk__in=inline_ids(spans))
@@ -529,7 +557,11 @@ class _Search:
         alerts = defaultdict[str, set[datetime]](set)
         for each in history:
             is_recent = each.ended_at is None or each.ended_at > self._remind_after
-            if is_recent and each.event in Notification.FAILURE_EVENTS:
+            if (
+                is_recent
+                and each.event in Notification.FAILURE_EVENTS
+                and each.cause != FAILED_BACKFILL
+            ):
                 alerts[each.recipient].add(each.at)
         return any(len(times) >= FLAPPING_COUNT for times in alerts.values())
 

@@ -40,6 +40,7 @@ from distcron_app.notifications import storing
 from distcron_app.notifications.dropped_times import describe_dropped
 from distcron_app.notifications.events import (
     DROPPED_CHILD,
+    FAILED_BACKFILL,
     DetectedEvent,
     find_events,
     has_recipients,
@@ -375,6 +376,10 @@ def _event_details(
             "A catch-up or backfill started several runs in a row, so this one overlapped and was "
             'skipped. To run them all, set overlap="queue_all" and a large enough max_queued.'
         )
+    if detected.cause == FAILED_BACKFILL and run is not None:
+        details["alert"] = alert_key(schedule, f"backfill-{run.backfill_id}", config)
+        params = {"id": run.backfill_id, "error": run.error or run.get_reason_display()}
+        details["error"] = _("A run of backfill %(id)s has failed: %(error)s") % params
     if detected.cause == DROPPED_CHILD:
         details["error"] = str(DROPPED_ADVICE)
     return details

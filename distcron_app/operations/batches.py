@@ -50,10 +50,10 @@ class Batch:
     # These fields keep the action away from objects that changed after the user selected them.
     # ``latest`` is the newest end of a run, or state change of a schedule, in the selection. A
     # retry skips runs that ended later. A resume skips pauses that began later, or whose reason is
-    # not ``pause_reason`` if that is set. A cancellation with ``only_queued`` spares started runs.
+    # not ``pause_reason`` if that is set. A cancellation stops only the runs in ``started``.
     latest: datetime | None = None
     pause_reason: str = ""
-    only_queued: bool = False
+    started: list[int] | None = None
     step_size: int = _FIRST_STEP
     changed: int = 0
     unchanged: int = 0

@@ -36,7 +36,7 @@ def select_runs(action: BulkAction[..., Any], runs: RunQuerySet, due: str = "") 
     eligible = (eligible if due else eligible.exclude(is_deferred)).order_by("-pk")
     rows = list(eligible.values_list("pk", "finished_at", "state")[:MAX_RUNS])
     batch = batch_of([row[:2] for row in (rows if action.is_newest_first else rows[::-1])])
-    batch.only_queued = all(state == Run.State.QUEUED for _pk, _at, state in rows)
+    batch.started = [pk for pk, _at, state in rows if state in Run.ACTIVE_STATES]
     batch.deferred = spared
     return batch
 

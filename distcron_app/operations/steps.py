@@ -47,7 +47,8 @@ def retry(batch: Batch, rows: Sequence[Run], options: Options) -> list[Run]:
 
 
 def cancel(batch: Batch, rows: Sequence[Run], options: Options) -> list[runs.Cancellation]:
-    chosen = [run for run in rows if not (batch.only_queued and run.state == Run.State.RUNNING)]
+    stoppable = {run.pk for run in rows} if batch.started is None else set(batch.started)
+    chosen = [run for run in rows if run.state != Run.State.RUNNING or run.pk in stoppable]
     batch.skip(_("Started in the meantime."), len(rows) - len(chosen))
     results = runs.cancel_each(chosen, **options).values()
     still_open = [each for each in results if isinstance(each, runs.Cancellation)]

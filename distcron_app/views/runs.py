@@ -16,7 +16,7 @@ from distcron_app.forms.filters import RunListFilters
 from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.jobs.sending.sent_tasks import SentTask
 from distcron_app.jobs.task_calls import conceals_calls
-from distcron_app.jobs.workloads import TASKS
+from distcron_app.jobs.workloads import TASKS, has_left_code
 from distcron_app.lifecycle import audit
 from distcron_app.models import Attempt, Run, RunOutput, Schedule
 from distcron_app.operations import actions
@@ -247,7 +247,8 @@ class RunPage(Page):
             return None  # Ignore invalid settings here; the locks page shows the error.
 
     def _can_retry(self, run: Run) -> bool:
-        return actions.RETRY_RUN.applies_to(run) and self._can_run(run)
+        is_possible = actions.RETRY_RUN.applies_to(run) and not has_left_code(run.job)
+        return is_possible and self._can_run(run)
 
     def _can_run(self, run: Run) -> bool:
         return run.schedule is not None and actions.RETRY_RUN.allows(self.request.user, run)

@@ -15,7 +15,9 @@ from django.db import DatabaseError
 from django.db.models import OuterRef
 from django.utils.translation import gettext as _
 
+from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import database_now
+from distcron_app.errors import StaleVersion
 from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.management.cli.arguments import object_id
 from distcron_app.management.cli.exits import NOT_FOUND, USAGE, Exit, usage_errors
@@ -225,3 +227,12 @@ def find_nodes(query: str) -> list[Node]:
 def _matching(nodes: Iterable[Node], query: str) -> list[Node]:
     named = [node for node in nodes if node.name == query]
     return named or [node for node in nodes if query and str(node.pk).startswith(query.lower())]
+
+
+def require_unchanged(schedules: Sequence[Schedule]) -> None:
+    """Raise StaleVersion if a schedule was edited while a prompt waited."""
+    stored = Schedule.objects.filter(pk__in=inline_ids([each.pk for each in schedules]))
+    versions = dict(stored.values_list("pk", "version"))
+    for each in schedules:
+        if versions.get(each.pk, each.version) != each.version:
+            raise StaleVersion(each.key, each.version)

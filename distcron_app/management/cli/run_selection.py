@@ -22,9 +22,10 @@ from distcron_app.management.cli.lookup import (
     since_option,
 )
 from distcron_app.management.cli.output import states, times
-from distcron_app.management.cli.output.console import Column, Console
+from distcron_app.management.cli.output.console import Cell, Column, Console
 from distcron_app.management.cli.output.progress import current_command_line, work_through
 from distcron_app.models import Run, Schedule
+from distcron_app.models.job_targets import without_prefix
 from distcron_app.operations import actions, selections
 from distcron_app.operations.batches import Batch, with_count
 from distcron_app.queries.history.run_search import RunSearch
@@ -201,13 +202,11 @@ def _show_matches(console: Console, batch: Batch) -> None:
             Column(title=_("RUNS"), right=True),
             Column(title=_("JOB"), flexible=True),
         )
-        console.table(
-            columns,
-            [
-                [states.cell(state, states.run_label(state)), group_digits(count), job]
-                for job, state, count in counts
-            ],
-        )
+        rows: list[list[Cell | str]] = [
+            [states.cell(state, states.run_label(state)), group_digits(count), without_prefix(job)]
+            for job, state, count in counts
+        ]
+        console.table(columns, rows)
     if lost := sum(count for _job, state, count in counts if state == Run.State.LOST):
         text = ngettext(
             "%(count)s of them was lost and may already have done its work.",

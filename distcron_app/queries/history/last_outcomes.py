@@ -11,8 +11,6 @@ from distcron_app.models import Run, Schedule
 from distcron_app.queries.chains.dropped_children import find_dropped
 from distcron_app.queries.history.statistics import recent_failures
 
-_OUTCOME_STATES = (Run.State.SUCCEEDED, *Run.BROKEN_STATES)
-
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class LastOutcomes:
@@ -37,7 +35,8 @@ def read_last_outcomes(schedule_id: int) -> LastOutcomes:
     """Return the schedule's last outcomes in one query."""
     own = Run.objects.filter(schedule=schedule_id)
     # One subquery per state, so that each is a single index lookup.
-    latest: Any = [own.filter(state=state).last_finished("pk") for state in _OUTCOME_STATES]
+    broken = (own.filter(state=state).not_awaited() for state in Run.BROKEN_STATES)
+    latest: Any = [each.last_finished("pk") for each in (own.filter(state="succeeded"), *broken)]
     runs: list[Any] = list(
         Run.objects.filter(pk__in=latest)
         .only("state", "reason", "error", "trigger", "started_at", "finished_at")

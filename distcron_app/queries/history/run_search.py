@@ -31,7 +31,6 @@ from distcron_app.models import Run, RunQuerySet, Schedule
 from distcron_app.models.job_targets import has_target
 from distcron_app.models.runs import (
     IN_TRIGGER_INDEX,
-    IS_AWAITED_TASK,
     IS_TASK,
     QUEUE_INDEX,
     TRIGGER_INDEX,
@@ -170,8 +169,13 @@ class RunSearch:
         return runs.filter(functools.reduce(operator.or_, self._periods()))
 
     def actionable(self) -> RunQuerySet:
-        """Return ``matching()`` without the successful runs, to which no bulk action applies."""
-        return self.matching(~Q(state=Run.State.SUCCEEDED))
+        """Return ``matching()`` without the successful runs, to which no bulk action applies.
+
+        A number that may be an argument does not select the unrelated run with that id.
+        """
+        runs, run_id = self.matching(~Q(state=Run.State.SUCCEEDED)), searched_id(self.text)
+        is_unrelated = run_id and (calls := self._calls) and not calls.among([run_id])
+        return runs.exclude(pk=run_id) if is_unrelated else runs
 
     def all_pages(self) -> Iterator[Sequence[Run]]:
         """Yield the matching runs page by page, newest first and without a scan limit."""
@@ -192,7 +196,7 @@ class RunSearch:
         if self.task_states is not None:
             runs = runs.filter(~IS_TASK | Q(state__in=self.task_states))
         if not self.text and self._lists_only_failed_tasks:
-            runs = runs.exclude(IS_AWAITED_TASK)  # The schedule's run is the failure.
+            runs = runs.not_awaited()
         if self.days:
             runs = runs.filter(finished_at__gte=DatabaseNow(-timedelta(days=self.days)))
         if self.due in ("now", "later"):

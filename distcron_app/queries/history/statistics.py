@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import itertools
 import statistics
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from datetime import UTC, date, datetime, time, timedelta
 from typing import Any
@@ -84,11 +85,14 @@ def with_stored_failures(periods: Sequence[Totals]) -> list[Totals]:
     by_number = dict(counted)
     stored = [by_number.get(int(each.start.timestamp()) // seconds, 0) for each in periods]
     missing = [each.failed + each.lost - count for each, count in zip(periods, stored, strict=True)]
-    pruned = _pruned_failures(periods[0].day) if max(missing) > 0 else {}
-    return [
-        dataclasses.replace(each, failed=count + min(max(more, 0), pruned.get(each.day, 0)), lost=0)
-        for each, count, more in zip(periods, stored, missing, strict=True)
-    ]
+    pruned = Counter(_pruned_failures(periods[0].day) if max(missing) > 0 else {})
+    corrected = []
+    for each, count, more in zip(periods, stored, missing, strict=True):
+        # Pruning takes the oldest first, so the earlier periods of a day use up its number.
+        kept = min(max(more, 0), pruned[each.day])
+        pruned[each.day] -= kept
+        corrected.append(dataclasses.replace(each, failed=count + kept, lost=0))
+    return corrected
 
 
 def _pruned_failures(first: date) -> dict[date, int]:

@@ -24,6 +24,7 @@ from distcron_app.models import Schedule
 from distcron_app.operations import actions
 from distcron_app.operations.actor import InvalidInput
 from distcron_app.operations.batches import Batch
+from distcron_app.operations.selections import select_schedules
 from distcron_app.views.actions.results import Message, summarize, warn_about_options
 from distcron_app.views.page import add_message
 
@@ -52,7 +53,7 @@ class Confirmation(View, Generic[Target]):
         warn_about_options(request)
         form = self.get_form(request.POST)
         if self.is_outdated():
-            return self.render_form(form, status=409, is_outdated=True)
+            return self.ask_again(form)
         if not form.is_valid():
             return self.render_form(form, status=400)
         if "change" in request.POST:  # The user went back from a preview.
@@ -84,6 +85,14 @@ class Confirmation(View, Generic[Target]):
         except signing.BadSignature:
             return True
         return not self.subjects().items() <= shown.items()
+
+    def ask_again(self, form: ActionForm) -> HttpResponse:
+        """Show the page with the current state, which the next submission confirms."""
+        if "arguments" in form.fields:
+            # The posted arguments began as the schedule's, and would hide a change to them.
+            form = self.get_form(None)
+            form.initial["reason"] = self.request.POST.get("reason", "")
+        return self.render_form(form, status=409, is_outdated=True)
 
     def carried_fields(self) -> dict[str, str]:
         """Return the hidden fields that carry what the page shows to its POST."""
@@ -176,6 +185,12 @@ class BatchConfirmation(Confirmation[Batch]):
     def get_target(self) -> Batch:
         is_post = self.request.method == "POST"
         return Batch.from_form(self.request.POST) if is_post else self.select()
+
+    def ask_again(self, form: ActionForm) -> HttpResponse:
+        if self.subjects():
+            shown = Schedule.objects.filter(pk__in=inline_ids(self.target.ids))
+            self.target.latest = select_schedules(shown).latest
+        return super().ask_again(form)
 
     def carried_fields(self) -> dict[str, str]:
         return super().carried_fields() | (self.target.form_fields() if self.target.ids else {})

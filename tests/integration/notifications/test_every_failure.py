@@ -39,6 +39,7 @@ from distcron_app.scheduler.housekeeping.sweeper import Sweeper
 from tests.factories import make_run, make_schedule
 from tests.integration.notifications import incidents
 from tests.integration.notifications.scans import SECOND, make_finished_run
+from tests.integration.views.backfills import make_daily, start_backfill
 from tests.receivers import webhook_server
 
 pytestmark = [pytest.mark.django_db, pytest.mark.tier("ci")]
@@ -373,3 +374,16 @@ class TestDeletedSchedule:
 
     def test_the_manager_cannot_delete(self):
         assert not hasattr(Schedule.objects, "delete")
+
+
+def test_a_backfill_alerts_once_never_recovers_and_hides_no_other_failure(mails):
+    schedule = make_daily(name="Close")
+    start_backfill(schedule)
+    sent = []
+    for run, state in zip(Run.objects.all(), ("failed", "succeeded", "failed"), strict=True):
+        Run.objects.filter(pk=run.pk).update(state=state, finished_at=database_now())
+        sent += mails()
+    assert sent == [(OPS, "Close failed")]
+
+    make_finished_run(schedule)
+    assert mails() == [(OPS, "Close failed")]

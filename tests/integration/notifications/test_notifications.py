@@ -124,13 +124,10 @@ class TestEventDetection:
         assert notified() == []
         assert run.attempt == 1
 
-    @pytest.mark.parametrize(("trigger", "count"), [("manual", 0), ("backfill", 1)])
-    def test_a_backfill_alerts_once_and_a_manual_run_never(self, trigger: str, count: int) -> None:
-        schedule = make_schedule()
-        for _number in range(3):
-            make_finished_run(schedule, trigger=trigger)
-            scan_now()
-        assert len(notified()) == count
+    def test_manual_runs_do_not_alert(self) -> None:
+        make_finished_run(make_schedule(), trigger="manual")
+        scan_now()
+        assert notified() == []
 
     def test_a_silenced_failure_is_not_reported_and_another_one_is(self) -> None:
         schedule = make_schedule()

@@ -75,6 +75,10 @@ def resume(namespace):
     return Case(url("resume", schedule.pk), pause_again, "resume")
 
 
+def resume_selection(namespace):
+    return resume(namespace)._replace(url=url("resume_chosen", query="?all=1&state=paused"))
+
+
 def delete(namespace):
     return Case(url("delete_schedule", make_schedule().pk), edit, "delete")
 
@@ -125,6 +129,17 @@ def drain_node(namespace):
     return Case(url("drain_node", node.pk), stop_other, "drain_node")
 
 
+def pause_node(namespace):
+    case = drain_node(namespace)
+    return case._replace(url=case.url.replace("drain", "pause"), verb="pause_node")
+
+
+def force_stop(namespace):
+    asked = {"cancel_requested_at": in_hours(-1), "cancel_cause": "by ratna: Stuck"}
+    run = make_past_run(make_schedule(), "running", node=make_node(), **asked)
+    return Case(url("force_stop", run.pk), lambda: Run.objects.update(attempt=2), "force_stop")
+
+
 def resume_node(namespace):
     node = make_node("web-1")
     nodes.pause_node(node, **OTHER | {"reason": "A new kernel"})
@@ -158,4 +173,5 @@ def end_silence(namespace):
 CASES = (
     *(run_now, pause, pause_selection, resume, delete, delete_in_admin, pause_in_admin),
     *(cancel_run, retry_run, release_lock, drain_node, resume_node, end_maintenance, end_silence),
+    *(resume_selection, pause_node, force_stop),
 )

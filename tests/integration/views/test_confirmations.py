@@ -4,11 +4,13 @@ import pytest
 from django.db.models import F
 
 from distcron_app.errors import RunMovedOn
+from distcron_app.management.cli.output.console import Console
 from distcron_app.models import Run, Schedule
 from distcron_app.operations.locks import release_lock
-from tests.factories import make_node, make_past_run, make_run, make_schedule
+from tests.factories import make_invoice_schedule, make_node, make_past_run, make_run, make_schedule
 from tests.integration.lock_rows import hold, is_held
-from tests.integration.views.stale_pages import CASES, OTHER, form_of, url
+from tests.integration.schedulerctl import ctl
+from tests.integration.views.stale_pages import CASES, OTHER, edit, form_of, url
 
 pytestmark = pytest.mark.django_db
 
@@ -49,13 +51,33 @@ def test_a_damaged_page_is_shown_again(admin_client):
 def test_cancelling_waiting_runs_spares_one_that_has_started(admin_client):
     schedule = make_schedule(overlap="allow")
     started, waiting = (make_run(schedule, "queued") for _number in range(2))
-    address = url("cancel_matching", query="?state=queued")
+    shown_running = make_run(schedule, "running", node=make_node())
+    address = url("cancel_matching", query="?queue=default")
     page = admin_client.get(address)
     Run.objects.filter(pk=started.pk).update(state="running", owner_token="a" * 32, attempt=1)
 
     assert "Started in the meantime" in admin_client.post(address, form_of(page), follow=True).text
     assert Run.objects.get(pk=started.pk).cancel_requested_at is None
     assert Run.objects.get(pk=waiting.pk).state == "cancelled"
+    assert Run.objects.get(pk=shown_running.pk).cancel_requested_at is not None
+
+
+def test_run_now_shows_the_arguments_that_have_changed(admin_client):
+    schedule = make_invoice_schedule()
+    page = admin_client.get(address := url("run_now", schedule.pk))
+    Schedule.objects.update(arguments={"batch": 4711})
+    again = admin_client.post(address, form_of(page, arguments='{"batch": 5}'))
+    assert "4711" in again.text and 'value="Test"' in again.text
+
+
+@pytest.mark.parametrize(
+    "words", [["delete"], ["backfill", "--from", "2026-06-01", "--to", "2026-06-02"]]
+)
+def test_a_command_refuses_a_schedule_that_was_edited_during_its_prompt(monkeypatch, words):
+    monkeypatch.setattr(Console, "confirm", lambda *_args, **_kwargs: edit())
+    answer = ctl(*words, make_schedule().key, "--reason", "Test")
+    assert "changed by someone else" in answer.error
+    assert (Schedule.objects.count(), Run.objects.count()) == (1, 0)
 
 
 def test_a_release_is_refused_if_its_run_ends_during_the_request(namespace):

@@ -10,17 +10,22 @@ from django.utils import translation
 from distcron_app import job, schedules
 from distcron_app.database.instants import database_now
 from distcron_app.errors import RunMovedOn
+from distcron_app.jobs.sending.sent_tasks import SentTask
 from distcron_app.jobs.workloads import SCHEDULES, TASKS
+from distcron_app.lifecycle import Finished
 from distcron_app.lifecycle.history.totals import Totals
+from distcron_app.lifecycle.sent_tasks import finish_sent
 from distcron_app.models import AuditEntry, Backfill, Run, RunDay, Schedule, ended_attempt
 from distcron_app.operations import edits, maintenance, pauses, runs
 from distcron_app.parsing.instants import read_until
 from distcron_app.queries.history import timeline
 from distcron_app.queries.history.statistics import with_stored_failures
+from distcron_app.queries.monitoring.health import failing_runs
 from distcron_app.queries.scheduling.forecast import build_forecast
 from distcron_app.testing import run_due
 from tests import sample_tasks as tasks
-from tests.factories import make_node, make_past_run, make_schedule
+from tests.factories import make_node, make_past_run, make_run, make_schedule
+from tests.integration.api_client import client_for
 from tests.integration.schedulerctl import ctl
 from tests.integration.views.backfills import make_daily, start_backfill
 from tests.integration.views.stale_pages import OTHER, form_of, in_hours, url
@@ -47,6 +52,7 @@ def test_a_scheduled_task_is_one_failure_with_its_output(admin_client, scheduled
         sender
     ]
     assert rows(admin_client)[call.schedule_name].failed == 0
+    assert list(failing_runs().values()) == [sender.pk]
     assert list(admin_client.get("/cron/runs/").context["page"].rows) == [sender]
     page = admin_client.get(sender.get_absolute_url()).text
     assert "about to fail" in page and call.get_absolute_url() in page
@@ -64,6 +70,26 @@ def test_a_scheduled_task_is_retried_once(admin_client, scheduled_failure, query
         runs.retry_run(call, **OTHER)
 
 
+@pytest.mark.parametrize(("state", "reason"), [("cancelled", "cancelled"), ("failed", "timeout")])
+def test_a_task_counts_by_itself_once_its_schedule_has_stopped_waiting(use_tasks, state, reason):
+    result = tasks.fail.enqueue()
+    Run.objects.update(triggered_by="nightly")
+    sent = SentTask(task=tasks.fail.module_path, task_id=result.id, tracked=True).report()
+    sender = make_run(state="running", result=sent, node=None, started_at=database_now())
+    tokens = (sender.pk, sender.fencing_token, sender.owner_token)
+    finish_sent(Finished(*tokens, state, database_now(), reason))
+
+    (call,) = run_due()
+    assert call.is_retryable and call in Run.objects.failures()
+
+
+def test_a_number_selects_a_call_but_not_the_run_with_that_id(admin_client, use_tasks):
+    unrelated = enqueue(tasks.echo, "another order")
+    call = enqueue(tasks.echo, unrelated.pk)
+    page = admin_client.get(url("cancel_matching", query=f"?q={unrelated.pk}"))
+    assert page.context["batch"].ids == [call.pk]
+
+
 def test_a_task_is_named_by_its_path_and_retried_in_its_own_words(admin_client, use_tasks):
     ended(tasks.fail, "failed")
     Run.objects.update(fingerprint="ValueError in tests.sample_tasks.fail")
@@ -77,7 +103,8 @@ def test_retry_is_not_offered_for_a_task_that_has_left_the_code(admin_client, us
     run = ended(tasks.fail, "failed")
     Run.objects.update(job="task:shop.gone", fingerprint="KeyError in shop.gone")
     Schedule.objects.filter(pk=run.schedule_id).update(job="task:shop.gone")
-    for address in ("/cron/tasks/", "/cron/failures/", run.schedule.get_absolute_url()):
+    pages = (run.get_absolute_url(), run.schedule.get_absolute_url())
+    for address in ("/cron/tasks/", "/cron/failures/", *pages):
         assert not re.search("Retry[ a-z]*…", admin_client.get(address).text)
     assert "no longer in the code" in admin_client.get(url("run_again", run.pk)).text
 
@@ -185,13 +212,20 @@ def test_a_count_links_to_the_runs_that_it_has_counted(admin_client, use_tasks):
         assert list(listed) == [recent], address
 
 
-@pytest.mark.parametrize("via", ["dashboard", "cli"])
+@pytest.mark.parametrize("via", ["dashboard", "cli", "api"])
 @pytest.mark.parametrize(("due", "state"), [("", "queued"), ("any", "cancelled")])
-def test_a_deferred_call_is_cancelled_only_if_chosen(admin_client, use_tasks, via, due, state):
+def test_a_deferred_call_is_cancelled_only_if_chosen(
+    admin_client, admin_user, use_tasks, via, due, state
+):
     waiting, deferred = enqueue(tasks.add, 1), enqueue(tasks.add.using(run_after=in_hours(72)), 2)
     if via == "cli":
         flags = ["--due", due] if due else []
         said = ctl("cancel", "--all", "--state", "queued", "--reason", "x", "--yes", *flags).error
+    elif via == "api":
+        body = {"filter": {"state": ["queued"]} | ({"due": due} if due else {}), "reason": "x"}
+        counted = (api := client_for(admin_user))("POST bulk/cancel", body)
+        api("POST bulk/cancel", body | {"cursor": counted["cursor"]})
+        said = f"{counted['deferred']} deferred call is left out."
     else:
         address = url("cancel_matching", query="?state=queued" + (due and f"&due={due}"))
         page = admin_client.get(address)

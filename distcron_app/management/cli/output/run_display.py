@@ -59,6 +59,11 @@ def schedule_key(run: Run) -> str:
     return run.schedule.key if run.schedule else run.schedule_name
 
 
+def schedule_handle(run: Run) -> str:
+    """Like ``schedule_key()``, but the dotted path for a task."""
+    return run.schedule_name if run.workload.has_calls else schedule_key(run)
+
+
 def show_run(console: Console, verb: str, run: Run, **data: Any) -> None:
     if console.options.as_json:
         console.json(verb, run=RUN.serialize(run), **data)

@@ -11,7 +11,12 @@ from django.utils.translation import gettext_lazy, ngettext
 from distcron_app.jobs import registry
 from distcron_app.management.cli.arguments import add_change_flags, integer_between
 from distcron_app.management.cli.exits import usage_errors
-from distcron_app.management.cli.lookup import actor_kwargs, authorize, find_schedule
+from distcron_app.management.cli.lookup import (
+    actor_kwargs,
+    authorize,
+    find_schedule,
+    require_unchanged,
+)
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.console import Console
 from distcron_app.management.cli.standstill import warn_of_standstill
@@ -110,6 +115,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
         _show_plan(console, schedule, plan)
     question = ngettext("Queue %d run?", "Queue %d runs?", plan.count) % plan.count
     console.confirm(question, confirmed=options["yes"])
+    require_unchanged([schedule])
     backfill = actions.BACKFILL.perform(
         schedule,
         request,

@@ -10,7 +10,12 @@ from django.utils.translation import gettext_lazy
 
 from distcron_app.management.cli.arguments import add_change_flags
 from distcron_app.management.cli.exits import PARTIAL, REFUSED, Exit
-from distcron_app.management.cli.lookup import actor_kwargs, authorize, find_schedules
+from distcron_app.management.cli.lookup import (
+    actor_kwargs,
+    authorize,
+    find_schedules,
+    require_unchanged,
+)
 from distcron_app.management.cli.output.console import Console
 from distcron_app.operations import actions
 from distcron_app.queries.chains.lost_parents import follower_keys, followers_warning
@@ -42,11 +47,8 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     user = authorize(options, actions.DELETE, schedules)
     for schedule in schedules:
         if not actions.DELETE.applies_to(schedule):
-            key = schedule.name if schedule.workload.has_calls else schedule.key
-            raise Exit(
-                REFUSED,
-                schedule.workload.delete_in_code % {"key": key, "place": schedule.place_in_code},
-            )
+            params = {"key": schedule.handle, "place": schedule.place_in_code}
+            raise Exit(REFUSED, schedule.workload.delete_in_code % params)
     refusals, dry_run = protections(schedules), options["dry_run"]
     protected = {each.key: refusals[each.pk] for each in schedules if each.pk in refusals}
     schedules = [each for each in schedules if each.pk not in refusals]
@@ -59,6 +61,7 @@ def handle(console: Console, options: dict[str, Any]) -> None:
     if keys and not dry_run:
         question = _("Delete %s? This cannot be undone.") % ", ".join(keys)
         console.confirm(f"{also} {question}".lstrip(), confirmed=options["yes"])
+        require_unchanged(schedules)
         result = actions.DELETE.perform(schedules, **actor_kwargs(user, options))
         keys = [schedule.key for schedule in result.changed]
         protected |= {schedule.key: message for schedule, message in result.protected}

@@ -14,7 +14,7 @@ from distcron_app.management.cli.arguments import add_since
 from distcron_app.management.cli.lookup import find_schedule, since_option
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.console import Cell, Column, Console
-from distcron_app.management.cli.output.run_display import schedule_key
+from distcron_app.management.cli.output.run_display import schedule_handle
 from distcron_app.queries.documents.failures import (
     FAILURE_DETAILS,
     FAILURE_GROUP,
@@ -107,9 +107,9 @@ def handle(console: Console, options: dict[str, Any]) -> None:
 
 
 def _subject(group: FailureGroup, *, by_job: bool) -> list[Cell | str]:
-    return (
-        [str(group.schedule_count), group.error.label] if by_job else [schedule_key(group.newest)]
-    )
+    if by_job:
+        return [str(group.schedule_count), group.error.label]
+    return [schedule_handle(group.newest)]
 
 
 def _error(group: FailureGroup) -> str:

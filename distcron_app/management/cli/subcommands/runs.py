@@ -12,7 +12,11 @@ from distcron_app.database.instants import database_now
 from distcron_app.management.cli.arguments import add_count, object_id
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.console import Column, Console
-from distcron_app.management.cli.output.run_display import RUN_COLUMNS, run_row, schedule_key
+from distcron_app.management.cli.output.run_display import (
+    RUN_COLUMNS,
+    run_row,
+    schedule_handle,
+)
 from distcron_app.management.cli.run_selection import add_run_filters, run_search
 from distcron_app.models import Run
 from distcron_app.queries.documents.runs import RUN
@@ -74,5 +78,5 @@ def _show_table(console: Console, page: RunListPage, zone_name: str) -> None:
     rows = []
     for run, call in page.with_calls():
         run_id, *cells = run_row(run, zone_name, now)
-        rows.append([run_id, schedule_key(run), *cells, call])
+        rows.append([run_id, schedule_handle(run), *cells, call])
     console.table([*_COLUMNS, _CALL] if any(row[-1] for row in rows) else _COLUMNS, rows)

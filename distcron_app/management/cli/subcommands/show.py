@@ -20,7 +20,11 @@ from distcron_app.management.cli.exits import NOT_FOUND, Exit
 from distcron_app.management.cli.lookup import find_schedules_and_runs
 from distcron_app.management.cli.output import states, times
 from distcron_app.management.cli.output.console import Console
-from distcron_app.management.cli.output.run_display import RUN_COLUMNS, run_row, schedule_key
+from distcron_app.management.cli.output.run_display import (
+    RUN_COLUMNS,
+    run_row,
+    schedule_handle,
+)
 from distcron_app.management.cli.schedule_fields import describe_timing
 from distcron_app.management.cli.standstill import warn_of_standstill
 from distcron_app.management.cli.subcommands.audit import COLUMNS as AUDIT_COLUMNS
@@ -195,7 +199,7 @@ def _show_run(console: Console, run_id: int) -> None:
         return
     run, text = details.run, details.text
     state_cell = states.cell(run.state, states.run_label(run.state))
-    key = schedule_key(run)
+    key = schedule_handle(run)
     title = _("run %(run)d of %(key)s  %(state)s")
     console.line(title % {"run": run.pk, "key": key, "state": state_cell.text}, "bold")
     zone_name = console.options.zone or (

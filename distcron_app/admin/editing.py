@@ -38,8 +38,10 @@ else:
 _KEY_INPUT = "idempotency_key"
 _ATTRIBUTES = r"""(?:[^<>"']|"[^"]*"|'[^']*')*?"""
 # A project's template may give the form any id, and a theme may have ">" in an attribute.
+# Scripts match without the group, so that a form in their text is left alone.
 _POST_FORM = re.compile(
-    rf"""(<form\s{_ATTRIBUTES}\bmethod=(["']?)post\2{_ATTRIBUTES})>""".encode(), re.I
+    rf"""<script\b.*?</script>|(<form\s{_ATTRIBUTES}\bmethod=(["']?)post\2{_ATTRIBUTES})>""".encode(),
+    re.I | re.S,
 )
 
 
@@ -169,7 +171,9 @@ def _add_inputs(response: HttpResponse, values: dict[str, str]) -> None:
     ending = f' autocomplete="off">{inputs}'.encode()
 
     def edit(rendered: HttpResponse) -> None:
-        rendered.content = _POST_FORM.sub(lambda match: match[1] + ending, rendered.content)
+        rendered.content = _POST_FORM.sub(
+            lambda match: match[1] + ending if match[1] else match[0], rendered.content
+        )
 
     if isinstance(response, TemplateResponse):
         response.add_post_render_callback(edit)

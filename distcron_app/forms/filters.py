@@ -613,7 +613,10 @@ class RunListFilters(RunFilters):
 
     def search(self) -> RunSearch:
         search = super().search()
-        return dataclasses.replace(search, task_states=self._task_states(search))
+        is_all = self.cleaned_data.get("tasks") == "all"
+        return dataclasses.replace(
+            search, task_states=self._task_states(search), with_awaited=is_all
+        )
 
     def _task_states(self, search: RunSearch) -> tuple[str, ...] | None:
         """Return the states in which tasks are listed, or None if the filters ask for them."""

@@ -18,7 +18,7 @@ from distcron_app.lifecycle.chains import queue_followers
 from distcron_app.lifecycle.repairs.recovery import report_interrupted
 from distcron_app.lifecycle.task_runs import with_result_id
 from distcron_app.lifecycle.types import Finished
-from distcron_app.models import Run, RunOutput
+from distcron_app.models import Run, RunOutput, Schedule
 
 
 def detach_sent(reports: Sequence[Finished]) -> list[Finished]:
@@ -56,11 +56,11 @@ def finish_sent(report: Finished) -> FinishResult | None:
         sent = SentTask.from_result(result)
         task = with_result_id(sent and sent.task_id)
         for task_id, task_output in task.values_list("pk", "text__output"):
-            if report.state == Run.State.SUCCEEDED or report.reason == Run.Reason.ERROR:
-                details = (details or {}) | {Run.TASK_RUN: task_id}
-                output = (output or "") + (task_output or "")
-            else:
-                # The run has stopped waiting, so the task now counts and alerts by itself.
+            details = (details or {}) | {Run.TASK_RUN: task_id}
+            output = (output or "") + (task_output or "")
+            can_stand_in = Schedule.objects.filter(pk__in=rows.values("schedule")).exists()
+            if report.state == Run.State.CANCELLED or not can_stand_in:
+                # This run is no failure, or cannot be retried, so the task counts by itself.
                 Run.objects.filter(pk=task_id).update(triggered_by="")
         if report.state != Run.State.LOST:
             # Clear the reference to the sent task, or the run would keep it if it is retried.
@@ -71,6 +71,7 @@ def finish_sent(report: Finished) -> FinishResult | None:
             reason=report.reason,
             error=report.error,
             fingerprint=report.reason,
+            details=details,
             finished_at=report.finished_at,
         )
         report_interrupted(list(rows), ())

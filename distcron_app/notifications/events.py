@@ -83,6 +83,7 @@ class _PastNotification(NamedTuple):
     cause: str
     at: datetime
     ended_at: datetime | None
+    facts__backfill: Any
 
 
 class _Failure(NamedTuple):
@@ -95,7 +96,7 @@ class _Failure(NamedTuple):
     trigger: str
     fingerprint: str | None
     details: Any
-    backfill__created_at: datetime | None
+    backfill_id: int | None
 
     @property
     def is_call(self) -> bool:
@@ -316,17 +317,17 @@ class _Search:
                 )
 
     def _backfills(self, failures: Sequence[_Failure]) -> Iterator[DetectedEvent]:
-        """Yield an event for each schedule with a failed backfill that has not been reported.
+        """Yield an event for each backfill with a failure that has not been reported.
 
         It opens no alert: no other time's success makes up for the failure, and an open alert
         would suppress the failure of a scheduled run.
         """
-        newest = {run.schedule_id: run for run in failures}
-        audience, history = self._audience(newest), self._history(newest)
-        for pk, run in newest.items():
-            began_at = run.backfill__created_at or run.finished_at
+        ids = {run.schedule_id for run in failures}
+        audience, history = self._audience(ids), self._history(ids)
+        for run in {run.backfill_id: run for run in failures}.values():
+            pk = run.schedule_id
             past = (each for each in history[pk] if each.cause == FAILED_BACKFILL)
-            told = {each.recipient for each in past if each.at >= began_at}
+            told = {each.recipient for each in past if each.facts__backfill == run.backfill_id}
             if names := [name for name in audience[pk].of(run.state) if name not in told]:
                 yield DetectedEvent(
                     schedule_id=pk,

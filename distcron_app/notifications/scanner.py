@@ -377,6 +377,7 @@ def _event_details(
             'skipped. To run them all, set overlap="queue_all" and a large enough max_queued.'
         )
     if detected.cause == FAILED_BACKFILL and run is not None:
+        details["backfill"] = run.backfill_id
         details["alert"] = alert_key(schedule, f"backfill-{run.backfill_id}", config)
         params = {"id": run.backfill_id, "error": run.error or run.get_reason_display()}
         details["error"] = _("A run of backfill %(id)s has failed: %(error)s") % params

@@ -25,7 +25,7 @@ from distcron_app.database.instants import DatabaseNow
 from distcron_app.database.plans import Derived, IndexCondition, SortedExact, read_ids
 from distcron_app.database.text_matching import contains
 from distcron_app.jobs.task_calls import conceals_calls
-from distcron_app.jobs.workloads import TASKS
+from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.lifecycle.task_runs import with_result_id
 from distcron_app.models import Run, RunQuerySet, Schedule
 from distcron_app.models.job_targets import has_target
@@ -154,6 +154,8 @@ class RunSearch:
     due: str = ""
     # Leaves out the failures that are silenced or belong to another environment.
     needs_attention: bool = False
+    # Lists a scheduled task's own run among the failures too.
+    with_awaited: bool = False
     of_schedules: QuerySet[Schedule] | None = None
     task_states: Collection[str] | None = None
 
@@ -171,11 +173,14 @@ class RunSearch:
     def actionable(self) -> RunQuerySet:
         """Return ``matching()`` without the successful runs, to which no bulk action applies.
 
-        A number that may be an argument does not select the unrelated run with that id.
+        A number that may be an argument selects the run with that id only if that is no call, and
+        nothing else matches.
         """
         runs, run_id = self.matching(~Q(state=Run.State.SUCCEEDED)), searched_id(self.text)
-        is_unrelated = run_id and (calls := self._calls) and not calls.among([run_id])
-        return runs.exclude(pk=run_id) if is_unrelated else runs
+        if not run_id or not (calls := self._calls) or calls.among([run_id]):
+            return runs
+        others = runs.exclude(pk=run_id)
+        return others if others.exists() else runs.of(SCHEDULES)
 
     def all_pages(self) -> Iterator[Sequence[Run]]:
         """Yield the matching runs page by page, newest first and without a scan limit."""
@@ -195,7 +200,7 @@ class RunSearch:
             runs = runs.in_states(self.states)
         if self.task_states is not None:
             runs = runs.filter(~IS_TASK | Q(state__in=self.task_states))
-        if not self.text and self._lists_only_failed_tasks:
+        if not (self.text or self.with_awaited) and self._lists_only_failed_tasks:
             runs = runs.not_awaited()
         if self.days:
             runs = runs.filter(finished_at__gte=DatabaseNow(-timedelta(days=self.days)))

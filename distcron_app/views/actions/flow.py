@@ -6,6 +6,7 @@ Each of the two supplies its own layout, and its own answer to a refusal or an e
 from __future__ import annotations
 
 import functools
+import hashlib
 from collections.abc import Iterable, Sequence
 from typing import Any, ClassVar, Generic, TypeVar
 
@@ -88,10 +89,14 @@ class Confirmation(View, Generic[Target]):
 
     def ask_again(self, form: ActionForm) -> HttpResponse:
         """Show the page with the current state, which the next submission confirms."""
-        if "arguments" in form.fields:
-            # The posted arguments began as the schedule's, and would hide a change to them.
-            form = self.get_form(None)
-            form.initial["reason"] = self.request.POST.get("reason", "")
+        posted = self.request.POST
+        if "arguments" in form.fields and posted.get("shown_arguments") != _arguments_digest(form):
+            # The posted arguments began as the schedule's old ones, and would hide the change.
+            kept = tuple(name for name in form.fields if name != "arguments")
+            data = QueryDict(mutable=True)
+            data.update({name: posted[name] for name in posted if name.startswith(kept)})
+            data["arguments"] = form.fields["arguments"].initial
+            form = self.get_form(data)
         return self.render_form(form, status=409, is_outdated=True)
 
     def carried_fields(self) -> dict[str, str]:
@@ -102,7 +107,10 @@ class Confirmation(View, Generic[Target]):
         return action_form(self.action, data, user=self.request.user, **self.form_kwargs())
 
     def render_form(self, form: ActionForm, *, status: int = 200, **extra: Any) -> HttpResponse:
-        context = {"form": form, "carried": self.carried_fields(), "is_possible": True}
+        carried = self.carried_fields()
+        if "arguments" in form.fields:
+            carried["shown_arguments"] = _arguments_digest(form)
+        context = {"form": form, "carried": carried, "is_possible": True}
         return self.respond(self.template, context | self.confirmation_context() | extra, status)
 
     def finish(self, message: str, *, level: int = messages.SUCCESS) -> HttpResponse:
@@ -221,3 +229,7 @@ def states_of(rows: Iterable[Model]) -> Subjects:
         )
         for row in rows
     }
+
+
+def _arguments_digest(form: ActionForm) -> str:
+    return hashlib.sha256(ascii(form.fields["arguments"].initial).encode()).hexdigest()

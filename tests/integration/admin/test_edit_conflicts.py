@@ -8,9 +8,12 @@ from typing import Any
 import pytest
 from django import forms
 from django.contrib.admin import site
+from django.template import engines
+from django.template.response import TemplateResponse
 from django.test import Client
 from django.urls import reverse
 
+from distcron_app.admin.editing import _add_inputs
 from distcron_app.models import ApiToken, AuditEntry, Calendar, ChainLink, Schedule
 from tests.factories import make_schedule
 from tests.integration.admin.form_data import inputs
@@ -124,3 +127,11 @@ def test_a_repeated_submission_adds_one_object(admin, model):
     admin.post(address, form)
     assert "was already saved" in admin.post(address, form, follow=True).text
     assert model.objects.count() == 1
+
+
+def test_a_projects_own_form_gets_the_version_and_its_script_does_not():
+    script = """<script>const html = "<form method='post'>";</script>"""
+    response = TemplateResponse(None, engines["django"].from_string(f"{script}<form method=post>"))
+    _add_inputs(response, {"seen_version": "1"})
+    before, form = response.render().text.split("</script>")
+    assert "seen_version" in form and "seen_version" not in before

@@ -18,6 +18,7 @@ from distcron_app.conf import get_config
 from distcron_app.database.instants import database_now
 from distcron_app.lifecycle.history.pruning import count_prunable_and_protected
 from distcron_app.models import (
+    Backfill,
     DeletedSchedule,
     FailureKey,
     Incident,
@@ -262,7 +263,7 @@ class TestPausedOneOff:
         resume(paused, missed="all", **AUTHOR)
         assert mails() == []
         Run.objects.filter(trigger="backfill").update(state=state, finished_at=database_now())
-        assert mails() == ([(OPS, "Once failed")] if state == "failed" else [])
+        assert mails() == ([(OPS, "Once failed; Hourly failed")] if state == "failed" else [])
 
 
 class TestSkippedWhileCatchingUp:
@@ -387,3 +388,20 @@ def test_a_backfill_alerts_once_never_recovers_and_hides_no_other_failure(mails)
 
     make_finished_run(schedule)
     assert mails() == [(OPS, "Close failed")]
+
+
+@pytest.mark.every_database
+def test_each_backfill_has_its_own_alert(mails):
+    schedule = make_daily(name="Close")
+    first = start_backfill(schedule)
+    second = Backfill.objects.get()
+    second.pk = None
+    second.save()
+    Run.objects.filter(pk=Run.objects.first().pk).update(backfill=second)
+    for run in Run.objects.order_by("pk"):
+        Run.objects.filter(pk=run.pk).update(state="failed", finished_at=database_now())
+        mails()
+
+    facts = [each.facts for each in Notification.objects.order_by("pk")]
+    assert [each["backfill"] for each in facts] == [first.pk, second.pk]
+    assert facts[0]["alert"] != facts[1]["alert"]

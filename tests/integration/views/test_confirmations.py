@@ -62,12 +62,16 @@ def test_cancelling_waiting_runs_spares_one_that_has_started(admin_client):
     assert Run.objects.get(pk=shown_running.pk).cancel_requested_at is not None
 
 
-def test_run_now_shows_the_arguments_that_have_changed(admin_client):
-    schedule = make_invoice_schedule()
-    page = admin_client.get(address := url("run_now", schedule.pk))
-    Schedule.objects.update(arguments={"batch": 4711})
-    again = admin_client.post(address, form_of(page, arguments='{"batch": 5}'))
-    assert "4711" in again.text and 'value="Test"' in again.text
+@pytest.mark.parametrize(
+    ("change", "shown"), [({"arguments": {"batch": 4711}}, "4711"), ({"owner": "ratna"}, "8822")]
+)
+def test_run_now_keeps_what_was_typed_unless_the_arguments_changed(admin_client, change, shown):
+    page = admin_client.get(address := url("run_now", make_invoice_schedule().pk))
+    Schedule.objects.update(**change)
+    typed = {"arguments": '{"batch": 8822}', "nominal_at": "2026-06-01T02:00"}
+    form = admin_client.post(address, form_of(page, **typed)).context["form"]
+    assert shown in form["arguments"].value()
+    assert (form["reason"].value(), form["nominal_at"].value()) == ("Test", typed["nominal_at"])
 
 
 @pytest.mark.parametrize(

@@ -54,6 +54,10 @@ def test_a_scheduled_task_is_one_failure_with_its_output(admin_client, scheduled
     assert rows(admin_client)[call.schedule_name].failed == 0
     assert list(failing_runs().values()) == [sender.pk]
     assert list(admin_client.get("/cron/runs/").context["page"].rows) == [sender]
+    own_page = admin_client.get(call.schedule.get_absolute_url()).text
+    assert "Retry failed runs" not in own_page
+    link = re.search(r'href="(/cron/runs/\?[^"]*days=[^"]*)"', own_page)[1]
+    assert list(admin_client.get(html.unescape(link)).context["page"].rows) == [call]
     page = admin_client.get(sender.get_absolute_url()).text
     assert "about to fail" in page and call.get_absolute_url() in page
 
@@ -70,17 +74,23 @@ def test_a_scheduled_task_is_retried_once(admin_client, scheduled_failure, query
         runs.retry_run(call, **OTHER)
 
 
-@pytest.mark.parametrize(("state", "reason"), [("cancelled", "cancelled"), ("failed", "timeout")])
-def test_a_task_counts_by_itself_once_its_schedule_has_stopped_waiting(use_tasks, state, reason):
+@pytest.mark.parametrize(
+    ("state", "is_deleted", "counts"),
+    [("cancelled", False, True), ("failed", True, True), ("failed", False, False)],
+)
+def test_a_task_counts_by_itself_if_no_run_stands_in_for_it(use_tasks, state, is_deleted, counts):
     result = tasks.fail.enqueue()
     Run.objects.update(triggered_by="nightly")
     sent = SentTask(task=tasks.fail.module_path, task_id=result.id, tracked=True).report()
     sender = make_run(state="running", result=sent, node=None, started_at=database_now())
     tokens = (sender.pk, sender.fencing_token, sender.owner_token)
-    finish_sent(Finished(*tokens, state, database_now(), reason))
+    if is_deleted:
+        sender.schedule.delete()
+    finish_sent(Finished(*tokens, state, database_now(), "timeout"))
 
     (call,) = run_due()
-    assert call.is_retryable and call in Run.objects.failures()
+    assert (call.is_retryable, call in Run.objects.failures()) == (counts, counts)
+    assert Run.objects.get(pk=sender.pk).details == {"task_run": call.pk}
 
 
 def test_a_number_selects_a_call_but_not_the_run_with_that_id(admin_client, use_tasks):
@@ -88,6 +98,10 @@ def test_a_number_selects_a_call_but_not_the_run_with_that_id(admin_client, use_
     call = enqueue(tasks.echo, unrelated.pk)
     page = admin_client.get(url("cancel_matching", query=f"?q={unrelated.pk}"))
     assert page.context["batch"].ids == [call.pk]
+
+    scheduled = make_run(state="queued")
+    page = admin_client.get(url("cancel_matching", query=f"?q={scheduled.pk}"))
+    assert page.context["batch"].ids == [scheduled.pk]
 
 
 def test_a_task_is_named_by_its_path_and_retried_in_its_own_words(admin_client, use_tasks):
@@ -134,6 +148,13 @@ def test_charts_count_the_failures_of_the_run_table(counted, stored, pruned, sho
     RunDay.objects.create(schedule=schedule, day=start.date(), failed=pruned)
     days = [Totals(start=start, failed=counted), Totals(start=start + timedelta(days=1))]
     assert [each.failed + each.lost for each in with_stored_failures(days)] == [shown, 0]
+
+
+def test_a_pruned_failure_stays_in_only_one_minute():
+    start = datetime(2026, 6, 1, tzinfo=UTC)
+    RunDay.objects.create(schedule=make_schedule(), day=start.date(), failed=1)
+    minutes = [Totals(start=start + timedelta(minutes=number), failed=1) for number in range(3)]
+    assert [each.failed for each in with_stored_failures(minutes)] == [1, 0, 0]
 
 
 def test_the_timeline_has_a_bar_for_an_interrupted_attempt():

@@ -144,7 +144,7 @@ class ExistsBatch:
         self._asked_before, self._asked, self._answers = self._asked, {}, {}
         token = _current_batch.set(self)
         try:
-            with wrapped([connections[db_alias()]], self._notice_write):
+            with wrapped([connections[db_alias()]], self._notice_write, inner=True):
                 yield
         finally:
             _current_batch.reset(token)

@@ -165,14 +165,17 @@ setting_changed.connect(_on_setting_changed)
 
 
 @contextlib.contextmanager
-def wrapped(targets: Iterable[Any], wrapper: Callable[..., Any]) -> Iterator[None]:
-    """Give the connections an outermost execute wrapper for the block.
+def wrapped(
+    targets: Iterable[Any], wrapper: Callable[..., Any], *, inner: bool = False
+) -> Iterator[None]:
+    """Give the connections an execute wrapper for the block, outermost unless ``inner`` is set.
 
+    An inner wrapper sees the SQL as a project's own wrappers have changed it.
     On exit, Django's ``execute_wrapper()`` removes whichever wrapper was added last. That may be a
     different one, such as one that a ``connection_created`` receiver has added since.
     """
     with contextlib.ExitStack() as stack:
         for each in targets:
-            each.execute_wrappers.insert(0, wrapper)
+            each.execute_wrappers.insert(len(each.execute_wrappers) if inner else 0, wrapper)
             stack.callback(each.execute_wrappers.remove, wrapper)
         yield

@@ -58,11 +58,13 @@ def broken_after(seconds: float, descriptor: int) -> Iterator[None]:
 
 def shut_down(descriptor: int) -> None:
     """Make all calls on a socket fail, also those that other threads are blocked in."""
-    with (
-        contextlib.suppress(OSError),
-        socket.fromfd(descriptor, socket.AF_INET, socket.SOCK_STREAM) as duplicate,
-    ):
-        duplicate.shutdown(socket.SHUT_RDWR)
+    # Borrow the descriptor, because a process that has run out of them could not duplicate it.
+    with contextlib.suppress(OSError):
+        borrowed = socket.socket(fileno=descriptor)
+        try:
+            borrowed.shutdown(socket.SHUT_RDWR)
+        finally:
+            borrowed.detach()
 
 
 def shares_sessions(first: Callable[[str], Any], second: Callable[[str], Any]) -> bool:

@@ -72,7 +72,7 @@ class Workload:
 
     @property
     def is_used(self) -> bool:
-        return self is SCHEDULES or any(map(is_task_job, registry.names()))
+        return self is SCHEDULES or registry.has_job(is_task_job)
 
     def allows(self, action: Action) -> bool:
         return action in self.actions

@@ -404,9 +404,8 @@ def computed_state(node: Node, now: datetime) -> str:
         return "dead"
     if node.wakes_at is not None:
         return "sleeping"
-    if (
-        now - node.heartbeat_at
-    ).total_seconds() > get_config().heartbeat_seconds * _SUSPECT_INTERVALS:
+    silence = (now - node.heartbeat_at).total_seconds()
+    if silence > get_config().heartbeat_seconds * _SUSPECT_INTERVALS:
         return "suspect"
     return "draining" if node.state == Node.State.DRAINING else "alive"
 

@@ -135,7 +135,7 @@ class SessionWatcher:
         self._cursors: weakref.WeakSet[Any] = weakref.WeakSet()
 
     def watching(self) -> contextlib.AbstractContextManager[None]:
-        return wrapped(_available_connections(), self)
+        return wrapped(_available_connections(), self, inner=True)
 
     @property
     def is_in_use(self) -> bool:

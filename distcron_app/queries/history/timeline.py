@@ -15,6 +15,7 @@ from uuid import UUID
 from django.db.models import Count, Q
 
 from distcron_app.clock import EPOCH
+from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import Microseconds, PeriodNumber
 from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.models import Attempt, Node, Run, RunQuerySet, RunTotal, Schedule
@@ -119,7 +120,7 @@ class Timeline:
 
 
 def node_timeline(time_range: TimeRange) -> Timeline:
-    """Return the timeline by node, in four or five queries. Nodes with one name share a row."""
+    """Return the timeline by node, in four to six queries. Nodes with one name share a row."""
     due = Q(due_at__gte=time_range.start - _LOOKBACK, due_at__lt=time_range.end)
     bars = _bars(Run.objects.of(SCHEDULES).filter(due).order_by("-due_at"), time_range)
     if bars is None:
@@ -137,7 +138,7 @@ def node_timeline(time_range: TimeRange) -> Timeline:
 
 
 def schedule_timeline(time_range: TimeRange, page: int = 1) -> Timeline:
-    """Return one page of the timeline by schedule, in four queries."""
+    """Return one page of the timeline by schedule, in four or five queries."""
     first = (page - 1) * SCHEDULES_PER_PAGE
     listed = Schedule.objects.of(SCHEDULES).order_by("name", "id").values_list("pk", "key", "name")
     schedules = list(listed[first : first + SCHEDULES_PER_PAGE + 1])
@@ -173,26 +174,28 @@ def _bars(runs: RunQuerySet, time_range: TimeRange) -> list[Bar] | None:
         return None
     active = Run.objects.filter(state__in=Run.ACTIVE_STATES).of(SCHEDULES).order_by()
     bars: list[Bar] = []
+    retried: list[int] = []
     for queryset in (active, ended):
         rows = queryset.filter(started_at__lt=time_range.end).values_list(
-            *_COLUMNS, Microseconds("started_at"), Microseconds("finished_at")
-        )
-        bars += map(_bar, rows[: MAX_BARS + 1 - len(bars)])
+            *_COLUMNS, Microseconds("started_at"), Microseconds("finished_at"), "attempt"
+        )[: MAX_BARS + 1 - len(bars)]
+        bars += map(_bar, rows)
+        retried += (row[0] for row in rows if row[-1] > 1)
         if len(bars) > MAX_BARS:
             return None
-    bars += _earlier_attempts(runs, time_range, {(bar.run_id, bar.started_at) for bar in bars})
+    bars += _earlier_attempts(retried, time_range, {(bar.run_id, bar.started_at) for bar in bars})
     bars.sort(key=lambda bar: (bar.started_at, bar.run_id))
     _mark_overlaps(bars, time_range.now)
     return bars
 
 
 def _earlier_attempts(
-    runs: RunQuerySet, time_range: TimeRange, drawn: Collection[tuple[int, datetime]]
+    retried: list[int], time_range: TimeRange, drawn: Collection[tuple[int, datetime]]
 ) -> Iterator[Bar]:
-    """Yield a bar for each attempt that failed or was interrupted before a later one was queued."""
-    is_recent = Q(state__in=Run.OPEN_STATES) | Q(state__in=_ENDED, finished_at__gt=time_range.start)
+    """Yield a bar for each ended attempt of these runs, and of those that wait for a retry."""
+    waiting = Run.objects.holding_place().values_list("pk", flat=True)[:MAX_BARS]
     attempts = Attempt.objects.filter(
-        run__in=runs.filter(is_recent, attempt__gt=0).order_by().values("pk"),
+        run__in=inline_ids([*retried, *waiting]),
         started_at__lt=time_range.end,
         ended_at__gt=time_range.start,
     )
@@ -205,7 +208,7 @@ def _earlier_attempts(
 
 
 def _bar(row: Sequence[Any]) -> Bar:
-    run_id, schedule_id, name, node_id, state, started, finished = row
+    run_id, schedule_id, name, node_id, state, started, finished, _attempt = row
     has_ended = state not in Run.ACTIVE_STATES and finished is not None
     ended_at = EPOCH + MICROSECOND * finished if has_ended else None
     return Bar(run_id, schedule_id, name, node_id, state, EPOCH + MICROSECOND * started, ended_at)

@@ -56,7 +56,7 @@ _RUNS_READ = 40  # per schedule, for the median duration and consecutive failure
 _STEP_SECONDS = 10
 _COLUMNS = (
     *("schedule_name", "state", "reason", "error", "started_at", "finished_at", "over_limit_at"),
-    *("progress_percent", "progress_message", "concurrency_key", "owner_token"),
+    *("progress_percent", "progress_message", "concurrency_key", "owner_token", "fencing_token"),
     *("trigger", "cancel_requested_at", "details", "schedule__job"),
     *("schedule__name", "schedule__state", "schedule__timezone", "schedule__lock_level"),
     *("node__name", "node__state", "node__started_at", "node__heartbeat_at", "node__expires_at"),

@@ -196,7 +196,7 @@ def _union(search: causes.Search) -> Any:
 def _excuse(suspects: _Suspects, members: Membership, config: Config) -> list[int]:
     """Remove the suspects that have an excuse, and return the ids of the late schedules."""
     rows = suspects[NotStarted]
-    if rows:
+    if rows and TASKS.is_used:
         late = causes.limits(members.now, config)["late"]
         moving = excuses.moving_calls([run_id for _pk, run_id in rows], members.schedulers, late)
         rows = [row for row in rows if row[1] not in moving]

@@ -118,7 +118,7 @@ def with_refused_call(run_ids: Collection[int], members: Membership, config: Con
 
     Only such a call has an error before its first attempt.
     """
-    if not (run_ids and members.claiming):
+    if not (run_ids and members.claiming and TASKS.is_used):
         return set()
     since = members.now - timedelta(seconds=config.deploy_allowance_seconds)
     is_refused = Q(IS_TASK, attempt=0, due_at__gt=since) & ~Q(error="")

@@ -93,6 +93,11 @@ def expected_count(case, role):
     return 1 + (case.is_selection and not is_restricted)
 
 
+def tier_of(case, role):
+    """An operator only repeats the owner's case if the action needs no permission for the job."""
+    return "matrix" if role == "operator" and case.action in WITHOUT_JOB_PERMISSION else "ci"
+
+
 @pytest.mark.parametrize(
     ("case", "role"),
     [
@@ -100,7 +105,7 @@ def expected_count(case, role):
             case,
             role,
             id=f"{case.name}-{role}",
-            marks=() if case is CASES[0] else pytest.mark.tier("ci"),
+            marks=() if case is CASES[0] else pytest.mark.tier(tier_of(case, role)),
         )
         for case in CASES
         for role in ("viewer", "operator", "owner", *["blind"] * case.is_selection)

@@ -159,7 +159,7 @@ def test_a_pruned_failure_stays_in_only_one_minute():
 
 def test_the_timeline_has_a_bar_for_an_interrupted_attempt():
     now = database_now()
-    run = make_past_run(make_schedule(), "succeeded", node=make_node("web-2"), fencing_token=2)
+    run = make_past_run(make_schedule(), "succeeded", node=make_node("web-2"), attempt=2)
     first = ended_attempt(run, "node_died", now - timedelta(minutes=10))
     first.node, first.started_at = make_node("web-1"), now - timedelta(minutes=11)
     first.save()

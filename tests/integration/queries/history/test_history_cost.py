@@ -31,6 +31,8 @@ LIMITS = (
 SLACK_ROWS = 500
 # These may read all failures or retries, or all runs of one schedule, but no others.
 PARTLY_BOUNDED = r"=failed|schedule=\S+&state|since=\S+&schedule|/attempt/$"
+# The heatmap counts the failures that are stored.
+PARTLY_BOUNDED += r"|^/cron/calendar/$"
 # A failed run's details, in the dashboard and in the admin, say how often its error has recurred.
 PARTLY_BOUNDED += r"|/runs/failing/$|/run/failing/change/$"
 if connection.vendor == "postgresql":

@@ -2,14 +2,17 @@
 
 import pytest
 
+from distcron_app.models import Backfill, Run
+from tests.factories import make_run, make_schedule
 from tests.integration.lock_rows import redis_locks
-from tests.integration.views.stale_pages import CASES
+from tests.integration.views.backfills import make_daily, start_backfill
+from tests.integration.views.stale_pages import CASES, url
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-def confirm(page, case):
-    for name, value in ({"reason": "Test"} | case.fields).items():
+def confirm(page, **fields):
+    for name, value in ({"reason": "Test"} | fields).items():
         page.locator(f"input[name={name}]").fill(value)
     with page.expect_navigation():
         page.locator("input[name=reason]").press("Enter")
@@ -22,13 +25,13 @@ def test_a_stale_page_asks_again_and_a_reload_repeats_nothing(sign_in, problems,
         page.goto(case.url)
         case.change()
 
-        confirm(page, case)
+        confirm(page, **case.fields)
         assert "nothing was changed" in page.locator("#outdated").inner_text()
         assert page.locator("input[name=reason]").input_value() == "Test"
         assert case.count() == 0
         problems[:] = [each for each in problems if "409" not in each]
 
-        confirm(page, case)
+        confirm(page, **case.fields)
         page.reload()
         assert page.locator("#outdated").count() == 0
         assert case.count() == 1
@@ -45,6 +48,35 @@ def test_back_shows_the_current_subject_and_confirms_only_that(sign_in, prepare)
 
         page.go_back()
         assert page.locator("input[name=shown]").input_value() != shown
-        confirm(page, case)
+        confirm(page, **case.fields)
         assert page.locator("#outdated").count() == 0
         assert case.count() == 1
+
+
+def test_a_stale_bulk_cancellation_spares_what_has_started_or_arrived(sign_in):
+    schedule, page = make_schedule(overlap="allow"), sign_in().new_page()
+    started, waiting = (make_run(schedule, "queued") for _number in range(2))
+    page.goto(url("cancel_matching", query="?state=queued"))
+    Run.objects.filter(pk=started.pk).update(state="running", owner_token="a" * 32, attempt=1)
+    later = make_run(schedule, "queued")
+
+    confirm(page)
+    page.get_by_text("Started in the meantime.").wait_for()
+    states = dict(Run.objects.filter(cancel_requested_at=None).values_list("pk", "state"))
+    assert (states[started.pk], states[later.pk]) == ("running", "queued")
+    assert Run.objects.get(pk=waiting.pk).state == "cancelled"
+
+    page.go_back()
+    page.get_by_role("heading", name="Cancel runs: 1 run").wait_for()
+
+
+def test_cancelling_a_backfill_that_has_ended_changes_nothing(sign_in, problems):
+    backfill, page = start_backfill(make_daily()), sign_in().new_page()
+    page.goto(url("cancel_backfill", backfill.pk))
+    Run.objects.update(state="succeeded")
+    Backfill.objects.update(state="done")
+
+    confirm(page)
+    page.get_by_text("it has ended, so nothing was cancelled").wait_for()
+    problems[:] = [each for each in problems if "409" not in each]
+    assert Backfill.objects.get().state == "done"

@@ -6,7 +6,8 @@ harmless. A killed node loses up to ``WRITE_SECONDS`` of counts; a drained node 
 Only outcomes written by a node's loop are counted. A run counts twice if it is retried manually or
 gets a late outcome after being lost. Not counted: runs cancelled by a user before they start, runs
 ended by a lock release, occurrences during a pause, and skipped followers of transactional runs.
-Nor are the starts and outcomes of tasks, which would drown those of the schedules.
+Nor are the starts and outcomes of tasks, which would drown those of the schedules. The charts
+therefore take failures from the run table; see ``queries.history.statistics``.
 """
 
 from __future__ import annotations

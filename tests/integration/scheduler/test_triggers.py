@@ -198,7 +198,7 @@ class TestDoctor:
 
     def test_says_nothing_without_the_setting(self, config):
         make_schedule(cron="* * * * *")
-        assert check_trigger(replace(config, trigger_interval_seconds=0)) == []
+        assert list(check_trigger(replace(config, trigger_interval_seconds=0))) == []
 
 
 class TestPendingWork:

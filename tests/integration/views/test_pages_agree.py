@@ -97,7 +97,7 @@ class TestTasks:
         load = rows(admin_client)["tests.sample_tasks.add"].load
         assert (line.waiting + line.paused, line.later) == (load.waiting, load.deferred) == (3, 1)
         assert 'data-label="Not yet due">1<' in response.text
-        assert '>3</a><span class="dc-sub">Paused: 3<' in response.text
+        assert '>3<span class="dc-sub">Paused: 3<' in response.text
         assert response.context["backlog"].waiting == 0
 
     @pytest.mark.parametrize(("hours", "health"), [(1, "failed"), (25, "healthy")])

@@ -170,7 +170,8 @@ def test_the_timeline_has_a_bar_for_an_interrupted_attempt():
 
 
 def test_predictions_allow_for_maintenance(admin_client):
-    schedule, now = make_schedule(cron="0 * * * *"), database_now()
+    now = database_now()
+    schedule = make_schedule(cron=f"{(now.minute + 30) % 60} * * * *")
     pages = ("/cron/", "/cron/schedules/", schedule.get_absolute_url(), "/admin/distcron/schedule/")
     maintenance.begin_maintenance(until=now + timedelta(hours=10), **OTHER)
     assert build_forecast(now).total == 14

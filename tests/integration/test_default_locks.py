@@ -5,6 +5,7 @@ import contextlib
 import os
 import tempfile
 import threading
+from types import SimpleNamespace
 
 import pytest
 from django.db import connection
@@ -159,7 +160,8 @@ def test_async_code_can_lock(in_production):
 @on_servers
 @pytest.mark.parametrize("is_job", [False, True])
 def test_a_minimum_hold_keeps_any_process_alive_but_a_jobs(in_production, monkeypatch, is_job):
-    monkeypatch.setattr(caveats, "current_context", lambda: object() if is_job else None)
+    context = SimpleNamespace(run_id=1, fencing_token=1) if is_job else None
+    monkeypatch.setattr(caveats, "current_context", lambda: context)
     with lock("export", hold_at_least=600):
         pass
     timers = [each for each in threading.enumerate() if each.name == "distcron-lock-hold"]

@@ -543,6 +543,7 @@ class TestForm:
         values = {name: form[name].value() for name in form.fields}
         data = {name: value for name, value in values.items() if value not in (None, "", False)}
         links = {"links-TOTAL_FORMS": 0, "links-INITIAL_FORMS": 0}
+        data["seen_version"] = form.version
         return admin_client.post(path, {**data, **links, **typed}).text
 
     @pytest.mark.tier("ci")

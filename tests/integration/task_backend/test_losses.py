@@ -109,6 +109,7 @@ def test_alert_links_to_its_calls_in_every_format(wait, admin_client):
     assert all(run.get_absolute_url() in page for run in runs)
 
 
+@pytest.mark.tier("ci")
 @pytest.mark.parametrize(("fingerprint", "count"), [("OSError", 4), ("worker_died", 27)])
 def test_task_that_fails_all_day_floods_nobody(wait, fingerprint, count):
     subjects = []

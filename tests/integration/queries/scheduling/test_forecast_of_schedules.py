@@ -241,6 +241,6 @@ def test_a_thousand_schedules_are_counted_by_one_query_with_little_work(
         for number in range(1000)
     )
     forecast.build_forecast(NOW)  # parses the rules and reads the zones
-    with at_most_calls(300_000), django_assert_num_queries(1):
+    with at_most_calls(300_000), django_assert_num_queries(2):  # one is for maintenance mode
         found = forecast.build_forecast(NOW)
     assert found.schedules == 1000

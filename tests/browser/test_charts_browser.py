@@ -12,9 +12,9 @@ from django.contrib.auth.models import User
 from playwright.sync_api import Page, Response, expect
 
 from distcron_app.database.instants import database_now
-from distcron_app.models import Deployment, Node, Run, RunTotal
+from distcron_app.models import Deployment, Node, Run, RunDay, RunTotal
 from distcron_app.queries.history.timeline import MAX_BARS
-from tests.browser.conftest import LOOKS, OpenContext, SignIn, inspect
+from tests.browser.conftest import LOOKS, OpenContext, SignIn, inspect, tab_to
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -55,6 +55,9 @@ def hour(rows: dict[str, Any]) -> None:
         )
     day = now.replace(hour=0, minute=0, second=0, microsecond=0)
     RunTotal.objects.create(node=node, period="day", start=day, succeeded=80, failed=9)
+    # The charts keep the failures that the run table lacks only if they have been pruned.
+    for each in (day, day - timedelta(days=1)):
+        RunDay.objects.create(schedule=rows["paused"], day=each.date(), failed=10_000)
 
 
 def test_from_the_login_to_the_overview(open_context: OpenContext, live_server: Any) -> None:
@@ -164,8 +167,7 @@ def test_keyboard_navigates_from_a_failed_day_to_its_runs(page: Page) -> None:
     page.wait_for_url("**/cron/calendar/")
     page.locator("summary", has_text="Show as table").focus()
     page.keyboard.press("Enter")
-    page.keyboard.press("Tab")
-    assert "89 · 9 failed" in page.evaluate("document.activeElement.textContent")
+    tab_to(page, page.locator("table a", has_text="89 · 9 failed"))
     page.keyboard.press("Enter")
     page.wait_for_url("**/cron/runs/?since=*")
     query = parse_qs(urlsplit(page.url).query)

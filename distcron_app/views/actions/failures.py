@@ -125,6 +125,9 @@ class EndSilence(SilenceGroup):
     template = "distcron_app/actions/end_silence.html"
     success = gettext_lazy("Alerts for this error are enabled again.")
 
+    def subjects(self) -> Subjects:
+        return states_of(filter(None, [self.silence]))
+
 
 class EndJobSilence(EndSilence):
     action = actions.END_JOB_SILENCE

@@ -5,12 +5,14 @@ Secret arguments are displayed masked, and a value that is left masked keeps its
 
 from __future__ import annotations
 
+import copy
 import json
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from django import forms
 from django.core.exceptions import NON_FIELD_ERRORS, ValidationError
+from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 
 from distcron_app.database.exact_json import same_value
@@ -22,10 +24,12 @@ from distcron_app.jobs.arguments import DuplicateKey, json_error, json_problem, 
 from distcron_app.jobs.secrets.masking import mask_problem
 from distcron_app.jobs.secrets.restoring import ExposedSecret
 from distcron_app.models import Schedule
+from distcron_app.models.schedule_validation import validate
 from distcron_app.models.zones import zone_or_default
 from distcron_app.operations.permissions import job_permission
 from distcron_app.runtime.lazy import deferred
 from distcron_app.runtime.private_apis import has_private
+from distcron_app.text.formatting import labelled_error
 from distcron_app.text.language import gettext_lazy
 
 if TYPE_CHECKING:
@@ -61,9 +65,21 @@ class PartialModelForm(_ModelForm):
         super()._update_errors(errors)  # type: ignore[misc]
 
     def _filter_model_errors(self, by_field: dict[str, list[ValidationError]]) -> None:
-        """Remove the model's errors for fields that this form cannot show, in place."""
-        for name in by_field.keys() - {*self.fields, NON_FIELD_ERRORS}:
-            del by_field[name]
+        """Remove the model's errors for fields that this form cannot show, in place.
+
+        An error that this edit has caused is shown for the whole form instead. One that the stored
+        schedule has too is dropped, so that an invalid schedule can still be changed.
+        """
+        absent = sorted(by_field.keys() - {*self.fields, NON_FIELD_ERRORS})
+        errors = {name: by_field.pop(name) for name in absent}
+        stored = errors and not self.errors and self.instance.stored_row()
+        if not stored:
+            return
+        known = validate(copy.copy(stored))
+        for name in (name for name in absent if name not in known):
+            label = capfirst(Schedule._meta.get_field(name).verbose_name)  # type: ignore[union-attr]
+            text = labelled_error(label, " ".join(ValidationError(errors[name]).messages))
+            by_field.setdefault(NON_FIELD_ERRORS, []).append(ValidationError(text))
 
 
 class ScheduleRowForm(PartialModelForm):

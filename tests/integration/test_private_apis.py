@@ -516,7 +516,7 @@ def without_update_errors(monkeypatch):
     form.cleaned_data = {}
     monkeypatch.delattr(forms.BaseModelForm, "_update_errors")
     form.add_error(None, ValidationError({"cron": "Not on this form.", "notes": "Too long."}))
-    assert list(form.errors) == ["notes"]
+    assert list(form.errors) == ["notes", "__all__"]
 
 
 @listed(FALLBACKS, "RedisCache._cache")

@@ -14,7 +14,7 @@ from django.contrib import messages
 from django.contrib.admin.helpers import AdminErrorList
 from django.contrib.admin.utils import unquote
 from django.db import IntegrityError
-from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
+from django.http import HttpRequest, HttpResponse, HttpResponseRedirect, QueryDict
 from django.template.loader import render_to_string
 from django.template.response import TemplateResponse
 from django.utils.html import format_html_join
@@ -36,6 +36,7 @@ else:
     actors = deferred("distcron_app.operations.actor")
 
 _KEY_INPUT = "idempotency_key"
+_SHOWN_INPUT = "shown"
 _ATTRIBUTES = r"""(?:[^<>"']|"[^"]*"|'[^']*')*?"""
 # A project's template may give the form any id, and a theme may have ">" in an attribute.
 # Scripts match without the group, so that a form in their text is left alone.
@@ -48,7 +49,8 @@ _POST_FORM = re.compile(
 class EditingMixin(AnyAdmin):
     """Refuses to save over another editor's change, or to save one submission twice.
 
-    This covers the form, its inlines and ``list_editable``, also if a subclass replaces them.
+    This covers the form, its inlines and ``list_editable``, also if a subclass replaces them. A
+    deletion asks again if it would remove other objects than its page listed.
     """
 
     def get_form(
@@ -134,6 +136,28 @@ class EditingMixin(AnyAdmin):
         _add_inputs(response, {_KEY_INPUT: key} | _versions(parts))
         return response
 
+    def get_deleted_objects(self, objs: Any, request: HttpRequest) -> Any:
+        found = super().get_deleted_objects(objs, request)
+        version = vars(request)["distcron_deleted"] = conflicts.digest(found[0])
+        if request.POST.get(_SHOWN_INPUT, version) != version:
+            text = _(
+                "This page was out of date, so nothing was changed. Review it, and confirm again."
+            )
+            self.message_user(request, text, messages.WARNING)
+            # Without the user's confirmation, Django shows the page instead of deleting.
+            request.POST = QueryDict()
+        return found
+
+    def render_delete_form(self, request: HttpRequest, context: Any) -> HttpResponse:
+        response = super().render_delete_form(request, context)
+        _add_deleted(request, response)
+        return response
+
+    def response_action(self, request: HttpRequest, *args: Any, **options: Any) -> Any:
+        response = super().response_action(request, *args, **options)
+        _add_deleted(request, response)
+        return response
+
     def response_repeated(self, request: HttpRequest, entry: AuditEntry) -> HttpResponse:
         """Return the response to a submission that was already saved, with this audit entry."""
         messages.info(request, _("“%s” was already saved.") % entry.object_label)
@@ -159,6 +183,12 @@ def save_key(request: HttpRequest) -> str | None:
 def _versions(parts: Iterable[conflicts.Versioned]) -> dict[str, str]:
     name = conflicts.VERSION_INPUT
     return {part.add_prefix(name): part.seen_version for part in parts if part.row_forms}
+
+
+def _add_deleted(request: HttpRequest, response: Any) -> None:
+    """Let a page that lists the objects to delete post back their version."""
+    if version := vars(request).get("distcron_deleted"):
+        _add_inputs(response, {_SHOWN_INPUT: version})
 
 
 def _add_inputs(response: HttpResponse, values: dict[str, str]) -> None:

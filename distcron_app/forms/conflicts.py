@@ -38,9 +38,7 @@ class Versioned:
     @property
     def version(self) -> str:
         """Return a digest of the stored values that the user can edit."""
-        rows = [form.stored and form.stored_values for form in self.row_forms]
-        text = json.dumps(rows, default=str, sort_keys=True)
-        return salted_hmac("distcron.form", text, algorithm="sha256").hexdigest()[:20]
+        return digest([form.stored and form.stored_values for form in self.row_forms])
 
     @property
     def seen_version(self) -> str:
@@ -109,6 +107,12 @@ class VersionedFormSet(Versioned):
 def versioned(base: type[Any], mixin: type[Versioned]) -> type[Any]:
     """Return ``base``, or a subclass with ``mixin`` if a project's class lacks it."""
     return base if issubclass(base, mixin) else type(base.__name__, (mixin, base), {})
+
+
+def digest(values: Any) -> str:
+    """Return a version of the values that does not reveal them."""
+    text = json.dumps(values, default=str, sort_keys=True)
+    return salted_hmac("distcron.form", text, algorithm="sha256").hexdigest()[:20]
 
 
 def describe_difference(label: str, saved: str, entered: str) -> str:

@@ -3,10 +3,13 @@
 from datetime import date
 
 import pytest
+from django.contrib.admin import site
+from django.contrib.auth.models import User
 from django.urls import reverse
 from playwright.sync_api import Page, expect
 
 from distcron_app.models import ApiToken, Calendar, ChainLink, Schedule
+from distcron_app.operations.tokens import create_token, revoke_token
 from tests.browser.conftest import inspect
 from tests.factories import make_schedule
 
@@ -22,6 +25,23 @@ def open_form(context, row) -> Page:
 def save(page: Page) -> None:
     with page.expect_navigation():
         page.click(".submit-row [name=_save]")
+
+
+def open_deletion(page: Page, row, is_selection: bool) -> None:
+    prefix = f"admin:distcron_{row._meta.model_name}"
+    if not is_selection:
+        page.goto(reverse(f"{prefix}_delete", args=[row.pk]))
+        return
+    page.goto(reverse(f"{prefix}_changelist"))
+    page.check("#action-toggle")
+    page.select_option("[name=action]", "delete_selected")
+    with page.expect_navigation():
+        page.click("[name=index]")
+
+
+def confirm_deletion(page: Page) -> None:
+    with page.expect_navigation():
+        page.click("#content [type=submit]")
 
 
 @pytest.mark.parametrize("has_script", [True, False])
@@ -109,6 +129,52 @@ def test_reloading_a_new_token_creates_no_other(sign_in):
     page.reload()
     expect(page.locator(".messagelist")).to_contain_text("shown only once")
     assert ApiToken.objects.count() == 1
+
+
+def test_a_second_tab_cannot_save_the_list_over_the_first(sign_in, monkeypatch):
+    model_admin = site.get_model_admin(Schedule)
+    monkeypatch.setattr(model_admin, "list_display", (*model_admin.list_display, "owner"))
+    monkeypatch.setattr(model_admin, "list_editable", ("owner",))
+    make_schedule()
+    context = sign_in()
+    page, other = context.new_page(), context.new_page()
+    for tab in (page, other):
+        tab.goto(reverse("admin:distcron_schedule_changelist"))
+    for tab, owner in ((other, "Theirs"), (page, "Mine")):
+        tab.fill("[name=form-0-owner]", owner)
+        with tab.expect_navigation():
+            tab.click("[name=_save]")
+    expect(page.locator(".messagelist")).to_contain_text("saved as “Theirs”, you entered “Mine”")
+    expect(page.locator("[name=form-0-owner]")).to_have_value("Theirs")
+    page.go_back()
+    expect(page.locator("[name=form-0-owner]")).to_have_value("Theirs")
+    assert Schedule.objects.get().owner == "Theirs"
+
+
+@pytest.mark.parametrize("is_selection", [False, True])
+def test_deleting_a_calendar_asks_again_after_a_day_was_added(sign_in, is_selection):
+    calendar, page = Calendar.objects.create(name="Holidays"), sign_in().new_page()
+    open_deletion(page, calendar, is_selection)
+    calendar.entries.create(first=date(2047, 1, 1), last=date(2047, 1, 1))
+    confirm_deletion(page)
+    expect(page.locator(".messagelist")).to_contain_text("nothing was changed")
+    expect(page.locator("#content")).to_contain_text("2047-01-01")
+    assert Calendar.objects.exists()
+    confirm_deletion(page)
+    assert not Calendar.objects.exists()
+
+
+@pytest.mark.parametrize("is_selection", [False, True])
+def test_deleting_a_token_spares_its_replacement(sign_in, is_selection):
+    page = sign_in().new_page()
+    owner, by = User.objects.get(), {"actor": "siti", "via": "cli"}
+    shown, _secret = create_token(owner, "Deploys", **by)
+    open_deletion(page, shown, is_selection)
+    revoke_token(shown, **by)
+    replacement, _secret = create_token(owner, "Deploys", **by)
+    confirm_deletion(page)
+    page.reload()
+    assert ApiToken.objects.get() == replacement
 
 
 def test_preview_is_withdrawn_while_the_network_is_down(sign_in, problems):

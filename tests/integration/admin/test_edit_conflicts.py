@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import html
 from datetime import date
 from typing import Any
 
@@ -17,6 +18,7 @@ from distcron_app.admin.editing import _add_inputs
 from distcron_app.models import ApiToken, AuditEntry, Calendar, ChainLink, Schedule
 from tests.factories import make_schedule
 from tests.integration.admin.form_data import inputs
+from tests.integration.views.stale_pages import form_of
 
 pytestmark = pytest.mark.django_db
 
@@ -118,6 +120,45 @@ def test_list_editable_saves_and_detects_a_change(admin, calendar, monkeypatch, 
     assert "nothing was saved" in page.text
     assert getattr(model.objects.get(), name) == "6"
     assert AuditEntry.objects.get().after == {name: "6"}
+
+
+@pytest.mark.parametrize(
+    ("name", "typed", "stored", "error"),
+    [
+        ("kind", "interval", {}, "nterval"),
+        ("concurrency_key", "x", {"cron": "invalid"}, None),
+    ],
+)
+def test_list_editable_cannot_make_a_schedule_invalid(
+    admin, monkeypatch, name, typed, stored, error
+):
+    Schedule.objects.filter(pk=make_schedule().pk).update(**stored)
+    model_admin = site.get_model_admin(Schedule)
+    monkeypatch.setattr(model_admin, "list_display", (*model_admin.list_display, name))
+    monkeypatch.setattr(model_admin, "list_editable", (name,))
+    address = reverse("admin:distcron_schedule_changelist")
+    form = inputs(admin.get(address).text, "changelist-form") | {"_save": ""}
+    page = admin.post(address, form | {f"form-0-{name}": typed})
+    assert (getattr(Schedule.objects.get(), name) == typed) == (error is None)
+    if error:
+        (message,) = page.context["cl"].formset.forms[0].non_field_errors()
+        assert error in message and message in html.unescape(page.text)
+
+
+@pytest.mark.parametrize("is_selection", [False, True])
+def test_a_deletion_asks_again_if_it_would_remove_more(admin, calendar, is_selection):
+    if is_selection:
+        address = reverse("admin:distcron_calendar_changelist")
+        page = admin.post(address, {"action": "delete_selected", "_selected_action": calendar.pk})
+    else:
+        page = admin.get(address := reverse("admin:distcron_calendar_delete", args=[calendar.pk]))
+    calendar.entries.create(first=date(2047, 5, 1), last=date(2047, 5, 1))
+
+    again = admin.post(address, form_of(page))
+    assert "nothing was changed" in again.text and "2047-05-01" in again.text
+    assert calendar.entries.count() == 2
+    assert admin.post(address, form_of(again)).status_code == 302
+    assert not Calendar.objects.exists()
 
 
 @pytest.mark.parametrize("model", [ApiToken, Calendar])

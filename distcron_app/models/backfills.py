@@ -190,6 +190,9 @@ class Backfill(PrimaryModel):
         """Return the state to show and its label, which is "failed" if it ended with a failure."""
         if self.state == self.State.DONE and progress.failed:
             return "failed", str(_("failed"))
+        if self.state == self.State.DONE and progress.pruned:
+            # The pruned runs may have failed, so it must not look like a success.
+            return "exhausted", self.get_state_display()
         return self.state, self.get_state_display()
 
     @property

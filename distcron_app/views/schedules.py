@@ -201,8 +201,8 @@ class SchedulePage(Page):
         states = _RUN_TABS.get(shown, [])
         runs = recent_runs(schedule.pk, states)
         page = run_page(runs if can_view_runs else Run.objects.none())
-        verdicts = cached_verdicts(self.membership)
-        hindrance = _hindrance(schedule, verdicts, self.membership.now)
+        verdicts, now = cached_verdicts(self.membership), self.membership.now
+        hindrance = _hindrance(schedule, verdicts, now)
         stall = verdicts.stalls[schedule.pk] if hindrance == "blocked" else None
         last = read_last_outcomes(schedule.pk)
         problems = problems_of(schedule)
@@ -212,7 +212,7 @@ class SchedulePage(Page):
         is_blocked = is_active and any(problem.is_fatal for problem in problems)
         context = {
             "schedule": schedule,
-            "health": "blocked" if is_blocked else hindrance or health_of(schedule, last),
+            "health": "blocked" if is_blocked else hindrance or health_of(schedule, last, now),
             "last": last,
             "queued": count_queued(schedule.pk, _MAX_COUNT + 1) if can_view_runs else 0,
             "most": _MAX_COUNT,
@@ -224,7 +224,7 @@ class SchedulePage(Page):
             "overridden": _overridden(schedule),
             "pause_policy": describe_pause_policy(schedule),
             "upcoming": _upcoming(schedule),
-            "warnings": _warnings(schedule, self.membership.now, page.rows),
+            "warnings": _warnings(schedule, now, page.rows),
             "page": _first_rows(page),
             "run_tab": shown if states else "",
             "run_tab_states": " ".join(states),
@@ -232,7 +232,7 @@ class SchedulePage(Page):
         if self.is_poll:
             return context
         context |= navigation_context(self.request.user, schedule.workload.name)
-        since = self.membership.now - timedelta(days=_DAYS)
+        since = now - timedelta(days=_DAYS)
         deployments = deployments_since(self.membership, since)
         context |= self._sidebar_context(schedule, deployments, chains)
         return context | (self._chart_context(schedule, deployments) if can_view_runs else {})

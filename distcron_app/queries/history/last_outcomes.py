@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import dataclasses
+from datetime import datetime
 from typing import Any
 
-from django.db.models import Exists
+from django.db.models import Exists, OuterRef
 
 from distcron_app.models import Run, Schedule
+from distcron_app.models.failing import open_failures
 from distcron_app.queries.chains.dropped_children import find_dropped
-from distcron_app.queries.history.statistics import recent_failures
+from distcron_app.queries.history.statistics import RECENT_PERIOD
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,29 +37,33 @@ def read_last_outcomes(schedule_id: int) -> LastOutcomes:
     """Return the schedule's last outcomes in one query."""
     own = Run.objects.filter(schedule=schedule_id)
     # One subquery per state, so that each is a single index lookup.
-    broken = (own.filter(state=state).not_awaited() for state in Run.BROKEN_STATES)
-    latest: Any = [each.last_finished("pk") for each in (own.filter(state="succeeded"), *broken)]
+    states = ("succeeded", *Run.BROKEN_STATES)
+    latest: Any = [own.filter(state=state).last_finished("pk") for state in states]
     runs: list[Any] = list(
         Run.objects.filter(pk__in=latest)
-        .only("state", "reason", "error", "trigger", "started_at", "finished_at")
+        .only("state", "reason", "error", "trigger", "triggered_by", "started_at", "finished_at")
         .annotate(is_failing=Exists(Schedule.objects.filter(pk=schedule_id).failing()))
+        .annotate(is_unresolved=Exists(open_failures(Run.objects.filter(pk=OuterRef("pk")))))
         .order_by("-finished_at", "-pk")
     )
+    # Elsewhere, an awaited call fails only its schedule. Its task's page lists the call itself.
+    is_awaited_failure = bool(runs and runs[0].is_awaited and runs[0].is_unresolved)
     return LastOutcomes(
         failure=next((run for run in runs if run.state in Run.BROKEN_STATES), None),
         success=next((run for run in runs if run.state == Run.State.SUCCEEDED), None),
-        is_failing=any(run.is_failing for run in runs),
+        is_failing=is_awaited_failure or any(run.is_failing for run in runs),
     )
 
 
-def health_of(schedule: Schedule, last: LastOutcomes) -> str:
+def health_of(schedule: Schedule, last: LastOutcomes, now: datetime) -> str:
     """Return "failed", "dropped", "healthy" or "waiting" for a schedule that runs on time.
 
     "dropped" means that a chained run was recently skipped because the schedule was busy, and no
     other run has made up for it. A schedule is "waiting" until a run has succeeded or failed.
     """
-    # No success makes up for another call, so a task's failure counts for as long as it is listed.
-    if last.is_failing or (schedule.workload.has_calls and recent_failures([schedule.pk])):
+    # No success makes up for another call, so a task's failure counts for as long as it is recent.
+    failed_at = schedule.workload.has_calls and last.failure and last.failure.finished_at
+    if last.is_failing or (failed_at and failed_at >= now - RECENT_PERIOD):
         return "failed"
     if schedule.distcron_parents and find_dropped([schedule.pk]):
         return "dropped"

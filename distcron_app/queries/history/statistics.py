@@ -85,7 +85,7 @@ def with_stored_failures(periods: Sequence[Totals]) -> list[Totals]:
     by_number = dict(counted)
     stored = [by_number.get(int(each.start.timestamp()) // seconds, 0) for each in periods]
     missing = [each.failed + each.lost - count for each, count in zip(periods, stored, strict=True)]
-    pruned = Counter(_pruned_failures(periods[0].day) if max(missing) > 0 else {})
+    pruned = Counter(pruned_failures(periods[0].day) if max(missing) > 0 else {})
     corrected = []
     for each, count, more in zip(periods, stored, missing, strict=True):
         # Pruning takes the oldest first, so the earlier periods of a day use up its number.
@@ -95,7 +95,8 @@ def with_stored_failures(periods: Sequence[Totals]) -> list[Totals]:
     return corrected
 
 
-def _pruned_failures(first: date) -> dict[date, int]:
+def pruned_failures(first: date) -> dict[date, int]:
+    """Return how many failed and lost runs of schedules were pruned, by UTC day from ``first``."""
     days = RunDay.objects.filter(HAS_FAILURES, day__gte=first).order_by()
     days = days.exclude(schedule__in=Schedule.objects.of(TASKS).values("pk"))
     return dict(days.values_list("day").annotate(count=Sum("failed") + Sum("lost")))

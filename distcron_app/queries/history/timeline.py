@@ -1,12 +1,13 @@
 """The timeline's data: runs in a time range, with one row per node or schedule.
 
-Up to ``MAX_BARS`` runs are drawn as bars. Beyond that, rows have counts per period, which for nodes
-come from the totals without reading any runs.
+Up to ``MAX_BARS`` runs are drawn as bars. Beyond that, rows have counts per period. For nodes, they
+come from the totals, and only the failures are read from the runs.
 """
 
 from __future__ import annotations
 
 import dataclasses
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -19,6 +20,7 @@ from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import Microseconds, PeriodNumber
 from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.models import Attempt, Node, Run, RunQuerySet, RunTotal, Schedule
+from distcron_app.queries.history.statistics import pruned_failures
 from distcron_app.timetable.kinds import MICROSECOND
 
 MAX_BARS = 2_000
@@ -249,17 +251,26 @@ def _counted_nodes(time_range: TimeRange) -> Timeline:
     unit = RunTotal.Period.HOUR if is_long else RunTotal.Period.MINUTE
     shortest = timedelta(hours=1) if is_long else timedelta(minutes=1)
     seconds = max(shortest, length / _PERIODS) // timedelta(seconds=1)
-    ended = RunTotal.objects.filter(
-        period=unit, start__gt=time_range.start - shortest, start__lt=time_range.end
-    )
+    first = time_range.start - (time_range.start - EPOCH) % shortest
+    totals = RunTotal.objects.filter(period=unit, start__gte=first, start__lt=time_range.end)
     columns = ("node_id", "start", "succeeded", "cancelled", "failed", "lost")
-    counted = list(ended.order_by().values_list(*columns))
-    names = _nodes({row[0] for row in counted})
+    good, bad = Counter[tuple[UUID, int]](), Counter[tuple[UUID, int]]()
+    # Nodes cannot count a manual retry or a lock release, so their totals stand in for the stored
+    # failures only on days for which some have been pruned.
+    pruned = pruned_failures(first.astimezone(UTC).date())
+    for node_id, start, succeeded, cancelled, failed, lost in totals.values_list(*columns):
+        key = node_id, int(start.timestamp()) // seconds
+        good[key] += succeeded + cancelled
+        bad[key] += failed + lost if start.astimezone(UTC).date() in pruned else 0
+    failures = Run.objects.broken_since(first).of(SCHEDULES).filter(finished_at__lt=time_range.end)
+    stored = failures.values_list("node_id", PeriodNumber("finished_at", seconds=seconds))
+    for node_id, number, count in stored.exclude(node=None).annotate(Count("pk")):
+        bad[node_id, number] = max(bad[node_id, number], count)
+    names = _nodes({node_id for node_id, _number in bad})
     by_name: dict[str, _Counts] = {name: {} for name in names.values()}
-    for node_id, start, succeeded, cancelled, failed, lost in counted:
+    for (node_id, number), count in bad.items():
         counts = by_name.setdefault(names.get(node_id, str(node_id)), {})
-        number = int(start.timestamp()) // seconds
-        _add(counts, number, succeeded + cancelled, failed + lost)
+        _add(counts, number, good[node_id, number], count)
     rows = [
         Row(key=name, name=name, periods=_periods(counts, seconds))
         for name, counts in sorted(by_name.items())

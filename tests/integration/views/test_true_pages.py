@@ -15,7 +15,7 @@ from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.lifecycle import Finished
 from distcron_app.lifecycle.history.totals import Totals
 from distcron_app.lifecycle.sent_tasks import finish_sent
-from distcron_app.models import AuditEntry, Backfill, Run, RunDay, Schedule, ended_attempt
+from distcron_app.models import AuditEntry, Backfill, Run, RunDay, RunTotal, Schedule, ended_attempt
 from distcron_app.operations import edits, maintenance, pauses, runs
 from distcron_app.parsing.instants import read_until
 from distcron_app.queries.history import timeline
@@ -60,6 +60,30 @@ def test_a_scheduled_task_is_one_failure_with_its_output(admin_client, scheduled
     assert list(admin_client.get(html.unescape(link)).context["page"].rows) == [call]
     page = admin_client.get(sender.get_absolute_url()).text
     assert "about to fail" in page and call.get_absolute_url() in page
+
+
+@pytest.mark.parametrize(
+    ("hours", "later", "health"),
+    [
+        (0, None, "failed"),
+        (48, None, "failed"),
+        (48, "stored", "healthy"),
+        (48, "pruned", "healthy"),
+    ],
+)
+def test_a_scheduled_task_shows_its_failed_calls(
+    admin_client, scheduled_failure, hours, later, health
+):
+    _sender, call = scheduled_failure
+    Run.objects.update(finished_at=in_hours(-hours))
+    if later == "stored":
+        ended(tasks.fail, "succeeded")
+    elif later == "pruned":
+        RunDay.objects.create(schedule=call.schedule, day=in_hours(0).date(), succeeded=1)
+
+    page = admin_client.get(call.schedule.get_absolute_url())
+    assert (page.context["health"], page.context["last"].failure) == (health, call)
+    assert "The schedule “nightly” enqueued the last failed call." in page.text
 
 
 @pytest.mark.parametrize("query", ["?state=failed", "?state=failed&tasks=all", "?queue=default"])
@@ -134,6 +158,37 @@ def test_a_finished_backfill_shows_whether_it_has_failed(admin_client, state, sh
     listed = admin_client.get(url("backfills", backfill.schedule_id)).text
     assert ("1 failed" in listed) == (state == "failed")
     assert shown in ctl("backfills", "--all").out
+
+
+def test_a_backfill_with_pruned_runs_does_not_look_successful(admin_client):
+    backfill = start_backfill(make_daily())
+    Run.objects.update(state="succeeded", finished_at=database_now())
+    Run.objects.first().delete()
+    Backfill.objects.update(state="done")
+    assert admin_client.get(backfill.get_absolute_url()).context["verdict"] == ("exhausted", "done")
+    assert "■ done" in ctl("backfills", "--all").out
+
+
+@pytest.mark.parametrize(
+    ("counted", "stored", "pruned", "shown"),
+    [(1, 0, 0, 0), (0, 1, 0, 1), (1, 1, 0, 1), (3, 1, 2, 3)],
+    ids=["retried", "lost-by-release", "failed", "pruned"],
+)
+def test_a_counted_timeline_has_the_failures_of_the_run_table(
+    monkeypatch, counted, stored, pruned, shown
+):
+    monkeypatch.setattr(timeline, "MAX_BARS", 0)
+    schedule, node, at = make_schedule(), make_node("web-1"), datetime(2026, 6, 1, 5, tzinfo=UTC)
+    for state in ("succeeded", *["lost"] * stored):
+        make_run(schedule, state, node=node, due_at=at, started_at=at, finished_at=at)
+    RunTotal.objects.create(node=node, period="minute", start=at, succeeded=1, failed=counted)
+    RunDay.objects.create(schedule=schedule, day=at.date(), failed=pruned)
+
+    hour = timeline.TimeRange(
+        start=at - timedelta(minutes=30), end=at + timedelta(minutes=30), now=at
+    )
+    (row,) = timeline.node_timeline(hour).rows
+    assert [(each.count, each.bad) for each in row.periods] == [(1 + shown, shown)]
 
 
 @pytest.mark.parametrize(

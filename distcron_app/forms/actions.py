@@ -283,6 +283,10 @@ class BackfillForm(ActionForm):
         else:
             del fields["arguments"]
 
+    def hidden_fields(self) -> list[forms.BoundField]:
+        """Leave out ``expected``, so that only the preview's button can confirm a backfill."""
+        return [field for field in super().hidden_fields() if field.name != "expected"]
+
     def options(self, via: audit.Via) -> dict[str, Any]:
         options = super().options(via)
         values = {name: options.pop(name, None) for name in self._REQUEST_FIELDS}
@@ -320,18 +324,6 @@ class JitterForm(ActionForm):
     )
 
     field_order = ("seconds",)
-
-
-class RevertForm(ActionForm):
-    """The confirmation of reverting a change to a schedule.
-
-    ``seen_version`` is the version of the schedule that the confirmation page showed.
-    """
-
-    seen_version = forms.IntegerField(widget=forms.HiddenInput)
-
-    def prepare_fields(self, fields: dict[str, Any]) -> None:
-        fields["seen_version"].initial = self.schedules[0].version
 
 
 class MaintenanceForm(_UntilForm):
@@ -423,7 +415,6 @@ _FORMS: dict[actions.Action[..., Any], type[ActionForm]] = {
     actions.CANCEL_BACKFILL: CancelBackfillForm,
     actions.MOVE_TO_ZONE: TimeZoneForm,
     actions.ADD_JITTER: JitterForm,
-    actions.REVERT: RevertForm,
     actions.BEGIN_MAINTENANCE: MaintenanceForm,
     actions.PAUSE_NODE: PauseNodeForm,
     actions.SILENCE: SilenceForm,

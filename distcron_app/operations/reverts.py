@@ -61,22 +61,22 @@ def plan_revert(schedule: Schedule, entry: AuditEntry) -> tuple[dict[str, Any], 
     return audit.changes(current, audit.snapshot(schedule))
 
 
-def revert_change(
-    schedule: Schedule, entry: AuditEntry, *, seen_version: int, **by: Unpack[Request]
-) -> Schedule:
+def revert_change(schedule: Schedule, entry: AuditEntry, **by: Unpack[Request]) -> Schedule:
     """Revert the change and return the saved schedule.
 
-    Raise StaleVersion if the schedule was saved after ``seen_version``, and CannotRevert as
+    Raise StaleVersion if the schedule was saved after it was read, and CannotRevert as
     ``plan_revert()`` does.
     """
     author = identify(**by)
     key = author.key("revert", schedule.pk)
 
     def edit() -> Schedule:
-        if schedule.version != seen_version:
-            raise StaleVersion(schedule.key, seen_version)
         before = audit.snapshot(schedule)
-        plan_revert(schedule, entry)
+        _current, reverted = plan_revert(schedule, entry)
+        if not reverted:
+            raise CannotRevert(
+                _("The schedule already has the earlier values, so there is nothing to revert.")
+            )
         # The write is trusted, because the action checks the permissions.
         write = prepare_write(schedule, before, author, trusted=True, idempotency_key=key)
         save_with_audit([write])

@@ -6,16 +6,22 @@ from distcron_app.models import Backfill, Run
 from tests.factories import make_run, make_schedule
 from tests.integration.lock_rows import redis_locks
 from tests.integration.views.backfills import make_daily, start_backfill
-from tests.integration.views.stale_pages import CASES, url
+from tests.integration.views.stale_pages import CASES, PREVIEW_CASES, url
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
 def confirm(page, **fields):
     for name, value in ({"reason": "Test"} | fields).items():
-        page.locator(f"input[name={name}]").fill(value)
+        field = page.locator(f"input[name={name}]")
+        field.check() if value == "on" else field.fill(value)
     with page.expect_navigation():
         page.locator("input[name=reason]").press("Enter")
+
+
+def confirm_preview(page):
+    with page.expect_navigation():
+        page.locator("button[name=expected], button[name=agreed]").click()
 
 
 @pytest.mark.parametrize("prepare", CASES)
@@ -51,6 +57,24 @@ def test_back_shows_the_current_subject_and_confirms_only_that(sign_in, prepare)
         confirm(page, **case.fields)
         assert page.locator("#outdated").count() == 0
         assert case.count() == 1
+
+
+@pytest.mark.parametrize("prepare", PREVIEW_CASES)
+def test_a_stale_preview_asks_again_and_a_reload_repeats_nothing(sign_in, problems, prepare):
+    case, page = prepare(""), sign_in().new_page()
+    page.goto(case.url)
+    confirm(page, **case.fields)
+    case.change()
+
+    confirm_preview(page)
+    assert "nothing was changed" in page.locator("#outdated").inner_text()
+    assert case.count() == 0
+
+    confirm(page)
+    confirm_preview(page)
+    page.reload()
+    assert case.count() == 1
+    problems[:] = [each for each in problems if "409" not in each]
 
 
 def test_a_stale_bulk_cancellation_spares_what_has_started_or_arrived(sign_in):

@@ -429,7 +429,7 @@ class TestSetting:
         file = tmp_path / "schedules.yaml"
         file.write_text(ctl("export").out)
         stored = schedules.get("close")
-        revert_change(stored, change, seen_version=stored.version, **BY)
+        revert_change(stored, change, **BY)
         assert schedules.get("close").environments == ""
         assert ctl("import", str(file), "--yes").code == 0
         assert schedules.get("close").environments == "qa"

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import functools
 import hashlib
+import uuid
 from collections.abc import Iterable, Sequence
 from typing import Any, ClassVar, Generic, TypeVar
 
@@ -58,7 +59,7 @@ class Confirmation(View, Generic[Target]):
         if not form.is_valid():
             return self.render_form(form, status=400)
         if "change" in request.POST:  # The user went back from a preview.
-            return self.render_form(form)
+            return self.render_form(self.get_form(_with_new_key(request.POST)))
         try:
             return self.perform(form, form.options(self.via))
         except (actions.MissingPermission, InvalidInput, DistcronError) as error:
@@ -89,15 +90,14 @@ class Confirmation(View, Generic[Target]):
 
     def ask_again(self, form: ActionForm) -> HttpResponse:
         """Show the page with the current state, which the next submission confirms."""
-        posted = self.request.POST
-        if "arguments" in form.fields and posted.get("shown_arguments") != _arguments_digest(form):
+        data = _with_new_key(self.request.POST)
+        if "arguments" in form.fields and data.get("shown_arguments") != _arguments_digest(form):
             # The posted arguments began as the schedule's old ones, and would hide the change.
             kept = tuple(name for name in form.fields if name != "arguments")
-            data = QueryDict(mutable=True)
-            data.update({name: posted[name] for name in posted if name.startswith(kept)})
+            for name in [name for name in data if not name.startswith(kept)]:
+                del data[name]
             data["arguments"] = form.fields["arguments"].initial
-            form = self.get_form(data)
-        return self.render_form(form, status=409, is_outdated=True)
+        return self.render_form(self.get_form(data), status=409, is_outdated=True)
 
     def carried_fields(self) -> dict[str, str]:
         """Return the hidden fields that carry what the page shows to its POST."""
@@ -229,6 +229,17 @@ def states_of(rows: Iterable[Model]) -> Subjects:
         )
         for row in rows
     }
+
+
+def _with_new_key(posted: QueryDict) -> QueryDict:
+    """Return the posted values for a new confirmation.
+
+    Before the user pressed Back, the old idempotency key may have been used. The next submission
+    would then get that result instead of being performed.
+    """
+    data = posted.copy()
+    data["idempotency_key"] = uuid.uuid4().hex
+    return data
 
 
 def _arguments_digest(form: ActionForm) -> str:

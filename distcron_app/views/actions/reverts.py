@@ -8,10 +8,9 @@ from typing import Any
 
 from django.contrib import messages
 from django.http import Http404, HttpResponse
-from django.shortcuts import redirect
 from django.utils.translation import gettext as _
 
-from distcron_app.errors import CannotRevert, StaleVersion
+from distcron_app.errors import CannotRevert
 from distcron_app.forms.actions import ActionForm
 from distcron_app.lifecycle import audit
 from distcron_app.models import AuditEntry
@@ -22,6 +21,7 @@ from distcron_app.queries.scheduling.changes import describe_changes
 from distcron_app.queries.scheduling.duplicates import find_duplicates
 from distcron_app.queries.scheduling.schedules import no_run_warning
 from distcron_app.views.actions.base import SingleScheduleActionView
+from distcron_app.views.actions.flow import Subjects
 from distcron_app.views.page import add_message
 
 
@@ -45,24 +45,25 @@ class RevertChange(SingleScheduleActionView):
         missing = self.action.missing_permission(user, [])
         return missing or self.action.missing_permission(user, self.target, entry=self.entry)
 
-    def confirmation_context(self) -> dict[str, Any]:
-        context = super().confirmation_context() | {"entry": self.entry}
+    @functools.cached_property
+    def preview(self) -> dict[str, Any]:
+        """Return the differences that a revert would make, or the reason why it is impossible."""
         try:
             current, reverted = plan_revert(copy.copy(self.target), self.entry)
         except CannotRevert as error:
-            return context | {"problem": str(error), "is_possible": False}
+            return {"problem": str(error), "is_possible": False}
         changes = describe_changes(current, reverted, audit.snapshot(self.target))
         rows = changes.differences(zone_or_default(self.target.timezone))
-        return context | {"rows": rows, "is_possible": bool(rows)}
+        return {"rows": rows, "is_possible": bool(rows)}
+
+    def subjects(self) -> Subjects:
+        return super().subjects() if self.preview["is_possible"] else {}
+
+    def confirmation_context(self) -> dict[str, Any]:
+        return super().confirmation_context() | {"entry": self.entry} | self.preview
 
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
-        try:
-            saved = actions.REVERT.perform(self.target, self.entry, **options)
-        except StaleVersion as error:
-            # The schedule was edited after the confirmation page was shown. Load that page again,
-            # so that it shows what a revert would change now.
-            add_message(self.request, str(error), level=messages.WARNING)
-            return redirect(self.request.path)
+        saved = actions.REVERT.perform(self.target, self.entry, **options)
         if warning := no_run_warning(saved):
             add_message(self.request, warning, level=messages.WARNING)
         if self.request.user.has_perm("distcron.view_schedule"):

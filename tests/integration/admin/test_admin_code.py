@@ -150,7 +150,7 @@ def test_a_checkbox_reverts_an_override(code: Code, admin: Client) -> None:
 def test_a_change_made_here_is_reverted_as_any_other(code: Code, admin: Client) -> None:
     admin.post(url(row()), code_form_data(notes="Ask Budi."))
     entry = AuditEntry.objects.latest("id")
-    sent = {"idempotency_key": "a-key-of-it", "seen_version": row().version, "reason": ""}
+    sent = {"idempotency_key": "a-key-of-it", "reason": ""}
     answer = admin.post(reverse("distcron:revert", args=[row().pk, entry.pk]), sent)
     assert answer.status_code == 302
     assert (row().notes, row().overridden) == ("Ask <b>Ratna</b>.", None)

@@ -107,7 +107,7 @@ def revert_key(session):
     row, keys = schedules.get("parent"), {"before": {"key": "awaited"}, "after": {"key": "parent"}}
     Actor("test", None, "admin", "").record("change", row, **keys)
     author = {"actor": "test", "user": session.user, "via": "dashboard"}
-    actions.REVERT.perform(row, AuditEntry.objects.latest("pk"), seen_version=row.version, **author)
+    actions.REVERT.perform(row, AuditEntry.objects.latest("pk"), **author)
 
 
 def graph():

@@ -214,7 +214,7 @@ def test_the_interfaces_read_and_write_it(admin_client, tmp_path):
         assert exported() == expected
 
     schedule, entry = Schedule.objects.get(), AuditEntry.objects.latest("pk")
-    revert_change(schedule, entry, seen_version=schedule.version, actor="a", via="cli")
+    revert_change(schedule, entry, actor="a", via="cli")
     assert exported() == 4
     Schedule.objects.all().delete()
     ctl("import", str(document), "--yes")

@@ -13,7 +13,6 @@ from django.urls import reverse
 
 from distcron_app import cron, job, schedules
 from distcron_app.errors import ScheduleBusy
-from distcron_app.models import Schedule
 from distcron_app.operations.tokens import create_token
 from tests.integration.admin import form_data, schedule_pages
 from tests.integration.schedulerctl import ctl
@@ -148,8 +147,7 @@ class Person:
 
     def revert(self, schedule, entry):
         url = reverse("distcron:revert", args=[schedule.pk, entry.pk])
-        version = Schedule.objects.get(pk=schedule.pk).version
-        return self.client.get(url).text + self.post(url, seen_version=version)
+        return self.client.get(url).text + self.post(url)
 
     def ctl(self, *words):
         answer = ctl(*words, "--user", self.user.get_username())

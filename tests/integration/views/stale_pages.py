@@ -13,13 +13,15 @@ from django.db.models import F
 from django.urls import reverse
 
 from distcron_app.database.instants import database_now
+from distcron_app.lifecycle import audit
 from distcron_app.locks.levels import get_backend
-from distcron_app.models import AuditEntry, Node, Run, Schedule
+from distcron_app.models import AuditEntry, FailureKey, Node, Run, Schedule
 from distcron_app.operations import maintenance, nodes, pauses, silences
 from tests.factories import make_node, make_past_run, make_run, make_schedule
 from tests.integration.lock_rows import hold
 
 OTHER = {"actor": "ratna", "via": "cli", "reason": "Another incident"}
+_PERIOD = {"first_at": "2026-06-01", "last_at": "2026-06-02"}
 
 
 class Case(NamedTuple):
@@ -40,6 +42,7 @@ def url(name, *args, query=""):
 def form_of(page, **typed):
     """Return what a browser would post from a confirmation page, with a reason."""
     found = re.findall(r'<input type="hidden" name="(\w+)" value="([^"]*)"', page.text)
+    found += re.findall(r'<button [^>]*name="(expected|agreed)" value="([^"]*)"', page.text)
     return {name: html.unescape(value) for name, value in found} | {"reason": "Test"} | typed
 
 
@@ -81,14 +84,6 @@ def resume_selection(namespace):
 
 def delete(namespace):
     return Case(url("delete_schedule", make_schedule().pk), edit, "delete")
-
-
-def delete_in_admin(namespace):
-    return Case(f"/admin/distcron/schedule/act/delete/?ids={make_schedule().pk}", edit, "delete")
-
-
-def pause_in_admin(namespace):
-    return Case(f"/admin/distcron/schedule/act/pause/?ids={make_schedule().pk}", edit, "pause")
 
 
 def cancel_run(namespace):
@@ -170,8 +165,90 @@ def end_silence(namespace):
     )
 
 
+def silence(namespace):
+    case = end_silence(namespace)
+    address = case.url.replace("end-silence", "silence")
+    return case._replace(url=address, verb="silence", fields={"until": "2090-01-01 00:00"})
+
+
+def silence_job(namespace):
+    error = FailureKey(job=make_schedule().job, target="", fingerprint="KeyError")
+    return Case(
+        url("silence_job_failures", query=f"?job={error.job}&failure=KeyError"),
+        lambda: silences.silence_job_error(error, until=in_hours(9), **OTHER),
+        "silence",
+        {"until": "2090-01-01 00:00"},
+    )
+
+
+def end_job_silence(namespace):
+    case = silence_job(namespace)
+    case.change()
+    return Case(case.url.replace("/silence/", "/end-silence/"), case.change, "end_silence")
+
+
+def replace_maintenance(namespace):
+    case = end_maintenance(namespace)
+    return Case(url("begin_maintenance"), case.change, "maintenance_on", {"force": "on"})
+
+
+def revert(namespace):
+    schedule = make_schedule(cron="5 5 * * *")
+    cron = {"before": {"cron": "4 4 * * *"}, "after": {"cron": "5 5 * * *"}}
+    entry = audit.record(verb="change", target=schedule, **OTHER | cron)
+    return Case(url("revert", schedule.pk, entry.pk), edit, "change")
+
+
+def add_jitter(namespace):
+    at_noon = {"cron": f"0 {in_hours(12).hour} * * *", "timezone": "UTC"}
+    shown = make_schedule(**at_noon)
+
+    def replace_schedule():
+        Schedule.objects.filter(pk=shown.pk).update(spread_seconds=30)
+        make_schedule(**at_noon)
+
+    address = url("spread", int(shown.next_run_at.timestamp()))
+    return Case(address, replace_schedule, "change", {"seconds": "60"})
+
+
+def in_admin(name, verb, **fields):
+    address = f"/admin/distcron/schedule/act/{name}/?ids={make_schedule().pk}"
+    return Case(address, edit, verb, fields)
+
+
+def delete_in_admin(namespace):
+    return in_admin("delete", "delete")
+
+
+def pause_in_admin(namespace):
+    return in_admin("pause", "pause")
+
+
+def run_in_admin(namespace):
+    return in_admin("run", "run_now")
+
+
+def duplicate_in_admin(namespace):
+    return in_admin("duplicate", "add")
+
+
+def backfill(namespace):
+    return Case(url("backfill_schedule", make_schedule().pk), edit, "backfill", _PERIOD)
+
+
+def backfill_in_admin(namespace):
+    return in_admin("backfill", "backfill", **_PERIOD)
+
+
+def change_zone_in_admin(namespace):
+    return in_admin("zone", "change", timezone="Asia/Makassar")
+
+
+# These show a preview after their form, and the subject changes during the preview.
+PREVIEW_CASES = (backfill, backfill_in_admin, change_zone_in_admin)
 CASES = (
     *(run_now, pause, pause_selection, resume, delete, delete_in_admin, pause_in_admin),
     *(cancel_run, retry_run, release_lock, drain_node, resume_node, end_maintenance, end_silence),
-    *(resume_selection, pause_node, force_stop),
+    *(resume_selection, pause_node, force_stop, silence, silence_job, end_job_silence),
+    *(replace_maintenance, revert, add_jitter, run_in_admin, duplicate_in_admin),
 )

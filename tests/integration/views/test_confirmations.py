@@ -10,7 +10,18 @@ from distcron_app.operations.locks import release_lock
 from tests.factories import make_invoice_schedule, make_node, make_past_run, make_run, make_schedule
 from tests.integration.lock_rows import hold, is_held
 from tests.integration.schedulerctl import ctl
-from tests.integration.views.stale_pages import CASES, OTHER, edit, form_of, url
+from tests.integration.views.stale_pages import (
+    CASES,
+    OTHER,
+    PREVIEW_CASES,
+    backfill,
+    change_zone_in_admin,
+    drain_node,
+    edit,
+    form_of,
+    url,
+)
+from tests.integration.views.stale_pages import release_lock as held_lock
 
 pytestmark = pytest.mark.django_db
 
@@ -29,6 +40,38 @@ def test_a_page_asks_again_after_a_change_and_then_acts_once(admin_client, names
     repeated = admin_client.post(case.url, form_of(again, **case.fields))
     assert 'id="outdated"' not in repeated.text
     assert case.count() == 1
+
+
+@pytest.mark.parametrize("prepare", PREVIEW_CASES)
+def test_a_preview_asks_again_after_a_change_and_then_acts_once(admin_client, namespace, prepare):
+    case = prepare(namespace)
+    typed = {"overlap": "one_by_one", "repeat": "none"} | case.fields
+    preview = admin_client.post(case.url, form_of(admin_client.get(case.url), **typed))
+    case.change()
+
+    again = admin_client.post(case.url, form_of(preview))
+    assert 'id="outdated"' in again.text
+    preview = admin_client.post(case.url, form_of(again, **typed))
+    assert case.count() == 0
+
+    for _click in range(2):
+        assert admin_client.post(case.url, form_of(preview)).status_code == 302
+    assert case.count() == 1
+
+
+@pytest.mark.parametrize("prepare", [backfill, change_zone_in_admin])
+def test_other_values_after_back_are_applied_too(admin_client, namespace, prepare):
+    case = prepare(namespace)
+    typed = {"overlap": "one_by_one", "repeat": "none"} | case.fields
+    first_step = form_of(admin_client.get(case.url), **typed)
+    admin_client.post(case.url, form_of(admin_client.post(case.url, first_step)))
+
+    page = admin_client.post(case.url, first_step)  # Back posts the first step again.
+    if 'name="change"' in page.text:
+        page = admin_client.post(case.url, form_of(page, change="yes"))
+    typed |= {"timezone": "Asia/Jayapura", "last_at": "2026-06-03"}
+    admin_client.post(case.url, form_of(admin_client.post(case.url, form_of(page, **typed))))
+    assert case.count() == 2
 
 
 def test_a_change_beyond_the_listed_schedules_is_noticed(admin_client, monkeypatch):
@@ -102,3 +145,18 @@ def test_drain_names_the_queues_that_it_leaves_without_a_node(admin_client):
     page = admin_client.get(url("drain_node", node.pk)).text
     assert "No other node serves these queues, so their runs will not start: default." in page
     assert "remains active" not in page
+
+
+def test_the_drain_command_names_those_queues_too(namespace):
+    drain_node(namespace).change()
+    answer = ctl("drain", "web-1", "--reason", "Test", "--dry-run")
+    assert "so their runs will not start: default." in answer.error
+
+
+def test_a_command_releases_no_lock_that_changed_hands_during_its_prompt(monkeypatch, namespace):
+    case = held_lock(namespace)
+    monkeypatch.setattr(Console, "confirm", lambda *_args, **_kwargs: case.change())
+    answer = ctl("locks", "release", "close", "--reason", "Test")
+    assert "another holder now; nothing was changed" in answer.error
+    assert sorted(Run.objects.values_list("state", flat=True)) == ["running", "succeeded"]
+    assert is_held(f"schedule:{Schedule.objects.get().pk}")

@@ -257,7 +257,7 @@ def edited(schedule: Schedule, **changed: Any) -> AuditEntry:
 
 def revert(client: Client, schedule: Schedule, entry: AuditEntry, **given: Any) -> Any:
     path = reverse("distcron:revert", args=[schedule.pk, entry.pk])
-    form = {"idempotency_key": KEY, "seen_version": schedule.version, "reason": "too late"}
+    form = {"idempotency_key": KEY, "reason": "too late"}
     return client.post(path, form | given)
 
 
@@ -278,14 +278,12 @@ def test_a_revert_is_recorded_as_a_new_edit(admin_client: Client) -> None:
     assert (newest.actor, newest.verb, newest.reason) == ("admin", "change", "too late")
 
 
-def test_a_revert_of_a_page_that_is_stale_changes_nothing(admin_client: Client) -> None:
+def test_a_change_that_someone_else_has_reverted_is_not_audited_again(admin_client: Client) -> None:
     schedule = make_schedule("close")
-    entry = edited(schedule, cron="0 5 * * *")
-    seen = schedule.version
-    edited(schedule, cron="0 6 * * *")
-    answer = revert(admin_client, schedule, entry, seen_version=seen)
-    assert answer["Location"] == reverse("distcron:revert", args=[schedule.pk, entry.pk])
-    assert Schedule.objects.get(pk=schedule.pk).cron == "0 6 * * *"
+    entry = edited(schedule, notes="new")
+    edited(schedule, notes="")
+    assert "nothing to revert" in revert(admin_client, schedule, entry).text
+    assert AuditEntry.objects.count() == 2
 
 
 def test_a_secret_is_never_replaced_by_its_mask(admin_client: Client) -> None:

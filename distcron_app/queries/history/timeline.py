@@ -14,6 +14,7 @@ from typing import Any
 from uuid import UUID
 
 from django.db.models import Count, Q
+from django.utils.translation import gettext as _
 
 from distcron_app.clock import EPOCH
 from distcron_app.database.bulk import inline_ids
@@ -81,7 +82,7 @@ class Period:
 class Row:
     """One row of the timeline, for a node or a schedule.
 
-    ``key`` is the value that filters the run list to this row. A deleted node is named by its id.
+    ``key`` is the value that filters the run list to this row.
     """
 
     key: str
@@ -127,13 +128,12 @@ def node_timeline(time_range: TimeRange) -> Timeline:
     bars = _bars(Run.objects.of(SCHEDULES).filter(due).order_by("-due_at"), time_range)
     if bars is None:
         return _counted_nodes(time_range)
-    names = _nodes({bar.node_id for bar in bars if bar.node_id is not None})
+    names = _nodes({bar.node_id for bar in bars})
     by_name: dict[str, list[Bar]] = {name: [] for name in names.values()}
     for bar in bars:
-        if bar.node_id is not None:
-            by_name.setdefault(names.get(bar.node_id, str(bar.node_id)), []).append(bar)
+        by_name[names[bar.node_id]].append(bar)
     rows = [
-        Row(key=name, name=name, bars=_assign_lanes(node_bars))
+        Row(key=name, name=name or _("No node"), bars=_assign_lanes(node_bars))
         for name, node_bars in sorted(by_name.items())
     ]
     return Timeline(by="node", time_range=time_range, rows=rows)
@@ -238,10 +238,13 @@ def _assign_lanes(bars: Sequence[Bar]) -> Sequence[Bar]:
 _FOREVER = datetime.max.replace(tzinfo=UTC)
 
 
-def _nodes(ids: Collection[UUID]) -> dict[UUID, str]:
-    """Return the names of these nodes and of all registered ones."""
-    nodes = Node.objects.filter(Q(pk__in=ids) | Q(state__in=Node.MEMBER_STATES))
-    return dict(nodes.order_by().values_list("pk", "name"))
+def _nodes(ids: set[UUID | None]) -> dict[UUID | None, str]:
+    """Return the names of these nodes and of all registered ones.
+
+    A deleted node is named by its id. None gives "": a run that has sent a task has no node.
+    """
+    nodes = Node.objects.filter(Q(pk__in=ids - {None}) | Q(state__in=Node.MEMBER_STATES))
+    return {pk: str(pk or "") for pk in ids} | dict(nodes.order_by().values_list("pk", "name"))
 
 
 def _counted_nodes(time_range: TimeRange) -> Timeline:
@@ -254,7 +257,7 @@ def _counted_nodes(time_range: TimeRange) -> Timeline:
     first = time_range.start - (time_range.start - EPOCH) % shortest
     totals = RunTotal.objects.filter(period=unit, start__gte=first, start__lt=time_range.end)
     columns = ("node_id", "start", "succeeded", "cancelled", "failed", "lost")
-    good, bad = Counter[tuple[UUID, int]](), Counter[tuple[UUID, int]]()
+    good, bad = Counter[_NodePeriod](), Counter[_NodePeriod]()
     # Nodes cannot count a manual retry or a lock release, so their totals stand in for the stored
     # failures only on days for which some have been pruned.
     pruned = pruned_failures(first.astimezone(UTC).date())
@@ -264,15 +267,14 @@ def _counted_nodes(time_range: TimeRange) -> Timeline:
         bad[key] += failed + lost if start.astimezone(UTC).date() in pruned else 0
     failures = Run.objects.broken_since(first).of(SCHEDULES).filter(finished_at__lt=time_range.end)
     stored = failures.values_list("node_id", PeriodNumber("finished_at", seconds=seconds))
-    for node_id, number, count in stored.exclude(node=None).annotate(Count("pk")):
+    for node_id, number, count in stored.annotate(Count("pk")):
         bad[node_id, number] = max(bad[node_id, number], count)
     names = _nodes({node_id for node_id, _number in bad})
     by_name: dict[str, _Counts] = {name: {} for name in names.values()}
     for (node_id, number), count in bad.items():
-        counts = by_name.setdefault(names.get(node_id, str(node_id)), {})
-        _add(counts, number, good[node_id, number], count)
+        _add(by_name[names[node_id]], number, good[node_id, number], count)
     rows = [
-        Row(key=name, name=name, periods=_periods(counts, seconds))
+        Row(key=name, name=name or _("No node"), periods=_periods(counts, seconds))
         for name, counts in sorted(by_name.items())
     ]
     return Timeline(by="node", time_range=time_range, rows=rows, is_counted=True)
@@ -299,6 +301,7 @@ def _counted_runs(runs: RunQuerySet, time_range: TimeRange) -> dict[int, Sequenc
 
 # (total, failed or lost) by period number since the Unix epoch.
 _Counts = dict[int, tuple[int, int]]
+_NodePeriod = tuple[UUID | None, int]
 
 
 def _add(counts: _Counts, number: int, good: int, bad: int) -> None:

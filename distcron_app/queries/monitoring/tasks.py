@@ -12,7 +12,7 @@ from django.db.models import Count, Min, Q, QuerySet
 from distcron_app.database.plans import count_rows, read_rows, without_jit
 from distcron_app.jobs.workloads import TASKS
 from distcron_app.models import Run, RunQuerySet, Schedule
-from distcron_app.models.runs import IS_TASK, unindexed
+from distcron_app.models.runs import IS_AWAITED_TASK, IS_TASK, unindexed
 from distcron_app.queries.history.durations import recent_medians
 from distcron_app.queries.history.statistics import RECENT_PERIOD
 
@@ -63,7 +63,8 @@ def read_task_loads(now: datetime) -> dict[int, TaskLoad]:
 class TaskRow:
     """One task's runs. Lost ones count as failed.
 
-    ``succeeded`` and ``failed`` cover the last day, and ``all_failed`` the whole history.
+    ``succeeded`` and ``failed`` cover the last day, and ``all_failed`` the whole history. The
+    last day's failures that count as their schedules' are in ``awaited_failed`` instead.
     """
 
     schedule: Schedule
@@ -72,6 +73,7 @@ class TaskRow:
     succeeded: int
     failed: int
     all_failed: int
+    awaited_failed: int
     median_seconds: float | None
 
     @property
@@ -106,6 +108,8 @@ def task_rows(now: datetime) -> list[TaskRow]:
     succeeded = _by_task(_succeeded(ids, since))
     failed = _by_task(broken.filter(finished_at__gte=since))
     all_failed = _by_task(broken.filter(finished_at__isnull=False))
+    awaited = Run.objects.filter(IS_AWAITED_TASK, schedule__in=ids, state__in=Run.BROKEN_STATES)
+    awaited_failed = _by_task(awaited.filter(finished_at__gte=since))
     return [
         TaskRow(
             schedule=each,
@@ -114,6 +118,7 @@ def task_rows(now: datetime) -> list[TaskRow]:
             succeeded=succeeded.get(each.pk, 0),
             failed=failed.get(each.pk, 0),
             all_failed=all_failed.get(each.pk, 0),
+            awaited_failed=awaited_failed.get(each.pk, 0),
             median_seconds=medians.get(each.pk),
         )
         for each in schedules

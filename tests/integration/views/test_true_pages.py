@@ -51,7 +51,9 @@ def test_a_scheduled_task_is_one_failure_with_its_output(admin_client, scheduled
     assert [each.newest for each in admin_client.get("/cron/failures/").context["groups"]] == [
         sender
     ]
-    assert rows(admin_client)[call.schedule_name].failed == 0
+    row = rows(admin_client)[call.schedule_name]
+    assert (row.failed, row.awaited_failed) == (0, 1)
+    assert "Counted by schedules: 1" in admin_client.get("/cron/tasks/").text
     assert list(failing_runs().values()) == [sender.pk]
     assert list(admin_client.get("/cron/runs/").context["page"].rows) == [sender]
     own_page = admin_client.get(call.schedule.get_absolute_url()).text
@@ -84,6 +86,15 @@ def test_a_scheduled_task_shows_its_failed_calls(
     page = admin_client.get(call.schedule.get_absolute_url())
     assert (page.context["health"], page.context["last"].failure) == (health, call)
     assert "The schedule “nightly” enqueued the last failed call." in page.text
+
+
+@pytest.mark.parametrize("most_bars", [0, 2000])
+def test_the_timeline_has_a_scheduled_task(scheduled_failure, monkeypatch, most_bars):
+    monkeypatch.setattr(timeline, "MAX_BARS", most_bars)
+    hour = timeline.TimeRange(start=in_hours(-1), end=in_hours(1), now=in_hours(0))
+    row = timeline.node_timeline(hour).rows[0]
+    assert row.name == "No node"
+    assert sum(bar.state == "failed" for bar in row.bars) + sum(x.bad for x in row.periods) == 1
 
 
 @pytest.mark.parametrize("query", ["?state=failed", "?state=failed&tasks=all", "?queue=default"])

@@ -35,9 +35,9 @@ from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import database_now
 from distcron_app.errors import InvalidBackfill, JobError
 from distcron_app.forms.actions import ActionForm
-from distcron_app.models import AuditEntry, Backfill, Schedule
+from distcron_app.models import Backfill, Schedule
 from distcron_app.operations import actions
-from distcron_app.operations.actor import InvalidInput, audit_key
+from distcron_app.operations.actor import InvalidInput
 from distcron_app.operations.batches import Batch, parse_ids
 from distcron_app.operations.selections import select_schedules
 from distcron_app.views.actions.flow import BatchConfirmation, Subjects
@@ -86,8 +86,6 @@ class AdminAction(BatchConfirmation):
     # For an action with a preview, the maximum number of selected schedules. The preview of all of
     # them is computed in one request.
     preview_limit: ClassVar[int | None] = None
-    # For an action with a preview, the verb in the idempotency keys of its operation.
-    key_verb: ClassVar[str] = ""
 
     def __init__(self, model_admin: ScheduleListAdmin, ids: Sequence[int] | None) -> None:
         """``ids`` is the change list's selection; without it, it is read from the request."""
@@ -184,21 +182,6 @@ class AdminAction(BatchConfirmation):
     def subjects(self) -> Subjects:
         return self.schedule_subjects(self.schedules[:_MAX_LISTED_SCHEDULES])
 
-    @functools.cached_property
-    def is_repeated(self) -> bool:
-        """Return whether this preview was already confirmed, as by a double click.
-
-        The first submission's changes would otherwise make it look out of date.
-        """
-        posted = self.request.POST
-        if not (posted.get("agreed") and (key := posted.get("idempotency_key"))):
-            return False
-        keys = [audit_key(self.key_verb, each.pk, key) for each in self.schedules]
-        return AuditEntry.objects.filter(idempotency_key__in=keys).exists()
-
-    def is_outdated(self) -> bool:
-        return super().is_outdated() and not self.is_repeated
-
     # --- the flow ---
 
     def post(self, request: HttpRequest, **kwargs: Any) -> HttpResponse:
@@ -220,12 +203,7 @@ class AdminAction(BatchConfirmation):
         return None
 
     def form_kwargs(self) -> dict[str, Any]:
-        # A row's button in the change list posts an idempotency key. Put that key in the form
-        # instead of a new one, so that going back to the list and submitting again does not repeat
-        # the action.
-        key = self.request.POST.get("idempotency_key")
-        initial = {"idempotency_key": key} if key else {}
-        return {"schedules": self.allowed or self.schedules, "initial": initial}
+        return {"schedules": self.allowed or self.schedules}
 
     def get_form(self, data: QueryDict | None) -> ActionForm:
         form = super().get_form(data)
@@ -241,10 +219,7 @@ class AdminAction(BatchConfirmation):
                 form.reject(error)
                 return self.render_form(form)
             token = self.request.POST.get("agreed", "")
-            is_agreed = not self.preview or (
-                token == self.preview.token and not self.preview.is_empty
-            )
-            if not (is_agreed or self.is_repeated):
+            if self.preview and (self.preview.is_empty or token != self.preview.token):
                 return self.render_form(form, is_outdated=bool(token))
             self.target.notes["agreed"] = token
         return super().perform(form, options)

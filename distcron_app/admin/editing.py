@@ -139,9 +139,10 @@ class EditingMixin(AnyAdmin):
     def get_deleted_objects(self, objs: Any, request: HttpRequest) -> Any:
         found = super().get_deleted_objects(objs, request)
         version = vars(request)["distcron_deleted"] = conflicts.digest(found[0])
-        if request.POST.get(_SHOWN_INPUT, version) != version:
+        if found[0] and request.POST.get(_SHOWN_INPUT, version) != version:
             text = _(
-                "This page was out of date, so nothing was changed. Review it, and confirm again."
+                "This page was out of date, so this submission changed nothing. Review it, and "
+                "confirm again."
             )
             self.message_user(request, text, messages.WARNING)
             # Without the user's confirmation, Django shows the page instead of deleting.

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import dataclasses
 import json
-import uuid
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -224,14 +223,6 @@ class ScheduleListAdmin(DashboardLinksMixin, AuditHistoryMixin, base.ModelAdmin)
         if search_term.strip():
             found |= queryset.filter(command_search.mentions_command(search_term))
         return found, may_repeat
-
-    def changelist_view(
-        self, request: HttpRequest, extra_context: dict[str, Any] | None = None
-    ) -> HttpResponse:
-        # Give the row buttons one idempotency key per page load, so that going back in the browser
-        # and submitting again does not repeat the action.
-        context = {"distcron_key": uuid.uuid4().hex, **(extra_context or {})}
-        return super().changelist_view(request, context)
 
     # --- columns ---
 

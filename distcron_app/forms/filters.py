@@ -35,7 +35,7 @@ from distcron_app.models import (
     ScheduleQuerySet,
 )
 from distcron_app.queries.cluster.nodes import read_membership
-from distcron_app.queries.history.run_search import RunListPage, RunSearch
+from distcron_app.queries.history.run_search import NO_NODE, RunListPage, RunSearch
 from distcron_app.queries.monitoring.stalls import Verdicts, classify_schedules
 from distcron_app.queries.scheduling import schedule_search
 from distcron_app.queries.scheduling.schedule_names import id_of_key, name_in_history, with_id
@@ -277,6 +277,8 @@ class RunFilters(OneScheduleFilters, SharedFilters):
         value = self.cleaned_data["node"]
         if not value:
             return None
+        if value == NO_NODE:
+            return []
         try:
             return [UUID(value)]
         except ValueError:

@@ -250,8 +250,8 @@ class TimingForm(EndingRepeatForm):
         return first_valid_zone(name, self.instance.timezone)
 
     def _filter_model_errors(self, by_field: dict[str, list[ValidationError]]) -> None:
-        # Drop model errors about fields that are not on this form, and about the old value of a
-        # field whose new value was already rejected.
+        # Drop model errors about the old value of a field whose new value was already rejected, and
+        # those that were moved to a control which is not on this form.
         super()._filter_model_errors(by_field)
         for name in [name for name in by_field if name in self.errors or not self._has_field(name)]:
             del by_field[name]

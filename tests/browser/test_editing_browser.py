@@ -157,9 +157,20 @@ def test_deleting_a_calendar_asks_again_after_a_day_was_added(sign_in, is_select
     open_deletion(page, calendar, is_selection)
     calendar.entries.create(first=date(2047, 1, 1), last=date(2047, 1, 1))
     confirm_deletion(page)
-    expect(page.locator(".messagelist")).to_contain_text("nothing was changed")
+    expect(page.locator(".messagelist")).to_contain_text("changed nothing")
     expect(page.locator("#content")).to_contain_text("2047-01-01")
     assert Calendar.objects.exists()
+    confirm_deletion(page)
+    assert not Calendar.objects.exists()
+
+
+def test_back_to_a_deletion_shows_the_added_day(sign_in):
+    calendar, page = Calendar.objects.create(name="Holidays"), sign_in().new_page()
+    open_deletion(page, calendar, is_selection=False)
+    page.click(".breadcrumbs a")
+    calendar.entries.create(first=date(2047, 1, 1), last=date(2047, 1, 1))
+    page.go_back()
+    expect(page.locator("#content")).to_contain_text("2047-01-01")
     confirm_deletion(page)
     assert not Calendar.objects.exists()
 

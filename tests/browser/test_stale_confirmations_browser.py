@@ -3,12 +3,14 @@
 import pytest
 
 from distcron_app.models import Backfill, Run
-from tests.factories import make_run, make_schedule
+from tests.factories import make_past_run, make_run, make_schedule
 from tests.integration.lock_rows import redis_locks
 from tests.integration.views.backfills import make_daily, start_backfill
 from tests.integration.views.stale_pages import CASES, PREVIEW_CASES, url
 
 pytestmark = pytest.mark.django_db(transaction=True)
+
+PREVIEW_BUTTON = "button[name=expected], button[name=agreed]"
 
 
 def confirm(page, **fields):
@@ -21,7 +23,7 @@ def confirm(page, **fields):
 
 def confirm_preview(page):
     with page.expect_navigation():
-        page.locator("button[name=expected], button[name=agreed]").click()
+        page.locator(PREVIEW_BUTTON).click()
 
 
 @pytest.mark.parametrize("prepare", CASES)
@@ -32,7 +34,7 @@ def test_a_stale_page_asks_again_and_a_reload_repeats_nothing(sign_in, problems,
         case.change()
 
         confirm(page, **case.fields)
-        assert "nothing was changed" in page.locator("#outdated").inner_text()
+        assert "changed nothing" in page.locator("#outdated").inner_text()
         assert page.locator("input[name=reason]").input_value() == "Test"
         assert case.count() == 0
         problems[:] = [each for each in problems if "409" not in each]
@@ -67,7 +69,7 @@ def test_a_stale_preview_asks_again_and_a_reload_repeats_nothing(sign_in, proble
     case.change()
 
     confirm_preview(page)
-    assert "nothing was changed" in page.locator("#outdated").inner_text()
+    assert "changed nothing" in page.locator("#outdated").inner_text()
     assert case.count() == 0
 
     confirm(page)
@@ -75,6 +77,33 @@ def test_a_stale_preview_asks_again_and_a_reload_repeats_nothing(sign_in, proble
     page.reload()
     assert case.count() == 1
     problems[:] = [each for each in problems if "409" not in each]
+
+
+@pytest.mark.parametrize("prepare", PREVIEW_CASES)
+def test_back_from_a_preview_and_a_double_click_act_once(sign_in, prepare):
+    case, page = prepare(""), sign_in().new_page()
+    page.goto(case.url)
+    confirm(page, **case.fields)
+    case.change()
+
+    page.go_back()
+    confirm(page, **case.fields)
+    with page.expect_navigation():
+        page.locator(PREVIEW_BUTTON).dblclick()
+    assert case.count() == 1
+
+
+@pytest.mark.parametrize("name", ["retry_matching", "retry_job_failures"])
+def test_a_stale_bulk_retry_spares_a_later_failure(sign_in, name):
+    schedule, page = make_schedule(overlap="allow"), sign_in().new_page()
+    shown = make_past_run(schedule, "failed", fingerprint="KeyError")
+    page.goto(url(name, query=f"?job={schedule.job}&failure=KeyError"))
+    make_past_run(schedule, "failed", fingerprint="KeyError")
+
+    confirm(page)
+    page.reload()
+    page.go_back()
+    assert list(Run.objects.open()) == [shown]
 
 
 def test_a_stale_bulk_cancellation_spares_what_has_started_or_arrived(sign_in):

@@ -265,6 +265,7 @@ class RepeatForm(PartialModelForm):
         For example, "Monthly" is stored as a cron expression, but its form hides the ``cron``
         input.
         """
+        super()._filter_model_errors(by_field)
         names = controls.controls_of(self.data)
         hidden = [name for name in by_field if name in _COLUMNS and name not in names]
         errors = [error for name in hidden for error in by_field.pop(name)]

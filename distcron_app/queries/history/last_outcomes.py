@@ -23,6 +23,14 @@ class LastOutcomes:
     is_failing: bool
 
     @property
+    def is_retryable(self) -> bool:
+        """Return whether any failure can be retried. If the last one cannot, it takes a query."""
+        if self.failure is None:
+            return False
+        own = Run.objects.filter(schedule=self.failure.schedule_id)
+        return self.failure.is_retryable or own.failures().exists()
+
+    @property
     def is_success_of_older_run(self) -> bool:
         """Return whether the schedule is failing although its last success finished later.
 
@@ -41,12 +49,22 @@ def read_last_outcomes(schedule_id: int) -> LastOutcomes:
     latest: Any = [own.filter(state=state).last_finished("pk") for state in states]
     runs: list[Any] = list(
         Run.objects.filter(pk__in=latest)
-        .only("state", "reason", "error", "trigger", "triggered_by", "started_at", "finished_at")
+        .only(
+            "schedule",
+            "state",
+            "reason",
+            "error",
+            "trigger",
+            "triggered_by",
+            "started_at",
+            "finished_at",
+        )
         .annotate(is_failing=Exists(Schedule.objects.filter(pk=schedule_id).failing()))
         .annotate(is_unresolved=Exists(open_failures(Run.objects.filter(pk=OuterRef("pk")))))
         .order_by("-finished_at", "-pk")
     )
-    # Elsewhere, an awaited call fails only its schedule. Its task's page lists the call itself.
+    # Lists and alerts count an awaited call for its schedule. The task's own page and badge do not
+    # add up failures, so they show it too.
     is_awaited_failure = bool(runs and runs[0].is_awaited and runs[0].is_unresolved)
     return LastOutcomes(
         failure=next((run for run in runs if run.state in Run.BROKEN_STATES), None),

@@ -40,6 +40,7 @@ from distcron_app.queries.history.call_search import CallSearch, brief_call
 from distcron_app.queries.scheduling.command_search import is_job, mentions_command
 
 PAGE_SIZE = 50
+NO_NODE = "-"  # The value of the node filter for the runs that have none.
 # Runs scanned per request by unindexed filters and by the much slower text search.
 MAX_SCANNED_RUNS = 250_000
 MAX_SEARCHED_RUNS = 25_000
@@ -141,7 +142,7 @@ class RunSearch:
     text: str = ""
     states: Collection[str] = ()
     schedule_id: int | None = None
-    nodes: Collection[Any] | None = None
+    nodes: Collection[Any] | None = None  # An empty one selects the runs without a node.
     trigger: str = ""
     job: str = ""
     target: str = ""
@@ -210,7 +211,7 @@ class RunSearch:
         if self.needs_attention:
             runs = runs.monitored().not_silenced()
         if self.nodes is not None:
-            runs = runs.filter(In(F("node_id"), list(self.nodes)))
+            runs = runs.filter(In(F("node_id"), list(self.nodes)) if self.nodes else Q(node=None))
         if self.of_schedules is not None:
             schedules = self.of_schedules.order_by().values("pk")
             runs = runs.filter(In(F("schedule_id"), Subquery(schedules)))
@@ -443,8 +444,10 @@ class RunSearch:
             return MAX_SEARCHED_RUNS * (_NARROWED_FACTOR if is_far else 1)
         if self._is_narrowed:
             return None
-        scanned = (self.job, self.target, self.nodes, self.trigger, self.queue, self.failure)
-        is_scan = any((*scanned, self.days, self.due)) or self.of_schedules is not None
+        scanned = (self.job, self.target, self.trigger, self.queue, self.failure, self.days)
+        is_scan = (
+            any(scanned) or self.due or self.nodes is not None or self.of_schedules is not None
+        )
         return MAX_SCANNED_RUNS if is_scan or Run.State.SKIPPED in self.states else None
 
     def _last_scanned(self, cursor: Cursor = _NEWEST) -> int | None:

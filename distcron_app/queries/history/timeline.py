@@ -21,6 +21,7 @@ from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import Microseconds, PeriodNumber
 from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.models import Attempt, Node, Run, RunQuerySet, RunTotal, Schedule
+from distcron_app.queries.history.run_search import NO_NODE
 from distcron_app.queries.history.statistics import pruned_failures
 from distcron_app.timetable.kinds import MICROSECOND
 
@@ -110,9 +111,9 @@ class Timeline:
     is_counted: bool = False
     has_more: bool = False
 
-    def filter_of(self, row: Row) -> dict[str, str]:
-        """Return the run list filter for the row."""
-        return {self.by: row.key}
+    def filter_of(self, row: Row) -> dict[str, Any]:
+        """Return the run list filter for the row's counts."""
+        return {self.by: row.key} if row.key else {"node": NO_NODE, "state": Run.BROKEN_STATES}
 
     @property
     def count(self) -> int:
@@ -194,13 +195,15 @@ def _bars(runs: RunQuerySet, time_range: TimeRange) -> list[Bar] | None:
 def _earlier_attempts(
     retried: list[int], time_range: TimeRange, drawn: Collection[tuple[int, datetime]]
 ) -> Iterator[Bar]:
-    """Yield a bar for each ended attempt of these runs, and of those that wait for a retry."""
-    waiting = Run.objects.holding_place().values_list("pk", flat=True)[:MAX_BARS]
-    attempts = Attempt.objects.filter(
-        run__in=inline_ids([*retried, *waiting]),
-        started_at__lt=time_range.end,
-        ended_at__gt=time_range.start,
-    )
+    """Yield a bar for each ended attempt in the range that is not drawn yet."""
+    attempts = Attempt.objects.filter(started_at__lt=time_range.end, ended_at__gt=time_range.start)
+    if time_range.end < time_range.now:
+        attempts = attempts.exclude(run__trigger=Run.Trigger.TASK)
+    else:
+        # No index has the times. No retry can have started after this range, so each attempt's run
+        # is either drawn or waiting.
+        waiting = Run.objects.holding_place().values_list("pk", flat=True)[:MAX_BARS]
+        attempts = attempts.filter(run__in=inline_ids([*retried, *waiting]))
     columns = ("run", "run__schedule_id", "run__schedule_name", "node_id", "reason")
     rows = attempts.values_list(*columns, "started_at", "ended_at").order_by()[:MAX_BARS]
     for run_id, schedule_id, name, node_id, reason, started_at, ended_at in rows:
@@ -268,13 +271,15 @@ def _counted_nodes(time_range: TimeRange) -> Timeline:
     failures = Run.objects.broken_since(first).of(SCHEDULES).filter(finished_at__lt=time_range.end)
     stored = failures.values_list("node_id", PeriodNumber("finished_at", seconds=seconds))
     for node_id, number, count in stored.annotate(Count("pk")):
-        bad[node_id, number] = max(bad[node_id, number], count)
+        # The totals count a run without a node for the node that stored its outcome.
+        if node_id or (EPOCH + timedelta(seconds=number * seconds)).date() not in pruned:
+            bad[node_id, number] = max(bad[node_id, number], count)
     names = _nodes({node_id for node_id, _number in bad})
     by_name: dict[str, _Counts] = {name: {} for name in names.values()}
     for (node_id, number), count in bad.items():
         _add(by_name[names[node_id]], number, good[node_id, number], count)
     rows = [
-        Row(key=name, name=name or _("No node"), periods=_periods(counts, seconds))
+        Row(key=name, name=name or _("Failures without a node"), periods=_periods(counts, seconds))
         for name, counts in sorted(by_name.items())
     ]
     return Timeline(by="node", time_range=time_range, rows=rows, is_counted=True)

@@ -56,10 +56,9 @@ class Confirmation(View, Generic[Target]):
         form = self.get_form(request.POST)
         if self.is_outdated():
             return self.ask_again(form)
-        if not form.is_valid():
-            return self.render_form(form, status=400)
-        if "change" in request.POST:  # The user went back from a preview.
-            return self.render_form(self.get_form(_with_new_key(request.POST)))
+        if not form.is_valid() or "change" in request.POST:  # "Change" goes back from a preview.
+            status = 200 if form.is_valid() else 400
+            return self.render_form(self.get_form(_with_new_key(request.POST)), status=status)
         try:
             return self.perform(form, form.options(self.via))
         except (actions.MissingPermission, InvalidInput, DistcronError) as error:

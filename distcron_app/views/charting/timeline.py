@@ -99,7 +99,7 @@ def captions(data: Timeline, tz: tzinfo) -> Iterator[tuple[Row, list[Caption]]]:
     outcome_label, state_label = functools.cache(_outcome), functools.cache(_state)
     for row in data.rows:
         if data.is_counted:
-            base_url = f"{runs}?{urlencode(data.filter_of(row))}&"
+            base_url = f"{runs}?{urlencode(data.filter_of(row), doseq=True)}&"
             yield (
                 row,
                 [

@@ -177,11 +177,11 @@ def test_run_link_requires_permission_to_view_runs() -> None:
     assert reverse("admin:distcron_run_change", args=[run.pk]) not in page
 
 
-def test_a_pause_without_a_reason_asks_again_and_keeps_the_key(admin: Client) -> None:
+def test_a_pause_without_a_reason_asks_again_with_a_new_key(admin: Client) -> None:
     schedule = make_schedule()
     page = admin.post(action_url("pause"), action_data(schedule, key="my-own-key", reason=""))
     assert page.status_code == 200
-    assert page.context["form"].has_error("reason") and 'value="my-own-key"' in page.text
+    assert page.context["form"].has_error("reason") and 'value="my-own-key"' not in page.text
     assert Schedule.objects.get().state == "active"
 
 

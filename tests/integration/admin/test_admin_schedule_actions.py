@@ -49,18 +49,15 @@ def listed(client: Client, query: str) -> list[str]:
 # --- confirmation -----------------------------------------------------------
 
 
-def test_the_button_of_a_row_only_asks_and_its_key_makes_a_second_click_harmless(
-    admin: Client,
-) -> None:
+def test_the_button_of_a_row_only_asks_and_each_confirmation_acts_once(admin: Client) -> None:
     schedule = make_schedule()
-    row = {"ids": schedule.pk, "idempotency_key": "key-of-the-list"}
-    for _click in range(2):
-        page = admin.post(action_url("run"), row)
-        assert page.status_code == 200 and Run.objects.count() == _click
-        admin.post(
-            action_url("run"), fields(page) | {"reason": "", "arguments": "", "nominal_at": ""}
-        )
-    assert Run.objects.count() == AuditEntry.objects.count() == 1
+    for visits in range(2):
+        page = admin.post(action_url("run"), {"ids": schedule.pk})
+        assert page.status_code == 200 and Run.objects.count() == visits
+        for _click in range(2):
+            admin.post(action_url("run"), fields(page))
+            Run.objects.update(state="succeeded")
+    assert Run.objects.count() == AuditEntry.objects.count() == 2
 
 
 @pytest.mark.tier("ci")

@@ -18,7 +18,7 @@ from distcron_app.admin.editing import _add_inputs
 from distcron_app.models import ApiToken, AuditEntry, Calendar, ChainLink, Schedule
 from tests.factories import make_schedule
 from tests.integration.admin.form_data import inputs
-from tests.integration.views.stale_pages import form_of
+from tests.integration.views.stale_pages import form_of, in_hours
 
 pytestmark = pytest.mark.django_db
 
@@ -155,10 +155,19 @@ def test_a_deletion_asks_again_if_it_would_remove_more(admin, calendar, is_selec
     calendar.entries.create(first=date(2047, 5, 1), last=date(2047, 5, 1))
 
     again = admin.post(address, form_of(page))
-    assert "nothing was changed" in again.text and "2047-05-01" in again.text
+    assert "changed nothing" in again.text and "2047-05-01" in again.text
     assert calendar.entries.count() == 2
     assert admin.post(address, form_of(again)).status_code == 302
     assert not Calendar.objects.exists()
+    assert "changed nothing" not in admin.post(address, form_of(again), follow=True).text
+
+
+def test_the_form_cannot_make_a_read_only_field_invalid(admin, monkeypatch):
+    schedule, model_admin = make_schedule(ends_at=in_hours(48)), site.get_model_admin(Schedule)
+    monkeypatch.setattr(model_admin, "readonly_fields", (*model_admin.readonly_fields, "ends_at"))
+    page = admin.post(change_url(schedule), opened(admin, schedule) | {"starts_at": "2090-01-01"})
+    assert "The end date must be after the start date." in page.text
+    assert Schedule.objects.get().starts_at is None
 
 
 @pytest.mark.parametrize("model", [ApiToken, Calendar])

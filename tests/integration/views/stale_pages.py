@@ -21,7 +21,7 @@ from tests.factories import make_node, make_past_run, make_run, make_schedule
 from tests.integration.lock_rows import hold
 
 OTHER = {"actor": "ratna", "via": "cli", "reason": "Another incident"}
-_PERIOD = {"first_at": "2026-06-01", "last_at": "2026-06-02"}
+_PERIOD = {"first_at_date": "2026-06-01", "last_at_date": "2026-06-02"}
 
 
 class Case(NamedTuple):

@@ -54,9 +54,30 @@ def test_a_preview_asks_again_after_a_change_and_then_acts_once(admin_client, na
     preview = admin_client.post(case.url, form_of(again, **typed))
     assert case.count() == 0
 
-    for _click in range(2):
-        assert admin_client.post(case.url, form_of(preview)).status_code == 302
+    assert admin_client.post(case.url, form_of(preview)).status_code == 302
+    admin_client.post(case.url, form_of(preview))
     assert case.count() == 1
+
+
+def test_a_repeated_preview_keeps_what_someone_else_has_changed_since(admin_client):
+    moved, other = make_schedule(), make_schedule(timezone="Asia/Makassar")
+    address = f"/admin/distcron/schedule/act/zone/?ids={moved.pk},{other.pk}"
+    first_step = form_of(admin_client.get(address), timezone="Asia/Makassar")
+    confirmed = form_of(admin_client.post(address, first_step))
+    admin_client.post(address, confirmed)
+    Schedule.objects.filter(pk=other.pk).update(timezone="Europe/Paris", version=F("version") + 1)
+
+    assert 'id="outdated"' in admin_client.post(address, confirmed).text
+    assert Schedule.objects.get(pk=other.pk).timezone == "Europe/Paris"
+
+
+def test_a_form_with_an_error_is_a_new_confirmation_after_back(admin_client):
+    address = url("run_now", make_schedule().pk)
+    invalid = form_of(admin_client.get(address), arguments="{")
+    for _visit in range(2):
+        admin_client.post(address, form_of(admin_client.post(address, invalid)))
+        Run.objects.update(state="succeeded")
+    assert Run.objects.count() == 2
 
 
 @pytest.mark.parametrize("prepare", [backfill, change_zone_in_admin])
@@ -69,7 +90,7 @@ def test_other_values_after_back_are_applied_too(admin_client, namespace, prepar
     page = admin_client.post(case.url, first_step)  # Back posts the first step again.
     if 'name="change"' in page.text:
         page = admin_client.post(case.url, form_of(page, change="yes"))
-    typed |= {"timezone": "Asia/Jayapura", "last_at": "2026-06-03"}
+    typed |= {"timezone": "Asia/Jayapura", "last_at_date": "2026-06-03"}
     admin_client.post(case.url, form_of(admin_client.post(case.url, form_of(page, **typed))))
     assert case.count() == 2
 

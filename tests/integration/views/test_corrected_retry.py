@@ -90,7 +90,7 @@ def test_an_edit_that_the_user_has_not_seen_is_not_run(admin_client, arguments):
     response = admin_client.post(retry_url(run), posted | {"reason": "typo"})
 
     assert response.status_code == 409
-    assert "out of date, so nothing was changed" in response.text
+    assert "out of date, so this submission changed nothing" in response.text
     assert 'value="typo"' in response.text
     assert Run.objects.get().state == "failed"
 

@@ -85,16 +85,25 @@ def test_a_scheduled_task_shows_its_failed_calls(
 
     page = admin_client.get(call.schedule.get_absolute_url())
     assert (page.context["health"], page.context["last"].failure) == (health, call)
-    assert "The schedule “nightly” enqueued the last failed call." in page.text
+    assert "The schedule “nightly” enqueued the last failed call" in page.text
+    assert rows(admin_client)[call.schedule_name].awaited_failed == (hours < 24)
 
 
-@pytest.mark.parametrize("most_bars", [0, 2000])
-def test_the_timeline_has_a_scheduled_task(scheduled_failure, monkeypatch, most_bars):
-    monkeypatch.setattr(timeline, "MAX_BARS", most_bars)
-    hour = timeline.TimeRange(start=in_hours(-1), end=in_hours(1), now=in_hours(0))
-    row = timeline.node_timeline(hour).rows[0]
-    assert row.name == "No node"
-    assert sum(bar.state == "failed" for bar in row.bars) + sum(x.bad for x in row.periods) == 1
+def test_a_task_offers_to_retry_the_calls_before_a_scheduled_one(admin_client, scheduled_failure):
+    call = ended(tasks.fail, "failed")
+    Run.objects.filter(pk=call.pk).update(finished_at=in_hours(-1))
+    assert "Retry failed runs" in admin_client.get(call.schedule.get_absolute_url()).text
+
+
+def test_the_timeline_has_a_scheduled_task(admin_client, scheduled_failure, monkeypatch):
+    sender, _call = scheduled_failure
+    make_past_run(make_schedule(), "failed", node=make_node(), due_at=sender.due_at)
+    row = admin_client.get("/cron/timeline/").context["timeline"].rows[0]
+    assert (row.name, [bar.run_id for bar in row.bars]) == ("No node", [sender.pk])
+
+    monkeypatch.setattr(timeline, "MAX_BARS", 0)
+    link = re.search(r'href="(/cron/runs/\?node=-[^"]*)"', admin_client.get("/cron/timeline/").text)
+    assert list(admin_client.get(html.unescape(link[1])).context["page"].rows) == [sender]
 
 
 @pytest.mark.parametrize("query", ["?state=failed", "?state=failed&tasks=all", "?queue=default"])
@@ -192,6 +201,8 @@ def test_a_counted_timeline_has_the_failures_of_the_run_table(
     schedule, node, at = make_schedule(), make_node("web-1"), datetime(2026, 6, 1, 5, tzinfo=UTC)
     for state in ("succeeded", *["lost"] * stored):
         make_run(schedule, state, node=node, due_at=at, started_at=at, finished_at=at)
+    if pruned:  # The totals have this run too.
+        make_run(schedule, "failed", node=None, due_at=at, started_at=at, finished_at=at)
     RunTotal.objects.create(node=node, period="minute", start=at, succeeded=1, failed=counted)
     RunDay.objects.create(schedule=schedule, day=at.date(), failed=pruned)
 
@@ -233,6 +244,17 @@ def test_the_timeline_has_a_bar_for_an_interrupted_attempt():
     drawn = timeline.node_timeline(timeline.TimeRange(start=in_hours(-1), end=now, now=now))
     bars = {row.name: [bar.state for bar in row.bars] for row in drawn.rows}
     assert (bars, drawn.count) == ({"web-1": ["lost"], "web-2": ["succeeded"]}, 1)
+
+
+def test_a_past_timeline_has_an_attempt_whose_retry_began_later():
+    run = make_past_run(make_schedule(), "succeeded", node=make_node("web-2"), attempt=2)
+    first = ended_attempt(run, "error", in_hours(-3))
+    first.started_at = in_hours(-3.5)
+    first.save()
+
+    past = timeline.TimeRange(start=in_hours(-4), end=in_hours(-2), now=in_hours(0))
+    for drawn in (timeline.node_timeline(past), timeline.schedule_timeline(past)):
+        assert [bar.state for row in drawn.rows for bar in row.bars] == ["failed"]
 
 
 def test_predictions_allow_for_maintenance(admin_client):

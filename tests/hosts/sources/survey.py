@@ -266,6 +266,8 @@ class Survey:
             for button in form.elements:
                 if button.get("name") in ("agreed", "expected") and button.get("value"):
                     data[button["name"]] = button["value"]
+                elif button.get("name") == "_import":
+                    data["_import"] = ""
             url = urljoin(url, form.elements[0].get("action", ""))
             response = self.client.post(url, data, follow=True)
             assert response.status_code == 200, response.status_code

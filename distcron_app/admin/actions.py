@@ -35,9 +35,9 @@ from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import database_now
 from distcron_app.errors import InvalidBackfill, JobError
 from distcron_app.forms.actions import ActionForm
-from distcron_app.models import Backfill, Schedule
+from distcron_app.models import AuditEntry, Backfill, Schedule
 from distcron_app.operations import actions
-from distcron_app.operations.actor import InvalidInput
+from distcron_app.operations.actor import InvalidInput, audit_key
 from distcron_app.operations.batches import Batch, parse_ids
 from distcron_app.operations.selections import select_schedules
 from distcron_app.views.actions.flow import BatchConfirmation, Subjects
@@ -86,6 +86,8 @@ class AdminAction(BatchConfirmation):
     # For an action with a preview, the maximum number of selected schedules. The preview of all of
     # them is computed in one request.
     preview_limit: ClassVar[int | None] = None
+    # For an action with a preview, the verb in the idempotency keys of its operation.
+    key_verb: ClassVar[str] = ""
 
     def __init__(self, model_admin: ScheduleListAdmin, ids: Sequence[int] | None) -> None:
         """``ids`` is the change list's selection; without it, it is read from the request."""
@@ -186,7 +188,26 @@ class AdminAction(BatchConfirmation):
 
     def post(self, request: HttpRequest, **kwargs: Any) -> HttpResponse:
         is_confirmed = self.ids is None and "confirm" in request.POST
-        return super().post(request) if is_confirmed else self.get(request)
+        if not is_confirmed:
+            return self.get(request)
+        if request.POST.get("agreed") and self._is_already_done():
+            return self.finish(_("This action was already submitted."), level=messages.INFO)
+        return super().post(request)
+
+    def _is_already_done(self) -> bool:
+        """Return whether this preview was confirmed before, and has left nothing to do.
+
+        After a double click, the first submission's changes would make it look out of date.
+        """
+        key = self.request.POST.get("idempotency_key")
+        keys = [audit_key(self.key_verb, each.pk, key) for each in self.allowed]
+        if not (key and AuditEntry.objects.filter(idempotency_key__in=keys).exists()):
+            return False
+        form = self.get_form(self.request.POST)
+        with contextlib.suppress(InvalidBackfill):
+            preview = self.get_preview(form.options(self.via)) if form.is_valid() else None
+            return bool(preview and preview.is_empty)
+        return False
 
     def refuse(self) -> HttpResponse | None:
         """Return a redirect if the selection is unfit. Raise PermissionDenied if it is denied."""
@@ -220,7 +241,7 @@ class AdminAction(BatchConfirmation):
                 return self.render_form(form)
             token = self.request.POST.get("agreed", "")
             if self.preview and (self.preview.is_empty or token != self.preview.token):
-                return self.render_form(form, is_outdated=bool(token))
+                return self.render_form(self.renewed_form(), is_outdated=bool(token))
             self.target.notes["agreed"] = token
         return super().perform(form, options)
 

@@ -123,7 +123,7 @@ class Resume(AdminAction):
 
 class StartBackfill(AdminAction):
     action = actions.BACKFILL
-    name = verb = "backfill"
+    name = verb = key_verb = "backfill"
     icon = "M3.5 9a4.7 4.7 0 1 0 1.4-4.3L3 6.4M3 3v3.4h3.4"
     # The preview allows few schedules, because each can have thousands of scheduled times.
     preview_limit = 50
@@ -185,6 +185,7 @@ class MoveToZone(AdminAction):
     action = actions.MOVE_TO_ZONE
     name = "zone"
     verb = "change"
+    key_verb = "move_to_zone"
     icon = "M8 2.5a5.5 5.5 0 1 0 .01 0M8 5v3l2 1.5"
     changes_definition = True
     # Previewing a schedule takes a few milliseconds, so this many still fit in one request.

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterable, Iterator
 from contextvars import ContextVar
-from datetime import UTC, date, datetime, timedelta
+from datetime import UTC, date, datetime
 from typing import Any
 from urllib.parse import quote
 
@@ -78,12 +78,3 @@ def daily_runs_urls(days: Iterable[date], schedule: str | int = "") -> dict[date
     name = "schedule_key" if isinstance(schedule, str) else "schedule_id"
     runs = f"{page_url('runs')}?" + (f"{name}={quote(str(schedule))}&" if schedule else "")
     return {day: f"{runs}since={day}T00:00:00Z&until={day}T23:59:59.999999Z" for day in days}
-
-
-def due_range_query(start: datetime, end: datetime) -> str:
-    """Return the run list query string for runs due in ``[start, end)``."""
-    return f"since={_iso_utc(start)}&until={_iso_utc(end - timedelta(microseconds=1))}"
-
-
-def _iso_utc(at: datetime) -> str:
-    return at.astimezone(UTC).replace(tzinfo=None).isoformat() + "Z"

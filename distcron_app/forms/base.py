@@ -72,8 +72,10 @@ class PartialModelForm(_ModelForm):
         """
         absent = sorted(by_field.keys() - {*self.fields, NON_FIELD_ERRORS})
         errors = {name: by_field.pop(name) for name in absent}
-        stored = errors and not self.errors and self.instance.stored_row()
-        if not stored:
+        if not errors or self.errors:
+            return
+        # "Save as new" copies the absent fields from its source.
+        if not (stored := self.instance.stored_row() or getattr(self, "source", None)):
             return
         known = validate(copy.copy(stored))
         for name in (name for name in absent if name not in known):

@@ -183,7 +183,10 @@ class RunFilters(OneScheduleFilters, SharedFilters):
     """
 
     MAIN_FIELDS = ("schedule", "since", "until", "q", "state")
-    LINKED_FIELDS = ("schedule_id", "schedule_key", "target", "failure", "days", "due", "silenced")
+    LINKED_FIELDS: ClassVar[tuple[str, ...]] = (
+        *("schedule_id", "schedule_key", "target", "failure"),
+        *("days", "due", "silenced"),
+    )
     field_order = (
         *("q", "state", *_SCHEDULE_FIELDS, "job", "target", *SHARED_FILTERS),
         *("node", "trigger", "backfill", "queue", "failure", "since", "until"),
@@ -565,8 +568,9 @@ class NotificationFilters(OneScheduleFilters, PagedFilters):
 
 
 def _set_zone(form: Any, zone: tzinfo) -> None:
-    for name in ("since", "until"):
-        form.fields[name].set_zone(zone)
+    for field in form.fields.values():
+        if isinstance(field, ZonedDateTimeField):
+            field.set_zone(zone)
 
 
 def _find_id(value: str) -> int | None:
@@ -590,6 +594,10 @@ def _unknown_key(key: str) -> ValidationError:
 class RunListFilters(RunFilters):
     """The run list's filters. Its exports and bulk actions use them too, to match what it shows."""
 
+    LINKED_FIELDS = (*RunFilters.LINKED_FIELDS, "finished_since", "finished_until")
+
+    finished_since = ZonedDateTimeField(label=_("Finished from"), required=False)
+    finished_until = ZonedDateTimeField(label=_("Finished until"), required=False, is_end=True)
     tasks = forms.ChoiceField(
         label=_("Tasks"),
         choices=[
@@ -617,7 +625,11 @@ class RunListFilters(RunFilters):
         search = super().search()
         is_all = self.cleaned_data.get("tasks") == "all"
         return dataclasses.replace(
-            search, task_states=self._task_states(search), with_awaited=is_all
+            search,
+            task_states=self._task_states(search),
+            with_awaited=is_all,
+            finished_since=self.cleaned_data["finished_since"],
+            finished_until=self.cleaned_data["finished_until"],
         )
 
     def _task_states(self, search: RunSearch) -> tuple[str, ...] | None:

@@ -152,6 +152,8 @@ class RunSearch:
     since: datetime | None = None
     until: datetime | None = None
     days: int | None = None
+    finished_since: datetime | None = None
+    finished_until: datetime | None = None
     due: str = ""
     # Leaves out the failures that are silenced or belong to another environment.
     needs_attention: bool = False
@@ -205,6 +207,10 @@ class RunSearch:
             runs = runs.not_awaited()
         if self.days:
             runs = runs.filter(finished_at__gte=DatabaseNow(-timedelta(days=self.days)))
+        if self.finished_since:
+            runs = runs.filter(finished_at__gte=self.finished_since)
+        if self.finished_until:
+            runs = runs.filter(finished_at__lte=self.finished_until)
         if self.due in ("now", "later"):
             is_due = Q(due_at__lte=DatabaseNow())
             runs = runs.filter(unindexed(is_due if self.due == "now" else ~is_due))
@@ -445,9 +451,8 @@ class RunSearch:
         if self._is_narrowed:
             return None
         scanned = (self.job, self.target, self.trigger, self.queue, self.failure, self.days)
-        is_scan = (
-            any(scanned) or self.due or self.nodes is not None or self.of_schedules is not None
-        )
+        times = (self.due, self.finished_since, self.finished_until)
+        is_scan = any((*scanned, *times)) or self.nodes is not None or self.of_schedules is not None
         return MAX_SCANNED_RUNS if is_scan or Run.State.SKIPPED in self.states else None
 
     def _last_scanned(self, cursor: Cursor = _NEWEST) -> int | None:

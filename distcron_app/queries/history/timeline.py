@@ -19,7 +19,7 @@ from django.utils.translation import gettext as _
 from distcron_app.clock import EPOCH
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import Microseconds, PeriodNumber
-from distcron_app.jobs.workloads import SCHEDULES
+from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.models import Attempt, Node, Run, RunQuerySet, RunTotal, Schedule
 from distcron_app.queries.history.run_search import NO_NODE
 from distcron_app.queries.history.statistics import pruned_failures
@@ -111,9 +111,19 @@ class Timeline:
     is_counted: bool = False
     has_more: bool = False
 
-    def filter_of(self, row: Row) -> dict[str, Any]:
-        """Return the run list filter for the row's counts."""
-        return {self.by: row.key} if row.key else {"node": NO_NODE, "state": Run.BROKEN_STATES}
+    def filter_of(self, row: Row, period: Period) -> dict[str, Any]:
+        """Return the run list filter for the runs that the row has counted in this period."""
+        first, last = period.start, period.end - MICROSECOND
+        found: dict[str, Any] = {
+            self.by: row.key or NO_NODE,
+            "state": _ENDED if row.key else Run.BROKEN_STATES,
+            "finished_since": first.isoformat(),
+            "finished_until": last.isoformat(),
+        }
+        if self.by == "node":
+            # No index begins with the finish time, so bound the due time too.
+            found |= {"since": (first - _LOOKBACK).isoformat(), "until": last.isoformat()}
+        return found | ({"tasks": "none"} if TASKS.is_used else {})
 
     @property
     def count(self) -> int:
@@ -126,7 +136,8 @@ class Timeline:
 def node_timeline(time_range: TimeRange) -> Timeline:
     """Return the timeline by node, in four to six queries. Nodes with one name share a row."""
     due = Q(due_at__gte=time_range.start - _LOOKBACK, due_at__lt=time_range.end)
-    bars = _bars(Run.objects.of(SCHEDULES).filter(due).order_by("-due_at"), time_range)
+    runs = Run.objects.of(SCHEDULES).filter(due).order_by("-due_at")
+    bars = _bars(runs, ~Q(run__trigger=Run.Trigger.TASK), time_range)
     if bars is None:
         return _counted_nodes(time_range)
     names = _nodes({bar.node_id for bar in bars})
@@ -146,8 +157,9 @@ def schedule_timeline(time_range: TimeRange, page: int = 1) -> Timeline:
     listed = Schedule.objects.of(SCHEDULES).order_by("name", "id").values_list("pk", "key", "name")
     schedules = list(listed[first : first + SCHEDULES_PER_PAGE + 1])
     has_more, schedules = len(schedules) > SCHEDULES_PER_PAGE, schedules[:SCHEDULES_PER_PAGE]
-    runs = Run.objects.filter(schedule_id__in=[pk for pk, _key, _name in schedules]).order_by()
-    bars = _bars(runs, time_range)
+    ids = [pk for pk, _key, _name in schedules]
+    runs = Run.objects.filter(schedule_id__in=ids).order_by()
+    bars = _bars(runs, Q(run__schedule__in=ids), time_range)
     if bars is None:
         periods = _counted_runs(runs, time_range)
         rows = [Row(key=key, name=name, periods=periods.get(pk, ())) for pk, key, name in schedules]
@@ -164,11 +176,11 @@ def schedule_timeline(time_range: TimeRange, page: int = 1) -> Timeline:
     return Timeline(by="schedule", time_range=time_range, rows=rows, has_more=has_more)
 
 
-def _bars(runs: RunQuerySet, time_range: TimeRange) -> list[Bar] | None:
+def _bars(runs: RunQuerySet, attempts: Q, time_range: TimeRange) -> list[Bar] | None:
     """Return the bars ordered by start time, or None if there are too many.
 
-    All active runs are read, even those outside ``runs``. There are few of them, and a further
-    condition would make SQLite scan the table.
+    ``attempts`` selects the earlier attempts to draw. All active runs are read, even those outside
+    ``runs``. There are few of them, and a further condition would make SQLite scan the table.
     """
     ended = runs.filter(state__in=_ENDED, finished_at__gt=time_range.start)
     if ended.filter(started_at__lt=time_range.end)[MAX_BARS:].exists():
@@ -186,24 +198,23 @@ def _bars(runs: RunQuerySet, time_range: TimeRange) -> list[Bar] | None:
         retried += (row[0] for row in rows if row[-1] > 1)
         if len(bars) > MAX_BARS:
             return None
-    bars += _earlier_attempts(retried, time_range, {(bar.run_id, bar.started_at) for bar in bars})
+    if time_range.end >= time_range.now:
+        # No index has the times of attempts. No retry can have started after this range, so each
+        # attempt's run is either drawn or waiting.
+        waiting = Run.objects.holding_place().values_list("pk", flat=True)[:MAX_BARS]
+        attempts = Q(run__in=inline_ids([*retried, *waiting]))
+    bars += _earlier_attempts(attempts, time_range, {(bar.run_id, bar.started_at) for bar in bars})
     bars.sort(key=lambda bar: (bar.started_at, bar.run_id))
     _mark_overlaps(bars, time_range.now)
     return bars
 
 
 def _earlier_attempts(
-    retried: list[int], time_range: TimeRange, drawn: Collection[tuple[int, datetime]]
+    scope: Q, time_range: TimeRange, drawn: Collection[tuple[int, datetime]]
 ) -> Iterator[Bar]:
     """Yield a bar for each ended attempt in the range that is not drawn yet."""
-    attempts = Attempt.objects.filter(started_at__lt=time_range.end, ended_at__gt=time_range.start)
-    if time_range.end < time_range.now:
-        attempts = attempts.exclude(run__trigger=Run.Trigger.TASK)
-    else:
-        # No index has the times. No retry can have started after this range, so each attempt's run
-        # is either drawn or waiting.
-        waiting = Run.objects.holding_place().values_list("pk", flat=True)[:MAX_BARS]
-        attempts = attempts.filter(run__in=inline_ids([*retried, *waiting]))
+    in_range = Q(started_at__lt=time_range.end, ended_at__gt=time_range.start)
+    attempts = Attempt.objects.filter(scope, in_range)
     columns = ("run", "run__schedule_id", "run__schedule_name", "node_id", "reason")
     rows = attempts.values_list(*columns, "started_at", "ended_at").order_by()[:MAX_BARS]
     for run_id, schedule_id, name, node_id, reason, started_at, ended_at in rows:

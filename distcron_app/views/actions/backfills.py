@@ -37,20 +37,20 @@ class BackfillSchedule(SingleScheduleActionView):
     def perform(self, form: ActionForm, options: dict[str, Any]) -> HttpResponse:
         self.action.check(self.request.user, self.target, **options)
         if options["expected"] is None:
-            return self._preview(form, options["request"])
+            return self._preview(options["request"])
         try:
             backfill = actions.BACKFILL.perform(self.target, **options)
         except BackfillMovedOn as error:
-            return self._preview(form, options["request"], status=409, problem=error.problem)
+            return self._preview(options["request"], status=409, problem=error.problem)
         add_message(self.request, _("Backfill %s is queued.") % backfill.pk)
         return redirect(
             backfill if self.request.user.has_perm("distcron.view_run") else self.target
         )
 
-    def _preview(self, form: ActionForm, request: BackfillRequest, **extra: Any) -> HttpResponse:
+    def _preview(self, request: BackfillRequest, **extra: Any) -> HttpResponse:
         plan = plan_backfill(self.target, request)
         return self.render_form(
-            form,
+            self.renewed_form(),
             plan=plan,
             exclusions=describe_exclusions(plan),
             pace=describe_pace(request),

@@ -58,7 +58,7 @@ class Confirmation(View, Generic[Target]):
             return self.ask_again(form)
         if not form.is_valid() or "change" in request.POST:  # "Change" goes back from a preview.
             status = 200 if form.is_valid() else 400
-            return self.render_form(self.get_form(_with_new_key(request.POST)), status=status)
+            return self.render_form(self.renewed_form(), status=status)
         try:
             return self.perform(form, form.options(self.via))
         except (actions.MissingPermission, InvalidInput, DistcronError) as error:
@@ -97,6 +97,10 @@ class Confirmation(View, Generic[Target]):
                 del data[name]
             data["arguments"] = form.fields["arguments"].initial
         return self.render_form(self.get_form(data), status=409, is_outdated=True)
+
+    def renewed_form(self) -> ActionForm:
+        """Return the posted form as a new confirmation, to show it again or with a preview."""
+        return self.get_form(_with_new_key(self.request.POST))
 
     def carried_fields(self) -> dict[str, str]:
         """Return the hidden fields that carry what the page shows to its POST."""

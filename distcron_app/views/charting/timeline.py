@@ -15,7 +15,7 @@ from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import EPOCH
-from distcron_app.conf.routes import due_range_query, page_url
+from distcron_app.conf.routes import page_url
 from distcron_app.models import Run
 from distcron_app.queries.history.timeline import Bar, Period, Row, Timeline, TimeRange
 from distcron_app.views.charting.labels import LEGEND_SVG, outcome_text
@@ -99,12 +99,15 @@ def captions(data: Timeline, tz: tzinfo) -> Iterator[tuple[Row, list[Caption]]]:
     outcome_label, state_label = functools.cache(_outcome), functools.cache(_state)
     for row in data.rows:
         if data.is_counted:
-            base_url = f"{runs}?{urlencode(data.filter_of(row), doseq=True)}&"
             yield (
                 row,
                 [
                     _period_caption(
-                        period, outcome_label(period.count, period.bad), row.name, base_url, tz
+                        period,
+                        outcome_label(period.count, period.bad),
+                        row.name,
+                        f"{runs}?{urlencode(data.filter_of(row, period), doseq=True)}",
+                        tz,
                     )
                     for period in row.periods
                 ],
@@ -153,12 +156,10 @@ def table(captioned_rows: Iterable[tuple[Row, list[Caption]]]) -> SafeString:
     )
 
 
-def _period_caption(
-    period: Period, status: SafeString, name: str, runs: str, tz: tzinfo
-) -> Caption:
+def _period_caption(period: Period, status: SafeString, name: str, url: str, tz: tzinfo) -> Caption:
     begins, ends = (at.astimezone(tz) for at in (period.start, period.end))
     return Caption(
-        url=SafeString(escape(runs + due_range_query(period.start, period.end))),
+        url=SafeString(escape(url)),
         name=SafeString(escape(name)),
         status=status,
         time_range=SafeString(f"{begins:%H:%M} – {ends:%H:%M}"),

@@ -162,10 +162,12 @@ def test_a_deletion_asks_again_if_it_would_remove_more(admin, calendar, is_selec
     assert "changed nothing" not in admin.post(address, form_of(again), follow=True).text
 
 
-def test_the_form_cannot_make_a_read_only_field_invalid(admin, monkeypatch):
+@pytest.mark.parametrize("button", [{}, {"_saveasnew": "", "key": "copy"}])
+def test_the_form_cannot_make_a_read_only_field_invalid(admin, monkeypatch, button):
     schedule, model_admin = make_schedule(ends_at=in_hours(48)), site.get_model_admin(Schedule)
     monkeypatch.setattr(model_admin, "readonly_fields", (*model_admin.readonly_fields, "ends_at"))
-    page = admin.post(change_url(schedule), opened(admin, schedule) | {"starts_at": "2090-01-01"})
+    form = opened(admin, schedule) | {"starts_at": "2090-01-01"}
+    page = admin.post(change_url(schedule), form | button)
     assert "The end date must be after the start date." in page.text
     assert Schedule.objects.get().starts_at is None
 

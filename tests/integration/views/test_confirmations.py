@@ -15,6 +15,7 @@ from tests.integration.views.stale_pages import (
     OTHER,
     PREVIEW_CASES,
     backfill,
+    backfill_in_admin,
     change_zone_in_admin,
     drain_node,
     edit,
@@ -54,9 +55,20 @@ def test_a_preview_asks_again_after_a_change_and_then_acts_once(admin_client, na
     preview = admin_client.post(case.url, form_of(again, **typed))
     assert case.count() == 0
 
-    assert admin_client.post(case.url, form_of(preview)).status_code == 302
-    admin_client.post(case.url, form_of(preview))
+    for _click in range(2):
+        assert admin_client.post(case.url, form_of(preview)).status_code == 302
     assert case.count() == 1
+
+
+@pytest.mark.parametrize("prepare", [backfill, backfill_in_admin])
+def test_a_new_preview_after_back_queues_what_it_shows(admin_client, namespace, prepare):
+    case = prepare(namespace)
+    typed = {"overlap": "one_by_one", "repeat": "failed"} | case.fields
+    first_step = form_of(admin_client.get(case.url), **typed)
+    for _visit in range(2):
+        Run.objects.update(state="failed")
+        admin_client.post(case.url, form_of(admin_client.post(case.url, first_step)))
+    assert case.count() == 2
 
 
 def test_a_repeated_preview_keeps_what_someone_else_has_changed_since(admin_client):

@@ -246,6 +246,21 @@ def test_the_timeline_has_a_bar_for_an_interrupted_attempt():
     assert (bars, drawn.count) == ({"web-1": ["lost"], "web-2": ["succeeded"]}, 1)
 
 
+@pytest.mark.parametrize("by", ["node", "schedule"])
+def test_a_counted_timeline_links_to_the_runs_that_it_has_counted(admin_client, monkeypatch, by):
+    monkeypatch.setattr(timeline, "MAX_BARS", 0)
+    schedule, node, due_at = make_schedule(), make_node(), in_hours(-0.8)
+    early, late = (
+        make_run(schedule, "failed", node=node, due_at=due_at, started_at=due_at, finished_at=at)
+        for at in (due_at, in_hours(-0.2))
+    )
+    make_run(schedule, "skipped", node=node, due_at=due_at, finished_at=due_at)
+    page = admin_client.get(f"/cron/timeline/?by={by}").text
+    links = dict.fromkeys(re.findall(r'href="(/cron/runs/\?[^"]*finished_since[^"]*)"', page))
+    listed = [list(admin_client.get(html.unescape(each)).context["page"].rows) for each in links]
+    assert listed == [[early], [late]]
+
+
 def test_a_past_timeline_has_an_attempt_whose_retry_began_later():
     run = make_past_run(make_schedule(), "succeeded", node=make_node("web-2"), attempt=2)
     first = ended_attempt(run, "error", in_hours(-3))

@@ -91,6 +91,7 @@ class ScheduleRowForm(PartialModelForm):
         super().__init__(*args, **options)
         self.before = audit.snapshot(self.instance)
         for name, field in self.fields.items():
+            field.widget.attrs["aria-label"] = field.label
             # Only the full form keeps secret arguments masked when these two change.
             field.disabled |= self.instance.is_in_code or name in ("job", "arguments")
 

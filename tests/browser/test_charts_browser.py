@@ -167,7 +167,7 @@ def test_keyboard_navigates_from_a_failed_day_to_its_runs(page: Page) -> None:
     page.wait_for_url("**/cron/calendar/")
     page.locator("summary", has_text="Show as table").focus()
     page.keyboard.press("Enter")
-    tab_to(page, page.locator("table a", has_text="89 · 9 failed"))
+    tab_to(page, page.locator("table a", has_text="failed").first)
     page.keyboard.press("Enter")
     page.wait_for_url("**/cron/runs/?since=*")
     query = parse_qs(urlsplit(page.url).query)

@@ -20,7 +20,7 @@ from distcron_app.operations import maintenance, nodes, pauses, silences
 from tests.factories import make_node, make_past_run, make_run, make_schedule
 from tests.integration.lock_rows import hold
 
-OTHER = {"actor": "ratna", "via": "cli", "reason": "Another incident"}
+OTHER = {"actor": "budi", "via": "cli", "reason": "Another incident"}
 _PERIOD = {"first_at_date": "2026-06-01", "last_at_date": "2026-06-02"}
 
 
@@ -168,7 +168,7 @@ def end_silence(namespace):
 def silence(namespace):
     case = end_silence(namespace)
     address = case.url.replace("end-silence", "silence")
-    return case._replace(url=address, verb="silence", fields={"until": "2090-01-01 00:00"})
+    return case._replace(url=address, verb="silence", fields={"until_date": "2090-01-01"})
 
 
 def silence_job(namespace):
@@ -177,7 +177,7 @@ def silence_job(namespace):
         url("silence_job_failures", query=f"?job={error.job}&failure=KeyError"),
         lambda: silences.silence_job_error(error, until=in_hours(9), **OTHER),
         "silence",
-        {"until": "2090-01-01 00:00"},
+        {"until_date": "2090-01-01"},
     )
 
 

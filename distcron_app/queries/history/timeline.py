@@ -111,19 +111,19 @@ class Timeline:
     is_counted: bool = False
     has_more: bool = False
 
-    def filter_of(self, row: Row, period: Period) -> dict[str, Any]:
-        """Return the run list filter for the runs that the row has counted in this period."""
-        first, last = period.start, period.end - MICROSECOND
-        found: dict[str, Any] = {
-            self.by: row.key or NO_NODE,
-            "state": _ENDED if row.key else Run.BROKEN_STATES,
-            "finished_since": first.isoformat(),
-            "finished_until": last.isoformat(),
-        }
+    def filter_of(self, row: Row) -> dict[str, Any]:
+        """Return the run list filter for the runs that the row counts."""
+        found = {self.by: row.key or NO_NODE, "state": _ENDED if row.key else Run.BROKEN_STATES}
+        return found | ({"tasks": "none"} if TASKS.is_used else {})
+
+    def period_filter(self, start: datetime, end: datetime) -> dict[str, str]:
+        """Return the run list filter for the runs that ended in a period."""
+        last = (end - MICROSECOND).isoformat()
+        found = {"finished_since": start.isoformat(), "finished_until": last}
         if self.by == "node":
             # No index begins with the finish time, so bound the due time too.
-            found |= {"since": (first - _LOOKBACK).isoformat(), "until": last.isoformat()}
-        return found | ({"tasks": "none"} if TASKS.is_used else {})
+            found |= {"since": (start - _LOOKBACK).isoformat(), "until": last}
+        return found
 
     @property
     def count(self) -> int:

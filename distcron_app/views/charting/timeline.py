@@ -97,8 +97,10 @@ def captions(data: Timeline, tz: tzinfo) -> Iterator[tuple[Row, list[Caption]]]:
     runs = page_url("runs")
     # Cache the labels, because most of them repeat.
     outcome_label, state_label = functools.cache(_outcome), functools.cache(_state)
+    period_query = functools.cache(lambda start, end: urlencode(data.period_filter(start, end)))
     for row in data.rows:
         if data.is_counted:
+            row_url = f"{runs}?{urlencode(data.filter_of(row), doseq=True)}"
             yield (
                 row,
                 [
@@ -106,7 +108,7 @@ def captions(data: Timeline, tz: tzinfo) -> Iterator[tuple[Row, list[Caption]]]:
                         period,
                         outcome_label(period.count, period.bad),
                         row.name,
-                        f"{runs}?{urlencode(data.filter_of(row, period), doseq=True)}",
+                        f"{row_url}&{period_query(period.start, period.end)}",
                         tz,
                     )
                     for period in row.periods

@@ -97,7 +97,7 @@ def test_back_from_a_preview_and_a_double_click_act_once(sign_in, prepare):
 def test_a_stale_bulk_retry_spares_a_later_failure(sign_in, name):
     schedule, page = make_schedule(overlap="allow"), sign_in().new_page()
     shown = make_past_run(schedule, "failed", fingerprint="KeyError in shop.close")
-    page.goto(url(name, query=f"?job={schedule.job}&failure=KeyError"))
+    page.goto(url(name, query=f"?job={schedule.job}&failure=KeyError+in+shop.close"))
     make_past_run(schedule, "failed", fingerprint="KeyError in shop.close")
 
     confirm(page)

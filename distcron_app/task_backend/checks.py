@@ -17,6 +17,7 @@ from distcron_app.jobs.sending.sent_tasks import is_allowed
 from distcron_app.models import Schedule
 from distcron_app.task_backend import registration, task_jobs
 from distcron_app.task_backend.options import Options, queue_problem
+from distcron_app.task_backend.task_class import policy_of
 from distcron_app.task_backend.task_jobs import TaskJob
 from distcron_app.text.formatting import field_error
 from distcron_app.transfer.task_schedules import task_schedule
@@ -33,18 +34,31 @@ def check_backend(alias: str) -> list[CheckMessage]:
     # Validating lock levels needs valid settings. Another check reports the setting errors.
     if alias == next(iter(registration.backends)) and not conf.setting_errors():
         for job in task_jobs.jobs.values():
+            errors += [_on_decorator(job, problem) for problem in job.decorator_problems]
             errors += policy_problems(job)
         warnings += _late_tasks()
     return [*(definition_problem(text, id="distcron.E053") for text in errors), *warnings]
 
 
 def policy_problems(job: TaskJob) -> list[str]:
-    """Return a message for each invalid value that ``POLICIES`` gives to a task."""
+    """Return a message for each invalid value in a task's options, which says where it is set."""
+    messages = []
+    for field, problem in task_schedule(job).problems:
+        # A rule about two options may name the one that is not set.
+        is_declared = field in policy_of(job.task) or not job.overridden
+        describe = _on_decorator if is_declared and field not in job.overridden else _in_policies
+        messages.append(describe(job, field_error(Schedule, field, problem)))
+    return messages
+
+
+def _on_decorator(job: TaskJob, problem: str) -> str:
+    message = _("Task %(task)s: its @task decorator: %(problem)s")
+    return message % {"task": job.options["name"], "problem": problem}
+
+
+def _in_policies(job: TaskJob, problem: str) -> str:
     message = _("Task %(task)s: OPTIONS['POLICIES'] in TASKS: %(problem)s")
-    return [
-        message % {"task": job.options["name"], "problem": field_error(Schedule, field, problem)}
-        for field, problem in task_schedule(job).problems
-    ]
+    return message % {"task": job.options["name"], "problem": problem}
 
 
 def _setting_problems(alias: str, options: Options) -> Iterator[str]:

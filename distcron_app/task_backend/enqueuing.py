@@ -27,6 +27,7 @@ from distcron_app.runtime.lazy import deferred
 from distcron_app.task_backend import calls, registration, task_jobs, transactions
 from distcron_app.task_backend.framework import has_receivers, invalid_task, signals_named
 from distcron_app.task_backend.options import queue_problem
+from distcron_app.task_backend.task_class import policy_of
 from distcron_app.task_backend.task_jobs import TaskJob
 
 if TYPE_CHECKING:
@@ -52,6 +53,9 @@ def enqueue(backend: Any, task: Any, args: Sequence[Any], kwargs: Mapping[str, A
         raise invalid_task(registration.late_problem(task.module_path))
     if problem := queue_problem(task.queue_name):
         raise invalid_task(problem)
+    if policy_of(task) != policy_of(job.task):
+        message = _("Task %s: a call cannot change its options. Set them on one @task decorator.")
+        raise invalid_task(message % task.module_path)
     # The run copies these two options, whereas nodes read the others from the validated schedule.
     if "delivery" in job.options or "concurrency_key" in job.options:
         _check_options(job)
@@ -64,13 +68,20 @@ def enqueue(backend: Any, task: Any, args: Sequence[Any], kwargs: Mapping[str, A
         arguments[CALL][TENANT] = tenants.reference(tenant)
     job.mark_call(arguments[CALL])
     template, sender = job.options.get("concurrency_key", ""), _awaiting_schedule(task)
+    key = template and render_key(template, job.name, arguments)
+    if fields := calls.dump_fields(task, job.task):
+        arguments[CALL][calls.FIELDS] = fields
+    if job.is_unique:
+        arguments[CALL]["unique"] = digest = calls.digest(job, arguments[CALL])
+        if job.limits_equal_calls:
+            key = f"unique:{digest}"
     priority = int(task.priority) + task_runs.PRIORITY_OFFSET
     new = task_runs.NewTask(
         arguments=arguments,
         queue=task.queue_name,
         priority=task_runs.AWAITED_PRIORITY if sender else priority,
         delivery=job.options.get("delivery", Schedule.Delivery.AT_MOST_ONCE.value),
-        concurrency_key=template and render_key(template, job.name, arguments),
+        concurrency_key=key,
         effective_at=now,
         triggered_by=sender,
     )

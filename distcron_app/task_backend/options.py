@@ -1,4 +1,4 @@
-"""Read the ``OPTIONS`` of the entries in ``TASKS`` that use distcron's backend."""
+"""Read a task's options, and the ``OPTIONS`` of distcron's backends in ``TASKS``."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from distcron_app.jobs.definitions import ScheduleOptions, option_values
 from distcron_app.jobs.option_names import suggest_option
 
 _OPTIONS = ("MODULES", "POLICIES")
-# The schedule options that apply to a task. The others concern scheduled times, would drop calls,
-# assume that runs end in order, or are chosen by each call.
+# The options of a task. All but ``unique`` are schedule options. The other schedule options concern
+# scheduled times, would drop calls, assume that runs end in order, or are chosen by each call.
 POLICY_OPTIONS = (
     *("max_attempts", "backoff", "backoff_delays", "backoff_longest_seconds", "backoff_jitter"),
     *("retry_on", "give_up_on", "retry_on_timeout", "delivery", "max_recoveries"),
     *("run_timeout_seconds", "total_timeout_seconds", "kill_grace_seconds"),
-    *("max_active", "concurrency_key", "lock_level", "isolation", "memory_limit_mb"),
+    *("unique", "max_active", "concurrency_key", "lock_level", "isolation", "memory_limit_mb"),
     *("keep_days", "keep_succeeded", "keep_failed"),
     *("notify", "notify_on", "alert_after", "fail_on_logged_error"),
     *("notes", "owner", "tags", "runbook_url"),
@@ -49,6 +49,27 @@ def read_options() -> dict[str, Options]:
         for alias, entry in backends.items()
         if _is_own_backend(entry.get("BACKEND", ""))
     }
+
+
+def read_policy(given: Mapping[str, Any]) -> tuple[dict[str, Any], list[str]]:
+    """Return the usable options of a decorator or a pattern, and a message for each other one.
+
+    The values of schedule options are validated later, with the task's schedule.
+    """
+    policy: dict[str, Any] = {}
+    problems = []
+    for name, value in given.items():
+        if name not in POLICY_OPTIONS:
+            problems.append(_unknown_policy_option(str(name)))
+        elif name == "unique" and not isinstance(value, bool):
+            problems.append(_("unique: got %r. Use True or False.") % (value,))
+        else:
+            try:
+                policy |= option_values({name: value})
+            except TypeError:
+                message = _("%(name)s: got %(value)r. Use exception classes or their dotted paths.")
+                problems.append(message % {"name": name, "value": value})
+    return policy, problems
 
 
 @functools.lru_cache(maxsize=256)
@@ -96,13 +117,8 @@ def _add_policy(options: Options, pattern: object, policy: object) -> None:
     if not (isinstance(pattern, str) and isinstance(policy, Mapping)):
         options.problems.append(_malformed_policy({pattern: policy}))
         return
-    usable = {name: value for name, value in policy.items() if name in POLICY_OPTIONS}
-    for name in [name for name in policy if name not in usable]:
-        options.problems.append(f"POLICIES[{pattern!r}]: {_unknown_policy_option(str(name))}")
-    try:
-        options.policies[pattern] = option_values(usable)
-    except TypeError:
-        options.problems.append(_malformed_policy({pattern: policy}))
+    options.policies[pattern], problems = read_policy(policy)
+    options.problems += [f"POLICIES[{pattern!r}]: {problem}" for problem in problems]
 
 
 def _malformed_policy(given: object) -> str:
@@ -116,7 +132,9 @@ def _unknown_option(name: object) -> str:
 
 
 def _unknown_policy_option(name: str) -> str:
-    if name in ("queue", "priority"):
+    if name == "queue":
+        return _("'queue' is not an option. Pass 'queue_name' to @task or using().")
+    if name in ("queue_name", "priority"):
         return _("%r is chosen by @task or using(). Remove it here.") % name
     if name == "overlap":
         return _("'overlap' does not apply to tasks. To limit them, use 'max_active'.")

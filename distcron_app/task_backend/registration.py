@@ -9,7 +9,7 @@ import hashlib
 import inspect
 import pkgutil
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from importlib import import_module
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
@@ -26,7 +26,8 @@ from distcron_app.jobs.signature import Signature, call_signature
 from distcron_app.jobs.workloads import TASKS
 from distcron_app.runtime.lazy import deferred
 from distcron_app.task_backend.framework import UnusableBackport
-from distcron_app.task_backend.options import Options, queue_problem, read_options
+from distcron_app.task_backend.options import Options, queue_problem, read_options, read_policy
+from distcron_app.task_backend.task_class import policy_of
 from distcron_app.task_backend.task_jobs import TaskJob, jobs
 
 if TYPE_CHECKING:
@@ -146,6 +147,13 @@ def _register(task: Any) -> None:
     secrets = {
         name: is_secret for job in senders for name, is_secret in job.declared_secrets.items()
     }
+    declared, problems = read_policy(policy_of(task))
+    overrides = _overrides(path)
+    policy = declared | overrides
+    is_unique = policy.pop("unique", False)
+    limits_equal_calls = is_unique and not any(map(policy.get, ("max_active", "concurrency_key")))
+    if limits_equal_calls:
+        policy["max_active"] = 1
     job = jobs[path] = TaskJob(
         name=task_calls.JOB_PREFIX + label,
         function=_job_function(task),
@@ -157,8 +165,12 @@ def _register(task: Any) -> None:
         source=f"{task.func.__module__}:{code.co_firstlineno}",
         permission=next((job.permission for job in senders if job.permission), None),
         declared_secrets=secrets | {task_calls.CALL: False},
-        schedules=(Definition(columns=_columns(task, label)),),
+        schedules=(Definition(columns=_columns(task, label, policy)),),
         task=task,
+        is_unique=is_unique,
+        limits_equal_calls=limits_equal_calls,
+        overridden=frozenset(overrides),
+        decorator_problems=tuple(problems),
         outer=outer,
         inner=inner,
         positional=tuple(each.name for each in parameters if each.kind < each.VAR_POSITIONAL),
@@ -178,25 +190,31 @@ def _label(path: str) -> str:
     return f"{re.sub('[^a-z0-9_.]', '', path.lower())[-78:]}.{digest}"
 
 
-def _columns(task: Any, label: str) -> dict[str, Any]:
-    path, columns = task.module_path, dict[str, Any](_DEFAULTS)
-    # Each run has its call's queue. The schedule's is the one that the options must suit.
-    if not queue_problem(task.queue_name):
-        columns["queue"] = task.queue_name
+def _overrides(path: str) -> dict[str, Any]:
+    """Return the options that ``POLICIES`` gives to a task."""
+    overrides: dict[str, Any] = {}
     is_serial = path in _SERIAL_TASKS
     for options in backends.values():
         for pattern, policy in options.policies.items():
             if is_allowed(path, [pattern]):
-                columns |= policy
+                overrides |= policy
                 # A limit for all tasks is not meant to raise that of a serial one.
                 is_serial &= pattern.startswith("*") or "max_active" not in policy
     if is_serial:
-        columns["max_active"] = 1
+        overrides["max_active"] = 1
+    return overrides
+
+
+def _columns(task: Any, label: str, policy: Mapping[str, Any]) -> dict[str, Any]:
+    columns = {**_DEFAULTS, **policy}
+    # Each run has its call's queue. The schedule's is the one that the options must suit.
+    if not queue_problem(task.queue_name):
+        columns["queue"] = task.queue_name
     if columns.get("concurrency_key"):
         columns.setdefault("max_active", 1)
     return columns | {
         "key": f"task-{label.replace('.', '-')}",
-        "name": path[-200:],
+        "name": task.module_path[-200:],
         "kind": "manual",
         "environments": task_runs.task_environments(),
     }

@@ -24,6 +24,13 @@ class TaskJob(registry.Job):
 
     task: Any = dataclasses.field(hash=False)
     positional: tuple[str, ...]
+    # Whether equal calls that wait are merged, and whether only equal ones share ``max_active``.
+    is_unique: bool
+    limits_equal_calls: bool
+    # The names of the options that ``POLICIES`` sets, and the messages about the decorator's
+    # options that were left out.
+    overridden: frozenset[str]
+    decorator_problems: tuple[str, ...]
     # The signature of the function that is called, and of the one that its decorators wrap.
     outer: inspect.Signature = dataclasses.field(hash=False)
     inner: inspect.Signature = dataclasses.field(hash=False)
@@ -36,6 +43,13 @@ class TaskJob(registry.Job):
     def options(self) -> Mapping[str, Any]:
         """The fields of the task's schedule."""
         return self.schedules[0].columns
+
+    def keyword_at(self, index: int) -> str:
+        """Return the keyword that can replace the positional argument at ``index``, or ""."""
+        if index >= len(self.positional):
+            return ""
+        parameter = self.inner.parameters[self.positional[index]]
+        return "" if parameter.kind is parameter.POSITIONAL_ONLY else parameter.name
 
     def check(self, arguments: object) -> dict[str, Any]:
         """Return the arguments as they are. Django's tasks ignore annotations."""

@@ -1,8 +1,7 @@
 """Which tasks nodes know, and the options and system checks of the backend."""
 
 import sys
-from textwrap import dedent
-from types import MappingProxyType, ModuleType
+from types import MappingProxyType
 
 import django_tasks
 import pytest
@@ -34,22 +33,6 @@ class Subclass(Backend):
 
 def messages():
     return [(each.id, each.msg) for each in tasks.framework.task_backends["default"].check()]
-
-
-@pytest.fixture
-def define(monkeypatch):
-    """Return a function that imports a module from its source, after start-up."""
-    monkeypatch.setattr(registration, "_tasks", dict(registration._tasks))
-    monkeypatch.setattr(registration, "late_paths", set())
-
-    def define(source, name="shop.views"):
-        module = ModuleType(name)
-        module.task = tasks.task
-        monkeypatch.setitem(sys.modules, name, module)
-        exec(dedent(source), vars(module))
-        return module
-
-    return define
 
 
 def test_without_the_setting_no_task_is_registered(settings):
@@ -130,7 +113,7 @@ def test_subclass_sends_its_own_signals(use_tasks):
         ({"MODULES": ["shop.missing"]}, "there is no module 'shop.missing'"),
         ({"POLICIES": [1]}, "Map patterns to options"),
         ({"POLICIES": {"max_attempts": 3}}, "Map patterns to options"),
-        ({"POLICIES": {"*": {"retry_on": [1]}}}, "Map patterns to options"),
+        ({"POLICIES": {"*": {"retry_on": [1]}}}, "Use exception classes"),
         ({"POLICIES": {"*": {"max_attempt": 3}}}, "Did you mean 'max_attempts'"),
         ({"POLICIES": {"*": {"priority": 3}}}, "chosen by @task or using()"),
         ({"POLICIES": {"*": {"overlap": "skip"}}}, "use 'max_active'"),

@@ -3,14 +3,23 @@
 from __future__ import annotations
 
 import json
-from typing import Any
+import uuid
+from datetime import datetime, timedelta
+from typing import Any, NamedTuple
 
+from django.db.models import F, QuerySet, TextField
+from django.db.models.fields.json import KT
+from django.db.models.lookups import Exact
+
+from distcron_app.clock import EPOCH
 from distcron_app.database import tenants
+from distcron_app.database.compiled import Placeholder, compiled
+from distcron_app.database.instants import InstantField
 from distcron_app.errors import JobError, RunStopped, RunTimedOut, UnknownJob
 from distcron_app.jobs import registry
-from distcron_app.jobs.task_calls import tenant_of
-from distcron_app.lifecycle.task_runs import with_result_id
-from distcron_app.models import Attempt, Run, RunOutput, RunQuerySet, ended_attempt
+from distcron_app.jobs.task_calls import CALL, tenant_of
+from distcron_app.models import Run, RunQuerySet
+from distcron_app.models.runs import IS_TASK
 from distcron_app.task_backend import calls
 from distcron_app.task_backend.framework import base, update
 from distcron_app.task_backend.task_jobs import TaskJob
@@ -24,6 +33,26 @@ _STAND_INS: dict[str, type[Exception]] = {
     Run.Reason.DELETED: RunStopped,
     **dict.fromkeys(Run.INTERRUPTION_REASONS, RunStopped),
 }
+# What ``of_run()`` reads of a run, in the model's order, and of its related rows.
+_COLUMNS = (
+    *("id", "job", "arguments", "effective_at", "state", "reason", "attempt"),
+    *("started_at", "finished_at", "result", "error"),
+)
+_DETAILS = {
+    "node_name": F("node__name"),
+    "exception_class": F("text__exception_class"),
+    "traceback": F("text__traceback"),
+    "exact_result": F("text__exact_result"),
+}
+
+
+class _Attempt(NamedTuple):
+    started_at: datetime | None
+    node_name: str | None
+    reason: str
+    exception_class: str | None
+    traceback: str | None
+    error: str
 
 
 def read(result_id: object) -> Any:
@@ -31,15 +60,15 @@ def read(result_id: object) -> Any:
 
     A tenant cannot read another tenant's results.
     """
-    run = next(iter(with_details(with_result_id(result_id))), None)
+    run = _find(result_id)
     return None if run is None or tenants.is_foreign(tenant_of(run.arguments)) else of_run(run)
 
 
 def with_details(runs: RunQuerySet) -> RunQuerySet:
-    return runs.select_related("text", "node").defer("text__output")
+    return runs.annotate(**_DETAILS)
 
 
-def of_run(run: Run) -> Any:
+def of_run(run: Any) -> Any:
     """Return the result of a run from ``with_details()``, or None if its task has left the code."""
     try:
         job = registry.get(run.job)
@@ -48,16 +77,14 @@ def of_run(run: Run) -> Any:
     if not isinstance(job, TaskJob):
         return None
     status = base.TaskResultStatus(_STATUSES.get(run.state, "FAILED"))
-    text = getattr(run, "text", None) or RunOutput()
     attempts = _earlier_attempts(run)
     failures = list(attempts)
-    last = ended_attempt(run, run.reason, run.finished_at, run.error)
-    last.node = run.node if run.node_id else None
-    if len(attempts) < run.attempt:
+    last = _Attempt(run.started_at, run.node_name, run.reason, None, None, run.error)
+    if is_attempt := len(attempts) < run.attempt:
+        last = last._replace(exception_class=run.exception_class, traceback=run.traceback)
         attempts.append(last)
-        last.traceback, last.exception_class = text.traceback, text.exception_class
     # A run that has ended while it waited has a failure of its own, although it made no attempt.
-    if status == "FAILED" and (last in attempts or run.state != Run.State.LOST):
+    if status == "FAILED" and (is_attempt or run.state != Run.State.LOST):
         failures.append(last)
     result = calls.load(
         job.task,
@@ -68,10 +95,10 @@ def of_run(run: Run) -> Any:
         last_attempted_at=calls.in_project_time(attempts[-1].started_at if attempts else None),
         finished_at=calls.in_project_time(run.finished_at),
         errors=[task_error(e.reason, e.exception_class, e.traceback, e.error) for e in failures],
-        worker_ids=[each.node.name if each.node else "" for each in attempts],
+        worker_ids=[each.node_name or "" for each in attempts],
     )
     if status == "SUCCESSFUL":
-        exact = text.exact_result
+        exact = run.exact_result
         update(result, _return_value=run.result if exact is None else json.loads(exact))
     return result
 
@@ -85,11 +112,39 @@ def task_error(reason: str, exception_class: str | None, traceback: str | None, 
     return base.TaskError(exception_class_path=exception_class, traceback=text)
 
 
-def _earlier_attempts(run: Run) -> list[Attempt]:
+def _find(result_id: object) -> Run | None:
+    """Return the run of ``with_details(with_result_id())``, without compiling that query."""
+    try:
+        parsed = uuid.UUID(str(result_id))
+        start = EPOCH + timedelta(milliseconds=parsed.int >> 80)
+        end = start + timedelta(milliseconds=1)
+    except (ValueError, OverflowError):
+        return None
+    alias = Run.objects.db
+    for row in _by_result_id(alias).rows(start=start, end=end, id=str(parsed)):
+        run = Run.from_db(alias, _COLUMNS, row[: len(_COLUMNS)])
+        vars(run).update(zip(_DETAILS, row[len(_COLUMNS) :], strict=True))
+        return run
+    return None
+
+
+@compiled
+def _by_result_id(alias: str) -> QuerySet[Any, Any]:
+    runs = Run.objects.using(alias).filter(
+        IS_TASK,
+        Exact(KT(f"arguments__{CALL}__id"), Placeholder("id", TextField())),
+        effective_at__gte=Placeholder("start", InstantField()),
+        effective_at__lt=Placeholder("end", InstantField()),
+    )
+    return with_details(runs).order_by().values_list(*_COLUMNS, *_DETAILS)
+
+
+def _earlier_attempts(run: Run) -> list[_Attempt]:
     """Return the attempts that have a row of their own. A first attempt needs no query."""
     if run.attempt <= (0 if run.is_waiting or run.state == Run.State.CANCELLED else 1):
         return []
     # Leave out the attempts that have ended since the run was read.
     last = run.attempt - (run.state in (Run.State.RUNNING, Run.State.SUCCEEDED))
-    rows = run.attempts.filter(number__lte=last).select_related("node").defer("output")
-    return list({each.number: each for each in rows.order_by("number", "pk")}.values())
+    rows = run.attempts.filter(number__lte=last).annotate(node_name=F("node__name"))
+    values = rows.order_by("number", "pk").values_list("number", *_Attempt._fields)
+    return list({number: _Attempt(*others) for number, *others in values}.values())

@@ -215,6 +215,7 @@ def overview(
     active, failed_runs, successes = _runs([*groups, *success_ids])
     locks = read_locks(active, now)
     claimed = [run for run in active if run.schedule_id not in tasks]
+    calls = sum(run.state == Run.State.RUNNING for run in active if run.schedule_id in tasks)
     health = read_health(members, locks, failing=failing)
     running = claimed[:_MAX_RUNNING_ROWS]
     ids = {run.schedule_id for run in (*running, *failed_runs.values())}
@@ -252,7 +253,7 @@ def overview(
         missed=[(run, last_occurrence(run), _describe_miss(run)) for run in missed[:_MAX_ROWS]],
         has_more_missed=len(missed) > _MAX_ROWS,
         dropped=_dropped() if summary.has_chains else [],
-        tasks=_task_totals(tasks, health, recent, len(active) - len(claimed), now),
+        tasks=_task_totals(tasks, health, recent, calls, now),
     )
 
 

@@ -48,14 +48,24 @@ def read_task_loads(now: datetime) -> dict[int, TaskLoad]:
         deferred=Count("pk", filter=~is_due),
         oldest_at=Min("due_at", filter=is_due),
     )
+    # A claimed call still waits, for a slot or for the calls before it.
+    is_claimed = Q(state=Run.State.CLAIMED)
+    claims = runs.filter(state__in=Run.ACTIVE_STATES).order_by().values_list("schedule")
+    active = claims.annotate(
+        waiting=Count("pk", filter=is_claimed),
+        oldest_at=Min("due_at", filter=is_claimed),
+        running=Count("pk", filter=~is_claimed),
+    )
     loads: dict[int, TaskLoad] = {}
-    for _attempt, _trigger, pk, waiting, deferred, oldest_at in rows:
+    for pk, waiting, deferred, oldest_at, running in [
+        *((*row[2:], 0) for row in rows),
+        *((pk, waiting, 0, oldest_at, running) for pk, waiting, oldest_at, running in active),
+    ]:
         load = loads.get(pk, TaskLoad())
         oldest_at = min(filter(None, (oldest_at, load.oldest_at)), default=None)
-        loads[pk] = TaskLoad(load.waiting + waiting, load.deferred + deferred, oldest_at)
-    active = runs.filter(state__in=Run.ACTIVE_STATES).order_by().values_list("schedule")
-    for pk, count in active.annotate(Count("pk")):
-        loads[pk] = loads.get(pk, TaskLoad())._replace(running=count)
+        loads[pk] = TaskLoad(
+            load.waiting + waiting, load.deferred + deferred, oldest_at, load.running + running
+        )
     return loads
 
 

@@ -54,6 +54,12 @@ def tenant_of(arguments: Mapping[str, Any]) -> Mapping[str, str] | None:
     return call.get(TENANT) if isinstance(call, Mapping) else None
 
 
+def digest_of(arguments: object) -> str | None:
+    """Return what equal calls of a unique task have in common, or None for any other run."""
+    call = arguments.get(CALL) if isinstance(arguments, Mapping) else None
+    return call.get("unique") if isinstance(call, Mapping) else None
+
+
 @contextlib.contextmanager
 def shown_to(request: Any) -> Iterator[None]:
     """Apply the permissions of the request's user during the block."""

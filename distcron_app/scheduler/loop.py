@@ -188,6 +188,8 @@ class Scheduler:
 
     def _create_claimer(self, lane: Lane, find_level: FindLevel) -> Claimer:
         session, supervisor = self._session, self._supervisor
+        threads = supervisor.slots_by_workload[lane.workload or SCHEDULES]
+        slots = supervisor.loop_slots if lane.is_loop else threads
         dispatcher = Dispatcher(
             config=session.config,
             clock=session.clock,
@@ -196,9 +198,8 @@ class Scheduler:
             lane=lane,
             gate=self._gate,
             ended_runs=supervisor.ended_runs,
+            succession=slots.succession,
         )
-        threads = supervisor.slots_by_workload[lane.workload or SCHEDULES]
-        slots = supervisor.loop_slots if lane.is_loop else threads
         return Claimer(session, supervisor, slots=slots, dispatcher=dispatcher)
 
     def _loop(self, watchdog: Watchdog) -> int:
@@ -257,9 +258,10 @@ class Scheduler:
             self._sweep_if_due()
         if self._is_on_hold:
             self._supervisor.requeue_waiting()
-        for slots in self._supervisor.all_slots:
-            if slots.is_blocked or self._shutdown.is_stopping:
+        if self._shutdown.is_stopping:
+            for slots in self._supervisor.all_slots:
                 self._supervisor.requeue_waiting(slots)
+        self._supervisor.requeue_stranded()
         if self._heartbeat.may_claim:
             self._supervisor.start_ready()
         pause = min(FLUSH_SECONDS, self._session.config.poll_seconds)
@@ -387,6 +389,9 @@ class Scheduler:
         self._supervisor.reconcile_starts()
         if self._heartbeat.fenced:
             dropped = self._supervisor.requeue_waiting()
+            for slots in self._supervisor.all_slots:
+                # Other nodes may have taken the places of the jobs that are still running.
+                slots.succession.drop(self._session.runs.ids)
             self._copy.examine_again()
             self._session.reregister(
                 dropped=dropped,

@@ -19,6 +19,7 @@ from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.backfills import active_counts, backfill_may_start
 from distcron_app.lifecycle.chains import queue_followers
 from distcron_app.lifecycle.claims.claim_loading import RUN_FIELDS, SCHEDULE_FIELDS, to_claimed_runs
+from distcron_app.lifecycle.claims.merging import merge_equal_calls
 from distcron_app.lifecycle.nodes import claim_time
 from distcron_app.lifecycle.policies import catching_up
 from distcron_app.lifecycle.policies.admission import Admission, admit, uncount
@@ -40,10 +41,18 @@ from distcron_app.models.runs import holds_place, unindexed
 from distcron_app.models.schedule_fields import PAUSE_FIELDS
 
 _CANDIDATE_FIELDS = ("id", "schedule_id", "concurrency_key", "backfill_id", "trigger", "attempt")
+_CLAIM_FIELDS = (
+    *("state", "fencing_token", "owner_token"),
+    *("node_id", "environment", "claimed_at", "call_digest"),
+)
 
 
 def claim_queued(
-    owner_tokens: Mapping[int, str], node_id: UUID, *, only_if_active: Collection[int] = ()
+    owner_tokens: Mapping[int, str],
+    node_id: UUID,
+    *,
+    only_if_active: Collection[int] = (),
+    successors: Collection[int] = (),
 ) -> Claimed:
     """Claim queued runs. ``owner_tokens`` maps their ids to new owner tokens, in claim order.
 
@@ -54,6 +63,9 @@ def claim_queued(
 
     The node has no lock or slot for the run ids in ``only_if_active``. Those runs are never
     claimed, but get their overlap decision if another run blocks them.
+
+    The ids in ``successors`` are claimed beyond the limit if all runs before them in their scope
+    are. The node must start each only in the place of a run that has ended.
     """
     if not owner_tokens:
         return Claimed()
@@ -73,13 +85,15 @@ def claim_queued(
         locked = (
             lock_available(Run.objects.all())
             .filter(pk_in(run_ids), unindexed(Q(state=Run.State.QUEUED, due_at__lte=now)))
-            .only(*RUN_FIELDS, "concurrency_key", "details", "finished_at")
+            .only(*RUN_FIELDS, "concurrency_key", "call_digest", "details", "finished_at")
             .order_by("id")
         )
         batch = _Batch(schedules, counts, backfills, now)
         places = {pk: place for place, pk in enumerate(owner_tokens)}
         for run in sorted(locked, key=lambda run: places[run.pk]):
-            batch.decide(run, may_claim=run.pk not in only_if_active)
+            batch.decide(
+                run, may_claim=run.pk not in only_if_active, is_successor=run.pk in successors
+            )
         return batch.write(owner_tokens, node_id)
 
 
@@ -126,11 +140,18 @@ class _Batch:
         self.claimed: list[Run] = []
         self.decided: list[Run] = []
         self.replacing: dict[Scope, tuple[OverlapAction, OpenRuns]] = {}
+        # Whether the last run of each scope was claimed, so that a successor may follow it.
+        self.was_claimed: dict[Scope, bool] = {}
+        # The ids of the claimed calls of unique tasks, by digest.
+        self.servers: dict[str, int] = {}
 
-    def decide(self, run: Run, *, may_claim: bool) -> None:
+    def decide(self, run: Run, *, may_claim: bool, is_successor: bool) -> None:
         """Claim the run, skip it or leave it queued."""
-        schedule, existing = self.schedules[run.schedule_id or 0], self.counts[_scope_of(run)]
-        backfill_id = run.backfill_id or 0
+        if run.call_digest in self.servers:
+            return  # write() merges it.
+        scope, backfill_id = _scope_of(run), run.backfill_id or 0
+        schedule, existing = self.schedules[run.schedule_id or 0], self.counts[scope]
+        follows_claim = self.was_claimed.pop(scope, False)
         if schedule.is_paused_at(self.now) and run.is_undecided:
             self._skip(run, Run.Reason.PAUSED, None)
             return
@@ -145,10 +166,16 @@ class _Batch:
             action = admission.action
             if may_claim or action != "start":
                 self._apply(run, admission, existing)
+        elif is_successor:
+            action = "start" if follows_claim else "queue"
         else:
             action = overlap_action(schedule, existing, has_begun=run.attempt > 0, was_queued=True)
         if may_claim and action == "start":
             self.claimed.append(run)
+            self.was_claimed[scope] = True
+            # A later attempt may resume from a checkpoint, so it is no substitute for a new call.
+            if run.call_digest and not run.attempt:
+                self.servers[run.call_digest] = run.pk
             self._count_as_active(run)
             self.backfill_counts[backfill_id] += 1
 
@@ -156,6 +183,7 @@ class _Batch:
         """Store the decisions, and queue the followers of the runs that they ended."""
         schedules, now = self.schedules, self.now
         runs = _write_queued_claims(self.claimed, schedules, owner_tokens, node_id, now)
+        merge_equal_calls(self.servers, now)
         # Apply the "replace" policy before storing this batch's decisions. It skips all waiting
         # runs, so the new runs would replace themselves if they were already stored as waiting.
         replaced = replace_runs(self.replacing, now)
@@ -254,9 +282,7 @@ def _write_queued_claims(
         run.fencing_token = schedule.fencing_token
         run.owner_token = owner_tokens[run.pk]
         run.node_id, run.environment = node_id, environment
-        run.claimed_at = now
+        run.claimed_at, run.call_digest = now, None
     update_instances([schedules[run.schedule_id or 0] for run in runs], ["fencing_token"])
-    update_instances(
-        runs, ["state", "fencing_token", "owner_token", "node_id", "environment", "claimed_at"]
-    )
+    update_instances(runs, _CLAIM_FIELDS)
     return to_claimed_runs(runs)

@@ -434,7 +434,9 @@ class _LockOwners:
         runs = self.runs.get(name, ())
         # A run that may overlap holds a lock of its own, which only its token identifies.
         newest = runs[-1] if runs else self.tokens.get(info.owner_token or "")
-        return next((run for run in runs if run.owner_token == info.owner_token), newest)
+        # The claimed successors of a running call have its token too.
+        holders = [run for run in runs if run.owner_token == info.owner_token]
+        return min(holders, key=lambda run: run.state != Run.State.RUNNING, default=newest)
 
 
 def _newest_nodes(names: Collection[str], now: datetime) -> dict[str, Node]:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Sequence
 from datetime import datetime
+
+from django.utils.translation import ngettext
 
 from distcron_app.lifecycle.copies import CONFIRM_ADVICE, HELD_IN_COPY
 from distcron_app.models import Attempt, Run
@@ -38,7 +41,7 @@ def read_explanation(
         if obstacle is Obstacle.COPY:
             return Explanation(why=str(HELD_IN_COPY), advice=str(CONFIRM_ADVICE))
     mode = members.maintenance if members else None
-    return explain_run(
+    explanation = explain_run(
         run,
         now,
         attempts or (),
@@ -47,3 +50,11 @@ def read_explanation(
         maintenance=maintenance_behind(run, mode, with_audit=with_audit, at=at),
         obstacle=obstacle,
     )
+    if count := Run.objects.merged_into(run).count():
+        served = ngettext(
+            "%d equal call was merged into this run, and shares its outcome.",
+            "%d equal calls were merged into this run, and share its outcome.",
+            count,
+        )
+        return dataclasses.replace(explanation, why=f"{explanation.why} {served % count}")
+    return explanation

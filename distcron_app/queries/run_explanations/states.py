@@ -286,6 +286,9 @@ def _describe_skip(run: Run) -> tuple[str, str]:
     match run.reason:
         case Run.Reason.COALESCED:
             return _("Skipped: coalesced into a later run that was also due."), ""
+        case Run.Reason.MERGED:
+            why = _("Merged into run %d, an equal call. This call's result has that run's outcome.")
+            return why % (run.served_by_id or 0), ""
         case _ if run.needs_backfill:
             return too_old, _(
                 "Backfill these times if the work is still needed. To catch up after longer "

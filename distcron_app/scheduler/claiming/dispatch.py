@@ -25,6 +25,7 @@ from distcron_app.models import Schedule
 from distcron_app.scheduler.claiming import new_code
 from distcron_app.scheduler.claiming.lock_gate import BACKOFF_SECONDS, LockGate, backoff_seconds
 from distcron_app.scheduler.claiming.planner import Planner
+from distcron_app.scheduler.claiming.succession import Succession
 from distcron_app.scheduler.claiming.turns import Turns
 from distcron_app.scheduler.due.lanes import ALL_WORK, Lane
 from distcron_app.scheduler.due.reader import (
@@ -65,7 +66,7 @@ class Dispatcher:
 
     ``gate`` acquires the locks, and is shared by all dispatchers of a node's lanes. ``ended_runs``
     returns the ids of this node's runs whose job has ended and whose outcome is about to be
-    written.
+    written. Without the ``succession`` of the lane's slots, no successors are claimed.
 
     The methods that claim take ``active_here``, the ids of the runs that this node already has.
     They leave those ids to other nodes, so that this one never executes two attempts with one id at
@@ -82,7 +83,9 @@ class Dispatcher:
         lane: Lane = ALL_WORK,
         gate: LockGate | None = None,
         ended_runs: Callable[[], Collection[int]] = tuple,
+        succession: Succession | None = None,
     ) -> None:
+        self._succession = succession or Succession(clock, slots=0)
         self._ended_runs = ended_runs
         self._config = config
         self._leases = leases
@@ -186,6 +189,7 @@ class Dispatcher:
         the overlaps of its active runs with those whose start jitter has ended.
         """
         blocked_levels = self.gate.blocked_levels()
+        self._succession.plan((), ())
         self._locked_runs.refresh()
         self._reader.refused_calls = self._refused_calls.shapes(node_id)
         batches = min(shard.nodes, MAX_QUEUED_BATCHES)
@@ -221,9 +225,16 @@ class Dispatcher:
         for _batch in range(batches):
             if claimed.runs or not (selected := self._select_queued(free, capacity, reserved)):
                 break
-            claimed = _merge([claimed, self._claim_runs(selected, node_id)])
+            # If the batch takes all capacity, slots are scarce rather than places.
+            wanted_successors = self._succession.wanted(
+                selected if len(selected) < capacity else ()
+            )
+            behind = self._reader.queue.behind(wanted_successors, selected)
+            successors = [row for row in behind if row.pk not in active_here]
+            self._succession.plan(selected, successors)
+            claimed = _merge([claimed, self._claim_runs([*selected, *successors], node_id)])
             free = _after_trying(free, selected)
-        started = {run.run_id for run in claimed.runs}
+        started = {run.run_id for run in claimed.runs} - self._succession.planned.keys()
         self.turns.record(due, started, is_full=len(started) >= capacity)
         # Poll again at once if the batch left runs out, or if a backfill's next run may start
         # concurrently.
@@ -481,7 +492,14 @@ class Dispatcher:
 
     def _claim_runs(self, rows: Sequence[QueuedRun], node_id: UUID) -> Claimed:
         requests = {row: request for row in rows if (request := self.gate.request_for_run(row))}
-        acquired = self._acquire([(request, row.due_at) for row, request in requests.items()])
+        first = {request.name: request for request in reversed(requests.values())}
+        wanted = []
+        for row, request in requests.items():
+            if row.is_exclusive and row.pk in self._succession.planned:
+                requests[row] = first[request.name]  # A successor inherits the lock with the place.
+            else:
+                wanted.append((request, row.due_at))
+        acquired = self._acquire(wanted)
         tokens: dict[QueuedRun, str] = {}
         # The scopes (concurrency keys, or else schedules) in which a run did not get its lock.
         # Their later runs are not claimed either, because they would overtake that run.
@@ -508,11 +526,14 @@ class Dispatcher:
         but its overlap policy is applied if another run blocks it.
         """
         unlocked = {row.pk for row, token in tokens.items() if not token}
+        successors = self._succession.planned
         parts: list[Claimed] = []
         self._locked_runs.writes.write(
             [(row.pk, token) for row, token in tokens.items()],
             lambda batch: parts.append(
-                lifecycle.claim_queued(dict(batch), node_id, only_if_active=unlocked)
+                lifecycle.claim_queued(
+                    dict(batch), node_id, only_if_active=unlocked, successors=successors
+                )
             ),
             key=operator.itemgetter(0),
             settle=lambda item, cause: fail_queued(item[0], cause),
@@ -554,11 +575,12 @@ class Dispatcher:
         runs = tuple(run for run in claimed.runs if run.run_id not in returned)
         grants, self._unconfirmed = self._unconfirmed, {}
         self._leases.hold(
-            [(run.run_id, run.schedule.schedule_id, grants.pop(run.owner_token)) for run in runs],
+            [(run.run_id, run.schedule.schedule_id, grants[run.owner_token]) for run in runs],
             since=self._database_time,
             due_at={run.run_id: run.due_at for run in runs},
         )
-        self._leases.release(grants.values())
+        used = {run.owner_token for run in runs}
+        self._leases.release(grant for token, grant in grants.items() if token not in used)
         return dataclasses.replace(claimed, runs=runs)
 
 

@@ -10,6 +10,7 @@ from distcron_app.clock import Clock
 from distcron_app.conf import Config
 from distcron_app.jobs.workloads import SCHEDULES, Workload
 from distcron_app.lifecycle import ClaimedRun
+from distcron_app.scheduler.claiming.succession import Succession
 from distcron_app.scheduler.workers.node_side.fresh_pool import FreshPool
 from distcron_app.scheduler.workers.node_side.pool import ProcessPool
 
@@ -43,6 +44,7 @@ class Slots:
         )
         self._pool = pool
         self.prefetch = PrefetchEstimator(clock, config)
+        self.succession = Succession(clock, config.slots)
         # The claimed runs without a slot, by priority and then in order of arrival.
         self.waiting: list[ClaimedRun] = []
         # Runs in flight that may not use the reserved slots.
@@ -52,6 +54,15 @@ class Slots:
     @property
     def in_flight(self) -> int:
         return self._pool.taken_slots(self.workload)
+
+    @property
+    def unstarted(self) -> list[ClaimedRun]:
+        """Return the claimed runs that wait for a slot or for a place."""
+        return self.waiting + self.succession.waiting
+
+    @property
+    def has_unstarted(self) -> bool:
+        return bool(self.waiting) or self.succession.has_waiting
 
     def add(self, runs: Sequence[ClaimedRun]) -> None:
         self.waiting += runs
@@ -64,6 +75,7 @@ class Slots:
 
     def drop(self, run_ids: Collection[int]) -> None:
         self.waiting = [run for run in self.waiting if run.run_id not in run_ids]
+        self.succession.drop(run_ids)
 
     @property
     def can_start(self) -> bool:

@@ -12,7 +12,7 @@ import itertools
 import math
 import operator
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from django.db.models import BigIntegerField, CharField, Q, QuerySet
@@ -70,6 +70,9 @@ _LATER = Q(priority=_PRIORITY, due_at__gt=_DUE_AT)
 _NEWER = Q(priority=_PRIORITY, due_at=_DUE_AT, pk__gt=Placeholder("pk", BigIntegerField()))
 _NEXT_KEYS = Q(concurrency_key__gt=_KEY)
 _LOWER_IN_KEY = Q(concurrency_key=_KEY) & _LOWER
+_SAME = Q(priority=_PRIORITY)
+_SAME_IN_KEY = Q(concurrency_key=_KEY) & _SAME
+_IN_KEY_INDEX = (_NEXT_KEYS, _LOWER_IN_KEY, _SAME_IN_KEY)
 
 
 @dataclasses.dataclass(slots=True)
@@ -100,6 +103,9 @@ class QueueReader:
         self.wait_seconds = math.inf
         # The monotonic time until which no long line of tasks is assumed to have a due run.
         self._no_task_backlog_until = 0.0
+        # The last poll's filter, and all runs that it has fetched, including the blocked ones.
+        self._wanted: RunFilter | None = None
+        self._seen: list[QueuedRun] = []
 
     @property
     def may_have_task_backlog(self) -> bool:
@@ -108,6 +114,7 @@ class QueueReader:
 
     def read(self, wanted: RunFilter, limit: int) -> list[QueuedRun]:
         """Return up to ``limit`` runs of each long line, and of the rest, in queue order."""
+        self._wanted, self._seen = wanted, []
         # Leave room for a short line of each task.
         size = SAMPLE_SIZE + LONG_LINE * len(TASKS.jobs)
         sample = self._sample(wanted, limit, size)
@@ -144,7 +151,39 @@ class QueueReader:
             rows = read(size, unlocked=(Run, Schedule) if skip_locked else ())
             return [QueuedRun(*row) for row in rows]
 
-        return self._locked.read(fetch, limit, operator.attrgetter("pk", "concurrency_key"))
+        rows = self._locked.read(fetch, limit, operator.attrgetter("pk", "concurrency_key"))
+        self._seen += rows
+        return rows
+
+    def behind(
+        self, counts: Mapping[QueuedRun, int], selected: Sequence[QueuedRun]
+    ) -> list[QueuedRun]:
+        """Return up to so many due runs behind each of these runs that the last poll has found.
+
+        They have its line, scope and priority, and overtake no other run that was seen there.
+        """
+        if not (counts and self._wanted):
+            return []
+        taken, ids = {row.pk for row in selected}, list[int]()
+        left = [row for row in self._seen if row.pk not in taken and row.due_at <= row.now]
+        leaders = {row.scope: row for row in counts}
+        has_more = {row.scope for row in left}
+        for last in (row for row in counts if row.scope in has_more or row.line in self._lines):
+            key, size = last.concurrency_key, counts[last] + len(selected)
+            ranges = [_SAME_IN_KEY if key else _SAME]
+            page = _read(last.line, 0.0, ranges, size, priority=last.priority, key=key)
+            ids += [each.pk for each in page if each.is_near and each.pk not in taken][
+                : counts[last]
+            ]
+        found = self._candidates(self._wanted, ids)
+        others = [r for r in left if r.scope in leaders and r.line != leaders[r.scope].line]
+        rows = []
+        for row in sorted(found + others, key=_place_in_queue):
+            if row.scope in leaders and row.line == leaders[row.scope].line:
+                rows.append(row)
+            else:
+                leaders.pop(row.scope, None)
+        return rows
 
     def _sample(self, wanted: RunFilter, limit: int, size: int) -> Sample:
         while True:
@@ -486,7 +525,7 @@ def _read(
     line: Line, within_seconds: float, ranges: Sequence[Q], size: int, **values: Any
 ) -> list[_Entry]:
     """Read the first ``size`` runs of each range. ``values`` fill the ranges' placeholders."""
-    index = KEY_INDEX if ranges[0] in (_NEXT_KEYS, _LOWER_IN_KEY) else QUEUE_INDEX
+    index = KEY_INDEX if ranges[0] in _IN_KEY_INDEX else QUEUE_INDEX
     slices = [(_entries(line, within_seconds, each, index), size) for each in ranges]
     return [_Entry(*row) for row in first_rows(slices, index, **values)]
 

@@ -51,7 +51,7 @@ class _RunLock:
 
 
 class LeaseRegistry:
-    """Maps each run of this node to its lock.
+    """Maps each run of this node to its lock. The successors of a run may share its lock.
 
     At a non-strict level a run may have no lease yet; ``renew`` then tries to acquire it.
     """
@@ -120,11 +120,15 @@ class LeaseRegistry:
         self.release(entry.grant for entry in removed if entry is not None)
 
     def release(self, grants: Iterable[Grant]) -> None:
-        """Release leases that belong to no run, such as those of failed claims."""
+        """Release the leases that belong to no run, such as those of failed claims."""
+        leased = {grant.owner_token: grant for grant in grants if grant.lease is not None}
+        if any(grant.is_exclusive for grant in leased.values()):
+            with self._lock:
+                for entry in self._entries.values():
+                    leased.pop(entry.grant.owner_token, None)
         by_level: dict[str, list[Grant]] = {}
-        for grant in grants:
-            if grant.lease is not None:
-                by_level.setdefault(grant.level.name, []).append(grant)
+        for grant in leased.values():
+            by_level.setdefault(grant.level.name, []).append(grant)
         for batch in by_level.values():
             try:
                 batch[0].level.backend.release([each.lease for each in batch if each.lease])
@@ -157,7 +161,8 @@ class LeaseRegistry:
 
     def _renew_level(self, entries: Mapping[int, _RunLock]) -> dict[str, Lease]:
         level = next(iter(entries.values())).grant.level
-        leases = [entry.grant.lease for entry in entries.values() if entry.grant.lease is not None]
+        grants = {entry.grant.owner_token: entry.grant for entry in entries.values()}
+        leases = [grant.lease for grant in grants.values() if grant.lease is not None]
         renewed = level.backend.renew(leases, self._ttl_ms) if leases else {}
         missing = {
             entry.grant.name: entry.grant.owner_token

@@ -71,9 +71,11 @@ class Pool:
 class Loop:
     """A scheduler without processes, whose jobs are finished by the test."""
 
-    def __init__(self, slots: int, pool: Any = None, parent: Any = None, **settings: Any) -> None:
+    def __init__(
+        self, slots: int, pool: Any = None, parent: Any = None, clock: Any = None, **settings: Any
+    ) -> None:
         config = Config(lock_backend="memory", processes=1, threads=slots, **settings)
-        self.clock = OffsetClock()
+        self.clock = clock or OffsetClock()
         self.pool = pool or Pool(slots)
         backend = MemoryLockBackend()
         self.scheduler = Scheduler(

@@ -5,6 +5,7 @@
     enqueue    statements and CPU time of enqueue(), in turns of --calls
     drain      the rate at which a backlog of --tasks is worked off
     long       the same with ten times the backlog
+    limited    the same with max_active 1, 4 or five keys, beside one django-tasks-db worker
     start      the time from enqueue() to the task's first line on idle workers, --starts times
     flood      the worst delay of a one-second schedule beside --backlog short tasks
     slow       the same beside --slow tasks of three seconds
@@ -45,6 +46,12 @@ from benchmarks.verdicts import summary_lines
 MAX_ENQUEUE_RATIO = 1
 MIN_RATE_RATIO = 1.5
 MIN_LONG_RATIO = 0.8
+# The caller's keywords for each kind of limit, with the lowest rate against one worker of a peer.
+LIMITS: Mapping[str, tuple[dict[str, Any], float]] = {
+    "max_active 1": ({"name": "one_at_a_time"}, 0.9),
+    "max_active 4": ({"name": "four_at_a_time"}, 2),
+    "five keys": ({"name": "one_per_key", "keys": 5}, 2),
+}
 MAX_START_RATIO = 0.2
 MAX_DELAY_SECONDS = 1
 MAX_IDLE_RATIO = 1.25
@@ -115,6 +122,31 @@ def measure_long(options: Namespace) -> Measured:
     for peer in _peers(options):
         targets.append(_ratio(what, rounds, ours, f"{peer}, long", "per_second", None))
     return rounds, targets
+
+
+def measure_limited(options: Namespace) -> Measured:
+    size, peer = options.tasks, "django-tasks-db"
+    ours = {OURS: Site(OURS), WITH_REDIS: Site(OURS, has_redis=True)}
+    serial = {peer: Site(peer, has_one_worker=True)} if options.peers else {}
+    with _running(ours | serial):
+        cases = {name: partial(turns.drain, site, size, size) for name, site in serial.items()}
+        for name, site in ours.items():
+            for kind, (keywords, _least) in LIMITS.items():
+                turn = partial(turns.drain, site, size, size, "add_limited", **keywords)
+                cases[f"{name}, {kind}"] = turn
+        rounds = _alternate(cases, options.rounds)
+    return rounds, [
+        _ratio(
+            f"drain rate of {name} with {kind}",
+            rounds,
+            f"{name}, {kind}",
+            peer,
+            "per_second",
+            least,
+        )
+        for name in (ours if serial else ())
+        for kind, (_keywords, least) in LIMITS.items()
+    ]
 
 
 def measure_start(options: Namespace) -> Measured:
@@ -198,7 +230,7 @@ def measure_spread(options: Namespace) -> Measured:
             one, many = f"{backlog:,} of one task", f"{backlog:,} of {SPREAD_TASK_COUNT} tasks"
             turn = partial(turns.drain, site, size, backlog)
             rounds |= _alternate(
-                {one: turn, many: partial(turn, SPREAD_TASK_COUNT)}, options.rounds
+                {one: turn, many: partial(turn, task_count=SPREAD_TASK_COUNT)}, options.rounds
             )
             what = f"CPU time of a task among {many}"
             targets.append(_ratio(what, rounds, many, one, "cpu_us", None))
@@ -209,6 +241,7 @@ PARTS: Mapping[str, Callable[[Namespace], Measured]] = {
     "enqueue": measure_enqueue,
     "drain": measure_drain,
     "long": measure_long,
+    "limited": measure_limited,
     "start": measure_start,
     "flood": partial(measure_flood, is_slow=False),
     "slow": partial(measure_flood, is_slow=True),

@@ -36,6 +36,20 @@ def enqueue(count: int) -> float:
     return time.process_time() - before
 
 
+def enqueue_numbers(name: str, count: int, at_once: bool) -> tuple[float, float]:
+    """Enqueue a task with each number below ``count``. Return the CPU and the elapsed seconds."""
+    task = getattr(tasks, name)
+    before, started = time.process_time(), time.perf_counter()
+    if at_once:
+        from distcron_app.task_backend import enqueue_many
+
+        enqueue_many(task, zip(range(count)))
+    else:
+        for number in range(count):
+            task.enqueue(number)
+    return time.process_time() - before, time.perf_counter() - started
+
+
 def enqueue_timed() -> None:
     tasks.timed.enqueue(time.time())
 
@@ -43,6 +57,13 @@ def enqueue_timed() -> None:
 def add_due(count: int, task_count: int = 1) -> None:
     """Add a backlog that is spread over ``task_count`` different tasks."""
     _add(tasks.QUERIES[:task_count], count)
+
+
+def add_limited(count: int, name: str, keys: int = 0) -> None:
+    """Add a backlog of a task that has a limit, which is shared equally by its ``keys``."""
+    with transaction.atomic():
+        for arguments in [(key,) for key in range(keys)] or [()]:
+            _add([getattr(tasks, name)], count // (keys or 1), *arguments)
 
 
 def add_slow(count: int, seconds: float) -> None:

@@ -27,6 +27,14 @@ EMAIL_BACKEND = "django.core.mail.backends.locmem.EmailBackend"
 DISTCRON = {"LOCK_DIRECTORY": os.environ["DISTCRON_BENCH_LOCKS"]}
 TASKS: dict[str, dict[str, Any]] = {"default": {"BACKEND": BACKENDS[SYSTEM].path}}
 
+if SYSTEM == OURS:
+    _POLICIES = {
+        "*.unique_numbered": {"unique": True},
+        "*.one_at_a_time": {"max_active": 1},
+        "*.four_at_a_time": {"max_active": 4},
+        "*.one_per_key": {"concurrency_key": "line-{number}"},
+    }
+    TASKS["default"]["OPTIONS"] = {"POLICIES": _POLICIES}
 if HAS_SCHEDULE and SYSTEM != OURS:
     # django-ox queues a scheduled task with the others, so only a priority keeps it on time.
     _TICK = {"task": "benchmarks.queued.tasks.tick", "every": 1, "priority": 100}

@@ -38,8 +38,10 @@ class Site:
         has_redis: bool = False,
         has_schedule: bool = False,
         counts_statements: bool = False,
+        has_one_worker: bool = False,
     ) -> None:
         self.system, self.backend = system, BACKENDS[system]
+        self._commands = self.backend.commands[: 1 if has_one_worker else None]
         self._postgres = PostgresServer(counts_statements=counts_statements)
         self._redis = RedisServer() if has_redis else None
         self._has_schedule = has_schedule
@@ -62,7 +64,7 @@ class Site:
             self._database.execute(
                 f"ALTER TABLE {self.backend.table} SET (autovacuum_enabled = off)"
             )
-            commands = [["-m", "django", *command] for command in self.backend.commands]
+            commands = [["-m", "django", *command] for command in self._commands]
             stack.enter_context(self._workers.running(*commands))
             if self._redis:
                 environment["DISTCRON_BENCH_LOCKS"] = f"{folder}/other-host"

@@ -29,6 +29,23 @@ def _query_task(name: str) -> Any:
 
 QUERIES = [_query_task(f"query_{number}") for number in range(QUERY_TASK_COUNT)]
 PAUSED = _query_task("paused")
+# The settings give these tasks their limits.
+LIMITED = [_query_task("one_at_a_time"), _query_task("four_at_a_time")]
+
+
+@_task  # type: ignore[untyped-decorator]
+def one_per_key(number: int) -> None:
+    run_counted_query()
+
+
+@_task  # type: ignore[untyped-decorator]
+def numbered(number: int) -> None:
+    run_counted_query()
+
+
+@_task  # type: ignore[untyped-decorator]
+def unique_numbered(number: int) -> None:
+    run_counted_query()
 
 
 @_task  # type: ignore[untyped-decorator]

@@ -30,10 +30,15 @@ def enqueue(site: Site, calls: int) -> Figures:
     return {"statements": statements / calls, **_per_task({"caller": caller, **servers}, calls)}
 
 
-def drain(site: Site, tasks: int, backlog: int, task_count: int = 1) -> Figures:
-    """Measure the first ``tasks`` of a backlog, or as many as run in a short time."""
+def drain(
+    site: Site, tasks: int, backlog: int, add: str = "add_due", **keywords: object
+) -> Figures:
+    """Measure the first ``tasks`` of a backlog, or as many as run in a short time.
+
+    The caller's function ``add`` creates the backlog, with the ``keywords``.
+    """
     done = site.executions()
-    site.call("add_due", count=backlog, task_count=task_count)
+    site.call(add, count=backlog, **keywords)
     site.thaw()
     site.wait(lambda: site.executions() > done)
     _wait_at_most(site, done + tasks * _FIRST_SHARE, _WARM_UP_SECONDS)

@@ -93,6 +93,7 @@ def _send(run: Run, result: Any) -> None:
             contextlib.nullcontext() if mask is str else capture.installed(),
         ):
             execution.send_handling(error, result, mask)
+            execution.send_for_merged(run.pk, run.arguments, result, mask)
     finally:
         connections.close_all()
 

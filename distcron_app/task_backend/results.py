@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import json
 import uuid
 from datetime import datetime, timedelta
@@ -36,7 +37,7 @@ _STAND_INS: dict[str, type[Exception]] = {
 # What ``of_run()`` reads of a run, in the model's order, and of its related rows.
 _COLUMNS = (
     *("id", "job", "arguments", "effective_at", "state", "reason", "attempt"),
-    *("started_at", "finished_at", "result", "error"),
+    *("started_at", "finished_at", "result", "error", "served_by_id"),
 )
 _DETAILS = {
     "node_name": F("node__name"),
@@ -44,6 +45,11 @@ _DETAILS = {
     "traceback": F("text__traceback"),
     "exact_result": F("text__exact_result"),
 }
+# The fields of a result that equal calls share.
+_OUTCOME = (
+    *("status", "started_at", "last_attempted_at", "finished_at"),
+    *("errors", "worker_ids", "_return_value"),
+)
 
 
 class _Attempt(NamedTuple):
@@ -61,7 +67,22 @@ def read(result_id: object) -> Any:
     A tenant cannot read another tenant's results.
     """
     run = _find(result_id)
-    return None if run is None or tenants.is_foreign(tenant_of(run.arguments)) else of_run(run)
+    if run is None or tenants.is_foreign(tenant_of(run.arguments)):
+        return None
+    if run.served_by_id is None:
+        return of_run(run)
+    server = with_details(Run.objects.filter(pk=run.served_by_id)).first()
+    served = server and of_run(server)
+    return served and of_merged(run, served)
+
+
+def of_merged(run: Run, served: Any) -> Any:
+    """Return the result of a merged call, given that of the run which serves it."""
+    outcome = {name: copy.deepcopy(getattr(served, name)) for name in _OUTCOME}
+    value = outcome.pop("_return_value")
+    enqueued_at = calls.in_project_time(run.effective_at)
+    result = calls.load(served.task, run.arguments, enqueued_at=enqueued_at, **outcome)
+    return update(result, _return_value=value)
 
 
 def with_details(runs: RunQuerySet) -> RunQuerySet:

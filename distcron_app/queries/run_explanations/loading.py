@@ -50,7 +50,7 @@ def read_explanation(
         maintenance=maintenance_behind(run, mode, with_audit=with_audit, at=at),
         obstacle=obstacle,
     )
-    if count := Run.objects.merged_into(run).count():
+    if count := Run.objects.merged_into(run.pk, run.arguments).count():
         served = ngettext(
             "%d equal call was merged into this run, and shares its outcome.",
             "%d equal calls were merged into this run, and share its outcome.",

@@ -6,6 +6,7 @@ Planning an update of one row by its key takes longer than executing it.
 from __future__ import annotations
 
 import itertools
+import math
 import re
 import uuid
 import weakref
@@ -23,17 +24,36 @@ _PLACEHOLDER = re.compile(r"%(?:\(\w+\))?s")
 # The plan is still used after the table has grown, so force it to use the indexes even if the table
 # is empty now. These settings are sent in one string with the EXECUTE, so they share its
 # transaction and end with it.
-_SETTINGS = "SET LOCAL enable_seqscan = off; SET LOCAL plan_cache_mode = force_generic_plan"
+_SETTINGS = "SET LOCAL enable_seqscan = off; SET LOCAL plan_cache_mode = force_generic_plan; "
 # SQLSTATEs after which the statement is repeated unprepared, because preparing may be the cause:
 # the session was reset, a migration has changed the type of a column, or a number is too large for
 # the type that its parameter was given.
 _PREPARED_ONLY_STATES = ("26000", "0A000", "42804", "42883", "22003")
+# Preparing takes two more statements, which pay off only if the connection is used again.
+_PREPARE_AFTER = 5
 
 # By driver connection, the SQL that executes each prepared statement, or "" if it was refused.
 _calls: weakref.WeakKeyDictionary[Any, dict[str, str]] = weakref.WeakKeyDictionary()
+# By driver connection, the number of calls of ``execute_repeated()``.
+_counts: weakref.WeakKeyDictionary[Any, float] = weakref.WeakKeyDictionary()
 
 
-def execute_prepared(cursor: Any, sql: str, params: Params) -> None:
+def execute_repeated(cursor: Any, sql: str, params: Params) -> None:
+    """Like ``execute_prepared()``, for a project's own connection, which may be used only once.
+
+    The planner's settings stay as they are, so the plan may scan a table that is small.
+    """
+    connection = cursor.db
+    # A test that counts queries must get the same number each time.
+    if connection.vendor == "postgresql" and not connection.force_debug_cursor:
+        _counts[connection.connection] = count = _counts.get(connection.connection, 0) + 1
+        if count > _PREPARE_AFTER:
+            execute_prepared(cursor, sql, params, settings="")
+            return
+    cursor.execute(sql, params)
+
+
+def execute_prepared(cursor: Any, sql: str, params: Params, *, settings: str = _SETTINGS) -> None:
     """Like ``cursor.execute()``, but use a prepared statement on PostgreSQL if that is safe.
 
     The statement must find each of its rows by an index, because sequential scans are disabled.
@@ -48,11 +68,13 @@ def execute_prepared(cursor: Any, sql: str, params: Params) -> None:
         cursor.execute(sql, params)
         return
     try:
-        cursor.execute(calls[sql], params)
+        cursor.execute(settings + calls[sql], params)
     except DatabaseError as error:
         if sqlstate(error) not in _PREPARED_ONLY_STATES:
             raise
         del calls[sql]
+        # A pool may reset the session after each use, and the server logs each such error.
+        _counts[cursor.db.connection] = -math.inf
         cursor.execute(sql, params)
         return
     # Skip the results of the SET statements. psycopg starts at the first result, whereas psycopg2
@@ -89,4 +111,4 @@ def _prepare(cursor: Any, sql: str) -> str:
         if cursor.db.connection.closed:
             raise
         return ""
-    return f"{_SETTINGS}; EXECUTE {name}({', '.join(_PLACEHOLDER.findall(sql))})"
+    return f"EXECUTE {name}({', '.join(_PLACEHOLDER.findall(sql))})"

@@ -1,10 +1,10 @@
-"""Turn a call of ``enqueue()`` into a queued run, which commits or rolls back with the caller."""
+"""Turn the calls of a task into queued runs, which commit or roll back with the caller."""
 
 from __future__ import annotations
 
 import contextlib
 import functools
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
@@ -45,9 +45,75 @@ HOLD = timedelta(hours=1)
 # The jobs whose options this process has found valid, by name.
 _checked: dict[str, TaskJob] = {}
 
+# The positional and the keyword arguments of one call.
+Passed = tuple[Sequence[Any], Mapping[str, Any]]
 
-def enqueue(backend: Any, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
-    """Queue a validated task, and return its result. Bad input raises before any write."""
+
+def read_calls(task: Any, given: Iterable[Any]) -> list[Passed]:
+    """Return the arguments of each call given to ``enqueue_many()``. Raise TypeError."""
+    if isinstance(given, str | bytes | Mapping) or not isinstance(given, Iterable):
+        raise _not_calls(task, "calls", given)
+    passed: list[Passed] = []
+    for index, each in enumerate(given):
+        if isinstance(each, tuple | list):
+            passed.append((tuple(each), {}))
+        elif isinstance(each, Mapping) and all(isinstance(name, str) for name in each):
+            passed.append(((), dict(each)))
+        else:
+            raise _not_calls(task, f"calls[{index}]", each)
+    return passed
+
+
+def _not_calls(task: Any, name: str, value: object) -> TypeError:
+    message = _(
+        "Task %(task)s: %(name)s is of type %(type)s. Give each call as a tuple of arguments or a "
+        "dictionary of argument names, as in [(7,), (8,)] or [{'pk': 7}, {'pk': 8}]."
+    )
+    details = {"task": task.module_path, "name": name, "type": type(value).__name__}
+    return TypeError(message % details)
+
+
+def enqueue(backend: Any, task: Any, passed: Sequence[Passed]) -> list[Any]:
+    """Queue all calls of a validated task or none, and return their results.
+
+    Bad input raises before any write.
+    """
+    job, tenant, now = _job_of(task), tenants.active(), utc_now()
+    run_after = _run_after(task, now)
+    runs = _new_runs(job, task, tenant, passed)
+    results = [
+        calls.load(task, run.arguments, enqueued_at=calls.in_project_time(run.effective_at))
+        for run in runs
+    ]
+
+    def insert(at: datetime | None) -> None:
+        with tenants.using(tenant):
+            _publish(functools.partial(_insert, job, runs, at), type(backend), results)
+
+    def settle(change: Callable[[list[str]], None]) -> None:
+        if not connection.needs_rollback:  # That rollback removes the runs.
+            with tenants.using(tenant):
+                change([result.id for result in results])
+
+    def release(result_ids: list[str]) -> None:
+        task_runs.release_tasks(result_ids, run_after)
+        announce_task_on_commit()
+
+    aliases, inserts_now = transactions.awaited()
+    if not aliases:
+        insert(run_after)
+    elif inserts_now:
+        transactions.after_commits(
+            aliases, lambda: settle(release), on_rollback=lambda: settle(task_runs.withdraw_tasks)
+        )
+        insert(max(now + HOLD, run_after or now))
+    else:
+        transactions.after_commits(aliases, lambda: insert(run_after))
+    return results
+
+
+def _job_of(task: Any) -> TaskJob:
+    """Return the task's job. Raise if the task cannot be enqueued as it is."""
     job = task_jobs.jobs.get(task.module_path)
     if job is None or task.func.__name__ == "<lambda>":
         raise invalid_task(registration.late_problem(task.module_path))
@@ -59,76 +125,65 @@ def enqueue(backend: Any, task: Any, args: Sequence[Any], kwargs: Mapping[str, A
     # The run copies these two options, whereas nodes read the others from the validated schedule.
     if "delivery" in job.options or "concurrency_key" in job.options:
         _check_options(job)
-    now = utc_now()
-    run_after = _run_after(task, now)
-    arguments = calls.dump(task, task_runs.new_result_id(now), job.positional, args, kwargs)
+    return job
+
+
+def _new_runs(
+    job: TaskJob, task: Any, tenant: Any, passed: Sequence[Passed]
+) -> list[task_runs.NewTask]:
+    shared: dict[str, Any] = {}
     if not current_environment().runs(""):
-        arguments[CALL][NOT_DEFAULT] = True
-    if tenant := tenants.active():
-        arguments[CALL][TENANT] = tenants.reference(tenant)
-    job.mark_call(arguments[CALL])
-    template, sender = job.options.get("concurrency_key", ""), _awaiting_schedule(task)
-    key = template and render_key(template, job.name, arguments)
+        shared[NOT_DEFAULT] = True
+    if tenant:
+        shared[TENANT] = tenants.reference(tenant)
     if fields := calls.dump_fields(task, job.task):
-        arguments[CALL][calls.FIELDS] = fields
-    if job.is_unique:
-        arguments[CALL]["unique"] = digest = calls.digest(job, arguments[CALL])
-        if job.limits_equal_calls:
-            key = f"unique:{digest}"
+        shared[calls.FIELDS] = fields
+    template, sender = job.options.get("concurrency_key", ""), _awaiting_schedule(task)
+    delivery = job.options.get("delivery", Schedule.Delivery.AT_MOST_ONCE.value)
     priority = int(task.priority) + task_runs.PRIORITY_OFFSET
-    new = task_runs.NewTask(
-        arguments=arguments,
-        queue=task.queue_name,
-        priority=task_runs.AWAITED_PRIORITY if sender else priority,
-        delivery=job.options.get("delivery", Schedule.Delivery.AT_MOST_ONCE.value),
-        concurrency_key=key,
-        effective_at=now,
-        triggered_by=sender,
-    )
-    result = calls.load(task, arguments, enqueued_at=calls.in_project_time(now))
-
-    def insert(at: datetime | None) -> None:
-        with tenants.using(tenant):
-            _publish(functools.partial(_insert, job, new, at), type(backend), result)
-
-    def settle(change: Callable[[str], None]) -> None:
-        if not connection.needs_rollback:  # That rollback removes the run.
-            with tenants.using(tenant):
-                change(result.id)
-
-    def release(result_id: str) -> None:
-        task_runs.release_task(result_id, run_after)
-        announce_task_on_commit()
-
-    aliases, inserts_now = transactions.awaited()
-    if not aliases:
-        insert(run_after)
-    elif inserts_now:
-        transactions.after_commits(
-            aliases, lambda: settle(release), on_rollback=lambda: settle(task_runs.withdraw_task)
+    runs = []
+    for args, kwargs in passed:
+        # Give each call its own time, because a result is looked up among those of its millisecond.
+        now = utc_now()
+        arguments = calls.dump(task, task_runs.new_result_id(now), job.positional, args, kwargs)
+        call = arguments[CALL]
+        call |= shared
+        job.mark_call(call)
+        key = template and render_key(template, job.name, arguments)
+        if job.is_unique:
+            call["unique"] = calls.digest(job, call)
+            if job.limits_equal_calls:
+                key = f"unique:{call['unique']}"
+        run = task_runs.NewTask(
+            arguments=arguments,
+            queue=task.queue_name,
+            priority=task_runs.AWAITED_PRIORITY if sender else priority,
+            delivery=delivery,
+            concurrency_key=key,
+            effective_at=now,
+            triggered_by=sender,
         )
-        insert(max(now + HOLD, run_after or now))
-    else:
-        transactions.after_commits(aliases, lambda: insert(run_after))
-    return result
+        runs.append(run)
+    return runs
 
 
-def _publish(insert: Callable[[], None], sender: type, result: Any) -> None:
-    """Insert the run, and let the receivers of ``task_enqueued`` finish before a node sees it."""
+def _publish(insert: Callable[[], None], sender: type, results: Sequence[Any]) -> None:
+    """Insert the runs, and let the receivers of ``task_enqueued`` finish before a node sees one."""
     hides = has_receivers("task_enqueued") and connection.get_autocommit()
-    failure = None
+    signals, failures = signals_named("task_enqueued"), []
     with atomic() if hides else contextlib.nullcontext():
         insert()
-        try:
-            with atomic() if hides else contextlib.nullcontext():
-                for signal in signals_named("task_enqueued"):
-                    signal.send(sender, task_result=result)
-        except Exception as error:  # noqa: BLE001 - a receiver's error must not undo the call
-            failure = error
+        for result in results:
+            try:
+                with atomic() if hides else contextlib.nullcontext():
+                    for signal in signals:
+                        signal.send(sender, task_result=result)
+            except Exception as error:  # noqa: BLE001 - a receiver's error must not undo the call
+                failures.append(error)
     if not connection.needs_rollback:
         announce_task_on_commit()
-    if failure is not None:
-        raise failure
+    if failures:
+        raise failures[0]
 
 
 def _check_options(job: TaskJob) -> None:
@@ -160,8 +215,8 @@ def _awaiting_schedule(task: Any) -> str:
     return context.schedule_key if sent is not None and sent.func is task.func else ""
 
 
-def _insert(job: TaskJob, new: task_runs.NewTask, run_after: datetime | None) -> None:
-    queue = functools.partial(task_runs.queue_task, job.options["key"], job.name, new, run_after)
+def _insert(job: TaskJob, runs: Sequence[task_runs.NewTask], run_after: datetime | None) -> None:
+    queue = functools.partial(task_runs.queue_tasks, job.options["key"], job.name, runs, run_after)
     if queue():
         return
     # Neither ``migrate`` nor a node has stored this task's schedule yet, or a user has deleted it.

@@ -38,6 +38,7 @@ CALLABLES = {
         get create_or_update apply update run_once run_now pause resume delete preview
         Entry Changes InvalidEntries Preview
     """,
+    ".task_backend": "enqueue_many",
     ".testing": "run_job make_context run_due run_until frozen_clock RecordingContext FrozenClock",
 }
 # The other paths that the manual shows, for imports, settings and URLconfs.
@@ -51,7 +52,7 @@ PATHS = """
     models.Node.objects.alive models.Node.objects.scheduling models.Run.scheduled_time
     signals.run_finished signals.run_lost signals.node_dead signals.schedule_paused
     task_backend.Backend tasks.execute urls.urlpatterns views.metrics.metrics views.probes.live
-    views.probes.ready
+    views.probes.ready task_backend.Task testing.DummyBackend testing.ImmediateBackend
 """
 
 

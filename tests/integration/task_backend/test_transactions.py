@@ -12,7 +12,7 @@ from django.utils import timezone
 from distcron_app.database.connection import atomic, db_alias
 from distcron_app.locks import wakeup
 from distcron_app.models import Run
-from distcron_app.task_backend import transactions
+from distcron_app.task_backend import enqueue_many, transactions
 from distcron_app.task_backend.enqueuing import HOLD
 from distcron_app.testing import run_due
 from tests import sample_tasks as tasks
@@ -99,6 +99,19 @@ def test_rollback_of_any_database_or_savepoint_drops_the_call():
 
     assert due() == 3
     assert results() == ["first", "kept", "kept"]
+
+
+@pytest.mark.every_database
+@pytest.mark.parametrize("is_separate", [False, True])
+def test_many_calls_follow_only_their_own_transactions(monkeypatch, is_separate):
+    monkeypatch.setattr(transactions, "is_separate", lambda: is_separate)
+    with transaction.atomic("other"):
+        with atomic():
+            enqueue_many(tasks.identity, [(1,), (2,)])
+            with rolled_back("other"):
+                enqueue_many(tasks.identity, [(3,), (4,)])
+        assert due() == 0
+    assert (due(), results()) == (2, [1, 2])
 
 
 @pytest.mark.parametrize("joined", [False, True])

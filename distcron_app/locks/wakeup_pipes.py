@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import errno
+import functools
 import hashlib
 import os
 import re
@@ -174,8 +175,13 @@ def _directory() -> str:
 
     Each database has its own, because projects share the default lock directory.
     """
-    digest = hashlib.sha256(os.fsencode(database_name())).hexdigest()[:16]
-    return os.path.join(get_valid_config().lock_path, f"wakeup-{digest}")
+    return _directory_of(database_name(), get_valid_config().lock_path)
+
+
+@functools.lru_cache(8)
+def _directory_of(database: str, lock_path: str) -> str:
+    digest = hashlib.sha256(os.fsencode(database)).hexdigest()[:16]
+    return os.path.join(lock_path, f"wakeup-{digest}")
 
 
 def _list_pipes() -> dict[str, uuid.UUID | None]:

@@ -27,6 +27,7 @@ BENCHMARKS: Mapping[str, int] = {
     "schedule_options": 6,
     "waiting_runs": 4,
     "task_backends": 8,
+    "task_enqueues": 2,
     "task_backlogs": 3,
     "celery_workers": 4,
     "databases": 3,

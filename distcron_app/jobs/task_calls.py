@@ -31,6 +31,8 @@ CALL = "distcron:call"
 NOT_DEFAULT = "not_default"
 # The key in a call that identifies its caller's tenant, in a project with django-tenants.
 TENANT = "tenant"
+# The key in a unique task's call that has the same value for equal calls.
+DIGEST = "unique"
 # The request whose response is being built. Its user is read late, because the API sets it late.
 reader: ContextVar[Any] = ContextVar("distcron_reader", default=None)
 _EXCEPTION_TYPE = re.compile(r"\S+: ")
@@ -57,7 +59,7 @@ def tenant_of(arguments: Mapping[str, Any]) -> Mapping[str, str] | None:
 def digest_of(arguments: object) -> str | None:
     """Return what equal calls of a unique task have in common, or None for any other run."""
     call = arguments.get(CALL) if isinstance(arguments, Mapping) else None
-    return call.get("unique") if isinstance(call, Mapping) else None
+    return call.get(DIGEST) if isinstance(call, Mapping) else None
 
 
 @contextlib.contextmanager

@@ -19,7 +19,7 @@ from distcron_app.database.connection import atomic, connection
 from distcron_app.jobs import registry
 from distcron_app.jobs.concurrency_keys import render_key
 from distcron_app.jobs.context import current_context
-from distcron_app.jobs.task_calls import CALL, NOT_DEFAULT, TENANT
+from distcron_app.jobs.task_calls import CALL, DIGEST, NOT_DEFAULT, TENANT
 from distcron_app.lifecycle import task_runs
 from distcron_app.models import Schedule
 from distcron_app.models.wakeups import announce_task_on_commit
@@ -151,9 +151,9 @@ def _new_runs(
         job.mark_call(call)
         key = template and render_key(template, job.name, arguments)
         if job.is_unique:
-            call["unique"] = calls.digest(job, call)
+            call[DIGEST] = calls.digest(job, call)
             if job.limits_equal_calls:
-                key = f"unique:{call['unique']}"
+                key = f"unique:{call[DIGEST]}"
         run = task_runs.NewTask(
             arguments=arguments,
             queue=task.queue_name,
@@ -162,6 +162,7 @@ def _new_runs(
             concurrency_key=key,
             effective_at=now,
             triggered_by=sender,
+            call_digest=call.get(DIGEST),
         )
         runs.append(run)
     return runs

@@ -17,8 +17,14 @@ from tests.services.redis import RedisServer
 from tests.services.versions import RECORD, WrongVersion, check_version, recorded_versions
 from tests.tiers import QUICK, selected_tiers
 
+
+def postgres_without_compiler():
+    """Compile no query, as on a node's connections, but keep ``jit = on`` for the tests of that."""
+    return PostgresCluster("jit_above_cost = -1")
+
+
 DATABASE_SERVERS = {
-    "postgresql": PostgresCluster,
+    "postgresql": postgres_without_compiler,
     "mariadb": MariaServer,
     "mysql": lambda: MySQLServer(os.environ.get("TEST_MYSQL_VERSION", "9")),
 }
@@ -59,7 +65,7 @@ def _provide(variable, make_server, config):
             config.add_cleanup(server.close)
             server.start()
             os.environ[variable] = server.url
-        elif make_server in (PostgresCluster, RedisServer):
+        elif make_server in (postgres_without_compiler, RedisServer):
             check_version(os.environ[variable])
     except NotInstalled as error:
         raise pytest.UsageError(f"{error} To use a running server, set {variable}.") from None

@@ -344,8 +344,10 @@ class OnTerminal:
 
 
 @pytest.fixture(scope="module")
-def migrated(tmp_path_factory: pytest.TempPathFactory) -> OnTerminal:
-    return OnTerminal(tmp_path_factory.mktemp("ctl"))
+def migrated(tmp_path_factory: pytest.TempPathFactory, copy_database) -> OnTerminal:
+    folder = tmp_path_factory.mktemp("ctl")
+    copy_database(folder)
+    return OnTerminal(folder)
 
 
 @pytest.fixture

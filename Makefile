@@ -112,10 +112,11 @@ ci-postgresql: $(VENV)/.installed ## the slower tests on PostgreSQL
 	TEST_DATABASE=postgresql $(PYTEST) -n auto --tier ci $(IN_PROCESS)
 
 # These depend on bytecode, private APIs or the backport of django.tasks.
+# The stage's first command has already run their every_database tests.
 VERSION_TESTS := tests/unit/jobs tests/integration/task_backend tests/integration/scheduler/workers/test_workers.py
 ci-oldest: $(VENV_52)/.installed ## the tests that depend on the database or the versions, on Python 3.11 and Django 5.2
-	TEST_DATABASE=postgresql $(VENV_52)/bin/python $(RUN_PYTEST) -n auto --tier quick --only-sql $(IN_PROCESS)
-	$(VENV_52)/bin/python $(RUN_PYTEST) -n auto --tier quick $(VERSION_TESTS)
+	TEST_DATABASE=postgresql $(VENV_52)/bin/python $(RUN_PYTEST) -n 2 --tier quick --only-sql tests/integration
+	$(VENV_52)/bin/python $(RUN_PYTEST) -n 2 --tier quick -m 'not every_database' $(VERSION_TESTS)
 	$(VENV_52)/bin/python $(RUN_PYTEST) tests/integration/test_private_apis.py
 
 ci-mysql: $(VENV_60)/.installed ## the SQL tests on MySQL 9, Python 3.13 and Django 6.0

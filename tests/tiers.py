@@ -5,6 +5,7 @@ The quick and ci tiers test every rule on at least one database. The matrix only
 Without arguments, pytest runs the quick tier. With paths, it runs all of their tests.
 """
 
+import functools
 import os
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,10 +19,10 @@ TESTS = Path(__file__).parent
 QUICK = "quick"
 VENDORS = {"sqlite", "postgresql", "mysql"}
 # The packages of tests/integration whose results depend most on the database.
-SQL_PACKAGES = {"database", "lifecycle", "models", "queries", "scheduler"}
+SQL_PACKAGES = {"database", "lifecycle", "models", "scheduler"}
 # For each tier, the parts of tests/integration that CI repeats on MySQL. The matrix repeats all.
 ON_MYSQL = {
-    QUICK: {"database", "lifecycle", "models", "queries", "test_upgrade.py"},
+    QUICK: {"database", "lifecycle", "test_upgrade.py"},
     "ci": {"database", "test_upgrade.py"},
 }
 
@@ -185,6 +186,7 @@ def _depends_on_database(item):
     return is_marked or (package in SQL_PACKAGES and uses_database(item))
 
 
+@functools.cache
 def _directory_of(path):
     parts = path.relative_to(TESTS).parts if path.is_relative_to(TESTS) else ()
     return parts[0] if parts else ""

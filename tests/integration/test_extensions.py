@@ -114,7 +114,7 @@ class TestLayouts:
     @ci
     @pytest.mark.parametrize("site", SITES)
     def test_each_form_of_schedule_keeps_its_next_runs(self, admin_client, site):
-        for name in TIMINGS if site == FEW else size(["holidays", "times"], full=TIMINGS):
+        for name in TIMINGS if site == FEW else size(["holidays"], full=TIMINGS):
             assert_only_notes_change(admin_client, site, timed(name, **SECRET))
 
     @pytest.mark.tier("scale")

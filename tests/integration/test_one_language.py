@@ -107,7 +107,7 @@ def test_dashboard_has_only_the_words_of_the_english_one(
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.parametrize("code", ["de", "ja"])
+@pytest.mark.parametrize("code", size(["de"], full=["de", "ja"]))
 def test_admin_translates_only_the_text_of_django(
     code: str, reader: Client, rows: dict[str, Any]
 ) -> None:

@@ -30,6 +30,7 @@ from tests.integration.actions.cases import (
 )
 from tests.integration.actions.interfaces import DENIED, DONE, INTERFACES, INVALID
 from tests.integration.schedulerctl import ctl
+from tests.sizes import size
 
 pytestmark = pytest.mark.django_db
 
@@ -139,12 +140,17 @@ class AuditFailure(Exception):
     pass
 
 
+def audit_cases():
+    """CI takes each action through one of its interfaces, and the interfaces in turn."""
+    for turn, case in enumerate(CASES):
+        names = list(case.requests)
+        for name in size([names[turn % len(names)]], full=names):
+            yield pytest.param(case, name, id=f"{case.name}-{name}")
+
+
 @pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize(
-    ("case", "name"),
-    [pytest.param(c, name, id=f"{c.name}-{name}") for c in CASES for name in c.requests],
-)
+@pytest.mark.parametrize(("case", "name"), list(audit_cases()))
 def test_a_failed_audit_write_rolls_back_the_action(case, name):
     def fail(execute, sql, params, *rest):
         # The API's token is only part of the setup.

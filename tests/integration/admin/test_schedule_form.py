@@ -22,6 +22,7 @@ from tests.factories import make_schedule, make_user
 from tests.integration.admin.form_data import ADD, inputs, new_schedule_data
 from tests.integration.admin.schedule_pages import url
 from tests.messages import has_terms
+from tests.sizes import size
 
 pytestmark = pytest.mark.django_db
 
@@ -63,7 +64,7 @@ def test_a_time_with_weekdays_is_kept_as_cron_text_and_shown_as_it_was_typed(
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.parametrize("language", ["en", "id"])
+@pytest.mark.parametrize("language", size(["id"], full=["en", "id"]))
 @pytest.mark.parametrize(
     "values",
     [

@@ -33,6 +33,7 @@ from tests.messages import has_terms
 from tests.services import wait_for
 from tests.services.postgres import postgres_cluster
 from tests.services.redis import RedisServer, redis_server
+from tests.sizes import size
 from tests.terminal import read_terminal
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -723,7 +724,7 @@ def test_a_low_limit_on_open_files(environment: dict[str, str]) -> None:
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.parametrize("columns", [60, 80, 160])
+@pytest.mark.parametrize("columns", size([60], full=[60, 80, 160]))
 @pytest.mark.usefixtures("migrated")
 def test_lines_are_broken_to_the_terminal(environment: dict[str, str], columns: int) -> None:
     shown = on_terminal(environment, columns=columns)

@@ -13,6 +13,7 @@ import pytest
 
 from distcron_app import __version__
 from tests.messages import Terms, has_terms
+from tests.sizes import size
 from tests.terminal import read_terminal
 
 pytestmark = pytest.mark.tier("ci")
@@ -89,12 +90,17 @@ def run_on_terminal(
         (["run", "invoice-clos"], 4, "Did you mean invoice-close?\n"),
         (["pause", "--all", "--reason", "x"], 5, ("error:", "2 schedules", "Not confirmed")),
         ([], 2, ("error:", "subcommand", "required", "list, show, next,")),
-        (["list", "--state", "gone"], 2, "invalid, got 'gone'"),
         (["next", "0 25 * * *"], 2, ("error: Hour '25'", "0 to 23")),
-        (["pause", "invoice-close"], 2, "arguments are required: --reason"),
-        (["list", "--faling"], 2, "error: unrecognized arguments: --faling\nFor options"),
         (["pause", "--lang", "id"], 2, "error: argumen berikut wajib diberikan: --reason\n"),
-        (["maintenance"], 2, "arguments are required: on|off\n"),
+        *size(
+            [],
+            full=[
+                (["list", "--state", "gone"], 2, "invalid, got 'gone'"),
+                (["pause", "invoice-close"], 2, "arguments are required: --reason"),
+                (["list", "--faling"], 2, "error: unrecognized arguments: --faling\nFor options"),
+                (["maintenance"], 2, "arguments are required: on|off\n"),
+            ],
+        ),
         (["resume", "--all", "--state", "active"], 0, "0 schedules changed.\n"),
     ],
 )
@@ -155,8 +161,13 @@ def test_a_database_without_tables_names_the_fix(
     [
         ([], {}, True),
         ([], {"NO_COLOR": "1"}, False),
-        ([], {"NO_COLOR": ""}, True),
-        ([], {"TERM": "dumb"}, False),
+        *size(
+            [],
+            full=[
+                ([], {"NO_COLOR": ""}, True),
+                ([], {"TERM": "dumb"}, False),
+            ],
+        ),
         (["--no-color"], {}, False),
         (["--force-color"], {"NO_COLOR": "1"}, True),
     ],
@@ -196,7 +207,7 @@ def test_a_table_is_cut_to_the_terminal_and_whole_in_a_pipe(environment: dict[st
     assert "mail-digest-of-the-whole-company" in out
 
 
-@pytest.mark.parametrize("encoding", ["ascii", "latin-1", "cp1252"])
+@pytest.mark.parametrize("encoding", size(["latin-1"], full=["ascii", "latin-1", "cp1252"]))
 def test_a_stream_without_utf8_gets_ascii_symbols(
     environment: dict[str, str], encoding: str
 ) -> None:
@@ -211,9 +222,14 @@ def test_a_stream_without_utf8_gets_ascii_symbols(
     [
         ({"LANG": "C"}, "*"),
         ({}, "●"),
-        ({"LANG": "C.UTF-8"}, "●"),
         ({"LANG": "en_US.UTF-8", "LC_ALL": "C"}, "*"),
-        ({"LANG": "C", "LC_ALL": "C.UTF-8"}, "●"),
+        *size(
+            [],
+            full=[
+                ({"LANG": "C.UTF-8"}, "●"),
+                ({"LANG": "C", "LC_ALL": "C.UTF-8"}, "●"),
+            ],
+        ),
     ],
 )
 def test_a_terminal_in_the_c_locale_gets_ascii_symbols(

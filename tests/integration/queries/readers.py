@@ -21,9 +21,12 @@ from distcron_app.testing import run_due
 from distcron_app.views.cache import clear_caches
 from tests.factories import make_user
 from tests.integration.queries.sample_history import AWKWARD
+from tests.sizes import size
 
 # These are asked to cover the whole history.
 _EXPORTS = ("runs_csv", "runs_json")
+# The schedules whose pages are read. A search for runs passes most rows for "stopped" and "new".
+_KEYS = size(["failing", "stopped", "new"], full=[*AWKWARD, "usual-0"])
 _FILTERS = (
     *(f"/cron/runs/?state={state}" for state in Run.State.values),
     *(f"/cron/runs/?schedule=<key>&state={state}" for state in ("succeeded", "failed", "lost")),
@@ -90,7 +93,7 @@ def _urls():
     models = [model._meta for model in admin.site._registry if model._meta.app_label == "distcron"]
     patterns = [*routes, *(f"/admin/distcron/{meta.model_name}/" for meta in models), *_FILTERS]
     now = database_now()
-    for schedule in Schedule.objects.filter(key__in=[*AWKWARD, "usual-0"]):
+    for schedule in Schedule.objects.filter(key__in=_KEYS):
         values = {
             "key": schedule.key,
             "schedule_id": schedule.pk,

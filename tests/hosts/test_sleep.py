@@ -86,7 +86,6 @@ def test_the_guides_line_sleeps_between_a_schedule_a_manual_run_a_retry_and_an_a
     assert not host.query("SELECT id FROM distcron_node WHERE wakes_at IS NOT NULL")
 
 
-@pytest.mark.tier("ci")
 def test_it_waits_alone_wakes_for_a_run_and_stops_on_a_drain(make_host):
     host = make_host(jobs="from distcron_app import job\n@job\ndef nothing(): pass")
     host.env["TMPDIR"] = str(host.path)

@@ -48,7 +48,6 @@ def host(installer, tmp_path):
     host.close()
 
 
-@pytest.mark.tier("ci")
 def test_concurrent_jobs_and_admin_saves_all_succeed(host):
     host.manage("makemigrations", "shop")
     host.manage("migrate")

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 from datetime import timedelta
+from itertools import cycle, product
 from typing import NamedTuple
 
 import pytest
@@ -21,6 +22,7 @@ from distcron_app.views.cache import clear_caches
 from tests.factories import make_run, make_schedule, make_user
 from tests.integration.queries.sample_history import counting_reads
 from tests.integration.scheduler.members import CONFIG, Member
+from tests.sizes import size
 
 pytestmark = [
     pytest.mark.django_db(transaction=True),
@@ -141,8 +143,10 @@ def growth(backlog, actions, *, prepare):
 
 
 @pytest.mark.every_database
-@pytest.mark.parametrize("origin", ORIGINS)
-@pytest.mark.parametrize("policy", POLICIES)
+@pytest.mark.parametrize(
+    ("policy", "origin"),
+    size(list(zip(POLICIES, cycle(ORIGINS))), full=list(product(POLICIES, ORIGINS))),
+)
 def test_the_cost_of_a_run_does_not_grow_with_the_backlog(policy, origin, settings):
     # On a slow machine, the runs would become overdue, and the page would then read them all.
     settings.DISTCRON = {**getattr(settings, "DISTCRON", {}), "MISFIRE_GRACE_SECONDS": 3600}

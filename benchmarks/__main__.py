@@ -29,6 +29,7 @@ BENCHMARKS: Mapping[str, int] = {
     "task_backends": 8,
     "task_enqueues": 2,
     "task_backlogs": 3,
+    "task_interfaces": 2,
     "celery_workers": 4,
     "databases": 3,
     "soak": 37,

@@ -257,7 +257,7 @@ def _newest_runs(schedule_ids: Sequence[int]) -> dict[int, list[BriefRun]]:
 def _active_runs(schedule_ids: Collection[int]) -> dict[int | None, tuple[Run, ...]]:
     """Return the active runs of each schedule that has some, the oldest first."""
     by_schedule: dict[int | None, tuple[Run, ...]] = {}
-    active = Run.objects.active().order_by("id")
+    active = Run.objects.active_by_index().order_by("id")
     for run in active.only("id", "schedule_id", "state", "over_limit_at"):
         if run.schedule_id in schedule_ids:
             by_schedule[run.schedule_id] = (*by_schedule.get(run.schedule_id, ()), run)

@@ -8,8 +8,9 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
 from benchmarks.rows import analyze, copy_rows, earlier
-from distcron_app.models import Run
+from distcron_app.models import Run, Schedule
 from distcron_app.queries.cluster.nodes import read_membership, running_tasks
+from distcron_app.queries.documents.schedules import read_schedule_statuses
 from distcron_app.queries.history.runs import newest_runs
 from distcron_app.queries.monitoring.backlog import backlog
 from distcron_app.queries.waiting.excuses import awaiting_turn, moving_calls
@@ -120,3 +121,17 @@ def test_postgresql_expects_few_runs_for_a_schedule_list(call):
         cursor.execute(f"EXPLAIN (FORMAT JSON) {queries[-1]['sql']}")
         (plan,) = cursor.fetchone()
     assert (json.loads(plan) if isinstance(plan, str) else plan)[0]["Plan"]["Plan Rows"] < 100
+
+
+@pytest.mark.databases("postgresql", "mysql", "sqlite")
+@pytest.mark.parametrize("schedule_count", [1, 30])
+def test_schedules_with_short_histories_are_listed_without_reading_the_tasks(call, schedule_count):
+    ids = [make_run(make_schedule(f"short-{n}")).schedule_id for n in range(schedule_count)]
+    add_finished(call, 2 * COUNT)
+    copy_rows(call, range(2 * COUNT), {})
+
+    def check():
+        statuses = read_schedule_statuses(Schedule.objects.filter(pk__in=ids))
+        assert [len(each.newest) for each in statuses] == [1] * schedule_count
+
+    assert rows_read(check) < COUNT

@@ -111,7 +111,9 @@ class Backlog:
 
     def cost(self, action):
         """Return the statements and rows of an action, once the node knows of the backlog."""
-        for _ in range(2):
+        # On MySQL, a node first walks along a backlog that has a key, by one page in each poll.
+        is_walked = connection.vendor == "mysql" and self.first.concurrency_key
+        for _ in range(3 if is_walked else 2):
             with counting_reads() as count, CaptureQueriesContext(connection) as statements:
                 if connection.vendor == "postgresql":
                     # It would rather scan so small a table than look up a page of ids. A scan of

@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
-from django.db.models import BigIntegerField, F, QuerySet
+from django.db.models import BigIntegerField, CharField, F, QuerySet
 
 from distcron_app.conf import current_environment
 from distcron_app.database import instances
@@ -29,12 +29,13 @@ from distcron_app.lifecycle.policies.overlap import (
     overlap_action,
 )
 from distcron_app.models import Attempt, Run, Schedule, ended_attempt
+from distcron_app.models.policies import active_limit
 from distcron_app.models.schedules import request_environment
 
-# If other runs block a new manual run, the error names one of them. At least this many queued runs
-# are read to find the oldest. In a longer queue, the run that is named may not be the oldest.
+# If other runs block a new manual run, the error names one of them. At least this many are read to
+# find the oldest. In a longer queue, the run that is named may not be the oldest.
 _BLOCKERS_READ = 64
-_LOCKED_FIELDS = ("overlap", "max_active", "environments")
+_ID = Placeholder("pk", BigIntegerField())
 
 
 def queue_manual(
@@ -63,27 +64,32 @@ def queue_manual(
     if behind and schedule.active_limit is None:
         # Without a concurrency limit, no other run matters, so take no lock. A lock would keep
         # nodes from claiming until the caller commits.
-        rows = _environments_and_time().rows(pk=schedule.pk)
-        if not rows:
-            raise Schedule.DoesNotExist("Schedule matching query does not exist.")
-        environments, now = rows[0]
+        _limit, environments, now = _read_policy(schedule.pk, lock=False)
         return _insert(run, environments, now)
-    with atomic():
+    # The block has no savepoint, so raising ScheduleBusy in it would break the outer transaction.
+    with atomic(savepoint=False):
         lock_scopes([run.concurrency_key], wait=True)
-        locked = Schedule.objects.select_for_update().only(*_LOCKED_FIELDS).get(pk=schedule.pk)
-        limit, scope = locked.active_limit, Scope(schedule.pk, run.concurrency_key)
+        limit, environments, now = _read_policy(schedule.pk, lock=True)
+        scope = Scope(schedule.pk, run.concurrency_key)
         count, first = _blocking(scope, enough=max(limit or 1, _BLOCKERS_READ))
-        if count and not behind:
-            raise _busy_error(schedule, Run.objects.filter(pk=first or 0).first())
         if limit is not None and count >= limit:
             run.reason, run.details = Run.Reason.OVERLAP, {"blocked_by": first}
-        return _insert(run, locked.environments, database_now())
+        if behind or not count:
+            return _insert(run, environments, now)
+    raise _busy_error(schedule, Run.objects.filter(pk=first or 0).first())
+
+
+def _read_policy(schedule_id: int, *, lock: bool) -> tuple[int | None, str, datetime]:
+    """Return the stored schedule's concurrency limit and environments, and the database's time."""
+    for overlap, max_active, environments, now in _policy(lock).rows(pk=schedule_id):
+        return active_limit(overlap, max_active), environments, now
+    raise Schedule.DoesNotExist("Schedule matching query does not exist.")
 
 
 @compiled
-def _environments_and_time() -> QuerySet[Any, Any]:
-    schedule = Schedule.objects.filter(pk=Placeholder("pk", BigIntegerField()))
-    return schedule.order_by().values_list("environments", DatabaseNow())
+def _policy(lock: bool) -> QuerySet[Any, Any]:
+    schedule = (Schedule.objects.select_for_update() if lock else Schedule.objects).filter(pk=_ID)
+    return schedule.order_by().values_list("overlap", "max_active", "environments", DatabaseNow())
 
 
 def _insert(run: Run, environments: str, now: datetime) -> Run:
@@ -98,24 +104,37 @@ def _blocking(scope: Scope, *, enough: int) -> tuple[int, int | None]:
 
     The count may stop once it has reached ``enough``.
     """
+    if not scope.key:
+        rows = _of_schedule(only_queued=False).rows(enough, pk=scope.schedule_id)
+        return len(rows), min((pk for pk, _owner, _key in rows), default=None)
     # Read the executing runs before the queued ones. In the other order, a run that is queued for a
     # retry between the two queries would be in neither result.
     executing = active_runs(of_new=(), of_retries=[scope])[scope]
-    queued = Run.objects.blocking().filter(state=Run.State.QUEUED)
-    queued = queued.filter(IndexCondition(F("state"), Run.OPEN_STATES))
-    # Read in the order of the index of open runs. Ordering by id would sort the whole backlog.
-    own = queued.filter(SortedExact(F("schedule_id"), scope.schedule_id))
-    parts = [own.order_by("schedule_id")]
-    if scope.key:
-        with_key = queued.filter(concurrency_key=scope.key).exclude(concurrency_key="")
-        parts.append(with_key.order_by())
     ids: set[int] = set()
-    for part in parts:
-        for pk, owner, key in part.values_list("pk", "schedule_id", "concurrency_key")[:enough]:
+    for part in (_of_schedule(only_queued=True), _queued_with_key()):
+        for pk, owner, key in part.rows(enough, pk=scope.schedule_id, key=scope.key):
             if Scope(owner, key).counts_for(scope):
                 ids.add(pk)
     first = min(filter(None, [*ids, executing.blocked_by]), default=None)
     return len(ids) + executing.active, first
+
+
+@compiled
+def _of_schedule(*, only_queued: bool) -> QuerySet[Any, Any]:
+    # Read in the order of the index of open runs. Ordering by id would sort the whole backlog.
+    return _blockers(only_queued).filter(SortedExact(F("schedule_id"), _ID)).order_by("schedule_id")
+
+
+@compiled
+def _queued_with_key() -> QuerySet[Any, Any]:
+    with_key = _blockers(only_queued=True).filter(concurrency_key=Placeholder("key", CharField()))
+    return with_key.exclude(concurrency_key="").order_by()
+
+
+def _blockers(only_queued: bool) -> QuerySet[Any, Any]:
+    runs = Run.objects.blocking().filter(IndexCondition(F("state"), Run.OPEN_STATES))
+    runs = runs.filter(state=Run.State.QUEUED) if only_queued else runs
+    return runs.values_list("pk", "schedule_id", "concurrency_key")
 
 
 def _busy_error(schedule: Schedule, blocking: Run | None) -> ScheduleBusy:

@@ -682,6 +682,27 @@ class TestManual:
             lifecycle.queue_manual(schedule, by="operator")
         assert caught.value.blocked_by == blocking.pk
 
+    def test_a_refusal_leaves_the_callers_transaction_usable(self) -> None:
+        schedule = make_run(state="running").schedule
+        with transaction.atomic():
+            with pytest.raises(ScheduleBusy):
+                lifecycle.queue_manual(schedule, by="operator")
+            assert Run.objects.count() == 1
+
+    def test_runs_in_each_open_state_count_towards_the_stored_limit(
+        self, django_assert_num_queries: Any
+    ) -> None:
+        schedule = make_schedule()
+        Schedule.objects.update(max_active=3)
+        first = make_run(schedule=schedule, state="running")
+        for state in ("claimed", "succeeded"):
+            make_run(schedule=schedule, state=state)
+        with transaction.atomic(), django_assert_num_queries(3):
+            third = lifecycle.queue_manual(schedule, by="operator", behind=True)
+        fourth = lifecycle.queue_manual(schedule, by="operator", behind=True)
+        assert (third.reason, fourth.reason) == ("", "overlap")
+        assert fourth.details == {"blocked_by": first.pk}
+
     def test_a_queued_run_waits_while_another_run_is_active(self) -> None:
         schedule = make_schedule()
         waiting = make_run(schedule=schedule, state="queued")

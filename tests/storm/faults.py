@@ -253,12 +253,25 @@ class Injected:
 class Injector:
     """Injects every kind in turn, in random order. Faults on different targets overlap."""
 
-    def __init__(self, fleet, dice):
+    def __init__(self, fleet, dice, kinds=FAULTS):
         self.fleet, self.dice = fleet, dice
         self.history = []
-        self._faults = [each for each in FAULTS if getattr(fleet, each[1])]
+        self._faults = [each for each in kinds if getattr(fleet, each[1])]
         self._deck = []
         self._active = {}
+
+    def inject_many(self, count, seconds_between):
+        """Inject so many faults, wait until all are repaired, and return their history."""
+
+        def inject_when_due():
+            self.repair()
+            last = self.history[-1].start if self.history else 0
+            return time.time() - last >= seconds_between and self.inject()
+
+        for _ in range(count):
+            self.fleet.wait_for(inject_when_due, "the next fault")
+        self.fleet.wait_for(self.repair, "the last repair")
+        return self.history
 
     def inject(self):
         """Start the next fault that has an intact target; return whether there was one."""

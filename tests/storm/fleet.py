@@ -17,6 +17,11 @@ ENVIRONMENT = Environment(
 )
 LEASE_SECONDS = 6
 SEED = int(os.environ.get("DISTCRON_STORM_SEED", 1))
+POLICIES = {
+    "shop.tasks.repeatable": {"delivery": "at_least_once"},
+    "shop.tasks.retried": {"max_attempts": 2, "backoff": "fixed", "backoff_delays": [1]},
+    "shop.tasks.write": {"delivery": "transactional"},
+}
 SETTINGS = """
     import os
     from celery import Celery
@@ -39,16 +44,11 @@ SETTINGS = """
         NOTIFY=["ops@example.com"],
         NOTIFY_GATHER_SECONDS=5,
     )
-    POLICIES = {{
-        "shop.tasks.repeatable": {{"delivery": "at_least_once"}},
-        "shop.tasks.retried": {{"max_attempts": 2, "backoff": "fixed", "backoff_delays": [1]}},
-        "shop.tasks.write": {{"delivery": "transactional"}},
-    }}
     TASKS = {{
         "default": {{
             "BACKEND": "distcron_app.task_backend.Backend",
             "QUEUES": ["default", "celery"],
-            "OPTIONS": {{"POLICIES": POLICIES}},
+            "OPTIONS": {{"POLICIES": {policies!r}}},
         }}
     }}
     app = Celery("storm", broker={broker!r})
@@ -116,7 +116,7 @@ class Member:
 
 
 class Fleet:
-    def __init__(self, make_host, stack, database):
+    def __init__(self, make_host, stack, database, tasks="host_tasks.py", policies=POLICIES):
         self.database = stack.enter_context(database)
         self.redis = stack.enter_context(RedisPair())
         self.broker, *self.quorum = (stack.enter_context(redis_server()) for _ in range(4))
@@ -124,12 +124,13 @@ class Fleet:
             ENVIRONMENT,
             database=database.url,
             jobs=Path(__file__).with_name("host_jobs.py").read_text(),
-            files={"shop/tasks.py": Path(__file__).with_name("host_tasks.py").read_text()},
+            files={"shop/tasks.py": Path(__file__).with_name(tasks).read_text()},
             settings=SETTINGS.format(
                 quorum=[server.url for server in self.quorum],
                 redis=self.redis.address.port,
                 broker=self.broker.url,
                 lease=LEASE_SECONDS,
+                policies=policies,
             ),
         )
         node = ("manage.py", "runscheduler", "--log=json")

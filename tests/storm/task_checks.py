@@ -39,11 +39,15 @@ def finish_tasks(fleet):
     fleet.wait_for(lambda: not host.query(_OPEN, ["task:%"]), "the last tasks")
 
 
+def read_results(host, ids):
+    host.write("result-ids", "\n".join(ids))
+    return json.loads(host.shell(_READ_RESULTS))
+
+
 def read_calls(host):
     """Return each call of ``enqueue()`` by its number, with its result and whether it committed."""
     calls = {each["number"]: each for each in read_effects(host, "task_enqueued")}
-    host.write("result-ids", "\n".join(call["id"] for call in calls.values()))
-    results = json.loads(host.shell(_READ_RESULTS))
+    results = read_results(host, [call["id"] for call in calls.values()])
     committed = {each["number"] for each in read_effects(host, "task_committed")}
     # A caller that was killed or cut off during its commit could not record the outcome.
     committed |= set(_groups(host, "enqueued"))

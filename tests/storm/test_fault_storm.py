@@ -88,20 +88,6 @@ def read_overlaps(host):
     return [each | {"holder": begins[each["holder"]]} for each in read_effects(host, "overlap")]
 
 
-def inject_faults(fleet):
-    injector = Injector(fleet, random.Random(SEED))
-
-    def inject_when_due():
-        injector.repair()
-        last = injector.history[-1].start if injector.history else 0
-        return time.time() - last >= SECONDS_BETWEEN_FAULTS and injector.inject()
-
-    for _ in range(FAULTS):
-        fleet.wait_for(inject_when_due, "the next fault")
-    fleet.wait_for(injector.repair, "the last repair")
-    return injector.history
-
-
 def wait_for_recovery(fleet, keys):
     """Wait until each schedule has run again, or alerted if it can never succeed."""
     # The other nodes keep their release and are not restarted: they must recover unaided.
@@ -221,7 +207,7 @@ def test_the_guarantees_hold_in_a_storm_of_faults(make_host, database):
         fleet.wait_for(lambda: fleet.sleeping.process.events("sleeping"), "a node to sleep")
         create_load(host)
         first = next_times(host)
-        history = inject_faults(fleet)
+        history = Injector(fleet, random.Random(SEED)).inject_many(FAULTS, SECONDS_BETWEEN_FAULTS)
         host.write("faults.log", "\n".join(map(str, history)))
         stack.callback(lambda: host.write("runs.log", "\n".join(map(str, host.runs()))))
         wait_for_recovery(fleet, first)

@@ -62,7 +62,7 @@ def add_due(count: int, task_count: int = 1) -> None:
 def add_limited(count: int, name: str, keys: int = 0) -> None:
     """Add a backlog of a task that has a limit, which is shared equally by its ``keys``."""
     with transaction.atomic():
-        for arguments in [(key,) for key in range(keys)] or [()]:
+        for arguments in [[key] for key in range(keys)] or [[]]:
             _add([getattr(tasks, name)], count // (keys or 1), *arguments)
 
 

@@ -526,6 +526,14 @@ class Schedule(Policies):
         return self.defined_in if self.is_in_code else registry.task_source(self.job)
 
     @property
+    def task_limits(self) -> str:
+        """Return the options that limit a task's calls, as they are written in code."""
+        limits = (
+            registry.get(self.job).limits(self.max_active) if self.job in registry.names() else {}
+        )
+        return ", ".join(f"{name}={value}" for name, value in limits.items())
+
+    @property
     def code_values(self) -> dict[str, Any]:
         """Return the OVERRIDABLE_FIELDS as the code defines them, ignoring overrides."""
         current = {name: getattr(self, name) for name in OVERRIDABLE_FIELDS}

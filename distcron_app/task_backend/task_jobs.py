@@ -51,6 +51,13 @@ class TaskJob(registry.Job):
         parameter = self.inner.parameters[self.positional[index]]
         return "" if parameter.kind is parameter.POSITIONAL_ONLY else parameter.name
 
+    def limits(self, max_active: int | None) -> dict[str, object]:
+        limits = {
+            "unique": self.is_unique,
+            "max_active": not self.limits_equal_calls and max_active,
+        }
+        return {name: value for name, value in limits.items() if value}
+
     def check(self, arguments: object) -> dict[str, Any]:
         """Return the arguments as they are. Django's tasks ignore annotations."""
         return dict(arguments) if isinstance(arguments, Mapping) else {}

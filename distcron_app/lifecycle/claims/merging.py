@@ -35,7 +35,7 @@ def merge_equal_calls(servers: Mapping[str, int], now: datetime) -> None:
     equal = Run.objects.filter(call_digest__in=list(servers), served_by=None, due_at__lte=now)
     locked = lock_available(equal.filter(unindexed(is_waiting))).order_by()
     rows = {
-        pk: (Run.State.SKIPPED.value, Run.Reason.MERGED.value, "", servers[digest], now)
+        pk: (Run.State.SKIPPED.value, Run.Reason.MERGED.value, "", servers[digest or ""], now)
         for pk, digest in locked.values_list("pk", "call_digest")[:MAX_MERGED]
     }
     update_rows(Run, _FIELDS, rows)

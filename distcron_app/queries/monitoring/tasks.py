@@ -57,10 +57,9 @@ def read_task_loads(now: datetime) -> dict[int, TaskLoad]:
         running=Count("pk", filter=~is_claimed),
     )
     loads: dict[int, TaskLoad] = {}
-    for pk, waiting, deferred, oldest_at, running in [
-        *((*row[2:], 0) for row in rows),
-        *((pk, waiting, 0, oldest_at, running) for pk, waiting, oldest_at, running in active),
-    ]:
+    counts: list[Any] = [(*row[2:], 0) for row in rows]
+    counts += ((pk, waiting, 0, oldest_at, running) for pk, waiting, oldest_at, running in active)
+    for pk, waiting, deferred, oldest_at, running in counts:
         load = loads.get(pk, TaskLoad())
         oldest_at = min(filter(None, (oldest_at, load.oldest_at)), default=None)
         loads[pk] = TaskLoad(

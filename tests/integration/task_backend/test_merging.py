@@ -73,7 +73,8 @@ def test_a_merged_result_keeps_its_own_call():
 
     (stored,) = read([merged])
     assert (stored.args, stored.kwargs, stored.task.priority) == ([], {"a": 1, "b": 2}, 0)
-    assert stored.enqueued_at < stored.started_at <= stored.finished_at
+    assert stored.enqueued_at == Run.objects.get(reason="merged").effective_at
+    assert stored.finished_at == Run.objects.get(state="succeeded").finished_at
     assert (merged.return_value, merged.attempts) == (3, 1)
 
 
@@ -192,6 +193,19 @@ def test_task_finished_is_sent_for_every_caller_of_a_lost_run(finished):
     lifecycle.recover()
     interruptions.wait()
     assert [(each.id, each.status) for each in finished] == [(e.id, "FAILED") for e in results]
+
+
+def test_the_digest_confirms_no_guessed_argument(settings):
+    tasks.log_in.enqueue("siti", "secret")
+    settings.SECRET_KEY = "a key that a reader does not have"
+    tasks.log_in.enqueue("siti", "secret")
+    assert Run.objects.values("concurrency_key", "call_digest").order_by().distinct().count() == 2
+
+
+def test_the_tasks_page_shows_unique_instead_of_the_limit_that_it_implies(admin_client):
+    tasks.add.enqueue(1)
+    page = admin_client.get(Run.objects.get().schedule.get_absolute_url()).text
+    assert "<code>unique=True</code>" in page
 
 
 def test_the_pages_of_both_runs_say_so(admin_client):

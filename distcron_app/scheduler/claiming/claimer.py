@@ -158,8 +158,8 @@ class Claimer:
         return min(tick.wait_seconds, next_queued, self._poll_seconds)
 
     def _ended(self) -> tuple[int, int]:
-        """Return how many runs have ended in this lane, and how many in others."""
-        own = self._slots.ended_count
+        """Return how many runs have ended and made room in this lane, and how many others have."""
+        own = self._slots.ended_count - self._slots.succession.passed_count
         return own, sum(each.ended_count for each in self._supervisor.all_slots) - own
 
     def _claim_queued(self) -> Claimed:

@@ -17,7 +17,7 @@ from distcron_app.lifecycle.policies.overlap import Scope
 from distcron_app.scheduler.due.types import QueuedRun
 
 # A claim brings as many successors as their places have recently served in this time.
-AHEAD_SECONDS = 0.25
+AHEAD_SECONDS = 0.4
 MAX_SUCCESSORS = 256
 # Successors return to the queue after this time. It bounds the delay of a call with a higher
 # priority, of a pause, and of the other places while one call is slow.
@@ -40,6 +40,7 @@ class Succession:
         # The successors, each with the time of its claim.
         self._lines: dict[Scope, deque[tuple[ClaimedRun, float]]] = {}
         self._seconds_by_schedule: dict[int, float] = {}
+        self.passed_count = 0
 
     @property
     def waiting(self) -> list[ClaimedRun]:
@@ -90,6 +91,7 @@ class Succession:
             if line := self._lines.get(scope):
                 successors.append(line.popleft()[0])
                 self._holders[successors[-1].run_id] = (scope, now)
+        self.passed_count += len(successors)
         return successors
 
     def stranded(self, active: Container[int]) -> list[ClaimedRun]:

@@ -145,7 +145,6 @@ def _find(result_id: object) -> Run | None:
     for row in _by_result_id(alias).rows(start=start, end=end, id=str(parsed)):
         run = Run.from_db(alias, _COLUMNS, row[: len(_COLUMNS)])
         vars(run).update(zip(_DETAILS, row[len(_COLUMNS) :], strict=True))
-        run.arguments = {CALL: run.arguments}
         return run
     return None
 
@@ -158,9 +157,7 @@ def _by_result_id(alias: str) -> QuerySet[Any, Any]:
         effective_at__gte=Placeholder("start", InstantField()),
         effective_at__lt=Placeholder("end", InstantField()),
     )
-    # Leave out the copy of the arguments that pages show, which is as large as the call.
-    columns = [f"{name}__{CALL}" if name == "arguments" else name for name in _COLUMNS]
-    return with_details(runs).order_by().values_list(*columns, *_DETAILS)
+    return with_details(runs).order_by().values_list(*_COLUMNS, *_DETAILS)
 
 
 def _earlier_attempts(run: Run) -> list[_Attempt]:

@@ -50,6 +50,11 @@ class Environment(NamedTuple):
         """Return the name, shortened to fit the columns that store it with alerts and nodes."""
         return self.name[:STAMP_LENGTH]
 
+    @property
+    def of_tasks(self) -> str:
+        """Return ``environments`` for a task, so that it alerts wherever it is enqueued."""
+        return "*" if self.defaults else ""
+
     def binding(self, environments: str, *, is_restricted: bool) -> str | None:
         """Return the environment name to which a new run must be tied, or None if there is none.
 

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 from django.apps import apps
 from django.utils.translation import gettext as _
 
+from distcron_app.conf import current_environment
 from distcron_app.jobs import registry, task_calls
 from distcron_app.jobs.conversion import Parameter, ValueType
 from distcron_app.jobs.definitions import Definition
@@ -31,11 +32,9 @@ from distcron_app.task_backend.task_class import policy_of
 from distcron_app.task_backend.task_jobs import TaskJob, jobs
 
 if TYPE_CHECKING:
-    from distcron_app.lifecycle import task_runs
     from distcron_app.task_backend import execution
 else:
     execution = deferred("distcron_app.task_backend.execution")
-    task_runs = deferred("distcron_app.lifecycle.task_runs")
 
 # Count limits would delete the results of a busy task before anyone has read them.
 _DEFAULTS = {"overlap": "allow", "keep_succeeded": 0, "keep_failed": 0}
@@ -216,7 +215,7 @@ def _columns(task: Any, label: str, policy: Mapping[str, Any]) -> dict[str, Any]
         "key": f"task-{label.replace('.', '-')}",
         "name": task.module_path[-200:],
         "kind": "manual",
-        "environments": task_runs.task_environments(),
+        "environments": current_environment().of_tasks,
     }
 
 

@@ -4,21 +4,20 @@ from __future__ import annotations
 
 import copy
 import json
-import uuid
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any, NamedTuple
 
 from django.db.models import F, QuerySet, TextField
 from django.db.models.fields.json import KT
 from django.db.models.lookups import Exact
 
-from distcron_app.clock import EPOCH
 from distcron_app.database import tenants
 from distcron_app.database.compiled import Placeholder, compiled
 from distcron_app.database.instants import InstantField
 from distcron_app.errors import JobError, RunStopped, RunTimedOut, UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.jobs.task_calls import CALL, tenant_of
+from distcron_app.lifecycle.task_runs import parse_result_id
 from distcron_app.models import Run, RunQuerySet
 from distcron_app.models.runs import IS_TASK
 from distcron_app.task_backend import calls
@@ -135,14 +134,8 @@ def task_error(reason: str, exception_class: str | None, traceback: str | None, 
 
 def _find(result_id: object) -> Run | None:
     """Return the run of ``with_details(with_result_id())``, without compiling that query."""
-    try:
-        parsed = uuid.UUID(str(result_id))
-        start = EPOCH + timedelta(milliseconds=parsed.int >> 80)
-        end = start + timedelta(milliseconds=1)
-    except (ValueError, OverflowError):
-        return None
-    alias = Run.objects.db
-    for row in _by_result_id(alias).rows(start=start, end=end, id=str(parsed)):
+    alias, parsed = Run.objects.db, parse_result_id(result_id)
+    for row in _by_result_id(alias).rows(None, **parsed._asdict()) if parsed else ():
         run = Run.from_db(alias, _COLUMNS, row[: len(_COLUMNS)])
         vars(run).update(zip(_DETAILS, row[len(_COLUMNS) :], strict=True))
         return run

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from tests.hosts.environments import Environment
 from tests.replication import PostgresPair
+from tests.services.mysql import MySQLServer
 from tests.services.proxy import tcp_proxy
 from tests.services.redis import redis_server
 from tests.services.redis_failover import RedisPair
@@ -17,6 +18,10 @@ ENVIRONMENT = Environment(
 )
 LEASE_SECONDS = 6
 SEED = int(os.environ.get("DISTCRON_STORM_SEED", 1))
+DATABASES = {
+    "postgresql": lambda: PostgresPair("max_connections = 300", "fsync = on"),
+    "mysql": MySQLServer,
+}
 POLICIES = {
     "shop.tasks.repeatable": {"delivery": "at_least_once"},
     "shop.tasks.retried": {"max_attempts": 2, "backoff": "fixed", "backoff_delays": [1]},

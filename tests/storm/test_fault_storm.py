@@ -14,11 +14,9 @@ from datetime import UTC, datetime
 
 import pytest
 
-from tests.replication import PostgresPair
-from tests.services.mysql import MySQLServer
 from tests.storm.effects import read_effects
 from tests.storm.faults import Injector
-from tests.storm.fleet import LEASE_SECONDS, SEED, Fleet
+from tests.storm.fleet import DATABASES, LEASE_SECONDS, SEED, Fleet
 from tests.storm.task_checks import count_calls, find_task_violations, finish_tasks, read_calls
 
 FAULTS = int(os.environ.get("DISTCRON_STORM_FAULTS", 500)) // 2
@@ -26,10 +24,6 @@ SECONDS_BETWEEN_FAULTS = 2
 INTERVAL = 2
 # From the commit of a start to the job's first line, on a busy machine.
 START_WINDOW_SECONDS = 1
-DATABASES = {
-    "postgresql": lambda: PostgresPair("max_connections = 300", "fsync = on"),
-    "mysql": MySQLServer,
-}
 WORK = [
     *[{"job": "shop.work"}] * 6,
     {"job": "shop.work", "overlap": "queue_one", "arguments": {"seconds": 0.5}},

@@ -14,9 +14,8 @@ import pytest
 
 from tests.storm import faults
 from tests.storm.effects import read_effects
-from tests.storm.fleet import SEED, Fleet
+from tests.storm.fleet import DATABASES, SEED, Fleet
 from tests.storm.task_checks import finish_tasks, read_results
-from tests.storm.test_fault_storm import DATABASES
 
 FAULTS = int(os.environ.get("DISTCRON_STORM_FAULTS", 500)) // 10
 SECONDS_BETWEEN_FAULTS = 2

@@ -11,6 +11,8 @@ from collections.abc import Sequence
 from distcron_app.database.bulk import update_instances
 from distcron_app.database.connection import atomic
 from distcron_app.jobs.sending.sent_tasks import SentTask
+from distcron_app.jobs.workloads import TASKS
+from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.attempts.outcome import FinishResult, finish
 from distcron_app.lifecycle.attempts.output import store_output, store_problems
 from distcron_app.lifecycle.attempts.ownership import lock_owned, tokens_of
@@ -35,7 +37,18 @@ def detach_sent(reports: Sequence[Finished]) -> list[Finished]:
         update_instances(rows, ["node_id", "result"])
         store_output(RunOutput(run_id=report.run_id, output=report.output) for report in owned)
         store_problems(owned)
+        _hand_over_keys(owned)
     return owned
+
+
+def _hand_over_keys(reports: Sequence[Finished]) -> None:
+    """Take the concurrency key from each run whose own task needs it, or neither would end."""
+    sent = {report.run_id: SentTask.from_result(report.result) for report in reports}
+    keyed = Run.objects.filter(pk_in(sent)).exclude(concurrency_key="").order_by()
+    for pk, key in keyed.values_list("pk", "concurrency_key") if TASKS.is_used else ():
+        task = with_result_id((each := sent[pk]) and each.task_id)
+        if key in task.values_list("concurrency_key", flat=True):
+            Run.objects.filter(pk=pk).update(concurrency_key="")
 
 
 def _is_tracked(report: Finished) -> bool:

@@ -213,6 +213,19 @@ def test_scheduled_task_alerts_once(own_registry, scan, delivery, alerted):
     assert scan() == [("failed", alerted)]
 
 
+@pytest.mark.every_database
+@pytest.mark.parametrize(("key", "kept"), [("ledger", ""), ("other", "other")])
+def test_schedule_hands_its_key_to_the_task_that_it_waits_for(use_tasks, key, kept):
+    use_tasks({"*": {"concurrency_key": "ledger"}})
+    job(name="tests.adding")(tasks.add)
+    make_schedule("sum", job="tests.adding", arguments={"a": 2}, concurrency_key=key)
+    run = schedules.run_now("sum")
+    run_due()
+
+    run.refresh_from_db()
+    assert (run.state, run.result, run.concurrency_key) == ("succeeded", 3, kept)
+
+
 def test_scheduled_task_goes_before_other_tasks(own_registry):
     job(name="tests.adding")(tasks.add)
     tasks.add.using(priority=100).enqueue(1)

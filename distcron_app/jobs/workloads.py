@@ -109,9 +109,7 @@ TASKS = Workload(
     title=_("Tasks"),
     time_label=_("Enqueued"),
     timing=_("When enqueued"),
-    refusal=_(
-        "This is a task. Only enqueue() can start it, and the TASKS setting has its options."
-    ),
+    refusal=_("This is a task. Only enqueue() can start it, and its options are set in code."),
     without_timetable=_("a task only runs when it is enqueued"),
     already_paused=_("The task is already paused."),
     not_paused=_("The task is not paused."),

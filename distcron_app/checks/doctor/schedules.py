@@ -56,7 +56,9 @@ def check_schedules(config: Config) -> list[Finding]:
         by_level.setdefault(level, []).append(key)
     invalid = live.filter(state=Schedule.State.INVALID)
     fixes = {row.key: _fix_in_code(row) for row in invalid[:_MAX_LISTED] if row.is_in_code}
-    fixes |= {row.key: _("Fix its options in the TASKS setting.") for row in invalid.of(TASKS)}
+    fixes |= {
+        row.key: _("Fix its options on @task or in the TASKS setting.") for row in invalid.of(TASKS)
+    }
     problems = {
         level: level_problem(level, config) or _session_problem(level, config) for level in by_level
     }

@@ -469,6 +469,8 @@ def _explain_obstacle(run: Run, obstacle: Obstacle) -> Explanation | None:
             return Explanation(why=_("Waiting for its caller to commit on another database."))
         case Obstacle.LIMIT if run.schedule:
             why = _("Waiting: the task is at its limit of concurrent runs (%d).")
+            if run.concurrency_key:
+                why = _("Waiting: its concurrency key is at the limit of concurrent runs (%d).")
             return Explanation(why=why % run.schedule.active_limit)
         case Obstacle.FULL_SLOTS | Obstacle.NONE if is_call:
             why = _(

@@ -389,9 +389,6 @@ class Scheduler:
         self._supervisor.reconcile_starts()
         if self._heartbeat.fenced:
             dropped = self._supervisor.requeue_waiting()
-            for slots in self._supervisor.all_slots:
-                # Other nodes may have taken the places of the jobs that are still running.
-                slots.succession.drop(self._session.runs.ids)
             self._copy.examine_again()
             self._session.reregister(
                 dropped=dropped,

@@ -15,6 +15,7 @@ import uuid
 from django.contrib.auth.models import Group
 from django.db import Error, connection, transaction
 from django_tasks import task
+from django_tasks.signals import task_finished
 
 
 def record(kind, **details):
@@ -58,12 +59,23 @@ def unique_serial(value):
     return work("unique_serial", value, "unique_serial", 1)
 
 
+@task
+def transactional(value):
+    return work("transactional", value, "transactional", 3)
+
+
+CHOICES = [serial, three, keyed, unique, unique_serial, transactional]
+if os.environ.get("STORM_MEMBER", "").startswith("node0"):
+    # With a receiver, the worker stores each outcome before the node hears of it.
+    task_finished.connect(lambda **_: time.sleep(random.choice([0] * 20 + [0.3])), weak=False)
+
+
 def enqueue_until_asked_to_stop():
     print("The caller is ready.")
     while not os.path.exists("stop-enqueuing"):
         time.sleep(0.25)
         try:
-            enqueue_burst(random.choice([serial, three, keyed, unique, unique_serial]))
+            enqueue_burst(random.choice(CHOICES))
         except Error:
             connection.close()
     record("caller_stopped")

@@ -25,6 +25,7 @@ POLICIES = {
     "shop.tasks.*": REPEATING,
     "shop.tasks.serial": {"max_active": 1},
     "shop.tasks.three": {"max_active": 3},
+    "shop.tasks.transactional": {"max_active": 3, "delivery": "transactional"},
     "shop.tasks.keyed": {"concurrency_key": "account-{account}"},
     "shop.tasks.unique": {"unique": True},
     "shop.tasks.unique_serial": {"unique": True, "max_active": 1},

@@ -15,6 +15,7 @@ from distcron_app.conf import current_environment
 from distcron_app.database.bulk import update_instances
 from distcron_app.database.connection import atomic
 from distcron_app.database.rowlocks import lock_available
+from distcron_app.jobs.task_calls import digest_of
 from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.backfills import active_counts, backfill_may_start
 from distcron_app.lifecycle.chains import queue_followers
@@ -174,8 +175,8 @@ class _Batch:
             self.claimed.append(run)
             self.was_claimed[scope] = True
             # A later attempt may resume from a checkpoint, so it is no substitute for a new call.
-            if run.call_digest and not run.attempt:
-                self.servers[run.call_digest] = run.pk
+            if not run.attempt and (digest := digest_of(run.arguments)):
+                self.servers.setdefault(digest, run.pk)
             self._count_as_active(run)
             self.backfill_counts[backfill_id] += 1
 

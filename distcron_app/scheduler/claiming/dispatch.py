@@ -561,6 +561,7 @@ class Dispatcher:
     ) -> Claimed:
         """Register the locks of the committed claims and release all others; return the claims."""
         claimed = _merge(parts)
+        self._succession.confirm_holders(node_id)
         refused = self._refused_calls.among(claimed.runs, node_id, self._database_time)
         # After ``manage.py flush`` or a database restore, a new run can get the id of one that is
         # still executing here. Requeue the new run, or the old job's outcome would be stored as its

@@ -9,11 +9,17 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Collection, Container, Iterable, Sequence
+from uuid import UUID
+
+from django.db.models import Q
 
 from distcron_app.clock import Clock
 from distcron_app.jobs.workloads import workload_of_trigger
 from distcron_app.lifecycle import ClaimedRun
+from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.policies.overlap import Scope
+from distcron_app.models import Run
+from distcron_app.models.runs import unindexed
 from distcron_app.scheduler.due.types import QueuedRun
 
 # A claim brings as many successors as their places have recently served in this time.
@@ -60,12 +66,27 @@ class Succession:
             seconds = self._seconds_by_schedule.get(row.schedule_id, float("inf"))
             served = min(row.active_limit or 0, self._slots) * int(AHEAD_SECONDS / seconds)
             counts[row] = min(served, MAX_SUCCESSORS // len(last))
-        return {row: count for row, count in counts.items() if count}
+        # Other lanes get a concurrency key only between two claims, so leave them that chance.
+        keys = {row.concurrency_key for row, count in counts.items() if count} - {""}
+        rivals = Run.objects.due_with_keys(keys)
+        contested = {key for (key,) in rivals.values_list("concurrency_key").distinct()}
+        return {row: n for row, n in counts.items() if n and row.concurrency_key not in contested}
 
     def plan(self, selected: Iterable[QueuedRun], successors: Iterable[QueuedRun]) -> None:
         """Record what the runs of the next claim are, for ``admit()``."""
         self._planned_holders = {row.pk: _scope(row) for row in selected if _can_pass_on(row)}
         self.planned = {row.pk: _scope(row) for row in successors}
+
+    def confirm_holders(self, node_id: UUID) -> None:
+        """After a claim of successors, forget the holders that it may not have counted.
+
+        A worker can store an outcome itself, and a lost or released run may still be executing. The
+        claim may have given such a run's place away.
+        """
+        if self.planned and self._holders:
+            own = Q(state__in=Run.ACTIVE_STATES, node=node_id)
+            active = Run.objects.filter(pk_in(self._holders), unindexed(own)).order_by()
+            self._holders = {pk: self._holders[pk] for pk in active.values_list("pk", flat=True)}
 
     def admit(self, runs: Iterable[ClaimedRun]) -> list[ClaimedRun]:
         """Keep the successors among newly claimed runs, and return the others."""

@@ -1,9 +1,13 @@
 """The calls of a limited task are claimed ahead, and each starts in the place of one that ends."""
 
+import html
+import re
+
 import pytest
 from django.db import OperationalError
+from django.urls import reverse
 
-from distcron_app import lifecycle
+from distcron_app import lifecycle, schedules
 from distcron_app.database.instants import database_now
 from distcron_app.jobs.execution.runner import Outcome
 from distcron_app.jobs.workloads import TASKS
@@ -14,8 +18,10 @@ from distcron_app.scheduler.claiming.succession import WAIT_SECONDS
 from distcron_app.scheduler.workers.events import Died, Ended
 from tests import sample_tasks as tasks
 from tests.clock import ManualClock
+from tests.factories import make_schedule
 from tests.integration.scheduler.loops import Loop
 from tests.integration.scheduler.members import Member
+from tests.integration.schedulerctl import ctl
 
 pytestmark = pytest.mark.django_db
 
@@ -174,6 +180,38 @@ def test_a_call_that_was_stopped_passes_no_place_on(busy):
     assert node.running == [2, 3]
 
 
+@pytest.mark.every_database
+@pytest.mark.parametrize("state", ["succeeded", "lost"], ids=["stored by the worker", "recovered"])
+def test_a_place_that_the_claim_has_given_away_is_not_passed_on(busy, state):
+    node = busy({"max_active": 3}, [1, 2, 3])
+    first, second, _third = node.pool.runs
+    Run.objects.filter(pk=first).update(state=state)
+    for number in range(4, 40):
+        tasks.add.enqueue(number)
+    node.poll()
+
+    node.finish(first)
+    assert node.running == [2, 3, 4]
+    node.finish(second)
+    assert node.running == [3, 4, 5]
+
+
+@pytest.mark.every_database
+def test_no_successors_are_claimed_while_a_schedule_waits_for_the_key(busy):
+    def request_run():
+        schedules.run_now(make_schedule(concurrency_key="all").key, queue_if_busy=True)
+
+    node = busy({"concurrency_key": "all"}, [1, 2, 3, request_run])
+    assert (node.running, count("claimed")) == ([1], 0)
+
+
+def test_cancelling_the_waiting_runs_includes_successors(busy, admin_client):
+    busy({"max_active": 1})
+    page = admin_client.get(reverse("distcron:tasks")).text
+    link = html.unescape(re.search(r'href="([^"]+)">Cancel waiting runs', page)[1])
+    assert "9 runs" in admin_client.get(link).text
+
+
 def test_a_cancelled_successor_does_not_start(busy):
     node = busy({"max_active": 1})
     lifecycle.request_cancel([node.pool.runs[0] + 1], cause="by siti: a mistake")
@@ -214,3 +252,4 @@ def test_successors_count_as_waiting(busy):
     busy({"max_active": 1})
     (load,) = read_task_loads(database_now()).values()
     assert (load.running, load.waiting) == (1, 9)
+    assert "1 running, 9 queued" in ctl("status").out

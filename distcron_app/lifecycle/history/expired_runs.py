@@ -36,6 +36,9 @@ from distcron_app.models.relations import has_relations, protected_ids
 
 SCHEDULES_PER_STEP = 500
 _NEVER_ALERTING = (Run.State.SUCCEEDED, Run.State.CANCELLED)
+# A merged call is kept, and not counted, for as long as the run that has its outcome exists.
+_IS_UNSERVED = """(r.served_by_id IS NULL
+    OR (SELECT server.id FROM distcron_run server WHERE server.id = r.served_by_id) IS NULL)"""
 # The maximum number of kept runs that one search by count reads. Schedules with a high limit are
 # therefore searched in smaller groups.
 _RETAINED_PER_SEARCH = 10_000
@@ -98,7 +101,7 @@ class Search(abc.ABC):
     def _finished_runs(self) -> str:
         return (
             f"{runs_by('distcron_run_ended')} WHERE {among('r.schedule_id', self.schedule_ids)} "
-            f"AND {has_state(self.states)} AND r.finished_at IS NOT NULL"
+            f"AND {has_state(self.states)} AND r.finished_at IS NOT NULL AND {_IS_UNSERVED}"
         )
 
 

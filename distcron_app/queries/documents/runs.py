@@ -72,6 +72,7 @@ RUN = Document[Run](
     scheduled_at=(nullable(DATETIME), lambda run: iso(run.instant)),
     scheduled_time=(DATETIME, lambda run: iso(run.scheduled_time)),
     backfill=(nullable(INTEGER), lambda run: run.backfill_id),
+    served_by=(nullable(INTEGER), lambda run: run.served_by_id),
     due_at=(nullable(DATETIME), lambda run: iso(run.due_at)),
     started_at=(nullable(DATETIME), lambda run: iso(run.started_at)),
     over_limit_at=(nullable(DATETIME), lambda run: iso(run.over_limit_at)),

@@ -10,11 +10,13 @@ from django.utils import timezone
 from distcron_app import lifecycle
 from distcron_app.database.connection import atomic
 from distcron_app.lifecycle.claims import merging
+from distcron_app.lifecycle.history.pruning import prune
 from distcron_app.locks.base import new_owner_token
 from distcron_app.models import Node, Run
 from distcron_app.task_backend import interruptions
 from distcron_app.testing import run_due
 from tests import sample_tasks as tasks
+from tests.clock import days_ago
 from tests.factories import make_node
 from tests.integration.manual_retries import queue_retry
 from tests.integration.schedulerctl import ctl
@@ -123,6 +125,34 @@ def test_a_requeued_run_that_serves_others_is_not_merged():
     assert statuses(results) == ["SUCCESSFUL"] * 3
 
 
+def test_a_requeued_run_serves_later_calls():
+    tasks.add.enqueue(1)
+    lifecycle.requeue_unstarted(claim())
+    tasks.add.enqueue(1)
+    assert len(run_due()) == 1
+
+
+@pytest.mark.every_database
+def test_merged_calls_are_kept_for_as_long_as_their_failed_run():
+    results = [tasks.fail.enqueue() for _ in range(3)]
+    run_due()
+    Run.objects.update(finished_at=days_ago(31))
+    prune()
+    assert statuses(results) == ["FAILED"] * 3
+
+    Run.objects.update(finished_at=days_ago(91))
+    assert [prune().count, prune().count] == [1, 2]
+
+
+@pytest.mark.every_database
+def test_merged_calls_do_not_count_towards_keep_succeeded(use_tasks):
+    use_tasks({"*": {"unique": True, "keep_succeeded": 2}})
+    results = [tasks.add.enqueue(1) for _ in range(5)]
+    run_due()
+    prune()
+    assert statuses(results) == ["SUCCESSFUL"] * 5
+
+
 @pytest.mark.every_database
 def test_a_deferred_call_is_not_served_early():
     later = tasks.add.using(run_after=timezone.now() + timedelta(hours=1)).enqueue(1)
@@ -218,3 +248,4 @@ def test_the_pages_of_both_runs_say_so(admin_client):
     assert f'href="{server.get_absolute_url()}"' in page
     assert "2 equal calls were merged" in admin_client.get(server.get_absolute_url()).text
     assert f"Merged into run {server.pk}" in ctl("show", str(merged.pk)).out
+    assert ctl("show", str(merged.pk), "--json").data["run"]["served_by"] == server.pk

@@ -280,7 +280,7 @@ def _with_cluster_state(rows: Any, columns: Iterable[str]) -> QuerySet[Any, Any]
 
 
 def running_tasks() -> Counter[UUID]:
-    """Count each node's active tasks, which have their own slots and are not in ``Node.running``.
+    """Count each node's running tasks, which have their own slots and are not in ``Node.running``.
 
     A project without tasks needs no query.
     """
@@ -288,7 +288,8 @@ def running_tasks() -> Counter[UUID]:
     active = Run.objects.in_use(TASKS).filter(state__in=Run.ACTIVE_STATES).order_by()
     # A Celery worker has no separate slots, so its ``running`` includes its tasks.
     active = active.exclude(queue__in=get_valid_config().celery_queues)
-    return Counter(active.values_list("node", flat=True))
+    rows = active.values_list("node", "state")
+    return Counter(node for node, state in rows if state == Run.State.RUNNING)
 
 
 def with_tasks(load: str, count: int) -> str:

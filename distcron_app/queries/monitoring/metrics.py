@@ -52,7 +52,7 @@ _TASK_GAUGES = {
     "waiting": "Runs that are due and have not started.",
     "deferred": "Runs that wait for their run_after or their next attempt.",
     "oldest_wait_seconds": "How long the oldest waiting run has been due.",
-    "running": "Runs that a node or Celery worker has taken.",
+    "running": "Runs that have started and not ended.",
     "failing": "1 if the task's latest run failed or was lost in the last 24 hours.",
     "paused": "1 if the task is paused.",
 }

@@ -134,9 +134,10 @@ class _Status:
         self.scheduler_health = read_scheduler_health(
             self.health, locks_answer=self.locks_ms is not None, lost=self.lost
         )
-        self.running = Run.objects.filter(state__in=Run.ACTIVE_STATES).count()
+        self.running = Run.objects.filter(state=Run.State.RUNNING).count()
         self.over_limit = Run.objects.over_limit().count()
         self.queued = Run.objects.here().filter(state=Run.State.QUEUED).count()
+        self.queued += Run.objects.filter(state=Run.State.CLAIMED).count()
 
 
 def _show(console: Console, *, scheduler_only: bool) -> None:

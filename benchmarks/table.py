@@ -266,6 +266,17 @@ def _django_tasks(result: Result) -> str:
     return _table(["System", *columns, "A schedule's delay beside 20,000 tasks (s)"], rows)
 
 
+def _limited_tasks(result: Result) -> str:
+    cases = result["parts"]["limited"]
+    labels = {
+        "**distcron**, `max_active=1`": "distcron, max_active 1",
+        "**distcron**, `max_active=4`": "distcron, max_active 4",
+        "**distcron**, five concurrency keys": "distcron, five keys",
+        "django-tasks-db, one worker": "django-tasks-db",
+    }
+    return _table(["System", "Tasks/s"], [(k, cases[v]["per_second"]) for k, v in labels.items()])
+
+
 def _burst(size: int, figures: Mapping[str, float]) -> str:
     """Return the duration of a burst, and anything that went wrong in it."""
     text = f"{format_number(figures['seconds'])} s"
@@ -457,7 +468,7 @@ _REGIONS: Mapping[str, Mapping[str, Callable[[Result], str]]] = {
     },
     "schedule_options": {"schedule-options": _schedule_options},
     "waiting_runs": {"waiting-runs": _waiting_runs},
-    "task_backends": {"django-tasks": _django_tasks},
+    "task_backends": {"django-tasks": _django_tasks, "limited-tasks": _limited_tasks},
     "celery_workers": {"celery": partial(_ranking, "Task", _CELERY_ROWS)},
     "databases": {"databases": _databases},
     "footprint": {

@@ -36,7 +36,7 @@ from distcron_app.models.relations import has_relations, protected_ids
 
 SCHEDULES_PER_STEP = 500
 _NEVER_ALERTING = (Run.State.SUCCEEDED, Run.State.CANCELLED)
-# A merged call is kept, and not counted, for as long as the run that has its outcome exists.
+# A merged call is kept for as long as the run that has its outcome exists.
 _IS_UNSERVED = """(r.served_by_id IS NULL
     OR (SELECT server.id FROM distcron_run server WHERE server.id = r.served_by_id) IS NULL)"""
 # The maximum number of kept runs that one search by count reads. Schedules with a high limit are
@@ -101,7 +101,7 @@ class Search(abc.ABC):
     def _finished_runs(self) -> str:
         return (
             f"{runs_by('distcron_run_ended')} WHERE {among('r.schedule_id', self.schedule_ids)} "
-            f"AND {has_state(self.states)} AND r.finished_at IS NOT NULL AND {_IS_UNSERVED}"
+            f"AND {has_state(self.states)} AND r.finished_at IS NOT NULL"
         )
 
 
@@ -109,9 +109,12 @@ class Search(abc.ABC):
 class _ByAge(Search):
     before: datetime
     only_unscheduled: bool = False
+    only_merged: bool = False
 
     def source(self, limit: int | None) -> tuple[str, list[Any]]:
         condition = "r.scheduled_at IS NULL" if self.only_unscheduled else is_unclaimable()
+        condition = "r.served_by_id IS NOT NULL" if self.only_merged else condition
+        condition += f" AND {_IS_UNSERVED}"
         before = InstantField().get_db_prep_value(self.before, connection)
         is_scanned, params = self._is_scanned()
         sql = f"{self._finished_runs()} AND r.finished_at < %s AND {is_scanned} AND {condition}"
@@ -136,7 +139,7 @@ class _ByCount(Search):
 
     def source(self, limit: int | None) -> tuple[str, list[Any]]:
         columns = "id, schedule_id, scheduled_at, state, finished_at"
-        sample = f"SELECT {columns} FROM {self._finished_runs()}"
+        sample = f"SELECT {columns} FROM {self._finished_runs()} AND r.served_by_id IS NULL"
         if limit is not None:
             sample += f" LIMIT {self.retained_count + _CLAIMABLE_MARGIN + limit:d}"
         recency = "ROW_NUMBER() OVER (PARTITION BY schedule_id ORDER BY id DESC)"
@@ -218,11 +221,14 @@ def _by_age(
 
     The age limit is extended by ``delay`` for runs that will be dropped with their partition.
     """
-    for states, days, _count in retention.by_states:
-        if not days:
-            continue
+    for states, days, count in retention.by_states:
         before = now - timedelta(days=days)
         by_age = _ByAge(schedule_ids=ids, states=states, retention=retention, before=before)
+        if not days:
+            if count and Run.State.SKIPPED in states:
+                # The count leaves out merged calls, which would otherwise outlast their runs.
+                yield dataclasses.replace(by_age, only_merged=True)
+            continue
         if delay and timedelta(days=days) == default_retention():
             # Runs without a scheduled time are not in the time partitions, so they get no delay. A
             # separate query for them can skip those partitions.

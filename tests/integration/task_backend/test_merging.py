@@ -145,12 +145,16 @@ def test_merged_calls_are_kept_for_as_long_as_their_failed_run():
 
 
 @pytest.mark.every_database
-def test_merged_calls_do_not_count_towards_keep_succeeded(use_tasks):
-    use_tasks({"*": {"unique": True, "keep_succeeded": 2}})
-    results = [tasks.add.enqueue(1) for _ in range(5)]
+@pytest.mark.parametrize(("days", "rows"), [(30, 10), (0, 7)])
+def test_keep_succeeded_counts_runs_and_keeps_their_merged_calls(use_tasks, days, rows):
+    use_tasks({"*": {"unique": True, "keep_succeeded": 2, "keep_days": days}})
+    results = [tasks.add.enqueue(number % 3) for number in range(11)]
     run_due()
-    prune()
-    assert statuses(results) == ["SUCCESSFUL"] * 5
+    Run.objects.update(finished_at=days_ago(1))
+    for _ in range(3):
+        prune()
+    assert statuses(results[1::3] + results[2::3]) == ["SUCCESSFUL"] * 7
+    assert Run.objects.count() == rows
 
 
 @pytest.mark.every_database

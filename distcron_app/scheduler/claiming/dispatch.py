@@ -226,11 +226,8 @@ class Dispatcher:
             if claimed.runs or not (selected := self._select_queued(free, capacity, reserved)):
                 break
             # If the batch takes all capacity, slots are scarce rather than places.
-            wanted_successors = self._succession.wanted(
-                selected if len(selected) < capacity else ()
-            )
-            behind = self._reader.queue.behind(wanted_successors, selected)
-            successors = [row for row in behind if row.pk not in active_here]
+            counts = self._succession.wanted(selected if len(selected) < capacity else ())
+            selected, successors = self._reader.queue.with_successors(selected, counts, active_here)
             self._succession.plan(selected, successors)
             claimed = _merge([claimed, self._claim_runs([*selected, *successors], node_id)])
             free = _after_trying(free, selected)
@@ -561,7 +558,7 @@ class Dispatcher:
     ) -> Claimed:
         """Register the locks of the committed claims and release all others; return the claims."""
         claimed = _merge(parts)
-        self._succession.confirm_holders(node_id)
+        self._succession.count_places({run.run_id for run in claimed.runs}, node_id)
         refused = self._refused_calls.among(claimed.runs, node_id, self._database_time)
         # After ``manage.py flush`` or a database restore, a new run can get the id of one that is
         # still executing here. Requeue the new run, or the old job's outcome would be stored as its

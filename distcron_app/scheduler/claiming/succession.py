@@ -16,7 +16,6 @@ from django.db.models import Q
 from distcron_app.clock import Clock
 from distcron_app.jobs.workloads import workload_of_trigger
 from distcron_app.lifecycle import ClaimedRun
-from distcron_app.lifecycle.arrays import pk_in
 from distcron_app.lifecycle.policies.overlap import Scope
 from distcron_app.models import Run
 from distcron_app.models.runs import unindexed
@@ -41,6 +40,7 @@ class Succession:
         # The runs of the last claim, which may still have to be reconciled, by id.
         self._planned_holders: dict[int, Scope] = {}
         self.planned: dict[int, Scope] = {}
+        self._limits: dict[Scope, int] = {}
         # By run id, the scope in which a run holds a place, and since when.
         self._holders: dict[int, tuple[Scope, float]] = {}
         # The successors, each with the time of its claim.
@@ -68,25 +68,38 @@ class Succession:
             counts[row] = min(served, MAX_SUCCESSORS // len(last))
         # Other lanes get a concurrency key only between two claims, so leave them that chance.
         keys = {row.concurrency_key for row, count in counts.items() if count} - {""}
-        rivals = Run.objects.due_with_keys(keys)
-        contested = {key for (key,) in rivals.values_list("concurrency_key").distinct()}
-        return {row: n for row, n in counts.items() if n and row.concurrency_key not in contested}
+        rivals = Run.objects.due_with_keys(keys).values_list("concurrency_key", flat=True)
+        contested = set(rivals.distinct())
+        return {row: 0 if row.concurrency_key in contested else n for row, n in counts.items()}
 
-    def plan(self, selected: Iterable[QueuedRun], successors: Iterable[QueuedRun]) -> None:
+    def plan(self, selected: Iterable[QueuedRun], successors: Sequence[QueuedRun]) -> None:
         """Record what the runs of the next claim are, for ``admit()``."""
         self._planned_holders = {row.pk: _scope(row) for row in selected if _can_pass_on(row)}
         self.planned = {row.pk: _scope(row) for row in successors}
+        self._limits = {_scope(row): row.active_limit or 0 for row in successors}
 
-    def confirm_holders(self, node_id: UUID) -> None:
-        """After a claim of successors, forget the holders that it may not have counted.
+    def count_places(self, claimed: Container[int], node_id: UUID) -> None:
+        """After a claim of successors, make the holders match the places that this node now has.
 
-        A worker can store an outcome itself, and a lost or released run may still be executing. The
-        claim may have given such a run's place away.
+        A worker can store an outcome itself, and a lost or released run may still be executing.
+        Such a run has no place to pass on, but its place may be free for a successor.
         """
-        if self.planned and self._holders:
-            own = Q(state__in=Run.ACTIVE_STATES, node=node_id)
-            active = Run.objects.filter(pk_in(self._holders), unindexed(own)).order_by()
-            self._holders = {pk: self._holders[pk] for pk in active.values_list("pk", flat=True)}
+        if not self.planned:
+            return
+        scopes = {*self._limits, *(scope for scope, _since in self._holders.values())}
+        is_related = Q(schedule__in={scope.schedule_id for scope in scopes})
+        is_related |= Q(concurrency_key__in={scope.key for scope in scopes} - {""})
+        runs = Run.objects.executing().filter(unindexed(is_related)).order_by()
+        active = list(runs.values_list("pk", "node", "schedule", "concurrency_key"))
+        own = {pk for pk, node, _schedule, _key in active if node == node_id}
+        self._holders = {pk: held for pk, held in self._holders.items() if pk in own}
+        new = [pk for pk in self.planned if pk in claimed]
+        waiting = own & {*new, *(run.run_id for run in self.waiting)}
+        placed = [Scope(schedule, key) for pk, _node, schedule, key in active if pk not in waiting]
+        for scope, limit in self._limits.items():
+            free = 0 if self._lines.get(scope) else limit - sum(e.counts_for(scope) for e in placed)
+            for pk in [pk for pk in new if self.planned.get(pk) == scope][: max(0, free)]:
+                self._planned_holders[pk] = self.planned.pop(pk)
 
     def admit(self, runs: Iterable[ClaimedRun]) -> list[ClaimedRun]:
         """Keep the successors among newly claimed runs, and return the others."""

@@ -155,35 +155,40 @@ class QueueReader:
         self._seen += rows
         return rows
 
-    def behind(
-        self, counts: Mapping[QueuedRun, int], selected: Sequence[QueuedRun]
-    ) -> list[QueuedRun]:
-        """Return up to so many due runs behind each of these runs that the last poll has found.
+    def with_successors(
+        self, selected: list[QueuedRun], counts: Mapping[QueuedRun, int], without: Collection[int]
+    ) -> tuple[list[QueuedRun], list[QueuedRun]]:
+        """Return the runs to claim, and up to ``counts`` due runs behind each of these runs.
 
-        They have its line, scope and priority, and overtake no other run that was seen there.
+        A successor has that run's line, scope and priority, and overtakes no other run that the
+        last poll has seen in the scope. The poll may have missed earlier runs, if another node
+        has just requeued them. Those replace the ``selected`` ones.
         """
         if not (counts and self._wanted):
-            return []
-        taken, ids = {row.pk for row in selected}, list[int]()
+            return selected, []
+        taken, ids = {*without, *(row.pk for row in selected)}, list[int]()
         left = [row for row in self._seen if row.pk not in taken and row.due_at <= row.now]
-        leaders = {row.scope: row for row in counts}
         has_more = {row.scope for row in left}
-        for last in (row for row in counts if row.scope in has_more or row.line in self._lines):
-            key, size = last.concurrency_key, counts[last] + len(selected)
-            ranges = [_SAME_IN_KEY if key else _SAME]
-            page = _read(last.line, 0.0, ranges, size, priority=last.priority, key=key)
-            ids += [each.pk for each in page if each.is_near and each.pk not in taken][
-                : counts[last]
-            ]
+        for last, count in counts.items():
+            if last.line in self._lines or (count and last.scope in has_more):
+                key = last.concurrency_key
+                ranges, size = [_SAME_IN_KEY if key else _SAME], count + len(selected)
+                page = _read(last.line, 0.0, ranges, size, priority=last.priority, key=key)
+                ids += (each.pk for each in page if each.is_near and each.pk not in taken)
         found = self._candidates(self._wanted, ids)
-        others = [r for r in left if r.scope in leaders and r.line != leaders[r.scope].line]
-        rows = []
-        for row in sorted(found + others, key=_place_in_queue):
-            if row.scope in leaders and row.line == leaders[row.scope].line:
-                rows.append(row)
-            else:
-                leaders.pop(row.scope, None)
-        return rows
+        replacements: dict[QueuedRun, QueuedRun] = {}
+        successors: list[QueuedRun] = []
+        for last, count in counts.items():
+            group = (last.scope, last.line)
+            own = [row for row in selected if (row.scope, row.line) == group]
+            rows = own + [row for row in found if (row.scope, row.line) == group]
+            rows.sort(key=_place_in_queue)
+            replacements |= zip(own, rows, strict=False)
+            rivals = [row for row in left if row.scope == last.scope and row.line != last.line]
+            end = min(map(_place_in_queue, rivals), default=None)
+            behind = rows[len(own) :][:count]
+            successors += (row for row in behind if end is None or _place_in_queue(row) < end)
+        return [replacements.get(row, row) for row in selected], successors
 
     def _sample(self, wanted: RunFilter, limit: int, size: int) -> Sample:
         while True:

@@ -13,12 +13,14 @@ from distcron_app.jobs.execution.runner import Outcome
 from distcron_app.jobs.workloads import TASKS
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Run
+from distcron_app.queries.cluster.nodes import running_tasks
 from distcron_app.queries.monitoring.tasks import read_task_loads
 from distcron_app.scheduler.claiming.succession import WAIT_SECONDS
+from distcron_app.scheduler.due import queue
 from distcron_app.scheduler.workers.events import Died, Ended
 from tests import sample_tasks as tasks
 from tests.clock import ManualClock
-from tests.factories import make_schedule
+from tests.factories import make_node, make_schedule
 from tests.integration.scheduler.loops import Loop
 from tests.integration.scheduler.members import Member
 from tests.integration.schedulerctl import ctl
@@ -205,6 +207,50 @@ def test_no_successors_are_claimed_while_a_schedule_waits_for_the_key(busy):
     assert (node.running, count("claimed")) == ([1], 0)
 
 
+def test_a_place_that_another_node_has_taken_over_is_not_passed_on(busy):
+    node = busy({"max_active": 3}, [1, 2])
+    Run.objects.filter(pk=node.pool.runs[0]).update(node=make_node(), owner_token="other")
+    for number in range(3, 40):
+        tasks.add.enqueue(number)
+    node.poll()
+    node.finish()
+    assert node.running == [2, 3]
+
+
+def test_a_place_that_becomes_free_during_the_claim_goes_to_a_successor(busy, monkeypatch):
+    node, claim = busy({"max_active": 3}, [1, 2]), lifecycle.claim_queued
+    for number in range(3, 40):
+        tasks.add.enqueue(number)
+
+    def store_outcome_and_claim(*args, **kwargs):
+        Run.objects.filter(pk=node.pool.runs[0]).update(state="succeeded")
+        return claim(*args, **kwargs)
+
+    monkeypatch.setattr(lifecycle, "claim_queued", store_outcome_and_claim)
+    node.poll()
+    node.finish()
+    assert node.running == [2, 3, 4]
+
+
+@pytest.mark.every_database
+def test_calls_that_are_requeued_during_another_nodes_poll_still_go_first(busy, monkeypatch):
+    node, within_limits = busy({"max_active": 1}, range(1, 30)), queue._within_limits
+    for number in range(30, 70):
+        tasks.add.enqueue(number)
+
+    def requeue_and_count(rows):
+        if node.running:
+            node.supervisor.requeue_waiting()
+            node.finish()
+            node.scheduler._session.flush(force=True)
+        return within_limits(rows)
+
+    monkeypatch.setattr(queue, "_within_limits", requeue_and_count)
+    other = Node()
+    other.poll()
+    assert other.running == [2]
+
+
 def test_cancelling_the_waiting_runs_includes_successors(busy, admin_client):
     busy({"max_active": 1})
     page = admin_client.get(reverse("distcron:tasks")).text
@@ -251,5 +297,5 @@ def test_a_lost_reply_starts_one_call(busy, monkeypatch, step):
 def test_successors_count_as_waiting(busy):
     busy({"max_active": 1})
     (load,) = read_task_loads(database_now()).values()
-    assert (load.running, load.waiting) == (1, 9)
+    assert (load.running, load.waiting, running_tasks().total()) == (1, 9, 1)
     assert "1 running, 9 queued" in ctl("status").out

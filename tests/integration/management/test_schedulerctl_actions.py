@@ -154,6 +154,7 @@ class TestRun:
             "job": "project.demo.invoice_close",
             "command_line": None,
             "task": None,
+            "served_by": None,
             "arguments": {"batch": 7},
             "state": "queued",
             "reason": "",

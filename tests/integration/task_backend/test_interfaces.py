@@ -283,7 +283,7 @@ def test_a_task_that_has_left_the_code_can_be_deleted(site, interface):
 def test_a_nodes_load_includes_its_tasks(site):
     node, _idle = make_node("full", running=1), make_node("idle")
     make_run(schedules.get("tidy"), "running", node=node)
-    for state in ("claimed", "running", "running", "succeeded"):
+    for state in ("claimed", "running", "running", "running", "succeeded"):
         make_run(site.task, state, node=node, trigger="task")
     cases = {
         "nodes": lambda site: cli("nodes"),

@@ -62,6 +62,11 @@ def digest_of(arguments: object) -> str | None:
     return call.get(DIGEST) if isinstance(call, Mapping) else None
 
 
+def equal_calls_key(digest: str | None) -> str:
+    """Return the concurrency key that keeps the calls with this digest from overlapping."""
+    return f"unique:{digest}"
+
+
 @contextlib.contextmanager
 def shown_to(request: Any) -> Iterator[None]:
     """Apply the permissions of the request's user during the block."""

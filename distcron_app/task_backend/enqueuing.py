@@ -19,7 +19,7 @@ from distcron_app.database.connection import atomic, connection
 from distcron_app.jobs import registry
 from distcron_app.jobs.concurrency_keys import render_key
 from distcron_app.jobs.context import current_context
-from distcron_app.jobs.task_calls import CALL, DIGEST, NOT_DEFAULT, TENANT
+from distcron_app.jobs.task_calls import CALL, DIGEST, NOT_DEFAULT, TENANT, equal_calls_key
 from distcron_app.lifecycle import task_runs
 from distcron_app.models import Schedule
 from distcron_app.models.wakeups import announce_task_on_commit
@@ -153,7 +153,7 @@ def _new_runs(
         if job.is_unique:
             call[DIGEST] = calls.digest(job, call)
             if job.limits_equal_calls:
-                key = f"unique:{call[DIGEST]}"
+                key = equal_calls_key(call[DIGEST])
         run = task_runs.NewTask(
             arguments=arguments,
             queue=task.queue_name,

@@ -261,7 +261,7 @@ class Injector:
         self._active = {}
 
     def inject_many(self, count, seconds_between):
-        """Inject so many faults, wait until all are repaired, and return their history."""
+        """Inject ``count`` faults, wait until all are repaired, and return their history."""
 
         def inject_when_due():
             self.repair()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from collections import defaultdict
 from collections.abc import Collection
 from datetime import datetime
 from typing import Any, NamedTuple
@@ -34,6 +35,14 @@ class TaskLoad(NamedTuple):
     oldest_at: datetime | None = None
     running: int = 0
 
+    def plus(self, other: TaskLoad) -> TaskLoad:
+        return TaskLoad(
+            self.waiting + other.waiting,
+            self.deferred + other.deferred,
+            min(filter(None, (self.oldest_at, other.oldest_at)), default=None),
+            self.running + other.running,
+        )
+
 
 @without_jit()
 def read_task_loads(now: datetime) -> dict[int, TaskLoad]:
@@ -48,24 +57,19 @@ def read_task_loads(now: datetime) -> dict[int, TaskLoad]:
         deferred=Count("pk", filter=~is_due),
         oldest_at=Min("due_at", filter=is_due),
     )
+    loads: dict[int, TaskLoad] = defaultdict(TaskLoad)
+    for _attempt, _trigger, pk, waiting, deferred, oldest_at in rows:
+        loads[pk] = loads[pk].plus(TaskLoad(waiting, deferred, oldest_at))
     # A claimed call still waits, for a slot or for the calls before it.
     is_claimed = Q(state=Run.State.CLAIMED)
     claims = runs.filter(state__in=Run.ACTIVE_STATES).order_by().values_list("schedule")
-    active = claims.annotate(
+    for pk, waiting, oldest_at, running in claims.annotate(
         waiting=Count("pk", filter=is_claimed),
         oldest_at=Min("due_at", filter=is_claimed),
         running=Count("pk", filter=~is_claimed),
-    )
-    loads: dict[int, TaskLoad] = {}
-    counts: list[Any] = [(*row[2:], 0) for row in rows]
-    counts += ((pk, waiting, 0, oldest_at, running) for pk, waiting, oldest_at, running in active)
-    for pk, waiting, deferred, oldest_at, running in counts:
-        load = loads.get(pk, TaskLoad())
-        oldest_at = min(filter(None, (oldest_at, load.oldest_at)), default=None)
-        loads[pk] = TaskLoad(
-            load.waiting + waiting, load.deferred + deferred, oldest_at, load.running + running
-        )
-    return loads
+    ):
+        loads[pk] = loads[pk].plus(TaskLoad(waiting, 0, oldest_at, running))
+    return dict(loads)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)

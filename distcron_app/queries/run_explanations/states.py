@@ -19,7 +19,7 @@ from django.utils.translation import ngettext
 from distcron_app.jobs.concurrency_keys import masked_key
 from distcron_app.jobs.execution import caveats
 from distcron_app.jobs.sending.sent_tasks import SentTask
-from distcron_app.jobs.task_calls import CALL, digest_of
+from distcron_app.jobs.task_calls import CALL, digest_of, equal_calls_key
 from distcron_app.lifecycle.attempts.output import CAVEATS
 from distcron_app.models import Attempt, ChainStart, Node, Run, Schedule
 from distcron_app.models.nodes import KILLED_IN_DRAIN
@@ -469,7 +469,7 @@ def _explain_obstacle(run: Run, obstacle: Obstacle) -> Explanation | None:
             return Explanation(why=_("Waiting for its caller to commit on another database."))
         case Obstacle.LIMIT if run.schedule:
             why = _("Waiting: the task is at its limit of concurrent runs (%d).")
-            if run.concurrency_key == f"unique:{digest_of(run.arguments)}":
+            if run.concurrency_key == equal_calls_key(digest_of(run.arguments)):
                 return Explanation(why=_("Waiting for an equal call to finish."))
             if run.concurrency_key:
                 why = _("Waiting: its concurrency key is at the limit of concurrent runs (%d).")

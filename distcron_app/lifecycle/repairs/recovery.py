@@ -253,7 +253,7 @@ def cancel_orphans() -> list[Run]:
 
 @compiled
 def _without_schedule() -> RunQuerySet:
-    waiting = Run.objects.filter(state__in=[Run.State.QUEUED, Run.State.CLAIMED], node=None)
+    waiting = Run.objects.filter(state__in=Run.UNSTARTED_STATES, node=None)
     return waiting.exclude(schedule__in=Schedule.objects.values("pk"))
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from operator import attrgetter
@@ -215,7 +215,7 @@ def overview(
     active, failed_runs, successes = _runs([*groups, *success_ids])
     locks = read_locks(active, now)
     claimed = [run for run in active if run.schedule_id not in tasks]
-    calls = sum(run.state == Run.State.RUNNING for run in active if run.schedule_id in tasks)
+    calls = Counter(run.state for run in active if run.schedule_id in tasks)
     health = read_health(members, locks, failing=failing)
     running = claimed[:_MAX_RUNNING_ROWS]
     ids = {run.schedule_id for run in (*running, *failed_runs.values())}
@@ -266,15 +266,15 @@ def _task_totals(
     tasks: Mapping[int, str],
     health: Health,
     recent: Sequence[ScheduleFailures],
-    running: int,
+    active: Counter[str],
     now: datetime,
 ) -> TaskTotals | None:
     # Tasks that remain after the backend was removed are shown only while they have problems.
     if not tasks or not (TASKS.is_used or any(health.of_tasks.values())):
         return None
     return TaskTotals(
-        queued=count_queued(),
-        running=running,
+        queued=count_queued() + active[Run.State.CLAIMED],
+        running=active[Run.State.RUNNING],
         succeeded=count_succeeded(list(tasks), now),
         failed=sum(each.total for each in recent if each.schedule_id in tasks),
         paused=sum(state == Schedule.State.PAUSED for state in tasks.values()),

@@ -96,7 +96,7 @@ class TaskRow:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class TaskTotals:
-    """The numbers of all tasks together. ``queued`` and ``succeeded`` stop at ``MAX_COUNT`` + 1."""
+    """The numbers of all tasks together. ``queued`` and ``succeeded`` are exact up to MAX_COUNT."""
 
     queued: int
     running: int

@@ -240,6 +240,25 @@ def test_the_tasks_page_shows_unique_instead_of_the_limit_that_it_implies(admin_
     tasks.add.enqueue(1)
     page = admin_client.get(Run.objects.get().schedule.get_absolute_url()).text
     assert "<code>unique=True</code>" in page
+    shown = "\n".join(ctl("show", "tests.sample_tasks.add").lines)
+    assert "unique=True" in shown
+    assert "active runs" not in shown
+    assert "successful runs to keep: unlimited" in shown
+
+
+def test_every_page_counts_a_claimed_call_as_waiting(admin_client):
+    node = make_node()
+    for number in range(3):
+        tasks.add.enqueue(number)
+    lifecycle.start(claim(node)[:1], node.pk)
+
+    overview = admin_client.get("/cron/").text
+    assert "Queued runs: 2" in overview
+    assert "Running now: 1" in overview
+    assert (
+        "Cancel waiting runs…"
+        in admin_client.get(Run.objects.first().schedule.get_absolute_url()).text
+    )
 
 
 def test_the_pages_of_both_runs_say_so(admin_client):

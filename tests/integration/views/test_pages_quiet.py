@@ -66,10 +66,12 @@ def test_a_schedule_page_counts_its_queued_runs(admin_client, monkeypatch, count
     monkeypatch.setattr(schedule_views, "_MAX_COUNT", 2)
     schedule = make_schedule()
     make_past_run(make_schedule(), "queued")
-    for state in ["running", "failed", *["queued"] * count]:
+    for state in ["running", "failed", *["claimed", "queued", "queued", "queued"][:count]]:
         make_past_run(schedule, state)
     html = admin_client.get(schedule.get_absolute_url()).text
-    assert re.findall(r'id="queued-runs"><a [^>]*state=queued">(.*?)</a>', html) == shown
+    assert (
+        re.findall(r'id="queued-runs"><a [^>]*queued&amp;state=claimed">(.*?)</a>', html) == shown
+    )
 
 
 @pytest.mark.parametrize(

@@ -174,12 +174,19 @@ def _upcoming(status: ScheduleStatus, zone_name: str) -> str:
 
 def _settings(schedule: Schedule) -> Iterator[str]:
     """Yield the settings that differ from their defaults."""
+    hidden = _HEADER_FIELDS
+    if limits := schedule.task_limits:
+        # A unique task stores max_active 1, which limits only its equal calls.
+        hidden |= {"overlap", "max_active"}
+        yield limits
     for name in DEFINED_FIELDS:
         field = cast("models.Field[Any, Any]", Schedule._meta.get_field(name))
         value = getattr(schedule, name)
-        if name in _HEADER_FIELDS or value == field.get_default() or value in (None, ""):
+        if name in hidden or value == field.get_default() or value in (None, ""):
             continue
         shown = getattr(schedule, f"get_{name}_display", lambda value=value: value)()
+        if name.startswith("keep_") and not value:
+            shown = _("unlimited")
         yield f"{field.verbose_name}: {shown}"
 
 

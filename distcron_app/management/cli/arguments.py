@@ -261,7 +261,10 @@ def add_selection(parser: CommandParser) -> None:
     )
     parser.add_argument("--state", type=schedule_state, help=_("With --all: filter by state."))
     parser.add_argument(
-        "--job", metavar="TEXT", help=_("With --all: filter by part of the job name.")
+        "--job",
+        type=filter_text,
+        metavar="TEXT",
+        help=_("With --all: filter by part of the job name."),
     )
     add_exact_job(parser)
     parser.add_argument("--queue", type=filter_text, metavar="NAME", help=_("Filter by queue."))

@@ -78,7 +78,7 @@ def test_an_interrupted_retry_continues_without_repeating_a_run(monkeypatch) -> 
     "words",
     [
         *(("--all", flag, " ") for flag in ("--tag", "--owner", "--key-prefix")),
-        *(("--all", flag, "") for flag in ("--pause-reason", "--queue", "--state")),
+        *(("--all", flag, "") for flag in ("--pause-reason", "--queue", "--state", "--job")),
         ("--all", "--tga", "mail"),
         ("--tag", "mail"),
         ("1", "--tag", "mail"),

@@ -224,10 +224,10 @@ def _by_age(
     for states, days, count in retention.by_states:
         before = now - timedelta(days=days)
         by_age = _ByAge(schedule_ids=ids, states=states, retention=retention, before=before)
+        if count and Run.State.SKIPPED in states:
+            # The count leaves out merged calls, which would otherwise outlast their runs.
+            yield dataclasses.replace(by_age, before=now, only_merged=True)
         if not days:
-            if count and Run.State.SKIPPED in states:
-                # The count leaves out merged calls, which would otherwise outlast their runs.
-                yield dataclasses.replace(by_age, only_merged=True)
             continue
         if delay and timedelta(days=days) == default_retention():
             # Runs without a scheduled time are not in the time partitions, so they get no delay. A

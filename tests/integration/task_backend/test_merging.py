@@ -145,8 +145,8 @@ def test_merged_calls_are_kept_for_as_long_as_their_failed_run():
 
 
 @pytest.mark.every_database
-@pytest.mark.parametrize(("days", "rows"), [(30, 10), (0, 7)])
-def test_keep_succeeded_counts_runs_and_keeps_their_merged_calls(use_tasks, days, rows):
+@pytest.mark.parametrize("days", [30, 0])
+def test_keep_succeeded_counts_runs_and_keeps_their_merged_calls(use_tasks, days):
     use_tasks({"*": {"unique": True, "keep_succeeded": 2, "keep_days": days}})
     results = [tasks.add.enqueue(number % 3) for number in range(11)]
     run_due()
@@ -154,7 +154,7 @@ def test_keep_succeeded_counts_runs_and_keeps_their_merged_calls(use_tasks, days
     for _ in range(3):
         prune()
     assert statuses(results[1::3] + results[2::3]) == ["SUCCESSFUL"] * 7
-    assert Run.objects.count() == rows
+    assert Run.objects.count() == 7
 
 
 @pytest.mark.every_database

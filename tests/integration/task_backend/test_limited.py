@@ -273,6 +273,12 @@ def test_a_stop_returns_the_successors(busy):
     assert (node.running, count("queued")) == ([], 9)
 
 
+def test_another_task_with_the_same_key_keeps_its_place(busy):
+    calls = [lambda: tasks.add_later.enqueue(0, 0), *range(1, 11)]
+    node = busy({"concurrency_key": "all", "max_active": 3}, calls)
+    assert (node.running, count("claimed")) == ([0, 1, 2], 8)
+
+
 @pytest.mark.parametrize("step", ["claim_queued", "finish_and_start"])
 def test_a_lost_reply_starts_one_call(busy, monkeypatch, step):
     node, write = busy({"max_active": 1}, []), getattr(lifecycle, step)

@@ -139,6 +139,7 @@ class ClaimedRun(NamedTuple):
     # True if the run waited for other runs (overlap policy or backfill), so that its start delay is
     # not the node's fault.
     had_to_wait: bool = False
+    is_manual: bool = False
 
     @property
     def attempt_number(self) -> int:

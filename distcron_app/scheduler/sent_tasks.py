@@ -316,9 +316,9 @@ class TaskTracker:
     def _announce(self, run: Run, report: Finished, result: FinishResult) -> None:
         session, key = self._session, run.schedule.key if run.schedule else run.schedule_name
         if report.state == Run.State.FAILED:
-            FailureRecord(
-                key, run.pk, run.job, run.attempt, "failed", report.reason, report.error
-            ).log_in_background(JobError(report.error))
+            attempt = (key, run.pk, run.job, run.attempt, "failed", report.reason, report.error)
+            is_manual = run.trigger == Run.Trigger.MANUAL
+            FailureRecord(*attempt, is_manual).log_in_background(JobError(report.error))
         fields = {
             "schedule": key,
             "run": run.pk,

@@ -19,7 +19,7 @@ from distcron_app.jobs.output.log_emails import leave_to_alerts
 class FailureRecord(NamedTuple):
     """The ERROR log record of a failed attempt or a lost run.
 
-    The fields become attributes of the ``LogRecord``.
+    The fields before ``is_manual`` become attributes of the ``LogRecord``.
     """
 
     schedule_key: str
@@ -29,6 +29,8 @@ class FailureRecord(NamedTuple):
     state: str
     reason: str
     error: str
+    # A manual run has no alert, so Django's handlers must still email its failure.
+    is_manual: bool
 
     def record(self) -> logging.LogRecord:
         logger = failure_logger()
@@ -41,7 +43,7 @@ class FailureRecord(NamedTuple):
         )
         # Set the attributes directly. Passing extra= raises an error if the project's record
         # factory already sets one of these names.
-        vars(record).update(self._asdict())
+        vars(record).update(zip(self._fields[:-1], self, strict=False))
         return record
 
     def log(self, exception: BaseException | None = None) -> ExceptionInfo | None:
@@ -53,6 +55,8 @@ class FailureRecord(NamedTuple):
         record.exc_info = exc_info = None if exception is None else ExceptionInfo.of(exception)
         try:
             if logger.isEnabledFor(logging.ERROR):
+                if not self.is_manual:
+                    leave_to_alerts(record)
                 with _sentry_transaction(self.job):
                     _emit(logger, record)
         except Exception:  # noqa: BLE001 - handlers and filters belong to the host project
@@ -106,7 +110,6 @@ def _emit(logger: logging.Logger, record: logging.LogRecord) -> None:
     """
     last_event_id = getattr(sys.modules.get("sentry_sdk"), "last_event_id", None)
     before = last_event_id() if last_event_id else None
-    leave_to_alerts(record)
     logger.handle(record)
     if last_event_id and last_event_id() == before:
         importlib.import_module("sentry_sdk.integrations.logging").EventHandler().handle(record)

@@ -107,5 +107,6 @@ def _to_claimed_run(
         parent=_parent_run(start) if start else None,
         parent_result=(start.exact_result or "") if start else "",
         had_to_wait=run.reason == Run.Reason.OVERLAP or run.backfill_id is not None,
+        is_manual=run.trigger == Run.Trigger.MANUAL,
         schedule=ScheduleSnapshot(**values),
     )

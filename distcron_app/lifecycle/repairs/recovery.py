@@ -455,7 +455,8 @@ def report_ended_tasks(runs: Iterable[tuple[str, int]]) -> None:
 
 
 def _report(run: Run, schedule_key: str) -> None:
-    record = functools.partial(FailureRecord, schedule_key, run.pk, run.job, run.attempt)
+    attempt = (schedule_key, run.pk, run.job, run.attempt)
+    record = functools.partial(FailureRecord, *attempt, is_manual=run.trigger == Run.Trigger.MANUAL)
     if run.state != Run.State.LOST:
         record("failed", Run.Reason.NODE_DIED.value, "").log_in_background()
         return

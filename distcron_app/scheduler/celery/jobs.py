@@ -35,7 +35,6 @@ from distcron_app.errors import JobError, RunStopped
 from distcron_app.jobs import registry
 from distcron_app.jobs.context import TIMEOUT, JobContext
 from distcron_app.jobs.execution.error_text import with_statement_hint
-from distcron_app.jobs.execution.failure_log import FailureRecord
 from distcron_app.jobs.execution.placement import Placement
 from distcron_app.jobs.execution.runner import Assignment, Outcome, execute
 from distcron_app.platforms import IS_POSIX
@@ -202,8 +201,7 @@ class CeleryJobs:
         outcome, run = attempt.stopped("its Celery process was killed"), attempt.assignment
         self._before_kill(outcome._replace(is_logged=True))
         if outcome.state == "failed":
-            fields = (run.schedule_key, run.run_id, run.job, run.attempt, outcome.state)
-            FailureRecord(*fields, outcome.reason, outcome.error).log(JobError(outcome.error))
+            run.failure(outcome.reason, outcome.error).log(JobError(outcome.error))
 
     @contextlib.contextmanager
     def _hard_deadline(self, attempt: _Attempt) -> Iterator[None]:

@@ -6,7 +6,6 @@ import dataclasses
 
 from distcron_app.errors import JobError
 from distcron_app.jobs.context import TIMEOUT, EarlierAttempt
-from distcron_app.jobs.execution.failure_log import FailureRecord
 from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment, Outcome
 from distcron_app.lifecycle import ClaimedRun
 from distcron_app.models import Run, Schedule
@@ -52,6 +51,7 @@ def build_assignment(
         recovered_from=None if run.earlier is None else _recovered_from(run, run.earlier),
         parent=run.parent,
         parent_result=run.parent_result,
+        is_manual=run.is_manual,
         fail_on_logged_error=schedule.fail_on_logged_error,
     )
 
@@ -64,9 +64,7 @@ def _recovered_from(run: ClaimedRun, earlier: EarlierAttempt) -> EarlierAttempt 
 
 def log_failure(run: ClaimedRun, reason: str, error: str) -> None:
     """Log a failed attempt whose worker could not, because it was killed for example."""
-    key, job = run.schedule.schedule_key, run.schedule.job
-    record = FailureRecord(key, run.run_id, job, run.attempt_number, "failed", str(reason), error)
-    record.log_in_background(JobError(error))
+    build_assignment(run).failure(reason, error).log_in_background(JobError(error))
 
 
 def timed_out_before_start(run: ClaimedRun, cause: str) -> Outcome:

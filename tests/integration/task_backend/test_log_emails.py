@@ -1,14 +1,20 @@
 """Django's log handler emails no failure that an alert reports, and no secret."""
 
 import logging
+import os
 import sys
 
 import django
 import pytest
+from django.test import TestCase
 from django.utils.log import AdminEmailHandler
 
+from distcron_app import lifecycle
+from distcron_app.jobs.execution import failure_log
+from distcron_app.models import Run
 from distcron_app.testing import run_due
 from tests import sample_tasks as tasks
+from tests.factories import make_node, make_run, make_schedule
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("use_tasks")]
 FRAMEWORK = tasks.signals.logger.name
@@ -46,6 +52,25 @@ def test_failed_call_is_logged_but_not_emailed(handle, mailoutbox, caplog):
     assert errors == {FRAMEWORK: tasks.Declined, "distcron.jobs": tasks.Declined}
     tasks.signals.logger.error("A task of another backend has failed.")
     assert mailoutbox
+
+
+@pytest.mark.parametrize("is_manual", [True, False])
+@pytest.mark.parametrize("end", ["error", "lost"])
+def test_manual_run_is_emailed_because_it_has_no_alert(handle, mailoutbox, is_manual, end):
+    handle("")
+    schedule = make_schedule(job="tests.fail")
+    trigger = "manual" if is_manual else "backfill"
+    if end == "error":
+        make_run(schedule, "queued", trigger=trigger)
+        run_due(raise_errors=False)
+    else:
+        make_run(schedule, "running", trigger=trigger, node=make_node(state="dead"))
+        with TestCase.captureOnCommitCallbacks(execute=True):
+            lifecycle.recover()
+        failure_log._executor(os.getpid()).submit(int).result()
+
+    assert Run.objects.failures().count() == 1
+    assert len(mailoutbox) == is_manual
 
 
 @pytest.mark.parametrize(

@@ -69,25 +69,13 @@ _RESOLUTIONS: dict[str, Any] = {
     Problem.BLOCKED: gettext_lazy("%(name)s is no longer blocked"),
 }
 _GONE = ("paused", "deleted")
+# The parts of a summary's subject by event, and the headline of an outage by ``topic``.
 _COUNTS: dict[str, Any] = {
     Event.FAILED: ngettext_lazy("%d schedule failed", "%d schedules failed"),
-    Event.LOST: ngettext_lazy("%d lost a run", "%d lost a run"),
+    Event.LOST: ngettext_lazy("%d schedule lost a run", "%d schedules lost a run"),
     Problem.INVALID: ngettext_lazy("%d schedule is invalid", "%d schedules are invalid"),
     Problem.OVERDUE: ngettext_lazy("%d schedule is overdue", "%d schedules are overdue"),
     Problem.BLOCKED: ngettext_lazy("%d schedule is blocked", "%d schedules are blocked"),
-    Event.LATE: ngettext_lazy("%d was skipped or late", "%d were skipped or late"),
-    Event.PAUSED: ngettext_lazy("%d is paused", "%d are paused"),
-    Event.RECOVERED: ngettext_lazy("%d recovered", "%d recovered"),
-}
-_TASK_COUNTS: dict[str, Any] = {
-    Event.FAILED: _CALLS[Event.FAILED, False],
-    Event.LOST: _CALLS[Event.LOST, False],
-    Problem.INVALID: ngettext_lazy("%d task is invalid", "%d tasks are invalid"),
-    Problem.BLOCKED: ngettext_lazy("%d task is blocked", "%d tasks are blocked"),
-}
-# The headline of an outage, by the ``topic`` of its events.
-_OUTAGE_COUNTS: dict[str, Any] = _COUNTS | {
-    Event.LOST: ngettext_lazy("%d schedule lost a run", "%d schedules lost a run"),
     Event.LATE: ngettext_lazy(
         "%d schedule was skipped or ran late", "%d schedules were skipped or ran late"
     ),
@@ -101,6 +89,12 @@ _OUTAGE_COUNTS: dict[str, Any] = _COUNTS | {
         "%d schedule was paused or deleted; its alert is closed",
         "%d schedules were paused or deleted; their alerts are closed",
     ),
+}
+_TASK_COUNTS: dict[str, Any] = {
+    Event.FAILED: _CALLS[Event.FAILED, False],
+    Event.LOST: _CALLS[Event.LOST, False],
+    Problem.INVALID: ngettext_lazy("%d task is invalid", "%d tasks are invalid"),
+    Problem.BLOCKED: ngettext_lazy("%d task is blocked", "%d tasks are blocked"),
 }
 
 
@@ -339,7 +333,7 @@ class _OutageFormatter:
         self._examples = list(names.values())[:_MAX_EXAMPLES]
         self._others = len(names) - len(self._examples)
         self._job = _one_line(without_prefix(first.row.job_label))[:_MAX_NAME_LENGTH]
-        self._template = f"%(name)s: {_OUTAGE_COUNTS[first.topic] % len(names)}"
+        self._template = f"%(name)s: {_COUNTS[first.topic] % len(names)}"
         # Link to the failures page only for failed or lost runs. A missed run alerts as failed, but
         # is not on that page.
         self._is_failure = first.row.facts.get("state") in Run.BROKEN_STATES and (

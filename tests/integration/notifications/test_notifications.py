@@ -269,7 +269,7 @@ class TestMessage:
         make_finished_run(make_schedule(name="Import"), "lost")
         scan_now()
         message = self.message()
-        assert message.subject == "[distcron] 60 schedules failed, 1 lost a run"
+        assert message.subject == "[distcron] 60 schedules failed, 1 schedule lost a run"
         assert "And 11 more. https://cron.example.com/cron/failures/" in message.body
 
     def test_a_few_are_named_in_the_subject(self) -> None:

@@ -40,16 +40,23 @@ def is_in_use(info: LockInfo) -> bool:
     return (info.age_ms or 0) >= CERTAIN_MS and info.is_renewed
 
 
+def still_without_run(backend: LockBackend, infos: Iterable[LockInfo]) -> dict[str, LockInfo]:
+    """Like ``without_run()``, but leave out the locks that have changed hands meanwhile.
+
+    A run may have ended between the inspection and the query, and released or passed on its lock.
+    """
+    suspects = without_run(infos)
+    held = backend.inspect(suspects).values() if suspects else ()
+    return {each.name: each for each in held if each.owner_token == suspects[each.name].owner_token}
+
+
 def foreign_locks(backend: LockBackend, names: Collection[str]) -> list[LockInfo]:
     """Return the locks among ``names`` that the nodes of another database hold.
 
     Raise LockUnavailable if the backend is down.
     """
-    suspects = without_run(filter(is_in_use, backend.inspect(names).values()))
-    # Inspect the locks again, because a run may have ended and released its lock between the first
-    # inspection and the query for active runs.
-    held = backend.inspect(suspects).values() if suspects else ()
-    return [info for info in held if info.owner_token == suspects[info.name].owner_token]
+    in_use = filter(is_in_use, backend.inspect(names).values())
+    return list(still_without_run(backend, in_use).values())
 
 
 def held_up(waiting: Mapping[int, int]) -> set[int]:

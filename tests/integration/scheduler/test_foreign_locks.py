@@ -22,6 +22,7 @@ from distcron_app.locks.levels import Level, get_backend
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.models import Run, Schedule
 from distcron_app.queries.cluster.nodes import read_membership
+from distcron_app.queries.locks import foreign
 from distcron_app.queries.locks.report import held_locks
 from distcron_app.queries.monitoring.stalls import classify_schedules
 from distcron_app.scheduler.claiming.dispatch import Dispatcher
@@ -129,6 +130,23 @@ class TestStandardLevel:
         assert claim_within(6, lambda: other.tick().claimed, frozen_clock) == ()
         assert Run.objects.count() == 1
         assert other.dispatcher.gate.refused.sharing is None
+
+    def test_a_lock_that_is_passed_on_during_the_lookup_is_respected(
+        self, backend, frozen_clock, monkeypatch
+    ):
+        name = schedule_lock_name(due_schedule(ago=0, interval_seconds=3600).pk)
+        take(backend, name)
+        member, without_run = Member(backend), foreign.without_run
+
+        def pass_on_meanwhile(infos):
+            found = without_run(infos)
+            backend.force_release(name)
+            take(backend, name)
+            return found
+
+        monkeypatch.setattr(foreign, "without_run", pass_on_meanwhile)
+        assert claim_within(6, lambda: member.tick().claimed, frozen_clock) == ()
+        assert member.dispatcher.gate.refused.sharing is None
 
     def test_races_lost_for_different_runs_do_not_add_up(self, backend, frozen_clock):
         schedule = due_schedule(ago=0, interval_seconds=1)

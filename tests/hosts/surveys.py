@@ -17,7 +17,7 @@ SURVEY = """
 
     optional = ("distcron_app.contrib.",)  # these need their extras
     if not (find_spec("django.tasks") or find_spec("django_tasks")):
-        optional += ("distcron_app.task_backend",)
+        optional += ("distcron_app.task_backend", "distcron_app.testing.backends")
     # The loop imports each package itself, and so raises the errors that the walk ignores.
     for module in pkgutil.walk_packages(distcron_app.__path__, "distcron_app.", onerror=str):
         if not module.name.startswith(optional):

@@ -23,7 +23,12 @@ from distcron_app.lifecycle.repairs.rejected import fail_queued
 from distcron_app.locks.base import is_scope_lock
 from distcron_app.models import Schedule
 from distcron_app.scheduler.claiming import new_code
-from distcron_app.scheduler.claiming.lock_gate import BACKOFF_SECONDS, LockGate, backoff_seconds
+from distcron_app.scheduler.claiming.lock_gate import (
+    BACKOFF_SECONDS,
+    LockGate,
+    RunMark,
+    backoff_seconds,
+)
 from distcron_app.scheduler.claiming.planner import Planner
 from distcron_app.scheduler.claiming.succession import Succession
 from distcron_app.scheduler.claiming.turns import Turns
@@ -495,7 +500,7 @@ class Dispatcher:
             if row.is_exclusive and row.pk in self._succession.planned:
                 requests[row] = first[request.name]  # A successor inherits the lock with the place.
             else:
-                wanted.append((request, row.due_at))
+                wanted.append((request, row.pk))
         acquired = self._acquire(wanted)
         tokens: dict[QueuedRun, str] = {}
         # The scopes (concurrency keys, or else schedules) in which a run did not get its lock.
@@ -542,8 +547,8 @@ class Dispatcher:
             self.queued_wait_seconds = min(self.queued_wait_seconds, BACKLOG_BACKOFF_SECONDS)
         return self._confirm(parts, node_id)
 
-    def _acquire(self, wanted: Sequence[tuple[Grant, datetime]]) -> dict[str, Grant]:
-        """Acquire locks, each given with its run's due time; return them by owner token."""
+    def _acquire(self, wanted: Sequence[tuple[Grant, RunMark]]) -> dict[str, Grant]:
+        """Acquire locks, each given with its run; return them by owner token."""
         acquired = self.gate.acquire(request for request, _due_at in wanted)
         if len(acquired) < len(wanted):
             # Record the acquired locks first, so that they are released if the query below fails.

@@ -38,6 +38,10 @@ _MAX_LOST_RACES = 10_000
 _RECHECK_SECONDS = 3.0
 # The minimum time between two lookups of a lock, less than the shortest backoff after a lost race.
 _LOOKUP_SECONDS = 0.2
+
+# Identifies the run that wanted a lock: its id, or its time if it has not been created yet. Queued
+# runs can share a due time, and the races that a node loses for different runs must not add up.
+RunMark = int | datetime
 # How long a lock stays known as foreign, and is reported, after it was last seen.
 REMEMBER_SECONDS = 60.0
 _MAX_REFUSALS = 10_000
@@ -101,8 +105,8 @@ class LockGate:
             logger.debug("locks level=%s wanted=%d won=%d", name, len(batch), len(leases))
         return acquired
 
-    def record_refusals(self, refused: Iterable[tuple[Grant, datetime]]) -> None:
-        """Record the locks that another owner held, each with its run's due time.
+    def record_refusals(self, refused: Iterable[tuple[Grant, RunMark]]) -> None:
+        """Record the locks that another owner held, each with the run that wanted it.
 
         ``RefusedLocks`` uses them to detect locks that belong to another database.
         """
@@ -193,7 +197,7 @@ class LockGate:
 
 @dataclasses.dataclass(slots=True)
 class _Refusal:
-    due_at: datetime
+    run: RunMark
     checked_at: float
     # The time since which no lookup for this run has found the holder in this database.
     unowned_since: float | None = None
@@ -240,20 +244,20 @@ class RefusedLocks:
         refusal = self._refusals.get((request.level.name, request.name))
         return refusal is not None and refusal.is_finishing
 
-    def record(self, refused: Iterable[tuple[Grant, datetime]]) -> None:
-        """Take note of refused locks, each with its run's due time. Raise DatabaseError."""
+    def record(self, refused: Iterable[tuple[Grant, RunMark]]) -> None:
+        """Take note of refused locks, each with the run that wanted it. Raise DatabaseError."""
         now = self._clock.monotonic()
         if len(self._refusals) > _MAX_REFUSALS:
             self._refusals.clear()
         suspects: dict[Level, dict[str, _Refusal]] = {}
-        for request, due_at in refused:
+        for request, run in refused:
             key = (request.level.name, request.name)
             refusal = self._refusals.get(key)
-            if refusal is None or not self._continues(refusal, due_at, now):
-                self._refusals[key] = _Refusal(due_at, now)
+            if refusal is None or not self._continues(refusal, run, now):
+                self._refusals[key] = _Refusal(run, now)
             elif now - refusal.checked_at >= _LOOKUP_SECONDS:
-                if refusal.due_at != due_at:
-                    refusal.due_at, refusal.unowned_since = due_at, None
+                if refusal.run != run:
+                    refusal.run, refusal.unowned_since = run, None
                 suspects.setdefault(request.level, {})[request.name] = refusal
         finishing = finishing_locks() if suspects else set()
         for level, refusals in suspects.items():
@@ -266,11 +270,9 @@ class RefusedLocks:
             for name, refusal in refusals.items():
                 self._judge(refusal, level, unowned.get(name), now)
 
-    def _continues(self, refusal: _Refusal, due_at: datetime, now: float) -> bool:
+    def _continues(self, refusal: _Refusal, run: RunMark, now: float) -> bool:
         is_recent = now - refusal.checked_at < REMEMBER_SECONDS
-        return is_recent and (
-            refusal.is_foreign or refusal.is_finishing or refusal.due_at == due_at
-        )
+        return is_recent and (refusal.is_foreign or refusal.is_finishing or refusal.run == run)
 
     def _judge(self, refusal: _Refusal, level: Level, info: LockInfo | None, now: float) -> None:
         refusal.checked_at = now

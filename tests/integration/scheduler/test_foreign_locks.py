@@ -148,6 +148,15 @@ class TestStandardLevel:
         assert claim_within(6, lambda: member.tick().claimed, frozen_clock) == ()
         assert member.dispatcher.gate.refused.sharing is None
 
+    def test_races_lost_for_runs_with_one_due_time_do_not_add_up(self, backend, frozen_clock):
+        schedule, member, now = make_schedule(), Member(backend), database_now()
+        take(backend, schedule_lock_name(schedule.pk))
+        for run in [make_run(schedule, state="queued", due_at=now) for _ in range(8)]:
+            assert member.dispatcher.claim_queued(member.row.pk, 1).runs == ()
+            frozen_clock.advance(LONGEST_BACKOFF)
+            run.delete()  # The winner has executed it.
+        assert member.dispatcher.gate.refused.sharing is None
+
     def test_races_lost_for_different_runs_do_not_add_up(self, backend, frozen_clock):
         schedule = due_schedule(ago=0, interval_seconds=1)
         take(backend, schedule_lock_name(schedule.pk))

@@ -226,7 +226,9 @@ def _by_age(
         by_age = _ByAge(schedule_ids=ids, states=states, retention=retention, before=before)
         if count and Run.State.SKIPPED in states:
             # The count leaves out merged calls, which would otherwise outlast their runs.
-            yield dataclasses.replace(by_age, before=now, only_merged=True)
+            yield dataclasses.replace(
+                by_age, states=(Run.State.SKIPPED,), before=now, only_merged=True
+            )
         if not days:
             continue
         if delay and timedelta(days=days) == default_retention():

@@ -30,7 +30,7 @@ def leave_to_alerts(record: logging.LogRecord) -> None:
 
 
 def hide_exception(record: logging.LogRecord) -> None:
-    """Make emails show the record's masked traceback. They would otherwise read the exception."""
+    """Make emails show the masked traceback instead of the exception and its local variables."""
     if record.exc_info:
         _mark(record, _HAS_SECRETS)
 
@@ -47,7 +47,8 @@ class _Filter:
             return True
         # Other handlers share the record, and a filter can return a copy only since Python 3.12.
         masked = copy.copy(record)
-        masked.exc_info, masked.stack_info = None, record.exc_text
+        masked.exc_info = None
+        masked.stack_info = record.exc_text or logging.Formatter().formatException(record.exc_info)
         self.handler.handle(masked)
         return False
 

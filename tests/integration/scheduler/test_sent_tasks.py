@@ -21,6 +21,7 @@ from distcron_app.clock import utc_now
 from distcron_app.errors import InvalidArguments
 from distcron_app.jobs import registry
 from distcron_app.jobs.context import EarlierAttempt
+from distcron_app.jobs.execution.failure_log import FailureRecord
 from distcron_app.jobs.execution.runner import execute
 from distcron_app.jobs.sending.celery_tasks import CELERY_TASK
 from distcron_app.jobs.sending.sent_tasks import SentTask
@@ -118,6 +119,16 @@ def test_a_failure_is_masked_and_follows_the_retry_policy(app, attempts, state):
     app.backend.mark_as_failure(job.task_id, ValueError("bad hunter2hunter2"))
     assert (job.poll()[0], job.run.error, job.run.result) == (state, "ValueError: bad ••••", None)
     assert job.send(attempt=2).result["task_id"] != job.task_id
+
+
+@pytest.mark.parametrize("trigger", ["manual", "backfill"])
+def test_a_failure_is_logged_as_manual_if_its_run_is(app, monkeypatch, trigger):
+    job, records = Sent(), []
+    monkeypatch.setattr(FailureRecord, "log_in_background", lambda self, _: records.append(self))
+    job.rows.update(trigger=trigger, scheduled_at=None)
+    app.backend.mark_as_failure(job.task_id, ValueError())
+    job.poll()
+    assert [each.is_manual for each in records] == [trigger == "manual"]
 
 
 def test_a_recovery_does_not_resend_a_known_task(app):

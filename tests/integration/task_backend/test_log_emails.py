@@ -1,5 +1,6 @@
 """Django's log handler emails no failure that an alert reports, and no secret."""
 
+import functools
 import logging
 import os
 import sys
@@ -9,7 +10,7 @@ import pytest
 from django.test import TestCase
 from django.utils.log import AdminEmailHandler
 
-from distcron_app import lifecycle
+from distcron_app import job, lifecycle
 from distcron_app.jobs.execution import failure_log
 from distcron_app.models import Run
 from distcron_app.testing import run_due
@@ -90,6 +91,20 @@ def test_deliberate_handler_gets_a_masked_traceback(handle, mailoutbox, logger, 
     for each in mailoutbox:
         assert "Declined: ••••" in each.body
         assert SECRET not in each.subject + each.body
+
+
+def test_html_email_has_no_secret_among_the_local_variables(handle, mailoutbox):
+    @job(name="pay")
+    def pay(password: str):
+        raise KeyError
+
+    handle("", functools.partial(AdminEmailHandler, include_html=True))
+    make_run(make_schedule(job="pay", arguments={"password": SECRET}), "queued", trigger="manual")
+    run_due(raise_errors=False)
+
+    (email,) = mailoutbox
+    assert "in pay\n    raise KeyError" in email.body
+    assert SECRET not in email.alternatives[0][0] + email.body
 
 
 def test_error_of_a_receiver_is_emailed_without_the_secret(handle, mailoutbox):

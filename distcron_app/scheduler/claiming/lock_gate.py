@@ -201,8 +201,6 @@ class _Refusal:
     checked_at: float
     # The time since which no lookup for this run has found the holder in this database.
     unowned_since: float | None = None
-    # The holder that the last such lookup has found.
-    owner_token: str = ""
     # Whether the lock belongs to another database. The flag is kept for later runs, so that those
     # of a frequent schedule do not wait for the lock at all.
     is_foreign: bool = False
@@ -282,13 +280,11 @@ class RefusedLocks:
             refusal.unowned_since = now
         else:
             refusal.is_foreign = True
-        last_holder, refusal.owner_token = refusal.owner_token, info.owner_token if info else ""
         if info is not None and refusal.is_foreign:
             # Report a shared lock backend only if the foreign lock is being renewed and is at least
-            # CERTAIN_MS old. Its age counts only under one holder, because a task's calls pass
-            # their lock on. If the other deployment retakes it for one short run after another, it
-            # is also enough that this run has waited that long.
-            is_old = is_in_use(info) and info.owner_token == last_holder
+            # CERTAIN_MS old. If the other deployment retakes the lock for one short run after
+            # another, it never gets that old, so it is also enough that this run has waited that
+            # long.
             waited_ms = (now - (refusal.unowned_since or now)) * 1000
-            if is_old or (waited_ms >= CERTAIN_MS and info.is_renewed):
+            if is_in_use(info) or (waited_ms >= CERTAIN_MS and info.is_renewed):
                 self.sharing = Sharing(level, info.note, now)

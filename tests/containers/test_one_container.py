@@ -28,6 +28,7 @@ pre_migrate.connect(wait)
 @pytest.fixture
 def project(project):
     project.end_dockerfile_with(RECIPE)
+    project.add_settings('DEBUG = False\nALLOWED_HOSTS = ["127.0.0.1"]\n')
     return project
 
 

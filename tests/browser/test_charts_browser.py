@@ -171,8 +171,9 @@ def test_keyboard_navigates_from_a_failed_day_to_its_runs(page: Page) -> None:
     page.keyboard.press("Enter")
     page.wait_for_url("**/cron/runs/?since=*")
     query = parse_qs(urlsplit(page.url).query)
-    today = f"{database_now():%Y-%m-%d}"
-    assert query["since"] == [f"{today}T00:00:00Z"]
+    # Early in the day, the sample failures are partly yesterday's.
+    failures = Run.objects.failures().values_list("finished_at", flat=True)
+    assert query["since"][0] in {f"{at:%Y-%m-%d}T00:00:00Z" for at in failures}
     assert page.locator("#id_since").input_value() == query["since"][0]
     assert page.locator(".dc-table--runs tbody tr").count()
 

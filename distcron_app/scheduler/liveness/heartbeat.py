@@ -249,10 +249,12 @@ class Heartbeat:
             self.has_failed = True
             return False
         with self._lock:
-            if self._is_outage(sent_at - self._acknowledged_at):
+            # Measure up to the reply, because an attempt to connect can hang for a whole outage.
+            answered_at = self._clock.monotonic()
+            if self._is_outage(answered_at - self._acknowledged_at):
                 # A suspension of this process also counts as an outage. Other nodes may have been
                 # suspended with it, and need time to send their heartbeats.
-                self._up_since = sent_at
+                self._up_since = answered_at
             self.has_failed = False
             if alive:
                 self._acknowledged_at = sent_at

@@ -173,6 +173,27 @@ def test_without_acknowledged_heartbeats_nothing_is_claimed(
     assert node.heartbeat.database_up_seconds < 0.8 * LEASE
 
 
+def test_a_heartbeat_that_hangs_through_an_outage_counts_as_one(
+    node: LiveNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise the node would declare others dead before they have reconnected."""
+    answer, asked = nodes.heartbeat, itertools.count()
+
+    def fail_and_then_hang(*args: Any) -> bool:
+        number = next(asked)
+        if number == 0:
+            raise OperationalError("server closed the connection unexpectedly")
+        if number == 1:
+            node.clock.ahead += 0.7 * LEASE
+        return answer(*args)
+
+    node.wait_for_beats()
+    monkeypatch.setattr(nodes, "heartbeat", fail_and_then_hang)
+    node.wait_for_beats(5)
+    assert node.clock.ahead >= 0.7 * LEASE
+    assert node.heartbeat.database_up_seconds < 0.7 * LEASE
+
+
 def test_a_connection_that_breaks_intermittently_is_not_an_outage(
     node: LiveNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -88,7 +88,7 @@ class Heartbeat:
         self._acknowledged_at = 0.0
         self._up_since: float | None = None
         self.has_failed = False
-        self._loop_seen_at = self._hang_logged_for = 0.0
+        self._loop_seen_at = self._hang_logged_for = self._answered_at = 0.0
         self._database_clock = DatabaseClock(clock)
         self.fenced = False
         self._stats = LoopStats(running=0, tick_lag_ms=0, claimed_last_hour=0, alert="")
@@ -249,12 +249,14 @@ class Heartbeat:
             self.has_failed = True
             return False
         with self._lock:
-            # Measure up to the reply, because an attempt to connect can hang for a whole outage.
-            answered_at = self._clock.monotonic()
-            if self._is_outage(answered_at - self._acknowledged_at):
+            # Measure between replies. An attempt to connect can hang for a whole outage, but a
+            # constant latency is no outage.
+            last_at = max(self._answered_at, self._acknowledged_at)
+            self._answered_at = self._clock.monotonic()
+            if self._is_outage(self._answered_at - last_at):
                 # A suspension of this process also counts as an outage. Other nodes may have been
                 # suspended with it, and need time to send their heartbeats.
-                self._up_since = answered_at
+                self._up_since = self._answered_at
             self.has_failed = False
             if alive:
                 self._acknowledged_at = sent_at

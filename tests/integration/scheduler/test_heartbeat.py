@@ -194,6 +194,20 @@ def test_a_heartbeat_that_hangs_through_an_outage_counts_as_one(
     assert node.heartbeat.database_up_seconds < 0.7 * LEASE
 
 
+def test_a_slow_database_is_not_an_outage(node: LiveNode, monkeypatch: pytest.MonkeyPatch) -> None:
+    answer, asked = nodes.heartbeat, itertools.count()
+
+    def answer_slowly(*args: Any) -> bool:
+        if next(asked) < 4:
+            node.clock.ahead += 0.6 * LEASE
+            node.heartbeat.mark_loop_alive()
+        return answer(*args)
+
+    monkeypatch.setattr(nodes, "heartbeat", answer_slowly)
+    node.wait_for_beats(8)
+    assert node.heartbeat.database_up_seconds > 2 * LEASE
+
+
 def test_a_connection_that_breaks_intermittently_is_not_an_outage(
     node: LiveNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:

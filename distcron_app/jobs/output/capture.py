@@ -461,15 +461,16 @@ def _mask_record(buffer: OutputBuffer, record: logging.LogRecord) -> str:
     exc_text = record.exc_text
     if not (text := format_record(record)):
         return ""
-    if buffer.mask is not str:
-        log_emails.hide_exception(record)
     if buffer.mask(text) == text:
+        if record.exc_info and buffer.mask is not str:
+            log_emails.hide_secrets(record)
         # Drop the traceback text that was just cached, because the project's formatter may render
         # tracebacks differently.
         record.exc_text = exc_text
         return text
     record.exc_text = record.exc_text and buffer.mask(record.exc_text)
     record.message = buffer.mask(record.message)
+    log_emails.hide_secrets(record, record.message)
     # Leave a dictionary message as it is, because structlog's formatter needs it.
     if not isinstance(record.msg, dict):
         record.msg, record.args = record.message, ()

@@ -29,10 +29,9 @@ def leave_to_alerts(record: logging.LogRecord) -> None:
     _mark(record, _HAS_ALERT)
 
 
-def hide_exception(record: logging.LogRecord) -> None:
-    """Make emails show the masked traceback instead of the exception and its local variables."""
-    if record.exc_info:
-        _mark(record, _HAS_SECRETS)
+def hide_secrets(record: logging.LogRecord, masked_message: str | None = None) -> None:
+    """Keep local variables out of emails. With a message, they show only the masked text."""
+    _mark(record, _HAS_SECRETS, masked_message)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -43,13 +42,15 @@ class _Filter:
     def filter(self, record: logging.LogRecord) -> bool:
         if hasattr(record, _HAS_ALERT) and self._repeats_alert(record):
             return False
-        if not (record.exc_info and hasattr(record, _HAS_SECRETS)):
+        if not hasattr(record, _HAS_SECRETS):
             return True
         # Other handlers share the record, and a filter can return a copy only since Python 3.12.
-        masked = copy.copy(record)
-        masked.exc_info = None
-        masked.stack_info = record.exc_text or logging.Formatter().formatException(record.exc_info)
-        self.handler.handle(masked)
+        masked, handler = copy.copy(record), copy.copy(self.handler)
+        if (message := vars(masked).pop(_HAS_SECRETS)) is not None:
+            masked.msg, masked.args, masked.exc_info = message, (), None
+            masked.stack_info = record.exc_text or record.stack_info
+        handler.include_html = False
+        handler.handle(masked)
         return False
 
     def _repeats_alert(self, record: logging.LogRecord) -> bool:
@@ -59,8 +60,8 @@ class _Filter:
         return is_djangos and self.handler not in _email_handlers(logging.getLogger(record.name))
 
 
-def _mark(record: logging.LogRecord, mark: str) -> None:
-    setattr(record, mark, True)
+def _mark(record: logging.LogRecord, mark: str, value: object = True) -> None:
+    setattr(record, mark, value)
     logger: logging.Logger | None = logging.getLogger(record.name)
     while logger is not None:
         for handler in _email_handlers(logger):

@@ -104,7 +104,23 @@ def test_html_email_has_no_secret_among_the_local_variables(handle, mailoutbox):
 
     (email,) = mailoutbox
     assert "in pay\n    raise KeyError" in email.body
-    assert SECRET not in email.alternatives[0][0] + email.body
+    assert SECRET not in email.body
+    assert not email.alternatives
+
+
+@pytest.mark.parametrize("exc_info", [None, KeyError()])
+def test_dictionary_message_is_masked(handle, mailoutbox, exc_info):
+    @job(name="pay")
+    def pay(password: str):
+        logging.getLogger("shop").error({"password": password}, exc_info=exc_info)
+
+    handle("")
+    make_run(make_schedule(job="pay", arguments={"password": SECRET}), "queued", trigger="manual")
+    run_due()
+
+    (email,) = mailoutbox
+    assert "••••" in email.subject
+    assert SECRET not in email.subject + email.body
 
 
 def test_error_of_a_receiver_is_emailed_without_the_secret(handle, mailoutbox):

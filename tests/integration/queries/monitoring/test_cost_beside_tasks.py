@@ -127,8 +127,8 @@ def test_postgresql_expects_few_runs_for_a_schedule_list(call):
 @pytest.mark.parametrize("schedule_count", [1, 30])
 def test_schedules_with_short_histories_are_listed_without_reading_the_tasks(call, schedule_count):
     ids = [make_run(make_schedule(f"short-{n}")).schedule_id for n in range(schedule_count)]
-    add_finished(call, 2 * COUNT)
-    copy_rows(call, range(2 * COUNT), {})
+    add_finished(call, 10 * COUNT)
+    copy_rows(call, range(10 * COUNT), {})
 
     def check():
         statuses = read_schedule_statuses(Schedule.objects.filter(pk__in=ids))

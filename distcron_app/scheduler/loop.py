@@ -414,7 +414,9 @@ class Scheduler:
                 recovered=self._sweeper.recover_strays(session.node_id, known_runs)
             )
         else:
-            result = self._sweeper.sweep(session.node_id, known_runs, heartbeat.database_up_seconds)
+            result = self._sweeper.sweep(
+                session.node_id, known_runs, heartbeat.database_up_seconds, heartbeat.late_seconds
+            )
         result.log_to(self._log)
         self._tasks.sweep()
         now = heartbeat.database_time()

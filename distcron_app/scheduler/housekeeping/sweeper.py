@@ -169,11 +169,16 @@ class Sweeper:
         self._clock_repair.clock_stepped()
 
     def sweep(
-        self, node_id: UUID, known_runs: Collection[int], database_up_seconds: float
+        self,
+        node_id: UUID,
+        known_runs: Collection[int],
+        database_up_seconds: float,
+        late_seconds: float = 0.0,
     ) -> SweepResult:
         """Run one sweep. No node is declared dead until the database was up for a whole lease.
 
-        After an outage every heartbeat is stale, and the nodes need time to renew theirs.
+        After an outage every heartbeat is stale, and the nodes need time to renew theirs. A shorter
+        stall delays them too, so each lease is extended by ``late_seconds``, this node's own delay.
         """
         self.postpone()
         self._count += 1
@@ -181,7 +186,7 @@ class Sweeper:
         step, no_keys = self._blocked.call, tuple[str, ...]()
         dead: list[UUID] = []
         if database_up_seconds >= self._config.node_lease_seconds:
-            dead = step("dead", nodes.declare_dead, dead)
+            dead = step("dead", lambda: nodes.declare_dead(round(late_seconds)), dead)
         recovered = step(
             "recover", lambda: lifecycle.recover(self._gate.still_executing), Recovered()
         )

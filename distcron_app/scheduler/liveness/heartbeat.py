@@ -145,6 +145,12 @@ class Heartbeat:
             return 0.0
         return now - up_since
 
+    @property
+    def late_seconds(self) -> float:
+        """Return by how much the node's heartbeat is overdue. Those of other nodes may be too."""
+        due_at = self._acknowledged_at + self._config.heartbeat_seconds
+        return max(0.0, self._clock.monotonic() - due_at)
+
     def _is_outage(self, gap_seconds: float) -> bool:
         """Return whether a heartbeat gap is long enough to have affected other nodes too."""
         share = OUTAGE_SHARE if self.has_failed else 1.0
@@ -216,7 +222,8 @@ class Heartbeat:
     def _send_heartbeat(self) -> bool:
         sent_at = self._clock.monotonic()
         if sent_at - self._loop_seen_at > self._config.node_lease_seconds:
-            if self._hang_logged_for != self._loop_seen_at:
+            # During an outage, the loop is only waiting for the database.
+            if self._hang_logged_for != self._loop_seen_at and not self.has_failed:
                 self._hang_logged_for = self._loop_seen_at
                 logger.error("loop_hangs seconds=%.1f", sent_at - self._loop_seen_at)
             return False

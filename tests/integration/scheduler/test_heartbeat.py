@@ -145,13 +145,26 @@ def test_a_fresh_id_lifts_the_fence(node: LiveNode) -> None:
     assert node.heartbeat.may_claim
 
 
-def test_a_loop_that_hangs_lets_its_node_die(node: LiveNode) -> None:
+def test_an_outage_is_not_logged_as_a_hung_loop(node: LiveNode, monkeypatch, caplog) -> None:
+    def refuse(*args: Any) -> bool:
+        raise OperationalError("connection refused")
+
+    monkeypatch.setattr(nodes, "heartbeat", refuse)
+    node.wait_for_beats()
+    node.clock.ahead += LEASE + 1
+    node.wait_for_beats()
+    assert "heartbeat_failed" in caplog.text
+    assert "loop_hangs" not in caplog.text
+
+
+def test_a_loop_that_hangs_lets_its_node_die(node: LiveNode, caplog) -> None:
     node.clock.ahead += LEASE + 1
     node.wait_for_beats()
     expires_at = node.row.expires_at
     node.wait_for_beats()
     assert node.row.expires_at == expires_at
     assert not node.heartbeat.may_claim
+    assert "loop_hangs" in caplog.text
 
 
 def test_without_acknowledged_heartbeats_nothing_is_claimed(

@@ -217,6 +217,7 @@ class Scheduler:
                     has_swept=self._has_swept, rejected_count=len(self._session.blocked.rejected)
                 )
             except (DatabaseError, InterfaceError) as error:
+                self._heartbeat.mark_loop_waiting()
                 timeout = self._health.database_failed(error)
             if self._has_left:
                 return 0

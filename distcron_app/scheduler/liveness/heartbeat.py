@@ -89,6 +89,7 @@ class Heartbeat:
         self._up_since: float | None = None
         self.has_failed = False
         self._loop_seen_at = self._hang_logged_for = self._answered_at = 0.0
+        self._loop_waited_at = -math.inf
         self._database_clock = DatabaseClock(clock)
         self.fenced = False
         self._stats = LoopStats(running=0, tick_lag_ms=0, claimed_last_hour=0, alert="")
@@ -127,6 +128,10 @@ class Heartbeat:
 
     def mark_loop_alive(self) -> None:
         self._loop_seen_at = self._clock.monotonic()
+
+    def mark_loop_waiting(self) -> None:
+        """Record that the loop cannot reach the database. It renews no lease, but is not hung."""
+        self._loop_waited_at = self._clock.monotonic()
 
     @property
     def may_claim(self) -> bool:
@@ -222,8 +227,8 @@ class Heartbeat:
     def _send_heartbeat(self) -> bool:
         sent_at = self._clock.monotonic()
         if sent_at - self._loop_seen_at > self._config.node_lease_seconds:
-            # During an outage, the loop is only waiting for the database.
-            if self._hang_logged_for != self._loop_seen_at and not self.has_failed:
+            is_hung = sent_at - self._loop_waited_at > self._config.node_lease_seconds
+            if is_hung and self._hang_logged_for != self._loop_seen_at:
                 self._hang_logged_for = self._loop_seen_at
                 logger.error("loop_hangs seconds=%.1f", sent_at - self._loop_seen_at)
             return False

@@ -145,16 +145,16 @@ def test_a_fresh_id_lifts_the_fence(node: LiveNode) -> None:
     assert node.heartbeat.may_claim
 
 
-def test_an_outage_is_not_logged_as_a_hung_loop(node: LiveNode, monkeypatch, caplog) -> None:
-    def refuse(*args: Any) -> bool:
-        raise OperationalError("connection refused")
-
-    monkeypatch.setattr(nodes, "heartbeat", refuse)
-    node.wait_for_beats()
-    node.clock.ahead += LEASE + 1
-    node.wait_for_beats()
-    assert "heartbeat_failed" in caplog.text
+def test_a_loop_that_waits_for_the_database_is_not_logged_as_hung(node: LiveNode, caplog) -> None:
+    for _ in range(3):
+        node.heartbeat.mark_loop_waiting()
+        node.clock.ahead += 0.6 * LEASE
+        node.wait_for_beats()
     assert "loop_hangs" not in caplog.text
+
+    node.clock.ahead += LEASE
+    node.wait_for_beats()
+    assert "loop_hangs" in caplog.text
 
 
 def test_a_loop_that_hangs_lets_its_node_die(node: LiveNode, caplog) -> None:

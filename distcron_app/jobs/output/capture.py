@@ -461,20 +461,27 @@ def _mask_record(buffer: OutputBuffer, record: logging.LogRecord) -> str:
     exc_text = record.exc_text
     if not (text := format_record(record)):
         return ""
+    if record.exc_info and buffer.mask is not str:
+        log_emails.hide_exception(record, buffer.mask(record.exc_text or ""))
     if buffer.mask(text) == text:
-        if record.exc_info and buffer.mask is not str:
-            log_emails.hide_secrets(record)
         # Drop the traceback text that was just cached, because the project's formatter may render
         # tracebacks differently.
         record.exc_text = exc_text
         return text
     record.exc_text = record.exc_text and buffer.mask(record.exc_text)
     record.message = buffer.mask(record.message)
-    log_emails.hide_secrets(record, record.message)
-    # Leave a dictionary message as it is, because structlog's formatter needs it.
-    if not isinstance(record.msg, dict):
+    if isinstance(record.msg, dict):
+        # Keep it a dictionary, because structlog's formatter needs one.
+        record.msg = {name: _masked(value, buffer.mask) for name, value in record.msg.items()}
+    else:
         record.msg, record.args = record.message, ()
     return text
+
+
+def _masked(value: object, mask: Callable[[str], str]) -> object:
+    """Return the value's masked text if it shows a secret, and otherwise the value."""
+    text = value if isinstance(value, str) else repr(value)
+    return masked if (masked := mask(text)) != text else value
 
 
 def separate() -> None:

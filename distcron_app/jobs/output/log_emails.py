@@ -21,7 +21,7 @@ else:
     log = deferred("django.utils.log")  # It loads the database layer.
 
 # The marks on a record. Formatters and Sentry leave out attributes with a leading underscore.
-_HAS_ALERT, _HAS_SECRETS = "_distcron_has_alert", "_distcron_has_secrets"
+_HAS_ALERT, _TRACEBACK = "_distcron_has_alert", "_distcron_traceback"
 
 
 def leave_to_alerts(record: logging.LogRecord) -> None:
@@ -29,9 +29,13 @@ def leave_to_alerts(record: logging.LogRecord) -> None:
     _mark(record, _HAS_ALERT)
 
 
-def hide_secrets(record: logging.LogRecord, masked_message: str | None = None) -> None:
-    """Keep local variables out of emails. With a message, they show only the masked text."""
-    _mark(record, _HAS_SECRETS, masked_message)
+def hide_exception(record: logging.LogRecord, traceback: str) -> None:
+    """Make emails show this masked traceback instead of the exception and its local variables."""
+    _mark(record, _TRACEBACK, traceback)
+
+
+class MaskedTraceback(Exception):
+    """Stands in for an exception in an email. It has no frames, and the traceback as its text."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -42,15 +46,13 @@ class _Filter:
     def filter(self, record: logging.LogRecord) -> bool:
         if hasattr(record, _HAS_ALERT) and self._repeats_alert(record):
             return False
-        if not hasattr(record, _HAS_SECRETS):
+        if not (record.exc_info and hasattr(record, _TRACEBACK)):
             return True
         # Other handlers share the record, and a filter can return a copy only since Python 3.12.
-        masked, handler = copy.copy(record), copy.copy(self.handler)
-        if (message := vars(masked).pop(_HAS_SECRETS)) is not None:
-            masked.msg, masked.args, masked.exc_info = message, (), None
-            masked.stack_info = record.exc_text or record.stack_info
-        handler.include_html = False
-        handler.handle(masked)
+        masked = copy.copy(record)
+        masked.exc_text = vars(masked).pop(_TRACEBACK)
+        masked.exc_info = (MaskedTraceback, MaskedTraceback(masked.exc_text), None)
+        self.handler.handle(masked)
         return False
 
     def _repeats_alert(self, record: logging.LogRecord) -> bool:

@@ -3,10 +3,13 @@
 import functools
 import logging
 import os
+import queue
 import sys
+from logging.handlers import QueueHandler, QueueListener
 
 import django
 import pytest
+import structlog
 from django.test import TestCase
 from django.utils.log import AdminEmailHandler
 
@@ -104,8 +107,57 @@ def test_html_email_has_no_secret_among_the_local_variables(handle, mailoutbox):
 
     (email,) = mailoutbox
     assert "in pay\n    raise KeyError" in email.body
-    assert SECRET not in email.body
-    assert not email.alternatives
+    assert "raise KeyError" in email.alternatives[0].content
+    assert SECRET not in email.body + email.alternatives[0].content
+
+
+def log_errors(count=1):
+    """Run a job that logs exceptions with its secret argument."""
+
+    @job(name="pay")
+    def pay(password: str):
+        for _ in range(count):
+            try:
+                raise ValueError(password)
+            except ValueError:
+                logging.getLogger("shop").exception({"card": [password], "number": 7})
+
+    make_run(make_schedule(job="pay", arguments={"password": SECRET}), "queued", trigger="manual")
+    run_due()
+
+
+def test_handler_keeps_its_state_and_its_formatter_gets_a_dictionary(handle, mailoutbox):
+    class OnlyOnce(AdminEmailHandler):
+        has_sent = False
+
+        def format(self, record):
+            return f"number {record.msg['number'] + 1}"
+
+        def emit(self, record):
+            if not self.has_sent:
+                self.has_sent = True
+                super().emit(record)
+
+    handle("", OnlyOnce)
+    log_errors(3)
+
+    (email,) = mailoutbox
+    assert email.body.startswith("number 8")
+    assert "ValueError: ••••" in email.body
+    assert SECRET not in email.subject + email.body
+
+
+def test_email_behind_a_queue_has_the_masked_traceback(handle, mailoutbox):
+    records = queue.SimpleQueue()
+    listener, handler = QueueListener(records, AdminEmailHandler()), QueueHandler(records)
+    handler.listener = listener
+    handle("", lambda: handler)
+    log_errors()
+    listener.handle(records.get_nowait())
+
+    (email,) = mailoutbox
+    assert "ValueError: ••••" in email.body
+    assert SECRET not in email.subject + email.body
 
 
 @pytest.mark.parametrize("exc_info", [None, KeyError()])
@@ -137,3 +189,22 @@ def test_error_of_a_receiver_is_emailed_without_the_secret(handle, mailoutbox):
     (email,) = mailoutbox
     assert "KeyError" in email.body
     assert SECRET not in email.body
+
+
+def test_structlog_formats_the_masked_event(handle, mailoutbox):
+    formatter = structlog.stdlib.ProcessorFormatter
+    log = structlog.wrap_logger(logging.getLogger("shop"), [formatter.wrap_for_formatter])
+    handler = AdminEmailHandler()
+    handler.setFormatter(formatter(processor=structlog.processors.JSONRenderer()))
+
+    @job(name="pay")
+    def pay(password: str):
+        log.error("declined", card=password)
+
+    handle("", lambda: handler)
+    make_run(make_schedule(job="pay", arguments={"password": SECRET}), "queued", trigger="manual")
+
+    assert [run.state for run in run_due()] == ["succeeded"]
+    (email,) = mailoutbox
+    assert '"event": "declined"' in email.body
+    assert SECRET not in email.subject + email.body

@@ -1,6 +1,7 @@
 """Mixed faults under load, checked against effects that jobs and tasks write outside the database.
 
 DISTCRON_STORM_FAULTS is the total for both databases; DISTCRON_STORM_SEED changes their order.
+DISTCRON_STORM_INTERVAL is the seconds between a schedule's runs.
 """
 
 import itertools
@@ -21,7 +22,7 @@ from tests.storm.task_checks import count_calls, find_task_violations, finish_ta
 
 FAULTS = int(os.environ.get("DISTCRON_STORM_FAULTS", 500)) // 2
 SECONDS_BETWEEN_FAULTS = 2
-INTERVAL = 2
+INTERVAL = int(os.environ.get("DISTCRON_STORM_INTERVAL", 2))
 # From the commit of a start to the job's first line, on a busy machine.
 START_WINDOW_SECONDS = 1
 WORK = [
@@ -98,7 +99,12 @@ def wait_for_recovery(fleet, keys):
             waiting.discard("hanging")
         return not waiting and all(member.is_ready() for member in fleet.members)
 
-    fleet.wait_for(recovered, waiting)
+    try:
+        fleet.wait_for(recovered, waiting)
+    except AssertionError as error:
+        for key in waiting:
+            error.add_note(fleet.host.manage("schedulerctl", "show", key, check=False).stdout)
+        raise
 
 
 def covered(run):

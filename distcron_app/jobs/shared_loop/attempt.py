@@ -254,7 +254,8 @@ class JobScope:
             result: T = returned.value
             return result
         finally:
-            self._main = None
+            # On Python 3.12, the error's traceback leads back to this frame, and so forms a cycle.
+            self._main = error = None
 
     def _escalate(self, error: BaseException) -> BaseException:
         if self._is_interrupted and isinstance(error, asyncio.CancelledError):

@@ -89,7 +89,7 @@ class Heartbeat:
         self._up_since: float | None = None
         self.has_failed = False
         self._loop_seen_at = self._hang_logged_for = self._answered_at = 0.0
-        self._loop_waited_at = -math.inf
+        self._loop_waited_at = 0.0
         self._database_clock = DatabaseClock(clock)
         self.fenced = False
         self._stats = LoopStats(running=0, tick_lag_ms=0, claimed_last_hour=0, alert="")
@@ -227,7 +227,9 @@ class Heartbeat:
     def _send_heartbeat(self) -> bool:
         sent_at = self._clock.monotonic()
         if sent_at - self._loop_seen_at > self._config.node_lease_seconds:
-            is_hung = sent_at - self._loop_waited_at > self._config.node_lease_seconds
+            # A database that has stopped replying keeps the loop until the response deadline.
+            silent_seconds = sent_at - max(self._loop_seen_at, self._loop_waited_at)
+            is_hung = silent_seconds > max(self._config.node_lease_seconds, RESPONSE_SECONDS + 5)
             if is_hung and self._hang_logged_for != self._loop_seen_at:
                 self._hang_logged_for = self._loop_seen_at
                 logger.error("loop_hangs seconds=%.1f", sent_at - self._loop_seen_at)

@@ -22,12 +22,12 @@ import re
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from typing import Any, TextIO
+from typing import Any, TextIO, cast
 
 from distcron_app.database.exact_json import UNSTORABLE
 from distcron_app.errors import RunStopped
 from distcron_app.jobs.execution import inheritance
-from distcron_app.jobs.output import log_emails
+from distcron_app.jobs.output import log_emails, log_events
 from distcron_app.jobs.output.descriptors import DescriptorCapture, detach_standard_streams
 from distcron_app.runtime.private_apis import MethodPatch, has_private
 
@@ -463,6 +463,9 @@ def _mask_record(buffer: OutputBuffer, record: logging.LogRecord) -> str:
         return ""
     if record.exc_info and buffer.mask is not str:
         log_emails.hide_exception(record, buffer.mask(record.exc_text or ""))
+    # Keep an event a dictionary, because structlog's formatter needs one.
+    if is_event := buffer.mask is not str and log_events.is_event(record):
+        record.msg = log_events.masked_event(cast(dict[Any, Any], record.msg), buffer.mask)
     if buffer.mask(text) == text:
         # Drop the traceback text that was just cached, because the project's formatter may render
         # tracebacks differently.
@@ -470,18 +473,9 @@ def _mask_record(buffer: OutputBuffer, record: logging.LogRecord) -> str:
         return text
     record.exc_text = record.exc_text and buffer.mask(record.exc_text)
     record.message = buffer.mask(record.message)
-    if isinstance(record.msg, dict):
-        # Keep it a dictionary, because structlog's formatter needs one.
-        record.msg = {name: _masked(value, buffer.mask) for name, value in record.msg.items()}
-    else:
+    if not is_event:
         record.msg, record.args = record.message, ()
     return text
-
-
-def _masked(value: object, mask: Callable[[str], str]) -> object:
-    """Return the value's masked text if it shows a secret, and otherwise the value."""
-    text = value if isinstance(value, str) else repr(value)
-    return masked if (masked := mask(text)) != text else value
 
 
 def separate() -> None:

@@ -6,11 +6,13 @@ logging at any time. The filter passes every record that has not been marked her
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import dataclasses
 import logging
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from types import TracebackType
+from typing import TYPE_CHECKING, cast
 
 from distcron_app.runtime.lazy import deferred
 
@@ -19,6 +21,8 @@ if TYPE_CHECKING:
     from django.utils.log import AdminEmailHandler
 else:
     log = deferred("django.utils.log")  # It loads the database layer.
+
+ExcInfo = tuple[type[BaseException], BaseException, TracebackType]
 
 # The marks on a record. Formatters and Sentry leave out attributes with a leading underscore.
 _HAS_ALERT, _TRACEBACK = "_distcron_has_alert", "_distcron_traceback"
@@ -35,7 +39,16 @@ def hide_exception(record: logging.LogRecord, traceback: str) -> None:
 
 
 class MaskedTraceback(Exception):
-    """Stands in for an exception in an email. It has no frames, and the traceback as its text."""
+    """Stands in for a logged exception. It has none of its frames, and its traceback as text."""
+
+
+def _stand_in(text: str) -> ExcInfo:
+    """Return a complete ``exc_info``, because a handler may read its traceback object."""
+    try:
+        raise MaskedTraceback(text)
+    except MaskedTraceback as error:
+        error.__context__ = None
+        return MaskedTraceback, error, cast(TracebackType, error.__traceback__)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -49,10 +62,15 @@ class _Filter:
         if not (record.exc_info and hasattr(record, _TRACEBACK)):
             return True
         # Other handlers share the record, and a filter can return a copy only since Python 3.12.
-        masked = copy.copy(record)
-        masked.exc_text = vars(masked).pop(_TRACEBACK)
-        masked.exc_info = (MaskedTraceback, MaskedTraceback(masked.exc_text), None)
-        self.handler.handle(masked)
+        # The handler's other filters get the real exception, because they may select by its type.
+        masked, others = copy.copy(record), logging.Filterer()
+        others.filters = [each for each in self.handler.filters if each != self]
+        if passed := others.filter(masked):
+            masked = passed if isinstance(passed, logging.LogRecord) else masked
+            masked.exc_text = text = getattr(record, _TRACEBACK)
+            masked.exc_info = _stand_in(text)
+            with self.handler.lock or contextlib.nullcontext():
+                self.handler.emit(masked)
         return False
 
     def _repeats_alert(self, record: logging.LogRecord) -> bool:

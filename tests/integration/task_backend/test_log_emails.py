@@ -114,16 +114,14 @@ def test_html_email_has_no_secret_among_the_local_variables(handle, mailoutbox):
 def log_errors(count=1):
     """Run a job that logs exceptions with its secret argument."""
 
-    @job(name="pay")
-    def pay(password: str):
+    def log(password):
         for _ in range(count):
             try:
                 raise ValueError(password)
             except ValueError:
                 logging.getLogger("shop").exception({"card": [password], "number": 7})
 
-    make_run(make_schedule(job="pay", arguments={"password": SECRET}), "queued", trigger="manual")
-    run_due()
+    run_with_secret(log)
 
 
 def test_handler_keeps_its_state_and_its_formatter_gets_a_dictionary(handle, mailoutbox):
@@ -191,20 +189,75 @@ def test_error_of_a_receiver_is_emailed_without_the_secret(handle, mailoutbox):
     assert SECRET not in email.body
 
 
-def test_structlog_formats_the_masked_event(handle, mailoutbox):
-    formatter = structlog.stdlib.ProcessorFormatter
-    log = structlog.wrap_logger(logging.getLogger("shop"), [formatter.wrap_for_formatter])
-    handler = AdminEmailHandler()
-    handler.setFormatter(formatter(processor=structlog.processors.JSONRenderer()))
+def run_with_secret(log):
+    """Run a job that calls ``log`` with its secret argument, and check that it succeeds."""
 
     @job(name="pay")
     def pay(password: str):
-        log.error("declined", card=password)
+        log(password)
+
+    make_run(make_schedule(job="pay", arguments={"password": SECRET}), "queued", trigger="manual")
+    assert [run.state for run in run_due()] == ["succeeded"]
+
+
+@pytest.mark.parametrize("passed", ["nothing", "True", "the exception", "its tuple"])
+def test_structlog_formats_the_masked_event(handle, mailoutbox, passed):
+    formatter, processors = structlog.stdlib.ProcessorFormatter, structlog.processors
+    logger = structlog.wrap_logger(logging.getLogger("shop"), [formatter.wrap_for_formatter])
+    steps = [formatter.remove_processors_meta, processors.format_exc_info]
+    handler = AdminEmailHandler()
+    handler.setFormatter(formatter(processors=[*steps, processors.JSONRenderer()]))
+
+    def log(password):
+        try:
+            raise ValueError(password)
+        except ValueError as error:
+            exc_info = {"True": True, "the exception": error, "its tuple": sys.exc_info()}
+            logger.error("declined", card=password, exc_info=exc_info.get(passed))
 
     handle("", lambda: handler)
-    make_run(make_schedule(job="pay", arguments={"password": SECRET}), "queued", trigger="manual")
+    run_with_secret(log)
 
-    assert [run.state for run in run_due()] == ["succeeded"]
     (email,) = mailoutbox
     assert '"event": "declined"' in email.body
+    assert ("raise ValueError(password)" in email.body) == (passed != "nothing")
     assert SECRET not in email.subject + email.body
+
+
+class Summary(dict):
+    def __str__(self):
+        return f"card {self['card']}"
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [lambda p: ({p: 1},), lambda p: ({"a": "%s"}, p), lambda p: (Summary(card=p, pin="4711"),)],
+    ids=["key", "arguments", "own text"],
+)
+def test_unusual_dictionary_message_is_masked(handle, mailoutbox, arguments):
+    handle("")
+    run_with_secret(lambda password: logging.getLogger("shop").error(*arguments(password)))
+
+    (email,) = mailoutbox
+    assert "••••" in email.subject
+    assert SECRET not in email.subject + email.body
+    assert "4711" not in email.subject
+
+
+def test_filters_get_the_real_exception_and_the_handler_a_traceback(handle, mailoutbox):
+    class Located(AdminEmailHandler):
+        def emit(self, record):
+            record.lineno = record.exc_info[2].tb_lineno
+            super().emit(record)
+
+    def log(password):
+        for error in (ValueError(password), KeyError(password)):
+            logging.getLogger("shop").error("declined", exc_info=error)
+
+    handler = Located()
+    handler.addFilter(lambda record: record.exc_info[0] is not ValueError)
+    handle("", lambda: handler)
+    run_with_secret(log)
+
+    (email,) = mailoutbox
+    assert "KeyError: '••••'" in email.body

@@ -48,6 +48,8 @@ class RedisTimeouts(Clock):
                     self.expired.append(sock.read_timeout)
                     self.seconds += sock.read_timeout
                 raise TimeoutError
+        if threading.current_thread() is not threading.main_thread():
+            raise TimeoutError  # A probe can outlive its test, and would fail an unrelated one.
         pytest.fail(f"The Redis on port {sock.port} did not respond.")
 
 

@@ -8,7 +8,7 @@ import pytest
 from django.apps import apps
 from django.core import serializers
 from django.core.management import call_command
-from django.db import IntegrityError, models
+from django.db import IntegrityError, connection, models
 from django.db.models.functions import Coalesce, Concat
 from django.forms import model_to_dict
 
@@ -82,6 +82,11 @@ def contents():
         if model in (CalendarEntry, ChainLink):
             names.remove("id")
         rows[model.__name__] = list(model.objects.order_by("pk").values(*names))
+    if connection.vendor == "mysql":
+        # MySQL can change a large float's last digit each time that it parses a displayed result.
+        for run in rows["Run"]:
+            text = json.dumps(run["result"])
+            run["result"] = json.loads(text, parse_float=lambda digits: f"{float(digits):.14g}")
     return rows
 
 

@@ -1,6 +1,9 @@
 """A stall of the database that delays every heartbeat gets no healthy node declared dead."""
 
+from unittest.mock import Mock
+
 import pytest
+from django.db import OperationalError
 
 from distcron_app.models import Node
 from tests.clock import ManualClock
@@ -28,3 +31,25 @@ def test_a_node_allows_others_the_delay_of_its_own_heartbeat(
     loop.scheduler._sweep()
 
     assert Node.objects.get(pk=other.pk).state == state
+
+
+@pytest.mark.django_db(transaction=True)
+def test_a_loop_that_keeps_trying_the_database_is_not_logged_as_hung(monkeypatch, caplog):
+    loop = Loop(1, clock=ManualClock())
+    scheduler = loop.scheduler
+    scheduler._heartbeat.mark_loop_alive()
+
+    def wait_and_beat(timeout):
+        loop.clock.seconds += 10
+        scheduler._heartbeat._send_heartbeat()
+
+    outage = [OperationalError("connection refused")] * 12
+    monkeypatch.setattr(scheduler, "_wait_for_events", wait_and_beat)
+    monkeypatch.setattr(scheduler, "_run_once", Mock(side_effect=[*outage, SystemExit]))
+    with pytest.raises(SystemExit):
+        scheduler._loop(Mock(stop_signals=0))
+    assert "loop_hangs" not in caplog.text
+
+    wait_and_beat(0)
+    wait_and_beat(0)
+    assert "loop_hangs" in caplog.text

@@ -5,6 +5,7 @@ from unittest.mock import Mock
 import pytest
 from django.db import OperationalError
 
+from distcron_app.database.limits import RESPONSE_SECONDS
 from distcron_app.models import Node
 from tests.clock import ManualClock
 from tests.factories import make_node
@@ -53,3 +54,13 @@ def test_a_loop_that_keeps_trying_the_database_is_not_logged_as_hung(monkeypatch
     wait_and_beat(0)
     wait_and_beat(0)
     assert "loop_hangs" in caplog.text
+
+
+def test_a_loop_that_waits_for_one_reply_is_not_logged_as_hung(caplog):
+    loop = Loop(1, clock=ManualClock())
+    heartbeat = loop.scheduler._heartbeat
+    heartbeat.mark_loop_alive()
+
+    loop.clock.seconds += RESPONSE_SECONDS + 2
+    assert not heartbeat._send_heartbeat()
+    assert "loop_hangs" not in caplog.text

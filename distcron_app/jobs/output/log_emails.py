@@ -67,8 +67,9 @@ class _Filter:
         others.filters = [each for each in self.handler.filters if each != self]
         if passed := others.filter(masked):
             masked = passed if isinstance(passed, logging.LogRecord) else masked
-            masked.exc_text = text = getattr(record, _TRACEBACK)
-            masked.exc_info = _stand_in(text)
+            if masked.exc_info:  # A filter may have removed it.
+                masked.exc_text = text = getattr(record, _TRACEBACK)
+                masked.exc_info = _stand_in(text)
             with self.handler.lock or contextlib.nullcontext():
                 self.handler.emit(masked)
         return False

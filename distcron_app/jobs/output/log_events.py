@@ -19,12 +19,13 @@ def is_event(record: logging.LogRecord) -> bool:
 
 def masked_event(event: Mapping[Any, Any], mask: Callable[[str], str]) -> dict[Any, Any]:
     """Return a copy in which each item that shows a secret is replaced with its masked text."""
-    masked = {_masked(name, mask): _masked(value, mask) for name, value in event.items()}
-    # structlog's formatter renders this exception later, so its traceback needs masking too.
+    event = dict(event)  # Another thread may be changing it.
+    # structlog's formatter renders this exception later, perhaps with its local variables.
     if (error := _exception(event.get("exc_info"))) is not None:
-        text = "".join(traceback.format_exception(error))
-        if mask(text) != text or masked["exc_info"] is not event["exc_info"]:
-            masked["exc_info"] = MaskedTraceback(mask(text))
+        del event["exc_info"]
+    masked = {_masked(name, mask): _masked(value, mask) for name, value in event.items()}
+    if error is not None:
+        masked["exc_info"] = MaskedTraceback(mask("".join(traceback.format_exception(error))))
     return masked
 
 

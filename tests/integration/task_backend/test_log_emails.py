@@ -15,6 +15,8 @@ from django.utils.log import AdminEmailHandler
 
 from distcron_app import job, lifecycle
 from distcron_app.jobs.execution import failure_log
+from distcron_app.jobs.output import log_events
+from distcron_app.jobs.secrets.masking import secrets_masker
 from distcron_app.models import Run
 from distcron_app.testing import run_due
 from tests import sample_tasks as tasks
@@ -261,3 +263,55 @@ def test_filters_get_the_real_exception_and_the_handler_a_traceback(handle, mail
 
     (email,) = mailoutbox
     assert "KeyError: '••••'" in email.body
+
+
+def test_dictionary_that_changes_while_it_is_masked_does_not_fail_the_job():
+    totals = {}
+
+    class Growing:
+        def __repr__(self):  # Another thread can add an item at this point.
+            totals[len(totals)] = 1
+            return "growing"
+
+    totals.update(first=Growing(), last=1)
+    run_with_secret(lambda password: logging.getLogger("shop").error(totals))
+
+
+def test_secret_that_is_part_of_the_name_exc_info():
+    masked = log_events.masked_event({"exc_info": KeyError()}, secrets_masker(["info"]))
+    assert list(masked) == ["exc_info"]
+
+
+def test_filter_can_remove_the_traceback(handle, mailoutbox):
+    def strip(record):
+        record.exc_info = record.exc_text = None
+        return True
+
+    handler = AdminEmailHandler()
+    handler.addFilter(strip)
+    handle("", lambda: handler)
+    run_with_secret(lambda _: logging.getLogger("shop").error("no", exc_info=KeyError("4711")))
+
+    (email,) = mailoutbox
+    assert "KeyError" not in email.body
+
+
+def test_structlog_shows_no_secret_among_the_local_variables(handle, mailoutbox):
+    formatter, processors = structlog.stdlib.ProcessorFormatter, structlog.processors
+    logger = structlog.wrap_logger(logging.getLogger("shop"), [formatter.wrap_for_formatter])
+    steps = [formatter.remove_processors_meta, processors.dict_tracebacks]
+    handler = AdminEmailHandler()
+    handler.setFormatter(formatter(processors=[*steps, processors.JSONRenderer()]))
+
+    def log(password):
+        try:
+            raise TimeoutError
+        except TimeoutError:
+            logger.error("declined", exc_info=True)
+
+    handle("", lambda: handler)
+    run_with_secret(log)
+
+    (email,) = mailoutbox
+    assert "TimeoutError" in email.body
+    assert SECRET not in email.body

@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
 
 from distcron_app.jobs.execution.tracebacks import ExceptionInfo
-from distcron_app.jobs.output.log_emails import leave_to_alerts
+from distcron_app.jobs.output.log_handlers import leave_to_alerts
 
 
 class FailureRecord(NamedTuple):

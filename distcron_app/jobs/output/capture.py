@@ -27,7 +27,7 @@ from typing import Any, TextIO, cast
 from distcron_app.database.exact_json import UNSTORABLE
 from distcron_app.errors import RunStopped
 from distcron_app.jobs.execution import inheritance
-from distcron_app.jobs.output import log_emails, log_events
+from distcron_app.jobs.output import log_events, log_handlers
 from distcron_app.jobs.output.descriptors import DescriptorCapture, detach_standard_streams
 from distcron_app.runtime.private_apis import MethodPatch, has_private
 
@@ -461,8 +461,10 @@ def _mask_record(buffer: OutputBuffer, record: logging.LogRecord) -> str:
     exc_text = record.exc_text
     if not (text := format_record(record)):
         return ""
-    if record.exc_info and buffer.mask is not str:
-        log_emails.hide_exception(record, buffer.mask(record.exc_text or ""))
+    if buffer.mask is not str:
+        log_events.mask_extra(record, buffer.mask)
+        if record.exc_info:
+            log_handlers.hide_exception(record, buffer.mask(record.exc_text or ""))
     # Keep an event a dictionary, because structlog's formatter needs one.
     if is_event := buffer.mask is not str and log_events.is_event(record):
         record.msg = log_events.masked_event(cast(dict[Any, Any], record.msg), buffer.mask)

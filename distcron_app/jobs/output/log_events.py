@@ -1,4 +1,4 @@
-"""Mask a run's secrets in a log message that is a dictionary, such as a structlog event."""
+"""Mask a run's secrets in structured logs: ``extra``, and a message that is a dictionary."""
 
 from __future__ import annotations
 
@@ -8,7 +8,19 @@ import traceback
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from distcron_app.jobs.output.log_emails import MaskedTraceback
+from distcron_app.errors import RunStopped
+from distcron_app.jobs.output.log_handlers import MaskedTraceback
+
+_NOT_EXTRA = {*vars(logging.LogRecord("", 0, "", 0, "", (), None)), "message"}
+# Other values in ``extra`` are left alone, because a repr, such as a queryset's, can be slow.
+_DATA = (str, dict, list, tuple, BaseException)
+
+
+def mask_extra(record: logging.LogRecord, mask: Callable[[str], str]) -> None:
+    """Replace each value from ``extra`` that shows a secret with its masked text."""
+    for name in vars(record).keys() - _NOT_EXTRA:
+        if isinstance(value := vars(record)[name], _DATA):
+            vars(record)[name] = _masked(value, mask)
 
 
 def is_event(record: logging.LogRecord) -> bool:
@@ -39,5 +51,14 @@ def _exception(exc_info: object) -> BaseException | None:
 
 
 def _masked(value: object, mask: Callable[[str], str]) -> object:
-    text = value if isinstance(value, str) else repr(value)
-    return masked if (masked := mask(text)) != text else value
+    # A formatter may use either form of an exception, and an OSError's repr has no file name.
+    for show in (str, repr) if isinstance(value, str | BaseException) else (repr,):
+        try:
+            text = show(value)
+        except RunStopped:
+            raise  # a signal handler has just asked the job to stop
+        except Exception:  # noqa: BLE001, S112 - a value that cannot be shown must not fail the job
+            continue
+        if (masked := mask(text)) != text:
+            return masked
+    return value

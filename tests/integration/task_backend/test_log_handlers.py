@@ -1,11 +1,12 @@
-"""Django's log handler emails no failure that an alert reports, and no secret."""
+"""Log handlers email no failure that an alert reports, and show no secret."""
 
 import functools
+import io
 import logging
 import os
 import queue
 import sys
-from logging.handlers import QueueHandler, QueueListener
+from logging.handlers import MemoryHandler, QueueHandler, QueueListener
 
 import django
 import pytest
@@ -48,13 +49,15 @@ def handle(settings, monkeypatch):
     return handle
 
 
-def test_failed_call_is_logged_but_not_emailed(handle, mailoutbox, caplog):
+def test_failed_call_is_logged_but_not_emailed(handle, mailoutbox):
+    tracker = MemoryHandler(10)
     handle("")
+    handle("", lambda: tracker)
     tasks.refuse.enqueue(SECRET)
     run_due()
 
     assert mailoutbox == []
-    errors = {each.name: each.exc_info[0] for each in caplog.records if each.exc_info}
+    errors = {each.name: each.exc_info[0] for each in tracker.buffer}
     assert errors == {FRAMEWORK: tasks.Declined, "distcron.jobs": tasks.Declined}
     tasks.signals.logger.error("A task of another backend has failed.")
     assert mailoutbox
@@ -315,3 +318,83 @@ def test_structlog_shows_no_secret_among_the_local_variables(handle, mailoutbox)
     (email,) = mailoutbox
     assert "TimeoutError" in email.body
     assert SECRET not in email.body
+
+
+@pytest.fixture(params=["text", "frames"])
+def structured_log(request, handle):
+    """Return the stream of a handler that formats the exception and ``extra`` itself."""
+    processors, stdlib = structlog.processors, structlog.stdlib
+    show = {"text": processors.format_exc_info, "frames": processors.dict_tracebacks}
+    steps = [stdlib.ExtraAdder(), stdlib.ProcessorFormatter.remove_processors_meta]
+    steps += [show[request.param], processors.JSONRenderer(ensure_ascii=False)]
+    handler = logging.StreamHandler(io.StringIO())
+    handler.setFormatter(stdlib.ProcessorFormatter(processors=steps))
+    handle("", lambda: handler)
+    return handler.stream
+
+
+@pytest.mark.parametrize("is_in_text", [True, False])
+def test_formatter_that_renders_the_exception_shows_no_secret(structured_log, is_in_text):
+    def log(password):
+        try:
+            raise TimeoutError(password if is_in_text else "")
+        except TimeoutError:
+            logging.getLogger("shop").exception("declined")
+
+    run_with_secret(log)
+
+    assert structured_log.getvalue().count('"event": "declined"') == 1
+    assert "TimeoutError" in structured_log.getvalue()
+    assert SECRET not in structured_log.getvalue()
+
+
+def test_structured_log_has_a_failed_call_without_its_secret(structured_log):
+    tasks.refuse.enqueue(SECRET)
+    run_due()
+
+    assert '"run_id"' in structured_log.getvalue()
+    assert "Declined" in structured_log.getvalue()
+    assert SECRET not in structured_log.getvalue()
+
+
+@pytest.mark.parametrize(
+    "value",
+    [str, lambda p: {"cards": [p]}, lambda p: FileNotFoundError(2, "No such file", p)],
+    ids=["text", "nested", "file name"],
+)
+def test_extra_is_masked(structured_log, value):
+    def log(password):
+        logging.getLogger("shop").error("no", extra={"card": value(password), "ids": [1]})
+
+    run_with_secret(log)
+
+    assert "••••" in structured_log.getvalue()
+    assert '"ids": [1]' in structured_log.getvalue()
+    assert SECRET not in structured_log.getvalue()
+
+
+def test_extra_that_cannot_be_shown_does_not_fail_the_job():
+    class Broken:
+        def __repr__(self):
+            raise AttributeError
+
+    run_with_secret(lambda _: logging.getLogger("shop").error("no", extra={"rows": [Broken()]}))
+
+
+def test_email_behind_a_memory_handler_shows_no_secret(handle, mailoutbox):
+    handle("", lambda: MemoryHandler(1, target=AdminEmailHandler(include_html=True)))
+    run_with_secret(lambda p: logging.getLogger("shop").error("no", exc_info=KeyError(p)))
+
+    (email,) = mailoutbox
+    assert "KeyError: '••••'" in email.body
+    assert SECRET not in email.body + email.alternatives[0].content
+
+
+@pytest.mark.parametrize("formatter", [None, logging.Formatter()], ids=["none", "plain"])
+def test_error_trackers_handler_gets_the_real_exception(handle, formatter):
+    handler, error = MemoryHandler(10), KeyError()
+    handler.setFormatter(formatter)
+    handle("", lambda: handler)
+    run_with_secret(lambda _: logging.getLogger("shop").error("no", exc_info=error))
+
+    assert [record.exc_info[1] for record in handler.buffer] == [error]

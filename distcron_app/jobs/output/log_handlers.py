@@ -1,4 +1,4 @@
-"""Keep Django's ``AdminEmailHandler`` from repeating alerts and from revealing secrets.
+"""Keep log handlers from emailing what an alert reports, and from showing an exception's secrets.
 
 The handlers get a filter when a record is on its way to them, because a project can configure
 logging at any time. The filter passes every record that has not been marked here.
@@ -18,7 +18,6 @@ from distcron_app.runtime.lazy import deferred
 
 if TYPE_CHECKING:
     from django.utils import log
-    from django.utils.log import AdminEmailHandler
 else:
     log = deferred("django.utils.log")  # It loads the database layer.
 
@@ -34,7 +33,7 @@ def leave_to_alerts(record: logging.LogRecord) -> None:
 
 
 def hide_exception(record: logging.LogRecord, traceback: str) -> None:
-    """Make emails show this masked traceback instead of the exception and its local variables."""
+    """Make handlers show this masked traceback, not the exception and its local variables."""
     _mark(record, _TRACEBACK, traceback)
 
 
@@ -53,8 +52,7 @@ def _stand_in(text: str) -> ExcInfo:
 
 @dataclasses.dataclass(frozen=True)
 class _Filter:
-    # Python 3.15 looks up a dotted name here, which would run the deferred import.
-    handler: AdminEmailHandler
+    handler: logging.Handler
 
     def filter(self, record: logging.LogRecord) -> bool:
         if hasattr(record, _HAS_ALERT) and self._repeats_alert(record):
@@ -77,25 +75,35 @@ class _Filter:
     def _repeats_alert(self, record: logging.LogRecord) -> bool:
         kind, base = type(self.handler), log.AdminEmailHandler
         # A subclass may send the record elsewhere, such as to a chat.
-        is_djangos = (kind.emit, kind.send_mail) == (base.emit, base.send_mail)
-        return is_djangos and self.handler not in _email_handlers(logging.getLogger(record.name))
+        is_djangos = (kind.emit, getattr(kind, "send_mail", None)) == (base.emit, base.send_mail)
+        return is_djangos and self.handler not in _handlers(logging.getLogger(record.name))
 
 
 def _mark(record: logging.LogRecord, mark: str, value: object = True) -> None:
     setattr(record, mark, value)
     logger: logging.Logger | None = logging.getLogger(record.name)
     while logger is not None:
-        for handler in _email_handlers(logger):
+        for handler in filter(_renders_exceptions, _handlers(logger)):
             # Go first, or a filter that limits the rate would count a masked record twice.
             if _Filter(handler) not in handler.filters:
                 handler.filters = [_Filter(handler), *handler.filters]
         logger = logger.parent
 
 
-def _email_handlers(logger: logging.Logger) -> Iterator[log.AdminEmailHandler]:
+def _handlers(logger: logging.Logger) -> Iterator[logging.Handler]:
     for handler in logger.handlers:
         # Since Python 3.12, a QueueHandler refers to its listener, which has the actual handlers.
         listened = getattr(getattr(handler, "listener", None), "handlers", ())
-        for each in (handler, *listened):
-            if isinstance(each, log.AdminEmailHandler):
-                yield each
+        yield from (handler, *listened)
+        if isinstance(target := getattr(handler, "target", None), logging.Handler):
+            yield target  # A MemoryHandler passes its records on.
+
+
+def _renders_exceptions(handler: logging.Handler) -> bool:
+    """Return whether the handler may ignore the record's masked text, and format the exception.
+
+    Error trackers need the real exception. They get it, because they need no custom formatter.
+    """
+    formatter = getattr(handler, "formatter", None)
+    is_plain = formatter is None or type(formatter) is logging.Formatter
+    return not is_plain or isinstance(handler, log.AdminEmailHandler)

@@ -463,7 +463,7 @@ def _mask_record(buffer: OutputBuffer, record: logging.LogRecord) -> str:
         return ""
     if buffer.mask is not str:
         log_events.mask_extra(record, buffer.mask)
-        if record.exc_info:
+        if record.exc_info and record.exc_info[0] is not None:
             log_handlers.hide_exception(record, buffer.mask(record.exc_text or ""))
     # Keep an event a dictionary, because structlog's formatter needs one.
     if is_event := buffer.mask is not str and log_events.is_event(record):

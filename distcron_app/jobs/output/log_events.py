@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import logging
 import sys
 import traceback
@@ -13,13 +14,13 @@ from distcron_app.jobs.output.log_handlers import MaskedTraceback
 
 _NOT_EXTRA = {*vars(logging.LogRecord("", 0, "", 0, "", (), None)), "message"}
 # Other values in ``extra`` are left alone, because a repr, such as a queryset's, can be slow.
-_DATA = (str, dict, list, tuple, BaseException)
+_DATA = (str, bytes, dict, list, set, tuple, BaseException)
 
 
 def mask_extra(record: logging.LogRecord, mask: Callable[[str], str]) -> None:
     """Replace each value from ``extra`` that shows a secret with its masked text."""
     for name in vars(record).keys() - _NOT_EXTRA:
-        if isinstance(value := vars(record)[name], _DATA):
+        if isinstance(value := vars(record)[name], _DATA) or dataclasses.is_dataclass(value):
             vars(record)[name] = _masked(value, mask)
 
 

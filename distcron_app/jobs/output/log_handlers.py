@@ -61,13 +61,18 @@ class _Filter:
             return True
         # Other handlers share the record, and a filter can return a copy only since Python 3.12.
         # The handler's other filters get the real exception, because they may select by its type.
-        masked, others = copy.copy(record), logging.Filterer()
+        # They get the shared record, because later handlers may rely on what they add to it.
+        others = logging.Filterer()
         others.filters = [each for each in self.handler.filters if each != self]
-        if passed := others.filter(masked):
-            masked = passed if isinstance(passed, logging.LogRecord) else masked
+        if passed := others.filter(record):
+            masked = copy.copy(passed if isinstance(passed, logging.LogRecord) else record)
             if masked.exc_info:  # A filter may have removed it.
-                masked.exc_text = text = getattr(record, _TRACEBACK)
+                text = getattr(record, _TRACEBACK)
                 masked.exc_info = _stand_in(text)
+                # With a text, a formatter would skip its formatException(), which may redact.
+                method = getattr(type(self.handler.formatter), "formatException", None)
+                is_own = method not in (None, logging.Formatter.formatException)
+                masked.exc_text = None if is_own else text
             with self.handler.lock or contextlib.nullcontext():
                 self.handler.emit(masked)
         return False
@@ -104,6 +109,11 @@ def _renders_exceptions(handler: logging.Handler) -> bool:
 
     Error trackers need the real exception. They get it, because they need no custom formatter.
     """
+    kind = type(handler)
+    if any(each.__module__.startswith("sentry_sdk.") for each in kind.__mro__):
+        return False  # Its events are masked elsewhere, and a stand-in would be a second event.
+    if getattr(kind, "emit", None) is logging.Handler.emit:
+        return False  # It does its work in handle(), so the filter cannot pass it a copy.
     formatter = getattr(handler, "formatter", None)
     is_plain = formatter is None or type(formatter) is logging.Formatter
     return not is_plain or isinstance(handler, log.AdminEmailHandler)

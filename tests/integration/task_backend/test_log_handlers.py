@@ -1,5 +1,6 @@
 """Log handlers email no failure that an alert reports, and show no secret."""
 
+import dataclasses
 import functools
 import io
 import logging
@@ -13,6 +14,7 @@ import pytest
 import structlog
 from django.test import TestCase
 from django.utils.log import AdminEmailHandler
+from sentry_sdk.integrations.logging import EventHandler
 
 from distcron_app import job, lifecycle
 from distcron_app.jobs.execution import failure_log
@@ -359,8 +361,17 @@ def test_structured_log_has_a_failed_call_without_its_secret(structured_log):
 
 @pytest.mark.parametrize(
     "value",
-    [str, lambda p: {"cards": [p]}, lambda p: FileNotFoundError(2, "No such file", p)],
-    ids=["text", "nested", "file name"],
+    [
+        str,
+        str.encode,
+        lambda p: [p],
+        lambda p: (p,),
+        lambda p: {p},
+        dataclasses.make_dataclass("Card", ["number"]),
+        lambda p: {"cards": [p]},
+        lambda p: FileNotFoundError(2, "No such file", p),
+    ],
+    ids=["text", "bytes", "list", "tuple", "set", "dataclass", "nested", "file name"],
 )
 def test_extra_is_masked(structured_log, value):
     def log(password):
@@ -398,3 +409,60 @@ def test_error_trackers_handler_gets_the_real_exception(handle, formatter):
     run_with_secret(lambda _: logging.getLogger("shop").error("no", exc_info=error))
 
     assert [record.exc_info[1] for record in handler.buffer] == [error]
+
+
+class Redacting(logging.Formatter):
+    def formatException(self, exc_info):
+        return super().formatException(exc_info).replace("4711", "[card]")
+
+
+def add_handler(handle, handler, formatter):
+    handler.setFormatter(formatter)
+    handle("shop", lambda: handler)
+    return handler
+
+
+def log_card(password):
+    logging.getLogger("shop").error("no", exc_info=KeyError(4711, password))
+
+
+def test_formatter_still_redacts_the_traceback(handle):
+    handler = add_handler(handle, logging.StreamHandler(io.StringIO()), Redacting())
+    run_with_secret(log_card)
+
+    assert "KeyError: ([card], '••••')" in handler.stream.getvalue()
+
+
+def test_later_handler_gets_what_a_filter_has_added(handle):
+    first = add_handler(handle, logging.StreamHandler(io.StringIO()), Redacting())
+    first.addFilter(lambda record: setattr(record, "tenant", "acme") or True)
+    later = logging.StreamHandler(io.StringIO())
+    add_handler(handle, later, logging.Formatter("%(tenant)s"))
+    run_with_secret(lambda password: [log_card(password), log_card(password)])
+
+    assert later.stream.getvalue().count("acme") == 2
+    assert len(first.filters) == 2
+
+
+def test_handler_without_emit_does_not_fail_the_job(handle):
+    class Direct(logging.Handler):
+        def handle(self, record):
+            return self.filter(record)
+
+    add_handler(handle, Direct(), Redacting())
+    run_with_secret(log_card)
+
+
+def test_sentrys_handler_gets_the_real_exception_despite_a_formatter(handle):
+    handler, kinds = add_handler(handle, EventHandler(), Redacting()), []
+    handler.emit = lambda record: kinds.append(record.exc_info[0])
+    run_with_secret(log_card)
+
+    assert kinds == [KeyError]
+
+
+def test_no_stand_in_without_an_exception(handle):
+    handler = add_handler(handle, logging.StreamHandler(io.StringIO()), Redacting())
+    run_with_secret(lambda _: logging.getLogger("shop").error("no", exc_info=(None, None, None)))
+
+    assert handler.stream.getvalue() == "no\nNoneType: None\n"

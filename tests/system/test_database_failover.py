@@ -164,6 +164,8 @@ def test_a_failover_costs_no_run_and_no_alert(stack, tmp_path, kind, old_primary
     )
     host.wait_for(lambda: len(list(tmp_path.glob("began-*"))) == 2, "the open transactions")
     host.wait_for(lambda: hook.paths, "the first ping")
+    # Each of Celery's two processes registers as a node with its first run.
+    host.wait_for(lambda: len(host.query("SELECT id FROM distcron_node")) == 4, "every node")
     nodes = host.query("SELECT id, state FROM distcron_node ORDER BY id")
 
     if connect_by == "host_list":

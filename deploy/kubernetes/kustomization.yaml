@@ -11,7 +11,7 @@ resources: [migrate.yaml, scheduler.yaml, web.yaml, ingress.yaml, login-limit.ya
 images:
   - name: distcron
     newName: registry.example.org/distcron
-    newTag: 0.10.0
+    newTag: 0.11.0
 # Generated names include a content hash, so a change restarts the pods.
 configMapGenerator:
   - name: distcron

@@ -13,6 +13,7 @@ TASK_POLICIES = {
     "*.flaky": {"max_attempts": 2, "backoff": "fixed", "backoff_delays": "3600"},
     "*.resume": {"delivery": "at_least_once"},
     "*.limited": {"concurrency_key": "customer-{customer}"},
+    "*.unique": {"unique": True, "delivery": "at_least_once"},
 }
 
 # Sent while recording, and again by the tests.

@@ -27,6 +27,7 @@ from distcron_app.lifecycle.task_runs import with_result_id
 from distcron_app.locks.base import new_owner_token
 from distcron_app.models import Run, Schedule
 from distcron_app.operations.tokens import create_token
+from distcron_app.task_backend import enqueue_many
 from tests.compatibility import DOCUMENTED_API, IDEMPOTENT_REQUEST, ROOT, tasks
 from tests.compatibility.api import documented_api
 
@@ -68,6 +69,8 @@ def record():
         bulk["cursor"] = response.json()["cursor"]
     assert response.json()["changed"] == 2
     ctl("maintenance", "on", "--reason", "Upgrade")
+    ctl("maintenance", "on", "--reason", "Backup", "--until", "2090-01-01 00:00")
+    ctl("maintenance", "on", "--reason", "Deploy", "--until", "+1h")
     assert Client().get("/metrics").status_code == 200
 
     write("rows.json", dump_rows())
@@ -95,6 +98,7 @@ def create_schedules():
     models.CalendarEntry.objects.create(
         calendar=holidays, first=date(2025, 3, 31), last=date(2025, 4, 1), summary="Idul Fitri"
     )
+    models.Calendar.objects.create(name="Local holidays", timezone="")
     nightly = create(
         "nightly",
         name='Laporan "harian" 日次 🌙',
@@ -204,17 +208,21 @@ def create_task_calls():
     ctl("cancel", str(run_of(later.enqueue("cancelled")).get().pk), "--reason", "Not needed")
     ctl("pause", tasks.paused.module_path, "--reason", "Vendor outage")
     tasks.paused.enqueue("paused")
+    for state in ("succeeded", "failed", "running"):
+        first, _merged = enqueue_many(tasks.unique, [[f"merged-{state}"]] * 2)
+        wait_for_state(first, state)
     wait_for_state(tasks.interrupted.enqueue("interrupted"), "running")
     wait_for_state(tasks.resume.enqueue("recoverable"), "running")
     wait_until(lambda: not models.Notification.objects.filter(sent_at=None))
 
 
 def claim_task_call(node):
-    """Leave a call that the killed node had claimed, and one that waits."""
+    """Leave a call that the killed node had claimed, and some that wait."""
     run = run_of(tasks.echo.enqueue("claimed")).get()
     claim_queued({run.pk: new_owner_token()}, node.pk)
     assert Run.objects.get(pk=run.pk).state == "claimed"
     tasks.echo.enqueue("queued", 1, two=2)
+    enqueue_many(tasks.unique, [["unmerged"]] * 2)
 
 
 def run_of(result):

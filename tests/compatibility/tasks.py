@@ -50,19 +50,34 @@ def resume(context, case):
     return context.attempt
 
 
+@task(takes_context=True)
+def unique(context, case):
+    if case == "merged-failed":
+        raise ValueError("The index is read-only")
+    if case == "merged-running":
+        wait_for_the_kill()
+    return context.attempt
+
+
 def wait_for_the_kill():
     if "COMPATIBILITY_RECORD" in os.environ:
         threading.Event().wait(600)
 
 
 def read_results():
-    """Return what ``get_result()`` says of each stored call, by the call's first argument."""
+    """Return what ``get_result()`` says of each stored call, by the call's first argument.
+
+    Further calls with that argument have "+" appended, once for each earlier one.
+    """
     results = {}
     for run in Run.objects.filter(trigger="task").order_by("pk"):
         result = framework.default_task_backend.get_result(run.arguments["distcron:call"]["id"])
         task = result.task
         times = (result.enqueued_at, result.started_at, result.finished_at)
-        results[result.args[0]] = {
+        case = result.args[0]
+        while case in results:
+            case += "+"
+        results[case] = {
             "id": result.id,
             "status": str(result.status),
             "task": [task.module_path, task.queue_name, task.priority, str(task.run_after)],

@@ -17,7 +17,7 @@ from django.db import connection, models
 from django.urls import reverse
 
 from distcron_app import lifecycle
-from distcron_app.models import IdempotencyKey, Run, Schedule
+from distcron_app.models import IdempotencyKey, Maintenance, Run, Schedule
 from tests.compatibility import IDEMPOTENT_REQUEST, RELEASES, ROOT, TASK_POLICIES, jobs, tasks  # noqa: F401
 from tests.integration.schemas import insert_released_rows, migrate, rebuild_tables, released_apps
 from tests.services import wait_for
@@ -137,6 +137,11 @@ def test_released_database_migrates_and_a_node_runs_it(release, released_schema,
     succeeded = new_runs.filter(state="succeeded").values_list("schedule__key", flat=True)
     expected = {"nightly", "follower", "interval"}
     ctl("maintenance", "off", "--reason", "Upgrade")
+    if has_merged_calls(release):
+        # Of the two other holds, only "Backup" has not expired.
+        assert Maintenance.objects.on().get().reason == "Backup"
+        ctl("maintenance", "off", "--reason", "Backup")
+        tasks.unique.enqueue("unmerged")
     ctl("run", "failing")
     if "distcron.IsolatedSchedule" in release.labels:
         # This job only succeeds in a separate process.
@@ -171,14 +176,18 @@ def has_task_calls(release):
     return release.path("task-results.json").exists()
 
 
+def has_merged_calls(release):
+    return any(row.get("served_by_id") for _label, row in release.rows)
+
+
 def assert_open_task_calls_have_ended(release):
     recorded = json.loads(release.read("task-results.json"))
     outcomes = {
         case: (result["status"], result["value"])
         for case, result in tasks.read_results().items()
-        if result != recorded[case]
+        if result != recorded.get(case)
     }
-    assert outcomes == {
+    expected = {
         "queued": ("SUCCESSFUL", [[1], {"two": 2}]),
         "claimed": ("SUCCESSFUL", [[], {}]),
         "deferred": ("SUCCESSFUL", [[], recorded["deferred"]["kwargs"]]),
@@ -187,6 +196,12 @@ def assert_open_task_calls_have_ended(release):
         "recoverable": ("SUCCESSFUL", 2),
         "interrupted": ("FAILED", None),
     }
+    if has_merged_calls(release):
+        expected |= dict.fromkeys(["merged-running", "merged-running+"], ("SUCCESSFUL", 2))
+        expected |= dict.fromkeys(["unmerged", "unmerged+", "unmerged++"], ("SUCCESSFUL", 1))
+        # One run served the two stored calls and the new one, so their digests are equal.
+        assert Run.objects.filter(reason="merged").count() == 5
+    assert outcomes == expected
 
 
 @pytest.mark.every_database
@@ -194,7 +209,8 @@ def assert_open_task_calls_have_ended(release):
 def test_released_task_calls_give_the_results_that_they_gave(release):
     insert_released_rows(release)
     states = set(Run.objects.filter(trigger="task").values_list("state", flat=True))
-    assert states == set(Run.State.values) - {"skipped"}  # No task is ever skipped.
+    # Only a merged call is skipped.
+    assert set(Run.State.values) - states == (set() if has_merged_calls(release) else {"skipped"})
     assert tasks.read_results() == json.loads(release.read("task-results.json"))
 
 

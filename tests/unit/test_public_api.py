@@ -13,11 +13,7 @@ from tests.compatibility import DOCUMENTED_API, RELEASES
 from tests.compatibility.api import describe_api
 
 # The lines of the snapshot that the next release withdraws. The changelog names each of them.
-WITHDRAWN = {
-    "check distcron.W004",
-    *("doctor nodes.ignored_pause", "doctor nodes.tasks", "doctor schedules.catching_up"),
-    *("doctor groups.permissions", "doctor groups.readable", "doctor notifications.log_email"),
-}
+WITHDRAWN = set()
 
 
 def test_documented_names_and_signatures_still_exist():
@@ -30,7 +26,7 @@ def test_records_of_the_releases_are_found():
     schemas = {release.commit: release.last_migration[1][:4] for release in RELEASES}
     expected = {"3a15c24": "0010", "569c4cb9": "0018", "90a155f3": "0023", "ff2a4ae1": "0026"}
     expected |= {"6404634a": "0027", "72636c4f": "0027", "a073c855": "0030", "da7d1beb": "0035"}
-    expected |= {"f8fde8d0": "0037", "3ed6a9ef": "0039"}
+    expected |= {"f8fde8d0": "0037", "3ed6a9ef": "0039", "ea5d2976": "0046"}
     assert schemas.items() >= expected.items()
 
 

@@ -7,8 +7,6 @@ to stderr. A full run also updates ``benchmarks/results/``, which ``python -m be
 reads. Exits with status 1 if a benchmark could not finish. A missed target is not an error.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Run nodes against a backlog of due schedules, and check every schedule afterwards."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any

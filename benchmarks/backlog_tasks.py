@@ -1,7 +1,5 @@
 """The tasks of the ``task_backlogs`` benchmark, and its steps that run in a Django subprocess."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from importlib import import_module

@@ -4,8 +4,6 @@ Schedules are numbered from 1. The first ``WARM_UP_RUNS`` are due as soon as the
 so that it has loaded its schedules and opened its connections before the burst.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import math

@@ -7,8 +7,6 @@ address and a secret. Each request for a search follows one for the plain run li
 is the median of their ratios.
 """
 
-from __future__ import annotations
-
 import statistics
 import time
 from datetime import timedelta

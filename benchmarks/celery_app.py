@@ -1,7 +1,5 @@
 """The Celery app of the benchmark project, with a plain task to compare distcron's with."""
 
-from __future__ import annotations
-
 import os
 
 from celery import Celery

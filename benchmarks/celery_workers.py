@@ -8,8 +8,6 @@ persistent connections, and the plain task stores nothing. The rate is taken ove
 queue, and every run is checked once the queue is empty.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

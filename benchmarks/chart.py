@@ -4,8 +4,6 @@ The chart has its own background, so it is readable on light and dark pages. Lab
 their bars, so it fits a phone's screen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from html import escape
 from typing import NamedTuple

@@ -4,8 +4,6 @@ Call through ``Nodes.call``, which sets up Django and PostgreSQL. Each node is a
 registers, sends heartbeats, takes a shard and marks each claimed batch as succeeded.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import multiprocessing
 import os

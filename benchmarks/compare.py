@@ -10,8 +10,6 @@ Exits with status 1 if the working tree is over 10% worse at a job's first figur
 margin. Stores nothing.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import shutil

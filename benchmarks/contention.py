@@ -6,8 +6,6 @@ Prints one JSON line. The schedule is due every second. PostgreSQL's statement l
 the statements sent by nodes that lost the race.
 """
 
-from __future__ import annotations
-
 import collections
 import dataclasses
 import time

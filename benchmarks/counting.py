@@ -1,7 +1,5 @@
 """Cheap execution counters that do not use the database."""
 
-from __future__ import annotations
-
 import functools
 import mmap
 import os

@@ -10,8 +10,6 @@ All four sync every commit to disk. MySQL and MariaDB use PyMySQL. SQLite uses f
 others use Redis.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence

@@ -6,8 +6,6 @@ Prints one JSON line. One node or worker runs a job every two seconds. In each r
 ``--seconds`` begins, and the system is restarted with a new release. The jobs write the times.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import itertools

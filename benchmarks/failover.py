@@ -8,8 +8,6 @@ Prints one JSON line with two measurements:
 - The time from SIGTERM of a busy node until all its runs have finished or been requeued.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -1,7 +1,5 @@
 """Statistics, target evaluation and environment details for the benchmarks."""
 
-from __future__ import annotations
-
 import dataclasses
 import math
 import os

@@ -8,8 +8,6 @@ Meanwhile, ``small_site`` compares them with a fresh node. The last part, ``wait
 them with a sleeping node and APScheduler, and measures the idle CPU time for ``--seconds``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import time
@@ -34,7 +32,7 @@ SYSTEMS = {BASELINE: System(""), **_SCHEDULERS}
 # Whether each project is large, and the most memory of a fresh node, in web processes.
 _PROJECTS = {"Small project": (False, 2.2), "100 MB project that cannot fork": (True, 1.5)}
 
-_Values = dict[str, dict[str, list[float]]]
+type _Values = dict[str, dict[str, list[float]]]
 
 
 class Sites:

@@ -1,7 +1,5 @@
 """The baseline for jobs in a separate process. Runs in a Django subprocess."""
 
-from __future__ import annotations
-
 import os
 import time
 

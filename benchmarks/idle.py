@@ -6,8 +6,6 @@ Prints one JSON line. With 1,000, 10,000 and 100,000 schedules that are due in a
 CPU use of a node and its workers and, in a separate process, the duration of a tick.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
@@ -22,7 +20,7 @@ DUE_IN = timedelta(days=30)
 # Time for the node to notice the new schedules.
 SETTLED_SECONDS = 5.0
 
-Rounds = Mapping[int, Sequence[float]]
+type Rounds = Mapping[int, Sequence[float]]
 
 
 def main() -> None:

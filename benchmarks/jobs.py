@@ -1,7 +1,5 @@
 """Jobs that the benchmarks schedule."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

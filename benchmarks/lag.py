@@ -7,8 +7,6 @@ is due every second. The delay is ``started_at - scheduled_at``. The same runs a
 losses and duplicates.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 

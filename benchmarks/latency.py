@@ -6,8 +6,6 @@ Ten schedules run an empty job, five every 5 s and five every 15 s, through prox
 reply. Prints one JSON line with, for each case, the occurrences that ran and their start delay.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import statistics

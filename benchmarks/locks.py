@@ -16,8 +16,6 @@ both sides. Figures are medians over the rounds; "spread" is their range as a pe
 median. Creating the token and the lock object is part of each measurement.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import dataclasses
@@ -58,9 +56,9 @@ WARM_UP = 2
 # A newly started Redis does not vote until one lock TTL has passed.
 READY_TIMEOUT_SECONDS = 60.0
 
-Rounds = dict[str, list[float]]
+type Rounds = dict[str, list[float]]
 # (environment, results, targets)
-Measured = tuple[Mapping[str, Any], Mapping[str, Any], list[Target]]
+type Measured = tuple[Mapping[str, Any], Mapping[str, Any], list[Target]]
 
 
 @dataclasses.dataclass(frozen=True, slots=True)

@@ -6,8 +6,6 @@ Prints one JSON line. The smaller size is a tenth of the larger, which shows whe
 linear.
 """
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
@@ -22,7 +20,7 @@ _CREATE = "`apply()`, create"
 _BEAT = "django-celery-beat, `save()`"
 
 # The values of each round, by operation and then by the number of schedules.
-Rounds = Mapping[str, Mapping[int, Sequence[float]]]
+type Rounds = Mapping[str, Mapping[int, Sequence[float]]]
 
 
 def main() -> None:

@@ -6,8 +6,6 @@ Prints one JSON line. Compares the node's main process with one that has only ca
 ``django.setup()``. Also measures memory growth over many ticks, after a warm-up.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

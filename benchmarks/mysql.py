@@ -1,7 +1,5 @@
 """A temporary MySQL server for the benchmarks, installed by ``.ci/install-mysql``."""
 
-from __future__ import annotations
-
 import functools
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Run ``manage.py runscheduler`` processes against temporary servers."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

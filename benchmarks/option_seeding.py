@@ -1,7 +1,5 @@
 """Create the chains, manual runs and backfills of ``schedule_options``, in a Django subprocess."""
 
-from __future__ import annotations
-
 import copy
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """The data of the ``pages`` benchmark, on any database. Call through ``Nodes.call``."""
 
-from __future__ import annotations
-
 import copy
 import uuid
 from datetime import timedelta

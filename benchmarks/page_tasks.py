@@ -1,7 +1,5 @@
 """The 30 tasks of the ``pages`` and ``call_search`` benchmarks."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import Any
 

@@ -9,8 +9,6 @@ of everyday tasks are then requested with 2,000 schedules. Finally, the main pag
 and after the backend for Django's tasks gets as many finished runs, and a fifth as many waiting.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The body of the query job, shared by distcron and its peers."""
 
-from __future__ import annotations
-
 import os
 
 from django.contrib.auth import get_user_model

@@ -1,7 +1,5 @@
 """Command-line options, progress messages and JSON output for the benchmarks."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import signal

@@ -1,7 +1,5 @@
 """Fill tables with set-based SQL that works on every database. Django must be set up."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 from uuid import UUID

@@ -1,7 +1,5 @@
 """Queue the manual runs of ``waiting_runs``, in a Django subprocess."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from benchmarks.rows import copy_rows

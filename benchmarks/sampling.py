@@ -1,7 +1,5 @@
 """Measure the rate at which a backlog is worked off, in the same way for every system."""
 
-from __future__ import annotations
-
 import math
 import statistics
 import time

@@ -10,8 +10,6 @@ Nodes and servers share one machine, so the CPU cost per claim predicts a real c
 the claim rate does. The same runs are checked for losses and duplicates.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any

@@ -8,8 +8,6 @@ scheduled time until all runs have succeeded, or for 15 s. Each round runs the p
 the others, and ratios are computed per round. Every schedule is checked for lost and doubled runs.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import time
 from collections.abc import Iterable, Mapping, Sequence
@@ -29,7 +27,7 @@ LEAD = timedelta(seconds=2)
 POLL_SECONDS = 0.1
 ERRORS = ("lost", "doubled")
 
-Figures = dict[str, float]
+type Figures = dict[str, float]
 
 
 @dataclasses.dataclass(frozen=True, slots=True)

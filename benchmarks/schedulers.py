@@ -10,8 +10,6 @@ django-q2 is timed without the wait of up to 30 s for its next check of the sche
 lost and doubled runs are reported. Exits with status 1 if distcron has any, or does not finish.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from benchmarks.bursts import Bursts
@@ -29,7 +27,7 @@ PEERS = {"django-celery-beat": Bursts.celery_beat, "django-q2": Bursts.django_q}
 SYSTEMS = {"distcron": Bursts.distcron, **PEERS}
 
 # Each round's figures, by system.
-Rounds = Mapping[str, Sequence[Figures]]
+type Rounds = Mapping[str, Sequence[Figures]]
 
 
 def main() -> None:

@@ -1,7 +1,5 @@
 """Create the schedule that a backlog is copied from. Runs in a Django subprocess."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any

@@ -6,8 +6,6 @@
 Leaving the ``with`` block stops the server and deletes its directory.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pwd

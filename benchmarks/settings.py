@@ -1,7 +1,5 @@
 """Settings for benchmark nodes: the project's settings plus the benchmark jobs."""
 
-from __future__ import annotations
-
 import json
 import os
 

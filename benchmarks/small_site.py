@@ -3,8 +3,6 @@
 Memory is ``Pss_Anon``, relative to a web process of the same project and scheduler.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import shlex

@@ -13,8 +13,6 @@ The target ``failures`` then runs ``--failures`` jobs that fail, time out or are
 ``soak_failures``.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import statistics
@@ -70,7 +68,7 @@ FROM distcron_schedule LEFT JOIN (
 GROUP BY id
 """
 
-Figures = Mapping[str, float]
+type Figures = Mapping[str, float]
 
 
 def main() -> None:

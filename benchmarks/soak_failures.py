@@ -4,8 +4,6 @@ Each job holds memory, an open file and a database connection when it ends. Two 
 them in threads, in separate processes and on the shared event loop.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import statistics
@@ -45,7 +43,7 @@ SELECT count(*) FILTER (WHERE reason = 'error'), count(*) FILTER (WHERE reason =
 FROM distcron_run
 """
 
-Sample = Mapping[str, float]
+type Sample = Mapping[str, float]
 
 
 def soak(runs: int) -> list[Sample]:

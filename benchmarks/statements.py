@@ -5,8 +5,6 @@ mark, such as the owner token. Idle statements are those that nodes also send wh
 heartbeats, sweeps and polling. Everything else was sent by a node that lost a race.
 """
 
-from __future__ import annotations
-
 import collections
 import csv
 import dataclasses

@@ -6,8 +6,6 @@ Replaces the text between ``<!-- bench:NAME -->`` and ``<!-- /bench -->``. A ben
 needed only if a page has one of its regions.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re
@@ -140,9 +138,9 @@ _SOFTWARE = {
 # From bytes per run to GB per million runs.
 _GB_PER_MILLION = 1e-3
 
-Result = Mapping[str, Any]
+type Result = Mapping[str, Any]
 # Results by the name of their benchmark.
-Results = Mapping[str, Result]
+type Results = Mapping[str, Result]
 
 
 def main() -> None:

@@ -21,8 +21,6 @@ need Python 3.12 and Django 6.0; --peers 0 leaves them out. Exits with status 1 
 or doubles a task.
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import statistics
@@ -67,8 +65,8 @@ SIZES |= {"starts": 15, "seconds": 6}
 QUICK = {"rounds": 2, "calls": 200, "backlog": 2_000, "starts": 3, "seconds": 3}
 
 # Each round's figures, by case.
-Rounds = dict[str, list[Figures]]
-Measured = tuple[Rounds, list[Target]]
+type Rounds = dict[str, list[Figures]]
+type Measured = tuple[Rounds, list[Target]]
 
 
 def main() -> None:

@@ -6,8 +6,6 @@ Prints one JSON line. The task takes one second, and has a concurrency key. ``--
 length of each backlog. Exits with status 1 if a backlog keeps another task from starting.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -10,8 +10,6 @@ PostgreSQL's. The workers are frozen, the cases take turns, and a margin is two 
 django-ox needs Python 3.12 and Django 6.0; --peers 0 leaves it out.
 """
 
-from __future__ import annotations
-
 import contextlib
 import statistics
 from argparse import Namespace

@@ -12,8 +12,6 @@ and a margin is two standard errors. The peers need Python 3.12 and Django 6.0; 
 them out.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os
@@ -42,8 +40,8 @@ SIZES = {"rounds": 10, "peers": 1, "calls": 200, "schedules": 300, "tasks": 200_
 QUICK = {"rounds": 2, "calls": 50, "schedules": 30, "tasks": 2_000}
 
 # Each round's CPU time of one call in microseconds, by case.
-Rounds = dict[str, list[float]]
-Measured = tuple[Rounds, list[Target]]
+type Rounds = dict[str, list[float]]
+type Measured = tuple[Rounds, list[Target]]
 
 
 class Caller:

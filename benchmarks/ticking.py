@@ -3,8 +3,6 @@
 Call through ``Nodes.call``, which sets up Django and a database.
 """
 
-from __future__ import annotations
-
 import gc
 import resource
 import time

@@ -11,8 +11,6 @@ Prints one JSON line. All times are thread CPU time.
   from the same start again (cached).
 """
 
-from __future__ import annotations
-
 import os
 import random
 import time

@@ -1,7 +1,5 @@
 """The workloads that ``compare`` gives to each version in turn, one short burst at a time."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Describe stored targets and figures in words."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

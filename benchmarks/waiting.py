@@ -5,8 +5,6 @@ time, and their schedules then become due one after the other. Memory is ``Pss_A
 includes the processes that have exited, but not the Redis of django-q2 and Celery.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import shutil
@@ -43,7 +41,7 @@ _TURN_SECONDS = 5
 _MAX_COPIES = 3
 
 # The values of each round, by measurement and then by system.
-Rounds = Mapping[str, Mapping[str, Sequence[float]]]
+type Rounds = Mapping[str, Mapping[str, Sequence[float]]]
 
 
 @dataclasses.dataclass(frozen=True, slots=True)

@@ -9,8 +9,6 @@ outcome, or the 300th if the schedule has a limit. The cases with ``-long`` have
 backlog, and measure as many runs. Exits with status 1 if distcron loses or doubles a run.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -76,7 +74,7 @@ PEERS = {
 CASES = (*PEERS, *(f"{policy}{suffix}" for policy in POLICIES for suffix in ("", "-long")))
 
 # Each round's figures, by case.
-Rounds = Mapping[str, Sequence[Figures]]
+type Rounds = Mapping[str, Sequence[Figures]]
 
 
 def main() -> None:
@@ -168,8 +166,8 @@ def compare(rounds: Rounds) -> list[Target]:
 
     targets = []
     if rounds.keys() >= {"allow", *PEERS}:
-        rates = list(map(max, *(column(name, "per_second") for name in PEERS)))
-        calls = list(map(min, *(column(name, "call_ms") for name in PEERS)))
+        rates = list(map(max, *(column(name, "per_second") for name in PEERS), strict=False))
+        calls = list(map(min, *(column(name, "call_ms") for name in PEERS), strict=False))
         peer, ours = "the faster peer", column("allow", "per_second")
         targets += [
             ratio_target(peer, "runs", ours, rates, MIN_RATE_RATIO, unit="/s", at_least=True),

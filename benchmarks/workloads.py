@@ -10,8 +10,6 @@ Also reports the CPU time per run, which is less sensitive to machine load, and 
 for losses and duplicates.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
@@ -92,7 +90,7 @@ FORK_SECONDS = 2
 ERRORS = ("lost", "doubled")
 
 # Each round's figures, by case.
-Rounds = Mapping[str, Sequence[Figures]]
+type Rounds = Mapping[str, Sequence[Figures]]
 
 
 def main() -> None:

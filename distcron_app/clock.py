@@ -4,8 +4,6 @@ Wall time is for display and storage. Waits and local deadlines use the monotoni
 expiry checks use the database clock, in SQL.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from datetime import UTC, datetime

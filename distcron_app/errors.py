@@ -32,8 +32,6 @@ DistcronError
 └── BackfillMovedOn         a backfill changed before an action was applied
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 

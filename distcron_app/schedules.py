@@ -13,15 +13,13 @@ With ``user``, that user's permissions are checked, and a missing one raises Per
 ``actor`` is the name in the audit log: by default the user's, or "application".
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import uuid
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import date, datetime, timedelta, tzinfo
-from typing import TYPE_CHECKING, Any, Literal, TypedDict, Unpack, get_args
+from typing import Any, Literal, TypedDict, Unpack, get_args
 
 from django.apps import apps
 from django.core.exceptions import ValidationError
@@ -29,6 +27,7 @@ from django.db import DatabaseError, OperationalError
 from django.utils import timezone
 from django.utils.functional import Promise
 from django.utils.translation import gettext as _
+lazy from django.contrib.auth.models import AbstractBaseUser
 
 from distcron_app.database.bulk import batches
 from distcron_app.database.connection import atomic, reserve_write
@@ -45,45 +44,20 @@ from distcron_app.models import Run, Schedule
 from distcron_app.models.relations import called_by_project
 from distcron_app.models.schedule_validation import TaskRefused
 from distcron_app.models.zones import zone_or_default
-from distcron_app.runtime.lazy import deferred
 from distcron_app.transfer.applying import Changes, InvalidEntries, apply_entries
 
-if TYPE_CHECKING:
-    from django.contrib.auth.models import AbstractBaseUser
-
-    from distcron_app.models import schedule_batches
-    from distcron_app.operations import actions
-    from distcron_app.operations.actor import Actor
-    from distcron_app.parsing import datetimes, instants
-    from distcron_app.queries.scheduling import cron_preview, related_rows, schedule_lookup
-    from distcron_app.queries.scheduling.cron_preview import Preview, preview
-    from distcron_app.transfer import upserts
-    from distcron_app.transfer.documents import pause_reason
-    from distcron_app.transfer.importer import ImportEntry
-    from distcron_app.transfer.upserts import Mode, SaveResult
-    from distcron_app.transfer.values import as_text
-else:
-    # These are deferred because projects import this module in models.py, and so in every process.
-    schedule_lookup = deferred("distcron_app.queries.scheduling.schedule_lookup")
-    Actor = deferred("distcron_app.operations.actor:Actor")
-    actions = deferred("distcron_app.operations.actions")
-    related_rows = deferred("distcron_app.queries.scheduling.related_rows")
-    as_text = deferred("distcron_app.transfer.values:as_text")
-    datetimes = deferred("distcron_app.parsing.datetimes")
-    instants = deferred("distcron_app.parsing.instants")
-    pause_reason = deferred("distcron_app.transfer.documents:pause_reason")
-    schedule_batches = deferred("distcron_app.models.schedule_batches")
-    upserts = deferred("distcron_app.transfer.upserts")
-    cron_preview = deferred("distcron_app.queries.scheduling.cron_preview")
-
-    def __getattr__(name: str) -> Any:
-        if name in ("Preview", "preview"):
-            return getattr(cron_preview, name)
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-
-    def __dir__() -> list[str]:
-        return sorted({*globals(), *__all__})
-
+# These are lazy because projects import this module in models.py, and so in every process.
+lazy from distcron_app.models import schedule_batches
+lazy from distcron_app.operations import actions
+lazy from distcron_app.operations.actor import Actor
+lazy from distcron_app.parsing import datetimes, instants
+lazy from distcron_app.queries.scheduling import related_rows, schedule_lookup
+lazy from distcron_app.queries.scheduling.cron_preview import Preview, preview
+lazy from distcron_app.transfer import upserts
+lazy from distcron_app.transfer.documents import pause_reason
+lazy from distcron_app.transfer.importer import ImportEntry
+lazy from distcron_app.transfer.upserts import Mode, SaveResult
+lazy from distcron_app.transfer.values import as_text
 
 __all__ = [
     "Changes",
@@ -105,13 +79,16 @@ __all__ = [
 Missed = Literal["from_now", "misfire", "latest", "all"]
 # Caches job names by the id() of a job reference, which may be unhashable. Each entry also holds
 # the reference, so that its id cannot be reused.
-_JobNames = dict[int, tuple[JobReference, str]]
+type _JobNames = dict[int, tuple[JobReference, str]]
+
+# An alias, because the annotation of a field would complete its lazy import.
+type _User = AbstractBaseUser | None
 
 
 class _Author(TypedDict):
     reason: str
     actor: str
-    user: AbstractBaseUser | None
+    user: _User
     via: Literal["code"]
 
 

@@ -12,8 +12,6 @@ schedule_paused      ``schedule_id``, ``reason``, ``until`` (automatic pauses on
 They are sent by the scheduler process, after the database has committed.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 

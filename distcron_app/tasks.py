@@ -4,8 +4,6 @@
 every installed app, so this module must be importable without Celery.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import random

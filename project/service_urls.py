@@ -1,7 +1,5 @@
 """``DATABASE_URL`` and ``REDIS_URL`` turned into Django's settings."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any

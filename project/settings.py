@@ -5,8 +5,6 @@ SQLite and file locks, on one machine. Everything else has a safe default for
 development, and production values come from the environment.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Static file storage with hashed names, so that browsers can cache files indefinitely."""
 
-from __future__ import annotations
-
 from django.contrib.staticfiles.storage import ManifestStaticFilesStorage
 
 __all__ = ["HashedFiles"]

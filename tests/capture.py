@@ -1,7 +1,5 @@
 """Undo ``capture.install()`` after a test. The app keeps it for the life of a process."""
 
-from __future__ import annotations
-
 import sys
 
 from distcron_app.jobs.output import capture

@@ -1,7 +1,5 @@
 """Temporary jobs with schedules defined in code."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

@@ -1,7 +1,5 @@
 """Configuration shared by all tests. pyproject.toml loads further plugins from tests/."""
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

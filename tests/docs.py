@@ -1,7 +1,5 @@
 """Read the documentation's pages and code examples."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import textwrap

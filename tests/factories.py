@@ -1,7 +1,5 @@
 """Model factories with defaults for every field."""
 
-from __future__ import annotations
-
 import itertools
 import uuid
 from datetime import timedelta

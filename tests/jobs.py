@@ -1,7 +1,5 @@
 """Jobs that the tests run."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ctypes

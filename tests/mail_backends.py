@@ -1,7 +1,5 @@
 """Email backends of a project, and the settings that select a backend."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import django

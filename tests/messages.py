@@ -1,7 +1,5 @@
 """Check the values and key terms in a message without depending on its wording."""
 
-from __future__ import annotations
-
 import re
 
 Terms = str | tuple[str, ...]

@@ -4,8 +4,6 @@ It shares no code with the app: it has its own parser, uses zoneinfo, and simula
 minute by minute. Minutes are integers since 1970, in UTC or wall time.
 """
 
-from __future__ import annotations
-
 import calendar
 import random
 from datetime import UTC, date, datetime, timedelta

@@ -1,7 +1,5 @@
 """Checks on operating system processes."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A strict parser for Prometheus' text format, which also runs promtool if it is installed."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

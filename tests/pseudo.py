@@ -4,8 +4,6 @@ Any remaining plain text was never translated, and a layout that fits the longer
 other languages.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

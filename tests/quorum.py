@@ -1,7 +1,5 @@
 """A farm of independent Redis instances for the tests of the quorum, and its fixtures."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from typing import Any

@@ -4,8 +4,6 @@ Each holder records the interval from acquisition to release or lease expiry. Al
 process, so they share a clock.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import random
 import threading

@@ -5,8 +5,6 @@ with mail_server() as server:
     assert server.messages[0]["Subject"] == "..."
 """
 
-from __future__ import annotations
-
 import json
 import socketserver
 import threading

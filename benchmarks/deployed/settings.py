@@ -1,7 +1,5 @@
 """The settings of ``benchmarks.host``, with the frequent job scheduled for each peer."""
 
-from __future__ import annotations
-
 from benchmarks.deployed.work import INTERVAL_SECONDS
 from benchmarks.host.settings import *  # noqa: F403
 from benchmarks.host.settings import INSTALLED_APPS, SCHEDULER_APP

@@ -1,7 +1,5 @@
 """The two jobs. They write their times and their release to a file."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

@@ -3,8 +3,6 @@
 python -m benchmarks.host.bulk COUNT
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import itertools

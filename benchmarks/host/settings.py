@@ -1,7 +1,5 @@
 """Settings of the project. ``DISTCRON_BENCH_APP`` is the scheduler's app, or empty for none."""
 
-from __future__ import annotations
-
 import os
 import threading
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The schedulers that ``footprint`` compares, and the project that installs one of them."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 

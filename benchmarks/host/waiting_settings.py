@@ -1,7 +1,5 @@
 """The project as a site on one host: distcron has no Redis."""
 
-from __future__ import annotations
-
 import os
 
 from benchmarks.host.settings import *  # noqa: F403

@@ -1,7 +1,5 @@
 """The Celery app, with the query job and the schedules for celery beat."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import django

@@ -6,8 +6,6 @@ The first run is due at the Unix time TIMESTAMP. APScheduler keeps its schedule 
 the APP ``apscheduler`` this process is the scheduler.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from datetime import UTC, datetime, timedelta

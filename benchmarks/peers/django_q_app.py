@@ -6,8 +6,6 @@ A cluster calls ``scheduler()`` every 30 s, and no setting shortens that. This p
 the scheduled time instead, which is the best case for django-q2.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 

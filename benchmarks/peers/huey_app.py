@@ -1,7 +1,5 @@
 """A no-op Huey task that stores its results in Redis."""
 
-from __future__ import annotations
-
 import os
 
 from huey import RedisHuey

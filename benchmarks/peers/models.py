@@ -1,7 +1,5 @@
 """Run history for the simple loop in ``tutorial.py``."""
 
-from __future__ import annotations
-
 from django.db import models
 
 

@@ -4,8 +4,6 @@ That is asyncpg, one connection per worker, a pool for producers and its autovac
 tables are durable, which is its default and matches distcron.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

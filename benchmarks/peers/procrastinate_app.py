@@ -1,7 +1,5 @@
 """A no-op Procrastinate task."""
 
-from __future__ import annotations
-
 import os
 
 from procrastinate import App, PsycopgConnector

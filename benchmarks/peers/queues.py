@@ -1,7 +1,5 @@
 """Measure how fast the peers drain a queue that was filled before their workers started."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -23,7 +21,7 @@ _HUEY_OPTIONS = ("--workers", str(WORKERS), "--worker-type", "process", "--quiet
 _FILLED_TABLES = "SELECT relname FROM pg_stat_user_tables WHERE pg_relation_size(relid) > 0"
 _SESSIONS = "SELECT sessions FROM pg_stat_database WHERE datname = current_database()"
 
-Figures = dict[str, float]
+type Figures = dict[str, float]
 
 
 class Queues:

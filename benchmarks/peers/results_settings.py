@@ -1,7 +1,5 @@
 """The nodes' settings, with django-celery-results tuned to store each start and outcome."""
 
-from __future__ import annotations
-
 from benchmarks.settings import *  # noqa: F403
 
 INSTALLED_APPS = [*INSTALLED_APPS, "django_celery_results"]  # noqa: F405

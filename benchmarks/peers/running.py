@@ -1,7 +1,5 @@
 """Run the processes of a peer library."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

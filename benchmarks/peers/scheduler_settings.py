@@ -3,8 +3,6 @@
 Database connections persist, as in ``settings.py``.
 """
 
-from __future__ import annotations
-
 import os
 
 from benchmarks.peers.settings import *  # noqa: F403

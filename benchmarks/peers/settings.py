@@ -1,7 +1,5 @@
 """Django settings for Celery, Huey and the simple loop."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

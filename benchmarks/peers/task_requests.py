@@ -1,7 +1,5 @@
 """The query job as a task of Django 6."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Django settings for a database backend of Django's tasks, with persistent connections."""
 
-from __future__ import annotations
-
 import os
 
 from benchmarks.peers.settings import *  # noqa: F403

@@ -1,7 +1,5 @@
 """The query job as a task of Huey's Django integration, which discovers this module."""
 
-from __future__ import annotations
-
 from huey.contrib.djhuey import db_task
 
 from benchmarks.query import run_counted_query

@@ -1,7 +1,5 @@
 """The simple loop found in tutorials: one django-redis lock and one ORM row per run."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -1,7 +1,5 @@
 """How to start each backend of Django's tasks, and where it stores them."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Mapping
 

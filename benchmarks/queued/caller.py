@@ -4,8 +4,6 @@ It stays up, so that a measurement includes no start-up. Each line of its input 
 and its keyword arguments in JSON, and it answers with a line that has the result.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """The process that makes the calls of ``task_interfaces``. It is driven like ``caller``."""
 
-from __future__ import annotations
-
 import io
 import itertools
 import json

@@ -1,7 +1,5 @@
 """The one-second schedule for distcron, which discovers this module."""
 
-from __future__ import annotations
-
 import time
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Settings for one backend of Django's tasks, with its defaults and persistent connections."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Run one backend's workers and caller, with servers that nothing else uses."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

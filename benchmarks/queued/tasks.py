@@ -1,7 +1,5 @@
 """The tasks. Each one but ``tick`` counts its executions outside the database."""
 
-from __future__ import annotations
-
 import os
 import time
 from importlib import import_module

@@ -1,14 +1,12 @@
 """The measurements of ``task_backends``. Each function gives one site a turn."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 
 from benchmarks.queued.backends import OURS
 from benchmarks.queued.sites import Site
 
-Figures = dict[str, float]
+type Figures = dict[str, float]
 
 # The shares of a backlog between which it is measured, while every worker is busy.
 _FIRST_SHARE, _LAST_SHARE = 0.1, 0.9

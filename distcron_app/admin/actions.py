@@ -4,14 +4,12 @@ It works without JavaScript. Only a POST from this page changes anything; the bu
 and on the change form lead here.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import functools
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 
 from django.contrib import messages
 from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
@@ -46,9 +44,7 @@ from distcron_app.views.actions.results import (
     why_unchanged,
 )
 from distcron_app.views.actions.schedules import selected_batch
-
-if TYPE_CHECKING:
-    from distcron_app.admin.schedule_list import ScheduleListAdmin
+lazy from distcron_app.admin.schedule_list import ScheduleListAdmin
 
 _MAX_LISTED_SCHEDULES = 100
 # Limit the schedules per request, because each is loaded so that the ModelAdmin can check the

@@ -1,9 +1,7 @@
 """The audit log in the admin: its list, and each object's history page."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.contrib import admin
 from django.contrib.admin.utils import unquote
@@ -22,14 +20,8 @@ from distcron_app.admin.permissions import AnyAdmin
 from distcron_app.admin.read_only import CappedPaginator, LargeTableMixin
 from distcron_app.models import AuditEntry
 from distcron_app.models.audit import model_of
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    from distcron_app.lifecycle import audit
-    from distcron_app.queries.scheduling import changes as change_queries
-else:
-    audit = deferred("distcron_app.lifecycle.audit")
-    change_queries = deferred("distcron_app.queries.scheduling.changes")
+lazy from distcron_app.lifecycle import audit
+lazy from distcron_app.queries.scheduling import changes as change_queries
 
 
 class AuditHistoryMixin(AnyAdmin):

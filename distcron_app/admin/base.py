@@ -4,8 +4,6 @@ django-unfold styles only subclasses of its own classes; with Django's, text inp
 Other themes work with Django's classes.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Callable
@@ -27,19 +25,14 @@ from distcron_app.admin.permissions import AnyAdmin
 from distcron_app.admin.tenants import PublicSchemaMixin
 from distcron_app.jobs.task_calls import reader, shown_to
 from distcron_app.models.relations import related_rows
-from distcron_app.runtime.lazy import deferred
 from distcron_app.views.routing import decorated
+lazy from distcron_app.operations.actor import Authorship
+lazy from distcron_app.queries.scheduling import related_rows as descriptions
+lazy from distcron_app.views import database_busy, pending_migration
 
 if TYPE_CHECKING:
-    from distcron_app.operations.actor import Authorship
-    from distcron_app.queries.scheduling import related_rows as descriptions
-    from distcron_app.views import database_busy, pending_migration
-
     _FormSet = forms.BaseInlineFormSet[Any, Any, Any]
 else:
-    descriptions = deferred("distcron_app.queries.scheduling.related_rows")
-    database_busy = deferred("distcron_app.views.database_busy")
-    pending_migration = deferred("distcron_app.views.pending_migration")
     _FormSet = forms.BaseInlineFormSet
 
 

@@ -1,7 +1,5 @@
 """The days of a calendar in the admin: one page at a time, starting with the upcoming ones."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
@@ -9,18 +7,16 @@ from typing import TYPE_CHECKING, Any
 from django.contrib import admin
 from django.db.models import Count, QuerySet
 from django.http import HttpRequest
+from django.utils.functional import classproperty
 
 from distcron_app.admin import base
 from distcron_app.clock import utc_now
 from distcron_app.models import Calendar, CalendarEntry
-from distcron_app.runtime.lazy import deferred
+lazy from distcron_app.forms.calendars import EntryForm
 
 if TYPE_CHECKING:
-    from distcron_app.forms.calendars import EntryForm
-
     _EntryInline = admin.TabularInline[CalendarEntry, Calendar]
 else:
-    EntryForm = deferred("distcron_app.forms.calendars:EntryForm")
     _EntryInline = base.TabularInline
 
 
@@ -37,7 +33,7 @@ class EntryInline(_EntryInline):
     """The excluded days, editable with the permissions of their calendar."""
 
     model = CalendarEntry
-    form = EntryForm
+    form = classproperty(lambda cls: EntryForm)
     formset = base.LabelledFormSet
     extra = 3
     fields = ("first", "last", "summary")

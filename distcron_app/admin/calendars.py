@@ -1,8 +1,6 @@
 """The admin for holiday calendars, including imports."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.contrib import admin
 from django.contrib.admin.options import IS_POPUP_VAR
@@ -10,6 +8,7 @@ from django.db import models
 from django.db.models.functions import Coalesce
 from django.http import HttpRequest, HttpResponse
 from django.template.response import TemplateResponse
+from django.utils.functional import classproperty
 from django.utils.html import format_html
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
@@ -24,18 +23,11 @@ from distcron_app.admin.permissions import visible_rows
 from distcron_app.clock import utc_now
 from distcron_app.database.connection import on_commit
 from distcron_app.models import Calendar, CalendarEntry, Schedule
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    from distcron_app.forms import calendars as calendar_forms
-    from distcron_app.lifecycle import audit
-    from distcron_app.locks import wakeup
-    from distcron_app.timetable.events import Event
-else:
-    calendar_forms = deferred("distcron_app.forms.calendars")
-    audit = deferred("distcron_app.lifecycle.audit")
-    wakeup = deferred("distcron_app.locks.wakeup")
-
+lazy from distcron_app.forms import calendars as calendar_forms
+lazy from distcron_app.forms.calendars import CalendarForm
+lazy from distcron_app.lifecycle import audit
+lazy from distcron_app.locks import wakeup
+lazy from distcron_app.timetable.events import Event
 
 _MAX_AUDITED = 50  # An audit entry lists at most this many removed days, and as many added days.
 _MAX_LISTED = 200
@@ -51,7 +43,7 @@ class CalendarAdmin(
     Each change is audited, and recomputes the next runs of the schedules that use the calendar.
     """
 
-    form = deferred("distcron_app.forms.calendars:CalendarForm")
+    form = classproperty(lambda cls: CalendarForm)
     list_display = (
         "name",
         "timezone",

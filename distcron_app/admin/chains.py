@@ -4,8 +4,6 @@ A schedule's outgoing links (to its followers) are edited in an inline. Its inco
 parents) are edited in the "Runs after" field, whose changes this module checks.
 """
 
-from __future__ import annotations
-
 import copy
 import functools
 from collections.abc import Callable, Iterator, Sequence
@@ -24,20 +22,16 @@ from distcron_app.admin import base, display
 from distcron_app.admin.permissions import permission_test, visible_rows
 from distcron_app.errors import ChainCycle
 from distcron_app.models import ChainGraph, ChainLink, Schedule
-from distcron_app.runtime.lazy import deferred
+lazy from distcron_app.forms import chains as picker
+lazy from distcron_app.operations import link_plans
+lazy from distcron_app.operations.link_plans import Link, LinkRequest
 
 if TYPE_CHECKING:
-    from distcron_app.forms import chains as picker
-    from distcron_app.operations import link_plans
-    from distcron_app.operations.link_plans import Link, LinkRequest
-
     _ScheduleField = forms.ModelChoiceField[Schedule]
     _LinkForm = forms.ModelForm[ChainLink]
     _LinkFormSet = forms.BaseInlineFormSet[ChainLink, Schedule, forms.ModelForm[ChainLink]]
     _Inline = admin.TabularInline[ChainLink, Schedule]
 else:
-    picker = deferred("distcron_app.forms.chains")
-    link_plans = deferred("distcron_app.operations.link_plans")
     _ScheduleField = forms.ModelChoiceField
     _LinkForm = forms.ModelForm
     _LinkFormSet = forms.BaseInlineFormSet

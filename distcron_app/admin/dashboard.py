@@ -1,7 +1,5 @@
 """Mounts the dashboard at ``admin/distcron/dashboard/``, so it needs no URLconf entry."""
 
-from __future__ import annotations
-
 import functools
 from typing import TYPE_CHECKING, Any
 

@@ -1,11 +1,9 @@
 """HTML for times, states, links and JSON in the admin."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime, tzinfo
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.db import models
 from django.utils import timezone
@@ -18,15 +16,9 @@ from distcron_app.clock import utc_now
 from distcron_app.conf import routes
 from distcron_app.models import Schedule
 from distcron_app.models.zones import zone_or_default
-from distcron_app.runtime.lazy import deferred
 from distcron_app.text.formatting import format_relative, state_icon
-
-if TYPE_CHECKING:
-    from distcron_app.queries.run_explanations import output
-    from distcron_app.timetable.text import phrases
-else:
-    phrases = deferred("distcron_app.timetable.text.phrases")
-    output = deferred("distcron_app.queries.run_explanations.output")
+lazy from distcron_app.queries.run_explanations import output
+lazy from distcron_app.timetable.text import phrases
 
 _BAD = frozenset({"invalid", "blocked", "failed", "lost", "suspect", "dead", "dropped"})
 

@@ -3,12 +3,10 @@
 Each page carries the versions of the rows that it shows, and a key that identifies its submission.
 """
 
-from __future__ import annotations
-
 import re
 import uuid
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.contrib import messages
 from django.contrib.admin.helpers import AdminErrorList
@@ -24,16 +22,9 @@ from distcron_app.admin import display
 from distcron_app.admin.permissions import AnyAdmin
 from distcron_app.database.connection import atomic
 from distcron_app.models import AuditEntry
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    from distcron_app.forms import conflicts
-    from distcron_app.lifecycle import audit
-    from distcron_app.operations import actor as actors
-else:
-    conflicts = deferred("distcron_app.forms.conflicts")
-    audit = deferred("distcron_app.lifecycle.audit")
-    actors = deferred("distcron_app.operations.actor")
+lazy from distcron_app.forms import conflicts
+lazy from distcron_app.lifecycle import audit
+lazy from distcron_app.operations import actor as actors
 
 _KEY_INPUT = "idempotency_key"
 _SHOWN_INPUT = "shown"

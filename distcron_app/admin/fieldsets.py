@@ -6,8 +6,6 @@ fields are in collapsed sections, whose headings list the values that differ fro
 ``dependent_fields.js`` hides whole rows, so fields that share a row must apply together.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any, cast
 

@@ -1,11 +1,9 @@
 """Filters for the schedule list."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 
 from django.contrib import admin
 from django.db.models import Count, Q
@@ -16,21 +14,12 @@ from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.models import Node, Schedule, ScheduleQuerySet
 from distcron_app.models.job_targets import job_name
-from distcron_app.runtime.lazy import deferred
 from distcron_app.text.language import gettext_lazy
-
-if TYPE_CHECKING:
-    from distcron_app.queries.cluster import nodes
-    from distcron_app.queries.monitoring import stalls
-    from distcron_app.queries.scheduling import command_search
-    from distcron_app.queries.scheduling import schedules as schedule_queries
-    from distcron_app.templatetags import distcron as distcron_tags
-else:
-    command_search = deferred("distcron_app.queries.scheduling.command_search")
-    nodes = deferred("distcron_app.queries.cluster.nodes")
-    stalls = deferred("distcron_app.queries.monitoring.stalls")
-    schedule_queries = deferred("distcron_app.queries.scheduling.schedules")
-    distcron_tags = deferred("distcron_app.templatetags.distcron")
+lazy from distcron_app.queries.cluster import nodes
+lazy from distcron_app.queries.monitoring import stalls
+lazy from distcron_app.queries.scheduling import command_search
+lazy from distcron_app.queries.scheduling import schedules as schedule_queries
+lazy from distcron_app.templatetags import distcron as distcron_tags
 
 _LONG_PAUSE = timedelta(days=7)
 _MAX_CHOICES = 50

@@ -4,8 +4,6 @@ Django accepts any lookup on a model's own fields, so ``?arguments__password__st
 reveal a masked value one character at a time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from typing import Any, ClassVar
 

@@ -1,7 +1,5 @@
 """Navigation between the admin and the dashboard."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 from urllib.parse import urlencode, urlsplit
 

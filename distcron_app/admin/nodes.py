@@ -1,12 +1,11 @@
 """The admin pages of nodes."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.contrib import admin
 from django.db.models import Case, Exists, OuterRef, When
 from django.http import HttpRequest
+from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 
 from distcron_app.admin import base, display
@@ -14,17 +13,9 @@ from distcron_app.admin.audit_log import AuditHistoryMixin
 from distcron_app.admin.read_only import DetailsMixin, ReadOnlyMixin
 from distcron_app.database.instants import DatabaseNow
 from distcron_app.models import Node
-from distcron_app.runtime.lazy import deferred
 from distcron_app.text.language import gettext_lazy
-
-if TYPE_CHECKING:
-    from django.utils.safestring import SafeString
-
-    from distcron_app.lifecycle import nodes as node_states
-    from distcron_app.queries.cluster import nodes as cluster
-else:
-    cluster = deferred("distcron_app.queries.cluster.nodes")
-    node_states = deferred("distcron_app.lifecycle.nodes")
+lazy from distcron_app.lifecycle import nodes as node_states
+lazy from distcron_app.queries.cluster import nodes as cluster
 
 
 class NodeAdmin(DetailsMixin, ReadOnlyMixin, AuditHistoryMixin, base.ModelAdmin):

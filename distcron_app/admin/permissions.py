@@ -1,16 +1,13 @@
 """Ask an admin class whether a user may see an object, or act on it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from django.contrib.admin import AdminSite, ModelAdmin
+from django.db.models import Model, QuerySet
 from django.http import HttpRequest
 
 if TYPE_CHECKING:
-    from django.contrib.admin import AdminSite, ModelAdmin
-    from django.db.models import Model, QuerySet
-
     # The base of mixins, so that the type checker knows the methods that they extend.
     AnyAdmin = ModelAdmin[Any]
 else:

@@ -4,8 +4,6 @@ It uses the scheduler's own timetable, holiday and jitter code, so it shows the 
 Nothing is saved.
 """
 
-from __future__ import annotations
-
 import copy
 import itertools
 import json
@@ -488,7 +486,7 @@ def _concurrency_key_notes(data: Mapping[str, Any], schedule: Schedule) -> list[
     try:
         arguments = parse_json(data.get("arguments", "") or "{}")
         found = registry.get(job_name(data.get("job", "")) or schedule.job)
-    except (ValueError, RecursionError, UnknownJob):
+    except ValueError, RecursionError, UnknownJob:
         return []
     if not 0 < len(template) <= MAX_KEY_LENGTH or json_problem(arguments):
         return []

@@ -1,7 +1,5 @@
 """Mixins for read-only admin pages that stay fast with millions of rows."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, cast
@@ -16,14 +14,11 @@ from distcron_app.admin.lookups import OfferedChangeList
 from distcron_app.admin.navigation import DashboardLinksMixin
 from distcron_app.admin.permissions import AnyAdmin
 from distcron_app.conf.routes import in_site
-from distcron_app.runtime.lazy import deferred
+lazy from distcron_app.views import admin_details
 
 if TYPE_CHECKING:
-    from distcron_app.views import admin_details
-
     _Paginator = Paginator[Any]
 else:
-    admin_details = deferred("distcron_app.views.admin_details")
     _Paginator = Paginator
 
 # Lists count at most this many rows, because counting a million takes longer than loading the page.

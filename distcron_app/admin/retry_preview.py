@@ -1,7 +1,5 @@
 """The live summary of the retry delays in the schedule form."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -1,35 +1,24 @@
 """The admin pages of runs and their attempts."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 
 from django.contrib import admin, messages
 from django.db import models
 from django.http import HttpRequest
 from django.utils.html import format_html, format_html_join
+from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 
 from distcron_app.admin import base, display
 from distcron_app.admin.audit_log import AuditHistoryMixin
 from distcron_app.admin.read_only import COUNT_LIMIT, DetailsMixin, LargeTableMixin
 from distcron_app.models import Attempt, Run
-from distcron_app.runtime.lazy import deferred
 from distcron_app.text.formatting import format_attempt, format_duration, format_logged_errors
 from distcron_app.text.language import gettext_lazy
-
-if TYPE_CHECKING:
-    from django.utils.safestring import SafeString
-
-    from distcron_app.queries.history import call_search, run_search
-    from distcron_app.queries.run_explanations import states
-    from distcron_app.timetable.text import phrases
-else:
-    phrases = deferred("distcron_app.timetable.text.phrases")
-    states = deferred("distcron_app.queries.run_explanations.states")
-    call_search = deferred("distcron_app.queries.history.call_search")
-    run_search = deferred("distcron_app.queries.history.run_search")
+lazy from distcron_app.queries.history import call_search, run_search
+lazy from distcron_app.queries.run_explanations import states
+lazy from distcron_app.timetable.text import phrases
 
 _TEXTS = ("output", "traceback", "first_logged_error")
 

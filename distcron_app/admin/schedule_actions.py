@@ -1,10 +1,8 @@
 """The schedule actions of the admin, with their icons, previews and results."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.contrib import messages
 from django.core.exceptions import PermissionDenied
@@ -51,9 +49,7 @@ from distcron_app.views.actions.results import (
     run_schedules,
     summarize,
 )
-
-if TYPE_CHECKING:
-    from distcron_app.admin.schedule_list import ScheduleListAdmin
+lazy from distcron_app.admin.schedule_list import ScheduleListAdmin
 
 # The actions that have a button on the change form.
 _OBJECT_TOOLS = ("run", "pause", "resume", "backfill", "duplicate")

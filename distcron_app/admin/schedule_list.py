@@ -3,12 +3,10 @@
 A page takes a constant number of queries, and none of them scans all runs.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.contrib import admin
 from django.contrib.admin.views.main import ORDER_VAR, SEARCH_VAR, ChangeList
@@ -33,48 +31,38 @@ from distcron_app.clock import utc_now
 from distcron_app.models import Maintenance, Run, Schedule
 from distcron_app.models.schedule_fields import SEARCHED_FIELDS
 from distcron_app.queries.scheduling.reasons import translate_reason
-from distcron_app.runtime.lazy import deferred
 from distcron_app.text.formatting import format_duration, format_logged_errors, zone_to_name
 from distcron_app.text.language import gettext_lazy
-
-if TYPE_CHECKING:
-    from distcron_app.admin import schedule_actions
-    from distcron_app.admin.actions import AdminAction
-    from distcron_app.operations import permissions
-    from distcron_app.queries.chains import lost_parents
-    from distcron_app.queries.history import statistics
-    from distcron_app.queries.scheduling import command_search, schedule_search
-    from distcron_app.queries.scheduling import schedules as schedule_queries
-    from distcron_app.transfer import documents
-    from distcron_app.views import schedule_rows
-    from distcron_app.views.schedule_rows import ScheduleRow
-else:
-    schedule_actions = deferred("distcron_app.admin.schedule_actions")
-    command_search = deferred("distcron_app.queries.scheduling.command_search")
-    permissions = deferred("distcron_app.operations.permissions")
-    lost_parents = deferred("distcron_app.queries.chains.lost_parents")
-    schedule_queries = deferred("distcron_app.queries.scheduling.schedules")
-    schedule_search = deferred("distcron_app.queries.scheduling.schedule_search")
-    statistics = deferred("distcron_app.queries.history.statistics")
-    documents = deferred("distcron_app.transfer.documents")
-    schedule_rows = deferred("distcron_app.views.schedule_rows")
-
+lazy from distcron_app.admin import schedule_actions
+lazy from distcron_app.admin.actions import AdminAction
+lazy from distcron_app.operations import permissions
+lazy from distcron_app.queries.chains import lost_parents
+lazy from distcron_app.queries.history import statistics
+lazy from distcron_app.queries.scheduling import command_search, schedule_search
+lazy from distcron_app.queries.scheduling import schedules as schedule_queries
+lazy from distcron_app.transfer import documents
+lazy from distcron_app.views import schedule_rows
+lazy from distcron_app.views.schedule_rows import ScheduleRow
 
 # The buttons that every row shows. The other actions are in a menu.
 _PRIMARY_ACTIONS = ("run", "pause", "resume")
 _ICON = '<svg viewBox="0 0 16 16" aria-hidden="true"><path d="{}"/></svg>'
+
+# Aliases, because the annotation of a field would complete its lazy import.
+type _History = ScheduleRow
+type _Actions = Sequence[type[AdminAction]]
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class _ScheduleListRow:
     """The run history and actions that the list shows for one schedule."""
 
-    history: ScheduleRow
+    history: _History
     failures: int
     is_failing: bool
     has_lost_parent: bool
     maintenance: Maintenance | None
-    actions: Sequence[type[AdminAction]]
+    actions: _Actions
     may_view_runs: bool
     dashboard_url: str
 

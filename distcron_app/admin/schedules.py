@@ -1,11 +1,9 @@
 """The admin pages for adding and changing a schedule."""
 
-from __future__ import annotations
-
 import functools
 import re
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from django.contrib import admin, messages
 from django.contrib.admin.utils import flatten_fieldsets
@@ -14,10 +12,13 @@ from django.db import models
 from django.http import HttpRequest, HttpResponse
 from django.http.response import HttpResponseBase, HttpResponseRedirect
 from django.urls import URLPattern, path
+from django.utils.functional import classproperty
 from django.utils.html import format_html, format_html_join
 from django.utils.http import urlencode
+from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_GET, require_POST
+lazy from django.contrib.auth.models import AbstractUser
 
 from distcron_app.admin import base, display
 from distcron_app.admin.chains import (
@@ -39,62 +40,26 @@ from distcron_app.jobs.commands.command_names import shown_name
 from distcron_app.jobs.workloads import SCHEDULES, TASKS
 from distcron_app.models import DEFINED_FIELDS, AuditEntry, Run, Schedule
 from distcron_app.queries.scheduling.reasons import translate_reason
-from distcron_app.runtime.lazy import deferred
 from distcron_app.text.language import gettext_lazy
-
-if TYPE_CHECKING:
-    from django.contrib.auth.models import AbstractUser
-    from django.utils.safestring import SafeString
-
-    from distcron_app.admin import fieldsets, preview, retry_preview, schedule_actions
-    from distcron_app.forms import base as row_forms
-    from distcron_app.forms import chains as picker
-    from distcron_app.forms import overrides, timing, values
-    from distcron_app.forms import schedule as schedule_forms
-    from distcron_app.forms.repeat import layout as layouts
-    from distcron_app.forms.schedule import ScheduleForm
-    from distcron_app.lifecycle import audit
-    from distcron_app.operations import actor as actors
-    from distcron_app.operations import batches, edits, links, permissions, saving
-    from distcron_app.queries.chains import lost_parents, parents
-    from distcron_app.queries.history import runs as run_queries
-    from distcron_app.queries.run_explanations import upcoming
-    from distcron_app.queries.scheduling import duplicates
-    from distcron_app.queries.scheduling import schedules as schedule_queries
-    from distcron_app.timetable.text import warnings as timetable_warnings
-    from distcron_app.transfer.from_code import deploy_problems
-    from distcron_app.views.actions import results
-    from distcron_app.views.actions import schedules as selection
-else:
-    timetable_warnings = deferred("distcron_app.timetable.text.warnings")
-    schedule_actions = deferred("distcron_app.admin.schedule_actions")
-    batches = deferred("distcron_app.operations.batches")
-    fieldsets = deferred("distcron_app.admin.fieldsets")
-    preview = deferred("distcron_app.admin.preview")
-    retry_preview = deferred("distcron_app.admin.retry_preview")
-    row_forms = deferred("distcron_app.forms.base")
-    overrides = deferred("distcron_app.forms.overrides")
-    schedule_forms = deferred("distcron_app.forms.schedule")
-    timing = deferred("distcron_app.forms.timing")
-    values = deferred("distcron_app.forms.values")
-    layouts = deferred("distcron_app.forms.repeat.layout")
-    audit = deferred("distcron_app.lifecycle.audit")
-    edits = deferred("distcron_app.operations.edits")
-    actors = deferred("distcron_app.operations.actor")
-    links = deferred("distcron_app.operations.links")
-    permissions = deferred("distcron_app.operations.permissions")
-    saving = deferred("distcron_app.operations.saving")
-    parents = deferred("distcron_app.queries.chains.parents")
-    upcoming = deferred("distcron_app.queries.run_explanations.upcoming")
-    run_queries = deferred("distcron_app.queries.history.runs")
-    schedule_queries = deferred("distcron_app.queries.scheduling.schedules")
-    duplicates = deferred("distcron_app.queries.scheduling.duplicates")
-    picker = deferred("distcron_app.forms.chains")
-    lost_parents = deferred("distcron_app.queries.chains.lost_parents")
-    deploy_problems = deferred("distcron_app.transfer.from_code.deploy_problems")
-    results = deferred("distcron_app.views.actions.results")
-    selection = deferred("distcron_app.views.actions.schedules")
-
+lazy from distcron_app.admin import fieldsets, preview, retry_preview, schedule_actions
+lazy from distcron_app.forms import base as row_forms
+lazy from distcron_app.forms import chains as picker
+lazy from distcron_app.forms import overrides, timing, values
+lazy from distcron_app.forms import schedule as schedule_forms
+lazy from distcron_app.forms.repeat import layout as layouts
+lazy from distcron_app.forms.schedule import ScheduleForm
+lazy from distcron_app.lifecycle import audit
+lazy from distcron_app.operations import actor as actors
+lazy from distcron_app.operations import batches, edits, links, permissions, saving
+lazy from distcron_app.queries.chains import lost_parents, parents
+lazy from distcron_app.queries.history import runs as run_queries
+lazy from distcron_app.queries.run_explanations import upcoming
+lazy from distcron_app.queries.scheduling import duplicates
+lazy from distcron_app.queries.scheduling import schedules as schedule_queries
+lazy from distcron_app.timetable.text import warnings as timetable_warnings
+lazy from distcron_app.transfer.from_code import deploy_problems
+lazy from distcron_app.views.actions import results
+lazy from distcron_app.views.actions import schedules as selection
 
 _PREVIEW_COUNT = 3
 
@@ -110,7 +75,7 @@ class ScheduleAdmin(EditingMixin, ScheduleListAdmin):
     For a schedule defined in code, only the arguments and notes are editable.
     """
 
-    form = deferred("distcron_app.forms.schedule:ScheduleForm")
+    form = classproperty(lambda cls: ScheduleForm)
     save_on_top = False
     prepopulated_fields = {"key": ("name",)}
     inlines = (LinkInline,)

@@ -1,7 +1,5 @@
 """Hide the shared scheduler from the admin of a django-tenants tenant."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from typing import Any

@@ -1,17 +1,18 @@
 """The admin for creating and revoking API tokens. A token is displayed only once."""
 
-from __future__ import annotations
-
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.contrib import admin, messages
 from django.contrib.auth import get_user_model
 from django.db import router
+from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponse
 from django.template.response import TemplateResponse
 from django.urls import NoReverseMatch
+from django.utils.functional import classproperty
 from django.utils.html import format_html
+from django.utils.safestring import SafeString
 from django.utils.text import smart_split
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, pgettext
@@ -24,15 +25,8 @@ from distcron_app.clock import utc_now
 from distcron_app.conf.routes import page_url
 from distcron_app.models import ApiToken, AuditEntry
 from distcron_app.models.users import other_user_alias, with_users
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    from django.db.models import QuerySet
-    from django.utils.safestring import SafeString
-
-    from distcron_app.operations import tokens as token_operations
-else:
-    token_operations = deferred("distcron_app.operations.tokens")
+lazy from distcron_app.forms.tokens import TokenForm
+lazy from distcron_app.operations import tokens as token_operations
 
 
 class TokenAdmin(EditingMixin, ProtectionMixin, AuditHistoryMixin, base.ModelAdmin):
@@ -41,7 +35,7 @@ class TokenAdmin(EditingMixin, ProtectionMixin, AuditHistoryMixin, base.ModelAdm
     Without that restriction, the permission to add tokens would allow privilege escalation.
     """
 
-    form = deferred("distcron_app.forms.tokens:TokenForm")
+    form = classproperty(lambda cls: TokenForm)
     list_display = ("name", "user", "hint_shown", "created_shown", "used_shown", "expires_shown")
     search_fields = ("name",)
     when_empty = gettext_lazy("No API tokens yet. Add one to use the HTTP API.")

@@ -3,10 +3,8 @@
 They read ``CACHES`` and build the connection pool, but never open a connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import urlsplit
 
 from django.conf import settings
@@ -14,6 +12,8 @@ from django.core.cache import DEFAULT_CACHE_ALIAS
 from django.core.checks import CheckMessage, Error, Warning
 from django.utils.module_loading import import_string
 from django.utils.translation import gettext as _
+lazy from django_redis import client as django_redis_client
+lazy from redis import connection as redis_connection
 
 from distcron_app.conf import Config
 from distcron_app.database.connection import db_alias
@@ -26,17 +26,7 @@ from distcron_app.locks.redis_clients import (
     is_url,
     setting_name,
 )
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    from django_redis import client as django_redis_client
-    from redis import connection as redis_connection
-
-    from distcron_app.locks import cluster
-else:
-    cluster = deferred("distcron_app.locks.cluster")
-    django_redis_client = deferred("django_redis.client")
-    redis_connection = deferred("redis.connection")
+lazy from distcron_app.locks import cluster
 
 # These ids are retired and must not be reused: E012, E014, W011, W012 and W014.
 

@@ -5,11 +5,9 @@ schedules defined in code (in ``transfer.from_code``), E040 transactional delive
 across databases, W050, E051 and I052 task queues, E060 and W060 job middleware, E07x environments.
 """
 
-from __future__ import annotations
-
 import importlib.util
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import django
 from django.apps import AppConfig, apps
@@ -32,15 +30,8 @@ from distcron_app.jobs.middleware import SENTRY, import_factory
 from distcron_app.jobs.sending.celery_app import selected_app
 from distcron_app.jobs.sending.sent_tasks import is_allowed
 from distcron_app.models import Schedule
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    from distcron_app.checks import locks
-    from distcron_app.timetable import zones
-else:
-    locks = deferred("distcron_app.checks.locks")
-    zones = deferred("distcron_app.timetable.zones")
-
+lazy from distcron_app.checks import locks
+lazy from distcron_app.timetable import zones
 
 _EXTRAS = {"sentry_sdk": "sentry", "opentelemetry": "opentelemetry"}
 
@@ -92,7 +83,7 @@ def check_user_model() -> Iterator[CheckMessage]:
     """Report a missing user model, to which tokens and audit entries have foreign keys."""
     try:
         apps.get_model(settings.AUTH_USER_MODEL)
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         yield Error(
             _("distcron needs a user model, but %s is not installed.") % settings.AUTH_USER_MODEL,
             hint=_(

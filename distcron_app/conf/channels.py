@@ -1,7 +1,5 @@
 """Validation of notification channels (``NOTIFY_CHANNELS``) and events (``NOTIFY_ON``)."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Access to the current settings. They are read lazily, so that ``override_settings`` works."""
 
-from __future__ import annotations
-
 import functools
 import sys
 from collections.abc import Mapping

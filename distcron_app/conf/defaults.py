@@ -1,7 +1,5 @@
 """The ``Config`` dataclass: every ``DISTCRON`` setting with its default, and the fixed limits."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import socket

@@ -1,7 +1,5 @@
 """Digests of the settings that decide how a node locks and whom it alerts."""
 
-from __future__ import annotations
-
 import zlib
 
 from django.conf import settings

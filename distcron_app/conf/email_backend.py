@@ -1,7 +1,5 @@
 """Find the email backend that alerts use, and whether it delivers anything."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any

@@ -3,8 +3,6 @@
 ``models.environments`` expresses the same rule in SQL.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import NamedTuple

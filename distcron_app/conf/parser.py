@@ -1,7 +1,5 @@
 """Validate the ``DISTCRON`` dict and convert it to a ``Config``."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Iterator, Mapping
 from email.utils import getaddresses

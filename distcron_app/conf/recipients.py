@@ -1,7 +1,5 @@
 """Parse and validate a schedule's notification recipients and events."""
 
-from __future__ import annotations
-
 import difflib
 
 from django.utils.translation import gettext as _

@@ -4,8 +4,6 @@ A project may include ``distcron_app.urls`` anywhere. If it does not, the dashbo
 the admin sites on which it is registered.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Iterator
 from contextvars import ContextVar

@@ -5,8 +5,6 @@ LOCK_LEVELS), and a wrong suggestion would then be accepted silently. So there i
 a hint needs a known synonym, a missing or different unit, or a single typo.
 """
 
-from __future__ import annotations
-
 import difflib
 import operator
 import re
@@ -92,4 +90,4 @@ def _has_close_letters(text: str, name: str) -> bool:
     """Rule out one omitted and another added letter, which difflib rates like a replaced one."""
     if len(text) != len(name):
         return abs(len(text) - len(name)) == 1
-    return sorted(text) == sorted(name) or sum(map(operator.ne, text, name)) == 1
+    return sorted(text) == sorted(name) or sum(map(operator.ne, text, name, strict=False)) == 1

@@ -3,25 +3,18 @@
 Each returns the value to store in ``Config``, or raises ConfigurationError for ``key``.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import urlsplit
 
 from django.core.validators import slug_re
 from django.utils.translation import gettext as _
+lazy from redis import connection as redis_connection
 
 from distcron_app.conf.environments import environment_name, environments_problem
 from distcron_app.errors import ConfigurationError
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    from redis import connection as redis_connection
-else:
-    redis_connection = deferred("redis.connection")
 
 # A lock level that includes one of these backends is strict: none of its runs may start while the
 # backend is unavailable.

@@ -1,9 +1,7 @@
 """Job middleware that records an OpenTelemetry span for each attempt."""
 
-from __future__ import annotations
-
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from opentelemetry import trace
 from opentelemetry.context import Context
@@ -13,10 +11,8 @@ from distcron_app import __version__
 from distcron_app.jobs.middleware import AttemptResult, GetResult, JobAttempt, awaits_task
 from distcron_app.jobs.output.notes import write_trace_id
 from distcron_app.jobs.sending.sent_tasks import SentTask, current_traceparent
-
-if TYPE_CHECKING:
-    from distcron_app.lifecycle import Finished
-    from distcron_app.models import Run
+lazy from distcron_app.lifecycle import Finished
+lazy from distcron_app.models import Run
 
 __all__ = ["OpenTelemetryMiddleware"]
 

@@ -4,8 +4,6 @@ The middleware captures no exceptions. The runner logs a failure inside the scop
 ``failure_log`` turns that record into one event.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import logging

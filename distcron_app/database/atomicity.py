@@ -1,7 +1,5 @@
 """Check that distcron's writes, and a job's writes with its outcome, can commit atomically."""
 
-from __future__ import annotations
-
 from django.apps import apps
 from django.db import connections, router
 from django.utils.translation import gettext as _

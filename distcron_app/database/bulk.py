@@ -5,13 +5,11 @@ database needs to store it. These functions must be called in a transaction, bec
 large batch into several statements.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from django.db import connections
 from django.db.models import JSONField, Model
@@ -20,7 +18,6 @@ from django.db.models.expressions import RawSQL
 from distcron_app.database.connection import connection, db_alias
 from distcron_app.database.instants import InstantField
 
-T = TypeVar("T")
 Row = Sequence[Any]
 
 # The maximum number of rows in a statement. MariaDB turns an IN list of 1,000 or more values into a
@@ -34,7 +31,7 @@ MAX_CHARACTERS = 1_000_000
 _INSTANT = InstantField()
 
 
-def batches(items: Iterable[T], size: Callable[[T], int] = lambda item: 0) -> Iterator[list[T]]:
+def batches[T](items: Iterable[T], size: Callable[[T], int] = lambda item: 0) -> Iterator[list[T]]:
     """Split items into lists that fit in a statement. ``size`` counts an item's characters."""
     batch: list[T] = []
     total = 0
@@ -143,7 +140,7 @@ def update_rows(model: type[Model], names: Sequence[str], rows: Mapping[int, Row
     with connection.cursor() as cursor:
         if connection.vendor == "postgresql":
             values, source, parameters = _unnested(model, names, rows.values(), rows)
-            assignments = ", ".join(map("{} = {}".format, columns, values))
+            assignments = ", ".join(map("{} = {}".format, columns, values, strict=False))
             update = f"UPDATE {table} SET {assignments} FROM {source}"  # noqa: S608
             cursor.execute(f"{update} WHERE {table}.id = given.id", parameters)
             return
@@ -185,7 +182,7 @@ def _columns(model: type[Model], names: Iterable[str]) -> list[str]:
 
 def _prepare(model: type[Model], names: Sequence[str], rows: Iterable[Row]) -> Iterator[list[Any]]:
     """Yield each column's database values."""
-    return map(_prepare_column, _fields(model, names), zip(*rows, strict=True))
+    return map(_prepare_column, _fields(model, names), zip(*rows, strict=True), strict=False)
 
 
 def _prepare_column(field: Any, values: Sequence[Any]) -> list[Any]:

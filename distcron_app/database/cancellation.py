@@ -5,8 +5,6 @@ would keep its locks and its connection, and each later run would queue up behin
 do not pass a cancellation on, so it counts only once the statement has stopped.
 """
 
-from __future__ import annotations
-
 import contextlib
 import selectors
 import sys
@@ -53,7 +51,7 @@ _Selector = getattr(selectors, "PollSelector", selectors.SelectSelector)
 # After "cancelling", "cancelled" says that no earlier statement is still running, and "unsupported"
 # that one can be running only on an unsupported database. Neither follows if the cancellation has
 # failed. "began" and "ended" are about a later statement.
-StatementEvent = Literal["cancelling", "cancelled", "unsupported", "began", "ended"]
+type StatementEvent = Literal["cancelling", "cancelled", "unsupported", "began", "ended"]
 
 _clock = Clock()
 # This process's cancellations that are under way or have failed. Each is set once it has ended.

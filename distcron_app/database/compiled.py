@@ -4,14 +4,12 @@ Building and compiling a queryset takes milliseconds, far longer than running a 
 nothing. Use ordinary querysets outside the polling loop.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from datetime import datetime
-from typing import Any, Generic, ParamSpec, TypeVar, cast
+from typing import Any, cast
 
 from django.core.exceptions import EmptyResultSet
 from django.db import connections
@@ -25,10 +23,8 @@ from distcron_app.database.rowlocks import skip_locked_sql
 # The number of argument combinations that are cached for each decorated function.
 _CACHE_SIZE = 256
 
-P = ParamSpec("P")
-Q = TypeVar("Q", bound=QuerySet[Any, Any])
 # The SQL and parameters of one selected expression.
-_Column = tuple[str, tuple[Any, ...]]
+type _Column = tuple[str, tuple[Any, ...]]
 
 
 class Placeholder(Expression):
@@ -42,7 +38,7 @@ class Placeholder(Expression):
         return "%s", (self,)
 
 
-class Compiled(Generic[Q]):
+class Compiled[Q: QuerySet[Any, Any]]:
     """A queryset that is compiled on first use and shared between threads.
 
     Its parameters are frozen. A changing value must be a ``Placeholder`` or be computed by the
@@ -227,7 +223,7 @@ def _select(columns: list[_Column]) -> tuple[Any, ...]:
         return tuple(cursor.fetchone())
 
 
-def compiled(factory: Callable[P, Q]) -> Callable[P, Compiled[Q]]:
+def compiled[**P, Q: QuerySet[Any, Any]](factory: Callable[P, Q]) -> Callable[P, Compiled[Q]]:
     """Decorate a queryset factory so that it returns a cached ``Compiled``.
 
     The queryset must depend only on the arguments, which must be hashable.

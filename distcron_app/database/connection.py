@@ -5,8 +5,6 @@ Use these instead of Django's ``connection``, ``atomic()`` and ``on_commit()``, 
 ruff bans Django's names.
 """
 
-from __future__ import annotations
-
 import bisect
 import contextlib
 import contextvars
@@ -14,15 +12,13 @@ import functools
 import os
 import shlex
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from django.apps import apps
 from django.core.signals import setting_changed
 from django.db import DEFAULT_DB_ALIAS, OperationalError, connections, transaction  # noqa: TID251
+from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import ConnectionRouter
-
-if TYPE_CHECKING:
-    from django.db.backends.base.base import BaseDatabaseWrapper
 
 
 class _Connection:

@@ -3,8 +3,6 @@
 They show whether a cached copy is current, also after writes that bypass the models.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

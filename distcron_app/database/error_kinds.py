@@ -5,8 +5,6 @@ invalid SQL as well as for a lost connection. Error codes decide, since servers 
 their messages.
 """
 
-from __future__ import annotations
-
 import logging
 import pkgutil
 import sqlite3

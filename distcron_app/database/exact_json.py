@@ -5,21 +5,14 @@ numbers, and MariaDB limits nesting. Such a value is wrapped as JSON text. All o
 stored as they are, so that queries and database tools can read them.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re
 from decimal import Decimal
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    from django import db
-else:
-    # Deferred, because the job registry imports this module and must not load the database layer.
-    db = deferred("django.db")
+# Lazy, because the job registry imports this module and must not load the database layer.
+lazy from distcron_app.database.connection import connection
 
 _WRAPPER = "distcron:json"
 # PostgreSQL refuses NUL in text, and a lone surrogate has no UTF-8 form.
@@ -85,8 +78,7 @@ def _same_number(one: float, other: float) -> bool:
     if type(one) is not type(other) and abs(one) < _LARGE:
         return False
     a, b = (Decimal(repr(each) if isinstance(each, float) else each) for each in (one, other))
-    connection: Any = db.connection
-    rounds = connection.vendor == "mysql" and not connection.mysql_is_mariadb
+    rounds = connection.vendor == "mysql" and not getattr(connection, "mysql_is_mariadb", False)
     return math.isclose(a, b, rel_tol=1e-15) if rounds else a == b
 
 

@@ -10,8 +10,6 @@ which server the new connection has reached. The node notifies its worker proces
 primary.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math

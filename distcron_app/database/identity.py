@@ -1,7 +1,5 @@
 """Identify distcron's database, whatever its address, and distinguish it from its copies."""
 
-from __future__ import annotations
-
 import os
 
 from django.db import DatabaseError

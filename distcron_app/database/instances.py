@@ -4,8 +4,6 @@ Receivers get the same arguments as from ``save()``, but all ``pre_save`` signal
 before its first ``post_save``. These functions must be called in a transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Any, NamedTuple
 

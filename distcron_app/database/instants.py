@@ -4,8 +4,6 @@ With USE_TZ=False, Django stores naive local time, which is ambiguous when DST e
 checks compare these fields with ``DatabaseNow`` in SQL.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, ClassVar
 from zoneinfo import ZoneInfo

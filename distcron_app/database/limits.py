@@ -9,8 +9,6 @@ keepalives nor server-side timeouts end the wait, and libpq has no read timeout.
 replies therefore get a client-side deadline. The MySQL drivers have their own.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import threading

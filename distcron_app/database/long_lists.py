@@ -4,8 +4,6 @@ Django sends one parameter for each value. PostgreSQL allows 65,535 with ``serve
 and SQLite 32,766 by default. The MySQL drivers put the values into the SQL themselves.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from typing import Any

@@ -5,15 +5,13 @@ long reader, such as a backup, would stop all runs. These migrations therefore w
 the lock, and then retry.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import re
 import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from django.db import DatabaseError, Error, migrations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
@@ -23,8 +21,6 @@ from django.utils.translation import gettext as _
 from distcron_app.clock import Clock
 from distcron_app.database.connection import atomic
 from distcron_app.database.error_kinds import is_deadlock, is_lock_timeout
-
-T = TypeVar("T")
 
 _PAUSE_SECONDS = 3.0
 _ATTEMPTS_PER_MESSAGE = 10
@@ -142,7 +138,7 @@ class _Retrier:
             return self.retry(run, _MYSQL_SETTINGS)
         return run()
 
-    def retry(self, attempt: Callable[[], T], settings: Mapping[str, object]) -> T:
+    def retry[T](self, attempt: Callable[[], T], settings: Mapping[str, object]) -> T:
         failures = 0
         with contextlib.ExitStack() as stack:
             for name, value in settings.items():

@@ -1,11 +1,8 @@
 """Handle a database that lacks migrations: show advice instead of an error, or refuse to go on."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Callable
-from typing import TypeVar
 
 from django.core.management import CommandError
 from django.db import Error, connections
@@ -14,8 +11,6 @@ from django.utils.translation import gettext as _
 
 from distcron_app.database.connection import atomic, connection, database_option
 from distcron_app.database.error_kinds import is_missing_migration, unapplied_migrations
-
-_T = TypeVar("_T")
 
 # Set once all migrations are applied. It is never cleared, because a new migration arrives only
 # with new code, and so with a new process.
@@ -37,7 +32,7 @@ def render_or_advise(render: Callable[[], str]) -> str:
     return attempt(render, migration_advice) if is_pending() else render()
 
 
-def attempt(call: Callable[[], _T], fallback: Callable[[], _T]) -> _T:
+def attempt[T](call: Callable[[], T], fallback: Callable[[], T]) -> T:
     """Return the result of ``call``, or that of ``fallback`` if a migration is missing."""
     try:
         # Use a savepoint inside a transaction, as under ATOMIC_REQUESTS. Without one, PostgreSQL

@@ -1,7 +1,5 @@
 """A connection that stays open, so that its users can work while the server refuses new ones."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Iterator

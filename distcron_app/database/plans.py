@@ -1,7 +1,5 @@
 """Expressions and settings that steer the query planners without changing a result."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Probe whether a PostgreSQL connection goes through a pooler or proxy, such as PgBouncer."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

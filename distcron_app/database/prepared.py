@@ -3,8 +3,6 @@
 Planning an update of one row by its key takes longer than executing it.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import re
@@ -18,7 +16,7 @@ from django.db import DatabaseError
 from distcron_app.database.error_kinds import sqlstate
 from distcron_app.database.pooler import is_direct
 
-Params = Sequence[Any] | Mapping[str, Any]
+type Params = Sequence[Any] | Mapping[str, Any]
 
 _PLACEHOLDER = re.compile(r"%(?:\(\w+\))?s")
 # The plan is still used after the table has grown, so force it to use the indexes even if the table

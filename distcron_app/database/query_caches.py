@@ -5,8 +5,6 @@ which cacheops does not see. A cached result could show a dead node as alive or 
 valid.
 """
 
-from __future__ import annotations
-
 from django.conf import settings
 
 

@@ -1,10 +1,7 @@
 """Keep a row that the database rejects from failing the rest of its batch."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from django.db import DatabaseError
 
@@ -12,14 +9,13 @@ from distcron_app.database.error_kinds import is_rejection
 
 logger = logging.getLogger("distcron.database")
 
-T = TypeVar("T")
 # A fallback that receives a rejected item and the cause, and writes as much of the item as it can.
-Settle = Callable[[T, str], object]
+type Settle[T] = Callable[[T, str], object]
 
 _CAUSE_LENGTH = 200
 
 
-def write_apart(
+def write_apart[T](
     items: Sequence[T], write: Callable[[Sequence[T]], object], settle: Settle[T] | None = None
 ) -> list[T]:
     """Write ``items`` with ``write``, halving the batch as long as the database rejects it.

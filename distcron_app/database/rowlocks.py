@@ -1,19 +1,15 @@
 """Find or skip the rows that other transactions have locked, instead of waiting for them."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from django.db.models import Model, QuerySet
 
 from distcron_app.database.bulk import batches, inline_ids
 from distcron_app.database.connection import atomic, connection
 
-Rows = TypeVar("Rows", bound=QuerySet[Any, Any])
 
-
-def lock_available(rows: Rows) -> Rows:
+def lock_available[Rows: QuerySet[Any, Any]](rows: Rows) -> Rows:
     """Return ``rows`` for update, without those that another transaction has locked."""
     features = connection.features
     return rows.select_for_update(

@@ -4,8 +4,6 @@ Serializers use the same methods of a field as forms and queries do, and have no
 that should differ only in a dump.
 """
 
-from __future__ import annotations
-
 import sys
 
 from django.core.serializers.base import Deserializer, Serializer

@@ -6,8 +6,6 @@ default becomes IMMEDIATE. If a project chooses DEFERRED, distcron's own writes 
 ``database.connection.atomic()`` and ``reserving_writes()``.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from typing import Any

@@ -4,8 +4,6 @@ SQLite has no queue for that lock. A waiting writer polls for it, so a job that 
 transaction at once would keep the node and the site from ever writing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import re

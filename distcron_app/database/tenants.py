@@ -7,8 +7,6 @@ tables in existing schemas. django-tenants is never imported. Outside a tenant's
 here makes a query.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -23,7 +21,7 @@ from distcron_app.database.connection import is_separate
 from distcron_app.errors import JobError
 
 # Stands for the public schema, which needs no row in the tenants' table.
-_PUBLIC = object()
+_PUBLIC = sentinel("_PUBLIC")
 _SCHEMA_SQL = "SELECT 1 FROM pg_catalog.pg_namespace WHERE nspname = %s"
 _TABLES_SQL = """
     SELECT relname FROM pg_catalog.pg_class c

@@ -1,7 +1,5 @@
 """Compare and search text in the same way on every database, whatever its collation."""
 
-from __future__ import annotations
-
 import functools
 import operator
 import re

@@ -1,7 +1,5 @@
 """Forms for the options of actions, shared by the admin, the dashboard and the API."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Collection, Sequence
 from datetime import UTC, datetime, tzinfo

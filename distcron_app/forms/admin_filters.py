@@ -1,7 +1,5 @@
 """Collapse an admin list's secondary filters, and describe the active filters."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterator, Sequence
 from importlib import import_module

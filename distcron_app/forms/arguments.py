@@ -7,8 +7,6 @@ changes back. Three hidden inputs record the job that the inputs were built for,
 display, and the values entered for previously selected jobs.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
@@ -77,7 +75,7 @@ _KINDS = {
     "record": gettext_lazy("JSON object"),
 }
 _MULTILINE_KINDS = ("list", "object", "record", "json")
-_MISSING = object()
+_MISSING = sentinel("_MISSING")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -298,7 +296,7 @@ def _parse_object(text: str) -> dict[str, Any] | None:
         return None
     try:
         value = parse_json(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return value if isinstance(value, dict) else None
 
@@ -497,7 +495,7 @@ def _reads_as_json(type_: ValueType, text: str) -> bool:
         return False
     try:
         json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return True
 
@@ -507,7 +505,7 @@ def _parse_value(type_: ValueType, text: str, zone: tzinfo) -> Any:
     if type_.kind == "datetime":
         try:
             return read_instant(text, zone).astimezone(zone).isoformat()
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             return text
     if (scalar := parse_argument(type_.kind, text, zone)) is not None:
         return scalar
@@ -515,7 +513,7 @@ def _parse_value(type_: ValueType, text: str, zone: tzinfo) -> Any:
         return text
     try:
         value = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         value = text
     if type_.kind == "list" and not isinstance(value, list):
         lines = list(filter(None, map(str.strip, text.splitlines())))

@@ -3,8 +3,6 @@
 Secret arguments are displayed masked, and a value that is left masked keeps its stored value.
 """
 
-from __future__ import annotations
-
 import copy
 import json
 from collections.abc import Iterator
@@ -14,6 +12,7 @@ from django import forms
 from django.core.exceptions import NON_FIELD_ERRORS, ValidationError
 from django.utils.text import capfirst
 from django.utils.translation import gettext as _
+lazy from django.contrib.auth.models import AbstractUser
 
 from distcron_app.database.exact_json import same_value
 from distcron_app.forms.arguments import ArgumentsPanel, build_panel, format_json, refuse_conflicts
@@ -27,21 +26,15 @@ from distcron_app.models import Schedule
 from distcron_app.models.schedule_validation import validate
 from distcron_app.models.zones import zone_or_default
 from distcron_app.operations.permissions import job_permission
-from distcron_app.runtime.lazy import deferred
 from distcron_app.runtime.private_apis import has_private
 from distcron_app.text.formatting import labelled_error
 from distcron_app.text.language import gettext_lazy
+lazy from distcron_app.lifecycle import audit
+lazy from distcron_app.queries.scheduling import changes
 
 if TYPE_CHECKING:
-    from django.contrib.auth.models import AbstractUser
-
-    from distcron_app.lifecycle import audit
-    from distcron_app.queries.scheduling import changes
-
     _ModelForm = forms.ModelForm[Schedule]
 else:
-    audit = deferred("distcron_app.lifecycle.audit")
-    changes = deferred("distcron_app.queries.scheduling.changes")
     _ModelForm = forms.ModelForm
 
 

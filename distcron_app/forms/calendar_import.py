@@ -4,8 +4,6 @@ The events are kept in a signed form field, so that any web server can handle th
 Nothing is saved until then, not even the calendar.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Collection
 from dataclasses import dataclass

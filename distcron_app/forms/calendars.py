@@ -1,11 +1,10 @@
 """The forms of a holiday calendar and of its days."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, cast
 
 from django import forms
 from django.core.signing import BadSignature
+from django.http import QueryDict
 from django.utils.translation import gettext as _
 
 from distcron_app.clock import utc_now
@@ -20,8 +19,6 @@ from distcron_app.timetable.events import Event, Listing
 from distcron_app.timetable.ical_source import MAX_FILE
 
 if TYPE_CHECKING:
-    from django.http import QueryDict
-
     _CalendarForm = forms.ModelForm[Calendar]
     _EntryForm = forms.ModelForm[CalendarEntry]
 else:

@@ -5,31 +5,22 @@ schedules that the user cannot see, links added since the page was loaded, and a
 lacks the field.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from django import forms
 from django.core.exceptions import ValidationError
 from django.core.validators import ProhibitNullCharactersValidator
-from django.db.models import Q
+from django.db.models import Q, QuerySet
 from django.utils.text import Truncator
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from distcron_app.models import ChainLink, Schedule
-from distcron_app.runtime.lazy import deferred
 from distcron_app.timetable.text.phrases import join_or
-
-if TYPE_CHECKING:
-    from django.db.models import QuerySet
-
-    from distcron_app.queries.chains import parents
-else:
-    parents = deferred("distcron_app.queries.chains.parents")
+lazy from distcron_app.queries.chains import parents
 
 RUNS_AFTER = "runs_after"
 # Limits the suggestions only; any name or key can be entered.

@@ -3,8 +3,6 @@
 A command's options are not part of the choice; they have their own input.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any
 

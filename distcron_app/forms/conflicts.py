@@ -4,8 +4,6 @@ A page posts back the version of what it showed. If the stored rows have changed
 invalid until the user agrees to overwrite exactly that change.
 """
 
-from __future__ import annotations
-
 import copy
 import json
 from collections.abc import Iterator

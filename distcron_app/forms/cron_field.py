@@ -1,9 +1,7 @@
 """A form field with which a project's own users enter a cron expression."""
 
-from __future__ import annotations
-
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django import forms
 from django.core.exceptions import ValidationError
@@ -11,15 +9,9 @@ from django.core.validators import MaxLengthValidator
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext_lazy as _
 
-from distcron_app.runtime.lazy import deferred
 from distcron_app.timetable.limits import MAX_CRON_INPUT, MAX_CRON_TEXT
-
-if TYPE_CHECKING:
-    from distcron_app.queries.scheduling import cron_preview
-    from distcron_app.timetable.text import phrases
-else:
-    cron_preview = deferred("distcron_app.queries.scheduling.cron_preview")
-    phrases = deferred("distcron_app.timetable.text.phrases")
+lazy from distcron_app.queries.scheduling import cron_preview
+lazy from distcron_app.timetable.text import phrases
 
 
 class TextInput(forms.TextInput):

@@ -1,7 +1,5 @@
 """Forms that select failures: a period, and one error of a job or of a schedule."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 from django import forms

@@ -1,12 +1,10 @@
 """Fields for times and arguments, shared by the schedule, filter and action forms."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping
 from datetime import UTC, datetime, tzinfo
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django import forms
 from django.core.exceptions import ValidationError
@@ -21,11 +19,9 @@ from distcron_app.models import Schedule
 from distcron_app.models.schedule_validation import TaskRefused, check_run_arguments
 from distcron_app.parsing import fields as parsed
 from distcron_app.parsing.instants import MAX_DATETIME_LENGTH, read_end, read_instant, read_until
+from distcron_app.text.language import StrOrPromise
 from distcron_app.text.language import gettext_lazy as _
 from distcron_app.timetable.text.phrases import DAY_END, DAY_START
-
-if TYPE_CHECKING:
-    from django_stubs_ext import StrOrPromise
 
 _ZONE_HELP = _("Time zone: {zone}.")
 # Matches the only date and time formats that the browser's pickers accept.
@@ -204,7 +200,7 @@ class ArgumentsField(forms.CharField):
         try:
             arguments = registry.get(self.schedule.job).parse(text, self.stored)
             check_run_arguments(self.schedule, arguments)
-        except (UnknownJob, TaskRefused):
+        except UnknownJob, TaskRefused:
             return None  # The action will report this error.
         except InvalidArguments as error:
             raise ValidationError(

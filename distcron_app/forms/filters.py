@@ -1,7 +1,5 @@
 """Forms that validate the query strings of list pages and API lists."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta, tzinfo

@@ -1,7 +1,5 @@
 """The query string of the forecast page: a period, and how its runs are listed."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Any
 from urllib.parse import urlencode

@@ -1,7 +1,5 @@
 """Help texts of the schedule form that add to or replace the model's."""
 
-from __future__ import annotations
-
 from django.utils.functional import Promise
 from django.utils.translation import gettext_lazy as _
 

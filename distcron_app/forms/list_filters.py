@@ -1,7 +1,5 @@
 """The layout of a list's filters: the main ones, the collapsed ones and the active ones."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from typing import Any, ClassVar

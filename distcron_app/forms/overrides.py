@@ -1,8 +1,6 @@
 """The form for overriding fields of a schedule that is defined in code."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django import forms
 from django.core.exceptions import ValidationError
@@ -15,12 +13,7 @@ from distcron_app.forms.base import BaseScheduleForm, PartialModelForm
 from distcron_app.forms.help_texts import SHORT_HELP
 from distcron_app.forms.timing import first_valid_zone
 from distcron_app.models import OVERRIDABLE_FIELDS, Schedule
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    from distcron_app.lifecycle import audit
-else:
-    audit = deferred("distcron_app.lifecycle.audit")
+lazy from distcron_app.lifecycle import audit
 
 # The prefix of the checkbox that resets a field to its value in code, as in "as_in_code_notes".
 RESET_PREFIX = "as_in_code_"

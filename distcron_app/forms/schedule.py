@@ -1,12 +1,11 @@
 """The form for adding and changing a schedule."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from django import forms
 from django.apps import apps
+from django.db import models
 from django.db.models import Count
 from django.http import QueryDict
 from django.utils.functional import Promise
@@ -34,15 +33,7 @@ from distcron_app.locks.levels import level_names
 from distcron_app.models import DEFINED_FIELDS, POLICY_FIELDS, Notification, Schedule, normalization
 from distcron_app.models.policies import ALERT_AFTER_ERRORS
 from distcron_app.operations.permissions import key_permissions
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    from django.db import models
-
-    from distcron_app.queries.scheduling import consequences
-else:
-    consequences = deferred("distcron_app.queries.scheduling.consequences")
-
+lazy from distcron_app.queries.scheduling import consequences
 
 _KEY_LENGTH = 90  # The length of a generated key, which leaves room for a numeric suffix.
 _LEVEL_LABELS = {

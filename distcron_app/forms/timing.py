@@ -1,7 +1,5 @@
 """The timing fields of the schedule form."""
 
-from __future__ import annotations
-
 import copy
 from datetime import datetime, time, tzinfo
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """The form for creating an API token."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from django import forms

@@ -1,7 +1,5 @@
 """Conversion of model values to form values."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import time
 from typing import Any

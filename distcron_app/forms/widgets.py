@@ -1,7 +1,5 @@
 """Widgets for the admin forms. All of them work without JavaScript."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Container, Mapping
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Parse job arguments, and check that they are JSON within the size and nesting limits."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import json

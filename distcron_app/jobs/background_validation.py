@@ -5,8 +5,6 @@ if they call a server. In the loop they run in a thread, one check at a time for
 that comes too late is kept for the next caller.
 """
 
-from __future__ import annotations
-
 import contextlib
 import contextvars
 import dataclasses

@@ -5,8 +5,6 @@ editors cannot run arbitrary code. The names of this module and its functions ar
 failure fingerprints and must not change.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

@@ -1,7 +1,5 @@
 """The severity of system check messages about schedules defined in code."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

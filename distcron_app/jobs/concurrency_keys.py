@@ -4,8 +4,6 @@ Runs with the same rendered key share an overlap limit. Rendering never fails: a
 a value is left as it is, so the affected runs share one key.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import json
@@ -25,7 +23,7 @@ from distcron_app.jobs.task_calls import CALL, conceals_calls
 MAX_KEY_LENGTH = 200
 _HASH_LENGTH = 32
 # (literal text, argument name or None) pairs.
-_Parts = tuple[tuple[str, str | None], ...]
+type _Parts = tuple[tuple[str, str | None], ...]
 
 
 def render_key(template: str, job: str, arguments: Mapping[str, Any]) -> str:

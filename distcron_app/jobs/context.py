@@ -8,8 +8,6 @@ A context can also read its schedule's history. This package cannot import the m
 supplies that query at start-up.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

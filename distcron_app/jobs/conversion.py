@@ -28,8 +28,6 @@ anything else, none    any JSON                                 the JSON value
 these count as "anything else", and the job receives them as text.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import datetime

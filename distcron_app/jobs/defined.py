@@ -1,7 +1,5 @@
 """The schedules that the registered jobs define, as they are written and without validation."""
 
-from __future__ import annotations
-
 from distcron_app.jobs import registry
 from distcron_app.jobs.definitions import After, Definition, default_key
 

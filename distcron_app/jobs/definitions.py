@@ -12,8 +12,6 @@ Only the call's keywords are checked at import time. The system check and the sy
 the values, so that a typo cannot break an import. This module uses no models or settings.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -24,7 +22,7 @@ from distcron_app.clock import EPOCH
 from distcron_app.conf.environments import environment_name
 from distcron_app.jobs.option_names import suggest_option
 
-_DurationUnit = Literal["seconds", "minutes", "hours"]
+type _DurationUnit = Literal["seconds", "minutes", "hours"]
 _CalendarUnit = Literal["days", "weeks", "months"]
 _SECONDS = {"seconds": 1, "minutes": 60, "hours": 3600}
 _NO_SLUG = re.compile(r"[^a-z0-9]+")

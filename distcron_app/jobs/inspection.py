@@ -6,8 +6,6 @@ and the project code that it refers to; it executes nothing. A false positive on
 and a job that is missed is moved to a separate process after its first run.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dis
 import functools
@@ -42,7 +40,7 @@ _MAX_REEXPORTS = 10
 _OPERATIONS = {"LOAD_GLOBAL", "LOAD_ATTR", "STORE_ATTR", "IMPORT_NAME"}
 # Yielded for a process-wide feature that is recognised by its name rather than by identity, because
 # its module may not be loaded yet.
-_FOUND = object()
+_FOUND = sentinel("_FOUND")
 # Since Python 3.15, a global has this type from its lazy import until its first use.
 _LAZY_IMPORT = getattr(types, "LazyImportType", None)
 

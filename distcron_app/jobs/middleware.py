@@ -7,8 +7,6 @@ The first result of an attempt is final. Middleware runs outside a transactional
 so a success may already be committed when it regains control.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import dataclasses
@@ -82,7 +80,7 @@ class JobAttempt:
         return registry.masked_arguments(self.arguments, self.context.job)
 
 
-GetResult = Callable[[JobAttempt], AttemptResult]
+type GetResult = Callable[[JobAttempt], AttemptResult]
 
 SENTRY = "distcron_app.contrib.sentry.SentryMiddleware"
 
@@ -111,7 +109,7 @@ def import_factory(path: str) -> Callable[[GetResult], GetResult]:
     factory: Callable[[GetResult], GetResult] = import_string(path)
     try:
         call_signature(factory).bind(_run_job)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         message = _("%s must be a function or class that takes one argument, get_result.")
         raise ImproperlyConfigured(message % path) from None
     if MiddlewareMixin in getattr(factory, "__mro__", ()):

@@ -4,8 +4,6 @@ Many options look alike but differ in meaning (``max_retries`` resembles ``max_r
 only known synonyms and single-character typos get a suggestion.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 

@@ -1,7 +1,5 @@
 """Find the job that application code refers to by its name, function or Django task."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

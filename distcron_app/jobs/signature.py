@@ -1,7 +1,5 @@
 """Read a job's parameters from its signature, annotations and docstring."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import datetime
@@ -10,18 +8,15 @@ import enum
 import inspect
 import pathlib
 import re
-import sys
 import types
 import typing
 import uuid
+from annotationlib import Format, get_annotations
 from collections.abc import Callable
 from typing import Any
 
 from distcron_app.jobs.context import JobContext
 from distcron_app.jobs.conversion import Parameter, ValueType, to_json
-
-if sys.version_info >= (3, 14):
-    from annotationlib import Format, get_annotations
 
 _ARGS_HEADING = re.compile("^(?:Args|Arguments|Parameters):$")
 _ARGS_ENTRY = re.compile(r"^\*{0,2}(\w+)(?:\s*\([^)]*\))?:\s*(.*)$")
@@ -97,19 +92,17 @@ def read_signature(
 
 def call_signature(function: Callable[..., object], **options: Any) -> inspect.Signature:
     """Return the signature, even if an annotation has a name imported under TYPE_CHECKING."""
-    if sys.version_info >= (3, 14):
-        return inspect.signature(function, annotation_format=Format.FORWARDREF, **options)
+    return inspect.signature(function, annotation_format=Format.FORWARDREF, **options)
     return inspect.signature(function, **options)
 
 
 def _annotations(owner: object) -> dict[str, Any]:
     # Python 3.14 evaluates annotations when they are read. Fall back to strings if one of them has
     # an undefined name, or a lazy import that fails, as a circular one does.
-    if sys.version_info >= (3, 14):
-        try:
-            return get_annotations(owner)
-        except Exception:  # noqa: BLE001 - an annotation is any expression
-            return get_annotations(owner, format=Format.STRING)
+    try:
+        return get_annotations(owner)
+    except Exception:  # noqa: BLE001 - an annotation is any expression
+        return get_annotations(owner, format=Format.STRING)
     return getattr(owner, "__annotations__", {})
 
 

@@ -12,8 +12,6 @@ secrets, and the ``shown_`` properties of a run, then apply the rule. Without a 
 ``schedulerctl`` and in alerts, nothing is concealed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterator, Mapping

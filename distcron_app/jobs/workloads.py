@@ -6,24 +6,20 @@ with ``Schedule.objects.of()`` or ``Run.objects.of()``. On a node, each workload
 and workers, so that no number of tasks can delay a schedule.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
 from distcron_app.jobs import registry
 from distcron_app.jobs.task_calls import is_task_job
-
-if TYPE_CHECKING:
-    from django_stubs_ext import StrOrPromise
+from distcron_app.text.language import StrOrPromise
 
 # What a user can do besides pausing, resuming, deleting, cancelling and retrying. "edit" includes
 # whatever writes or copies the definition: duplicating, reverting, linking, import and export.
-Action = Literal["run", "backfill", "edit", "explain"]
+type Action = Literal["run", "backfill", "edit", "explain"]
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True, eq=False, repr=False)

@@ -4,8 +4,6 @@ Adapting a long list item by item takes the driver and the ORM longer than the s
 run, so lists are sent as one string.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime
 from typing import Any

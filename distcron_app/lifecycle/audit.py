@@ -4,12 +4,10 @@ An entry is written in the same transaction as its change, with secret arguments
 is known, a LogEntry is also written for the admin's history page.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Mapping, Sequence
 from datetime import UTC, date, datetime, time, tzinfo
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from django.apps import apps
 from django.db import models
@@ -17,6 +15,7 @@ from django.utils import translation
 from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
+lazy from django.contrib.auth.models import AbstractBaseUser
 
 from distcron_app.database import instances
 from distcron_app.database.connection import atomic, on_commit, other_alias
@@ -27,9 +26,6 @@ from distcron_app.models import EDITABLE_FIELDS, AuditEntry, Maintenance, Run, S
 from distcron_app.models.audit import model_of
 from distcron_app.models.node_controls import NodePause
 from distcron_app.models.wakeups import wake_host_on_commit
-
-if TYPE_CHECKING:
-    from django.contrib.auth.models import AbstractBaseUser
 
 # The permission that is required wherever an audit entry, or a part of one, is shown.
 VIEW_PERMISSION = "distcron.view_auditentry"

@@ -1,7 +1,5 @@
 """Queue, cancel, finish and prune backfills."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Cancel runs, and find the running jobs that a node has to stop."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Collection
 from typing import Any

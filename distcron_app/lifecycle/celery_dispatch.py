@@ -4,8 +4,6 @@ Node recovery does not cover such runs. Instead, unanswered messages are resent 
 tokens, so a delayed original is still valid.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from datetime import timedelta
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@
 does. Callers on the hot path skip it if their own statement found no links.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 from collections.abc import Collection, Iterable, Mapping, Sequence

@@ -5,8 +5,6 @@ Either alone is normal: the first after a restore, the second after an edit of t
 changes no schedule or run, so a node that mistakes a shared database for a copy stops no other.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from typing import Any

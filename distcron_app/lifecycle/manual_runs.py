@@ -1,7 +1,5 @@
 """Queue manual runs and manual retries."""
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 from collections.abc import Collection, Mapping, Sequence

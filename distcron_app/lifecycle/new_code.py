@@ -5,8 +5,6 @@ deploy allowance that follows, a node or worker does not fail a run just because
 the job is missing or rejects the arguments.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any
 

@@ -5,8 +5,6 @@ the node stops polling and returns the runs that it has not started. Its stored 
 change.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from datetime import datetime, timedelta

@@ -6,8 +6,6 @@ process has to register under a new id. The exception is a sleeping node that wa
 had no runs, so it may continue with its row.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import socket

@@ -1,7 +1,5 @@
 """Record occurrences skipped by a pause or an edit, and detect consecutive failures."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Any

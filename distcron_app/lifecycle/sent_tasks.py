@@ -4,8 +4,6 @@ Such a run stays running, without a node, slot or lock, until any node reads the
 Drains and node recovery therefore do not affect it, while overlap policies still count it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from distcron_app.database.bulk import update_instances

@@ -1,7 +1,5 @@
 """The inputs and results of run transitions."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 from datetime import datetime

@@ -8,8 +8,6 @@ compute it from the clock. Comparing two imports cannot tell the two apart, beca
 together compute the same "today".
 """
 
-from __future__ import annotations
-
 import ast
 import functools
 import inspect
@@ -243,7 +241,7 @@ def is_literal(day: date, module: str) -> bool:
 def _literal_dates(module: str) -> frozenset[str]:
     try:
         tree = ast.parse(inspect.getsource(sys.modules[module]))
-    except (KeyError, OSError, SyntaxError, TypeError, ValueError):
+    except KeyError, OSError, SyntaxError, TypeError, ValueError:
         return frozenset()
     return frozenset(filter(None, map(_as_iso_date, _used_by_definitions(tree))))
 

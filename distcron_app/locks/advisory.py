@@ -3,14 +3,12 @@
 In both, locks are reentrant and end with their session. The caller must track which ones it holds.
 """
 
-from __future__ import annotations
-
 import abc
 import hashlib
 import itertools
 import re
 from collections.abc import Collection, Iterator
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
@@ -19,14 +17,12 @@ from distcron_app.errors import LockUnavailable
 from distcron_app.locks.base import schedule_id_of, schedule_lock_name
 from distcron_app.locks.session import APPLICATION, BACKEND, LockSession
 
-Key = TypeVar("Key")
-
 # How long a forced release waits for the holder's session to terminate.
 _TERMINATE_SECONDS = 2
 _NOT_TERMINATED = f"the session did not terminate within {_TERMINATE_SECONDS} s"
 
 
-class SessionLocks(abc.ABC, Generic[Key]):
+class SessionLocks[Key](abc.ABC):
     """The SQL for one namespace's session locks. A ``Key`` is the server's id for a lock name.
 
     If two names collide on a key, their holders only wait for each other unnecessarily. Methods

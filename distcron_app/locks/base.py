@@ -4,8 +4,6 @@ Locks only reduce contention between nodes. The database decides who owns a run,
 wastes work but does not affect correctness.
 """
 
-from __future__ import annotations
-
 import abc
 import dataclasses
 import hashlib

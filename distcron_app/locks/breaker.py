@@ -1,12 +1,9 @@
 """A circuit breaker that keeps an unresponsive lock backend from stalling the scheduler loop."""
 
-from __future__ import annotations
-
 import logging
 import os
 import threading
 from collections.abc import Callable, Collection, Mapping
-from typing import TypeVar
 
 from django.utils.translation import gettext as _
 
@@ -22,8 +19,6 @@ _FAILURES_TO_OPEN = 2
 # or has cost as much time as two failures.
 _SLOW_SECONDS = 0.6
 _PROBE_SECONDS = 1.0
-
-_Result = TypeVar("_Result")
 
 
 class CircuitBreaker(LockBackend):
@@ -90,7 +85,7 @@ class CircuitBreaker(LockBackend):
         self._backend.close()
         self._reset()
 
-    def _call(self, call: Callable[[], _Result], *, creates_key: bool = False) -> _Result:
+    def _call[Result](self, call: Callable[[], Result], *, creates_key: bool = False) -> Result:
         if self._pid != os.getpid():
             # Start afresh in a forked child. The probe thread exists only in the parent, and the
             # mutex may be locked forever.

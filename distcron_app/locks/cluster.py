@@ -1,7 +1,5 @@
 """Redis Cluster support for django-redis cache aliases."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from typing import Any

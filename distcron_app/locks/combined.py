@@ -1,15 +1,10 @@
 """A backend that combines others: a lock is held only if all of them grant it."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import TypeVar
 
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks.base import Lease, LockBackend, LockInfo
-
-T = TypeVar("T")
 
 
 class CombinedLockBackend(LockBackend):
@@ -116,7 +111,7 @@ def _earliest(won: Sequence[Mapping[str, Lease]], names: Iterable[str]) -> dict[
     }
 
 
-def _try_all(parts: Iterable[LockBackend], call: Callable[[LockBackend], T]) -> list[T]:
+def _try_all[T](parts: Iterable[LockBackend], call: Callable[[LockBackend], T]) -> list[T]:
     """Return each backend's result. Raise the first failure only after trying all."""
     results, failures = [], []
     for part in parts:

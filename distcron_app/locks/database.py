@@ -12,8 +12,6 @@ PostgreSQL advisory locks are per database. GET_LOCK in MariaDB and MySQL is ser
 lock name includes the database name.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import threading

@@ -1,7 +1,5 @@
 """The backend of a default ``lock()`` without Redis, on a database server."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Collection, Mapping

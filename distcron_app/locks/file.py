@@ -8,8 +8,6 @@ written to the file, and then applies even if no process has the file locked.
 Each held lock keeps one file open. See ``lock_directory`` for the directory's requirements.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import errno
@@ -264,7 +262,7 @@ class FileLockBackend(LockBackend):
             return True
         try:
             prepare_directory(self._guards)
-        except (OSError, LockUnavailable):
+        except OSError, LockUnavailable:
             return True  # That release cannot take a lock there either.
         path = os.path.join(self._guards, _file_name(held.lease.name))
         for _attempt in range(_GUARD_ATTEMPTS):
@@ -421,7 +419,7 @@ def _create_shared(path: str) -> int | None:
         files.lock(fd)
         os.fchmod(fd, 0o660)
         os.link(temp_path, path)
-    except (FileExistsError, FileNotFoundError, BlockingIOError):
+    except FileExistsError, FileNotFoundError, BlockingIOError:
         # Another process created the lock file first, or took the temporary file for a dead
         # process's leftover.
         os.close(fd)
@@ -466,7 +464,7 @@ def _is_reserved(fd: int, clock: Clock) -> bool:
     try:
         content = os.read(fd, _MAX_RECORD_BYTES)
         return bool(content) and _is_future(json.loads(content)["reserved_until"], clock)
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return False
 
 

@@ -5,12 +5,10 @@ the database alone while the backend is unavailable. At a strict level (a quorum
 nothing starts without the lock.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import threading
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from django.core.signals import setting_changed
 from django.db import connections
@@ -27,16 +25,8 @@ from distcron_app.locks.database import DatabaseLockBackend
 from distcron_app.locks.memory import MemoryLockBackend, NoLockBackend
 from distcron_app.locks.redis_clients import get_timeouts, setting_name
 from distcron_app.platforms import after_fork
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    from distcron_app.locks import default_named, project_files, redis
-    from distcron_app.locks.redlock import backend as redlock
-else:
-    default_named = deferred("distcron_app.locks.default_named")
-    project_files = deferred("distcron_app.locks.project_files")
-    redis = deferred("distcron_app.locks.redis")
-    redlock = deferred("distcron_app.locks.redlock.backend")
+lazy from distcron_app.locks import default_named, project_files, redis
+lazy from distcron_app.locks.redlock import backend as redlock
 
 # Databases with session-level locks.
 _LOCKING_DATABASES = ("postgresql", "mysql")

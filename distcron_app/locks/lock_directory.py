@@ -5,8 +5,6 @@ group (created beforehand with mode 2770, owned by root or a member). Anyone who
 is trusted.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

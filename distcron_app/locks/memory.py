@@ -1,7 +1,5 @@
 """The lock backends that need nothing outside the process: "memory" and "none"."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Collection, Mapping
 

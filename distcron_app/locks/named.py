@@ -15,8 +15,6 @@ data loss in Redis. ``Held.check()`` reports this, but the block is not interrup
 critical writes where they happen.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import functools
@@ -29,7 +27,7 @@ import sys
 import threading
 from collections.abc import Callable, Collection
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar
+from typing import Any, Literal
 
 from django.utils.translation import gettext as _
 
@@ -41,12 +39,7 @@ from distcron_app.locks import orphans
 from distcron_app.locks.base import Lease, LockBackend, named_lock_name, new_owner_token
 from distcron_app.locks.levels import get_named_level
 from distcron_app.platforms import after_fork
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    from distcron_app.runtime import lock_signals
-else:
-    lock_signals = deferred("distcron_app.runtime.lock_signals")
+lazy from distcron_app.runtime import lock_signals
 
 logger = logging.getLogger("distcron.locks")
 
@@ -64,8 +57,6 @@ _MAX_PROGRAM_LENGTH = 60
 # Limits concurrent backend calls, because an exhausted connection pool raises an error.
 _MAX_CONCURRENT_REQUESTS = 4
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
 _clock = Clock()
 _request_slots = threading.BoundedSemaphore(_MAX_CONCURRENT_REQUESTS)
@@ -227,7 +218,7 @@ class NamedLock:
         """Release the lock. Errors are logged, and do not affect the outcome of the block."""
         self._exit()
 
-    def __call__(self, function: Callable[P, R]) -> Callable[P, R]:
+    def __call__[**P, R](self, function: Callable[P, R]) -> Callable[P, R]:
         """Wrap ``function`` so that each call acquires the lock.
 
         With ``busy="skip"``, the call returns None if the lock is busy. Raise TypeError for async
@@ -254,7 +245,7 @@ class NamedLock:
 
         return locked
 
-    def _reject_deferred(self, function: Callable[P, R]) -> None:
+    def _reject_deferred[**P, R](self, function: Callable[P, R]) -> None:
         is_deferred = (
             inspect.iscoroutinefunction(function)
             or inspect.isgeneratorfunction(function)

@@ -5,8 +5,6 @@ statements. The server decides whether the leases go to ``release()`` (see ``for
 report is lost, the lock simply expires.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

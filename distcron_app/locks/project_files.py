@@ -8,8 +8,6 @@ files, nothing else excludes holders, so the digest leaves out the server's addr
 reach one server under several, for example through a pooler.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

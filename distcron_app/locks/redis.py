@@ -7,8 +7,6 @@ At most one owner token holds a name as long as Redis keeps its data. A restart 
 or a failover may lose locks; the database then prevents duplicate runs.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import itertools

@@ -6,14 +6,12 @@ a separate connection pool and bypasses the cache API, so the cache's serializer
 key function never see lock data, and the cache's own connections are not changed.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import re
 import threading
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.conf import settings
 from django.core.cache.backends.redis import RedisCache as BuiltinRedisCache
@@ -22,17 +20,11 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 from django.utils.module_loading import import_string
 from django.utils.translation import gettext as _
+lazy import redis
+lazy from django_redis import cache as django_redis_cache
 
 from distcron_app.platforms import after_fork
-from distcron_app.runtime.lazy import deferred
 from distcron_app.runtime.private_apis import has_private
-
-if TYPE_CHECKING:
-    import redis
-    from django_redis import cache as django_redis_cache
-else:
-    django_redis_cache = deferred("django_redis.cache")
-    redis = deferred("redis")
 
 _TIMEOUTS = ("socket_timeout", "socket_connect_timeout")
 # The socket timeout. With one retry by the caller, a hung Redis delays a node by about a second.
@@ -85,7 +77,7 @@ def is_redis_cache(cache: Mapping[str, Any]) -> bool:
     """Return True if this entry of ``CACHES`` uses a supported Redis backend."""
     try:
         backend = import_string(cache["BACKEND"])
-    except (ImportError, KeyError):
+    except ImportError, KeyError:
         return False
     return isinstance(backend, type) and issubclass(
         backend, django_redis_cache.RedisCache | BuiltinRedisCache

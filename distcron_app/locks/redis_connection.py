@@ -1,7 +1,5 @@
 """The lock backend's connection to a Redis server, Sentinel service or Cluster."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import os
@@ -43,7 +41,7 @@ _CONNECTION_ERRORS = (redis.ConnectionError, redis.TimeoutError, RedisClusterExc
 # MASTERDOWN only in a Cluster.
 _FORMER_PRIMARY_CODES = re.compile(r"\b(READONLY|NOREPLICAS|MASTERDOWN) ")
 
-_Command = Sequence[str | bytes | int]
+type _Command = Sequence[str | bytes | int]
 
 
 def suggests_failover(reply: object) -> bool:
@@ -282,7 +280,7 @@ class _ClusterRoute:
         """Do nothing: the client manages its own connections."""
 
 
-_Route = _ServerRoute | _ClusterRoute
+type _Route = _ServerRoute | _ClusterRoute
 
 
 def _pack(command: _Command) -> bytes:

@@ -11,8 +11,6 @@ shard handles well over 100,000 locks per second, more than a namespace needs, s
 by slot would only add round trips.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import hashlib
 import re
@@ -35,7 +33,7 @@ _NUMBER = "([0-9]{1,16})"
 _VALUE = re.compile(rf"([^|]*)\|{_NUMBER}\|{_NUMBER}\|{_NUMBER}\|(.*)", re.DOTALL)
 
 # (lock name, owner token)
-Owner = tuple[str, str]
+type Owner = tuple[str, str]
 
 
 class Script:

@@ -5,8 +5,6 @@ pooled, shared, recycled and closed. Django's database backend creates this sess
 settings, and it runs only lock statements.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,31 +4,22 @@ For a node that is awake, this is only an optimization. It polls every ``POLL_SE
 lost message or a Redis outage just delays an edit or a manual run.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math
 import threading
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy import redis
+lazy from redis import exceptions as redis_errors
 
 from distcron_app.clock import Clock, backoff_seconds
 from distcron_app.conf import Config, get_config
 from distcron_app.locks.redis_clients import get_client
 from distcron_app.locks.wakeup_pipes import ANY_CHANGE, NEW_TASK, wake_host
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    import redis
-    from redis import exceptions as redis_errors
-
-    from distcron_app.locks import redis_connection
-else:
-    redis_connection = deferred("distcron_app.locks.redis_connection")
-    redis = deferred("redis")
-    redis_errors = deferred("redis.exceptions")
+lazy from distcron_app.locks import redis_connection
 
 logger = logging.getLogger("distcron.wakeup")
 

@@ -7,8 +7,6 @@ The pipe of a node that may sleep has the node's id in its name. Only a killed p
 without a reader, so such a pipe shows that its node will not wake. An absent pipe proves nothing.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import errno

@@ -1,7 +1,5 @@
 """Backfills: runs for a range of past scheduled times."""
 
-from __future__ import annotations
-
 import dataclasses
 from datetime import datetime, timedelta
 from typing import Any

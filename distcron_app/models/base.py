@@ -5,18 +5,14 @@ runs were taken away, and a page does not find the run it has just created. An e
 is still respected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
-from typing import Any, ClassVar, Self, TypeVar
+from typing import Any, ClassVar, Self
 
 from django.conf import settings
 from django.core.checks import CheckMessage
 from django.db import models, router
 
 from distcron_app.database.bulk import MAX_PARAMETERS
-
-M = TypeVar("M", bound=models.Model)
 
 
 class Choices(models.TextChoices):
@@ -31,7 +27,7 @@ class Choices(models.TextChoices):
         return list(cls.choices)
 
 
-class PrimaryQuerySet(models.QuerySet[M]):
+class PrimaryQuerySet[M: models.Model](models.QuerySet[M]):
     """A queryset that reads from the database it would write to, and writes in batches."""
 
     _db: str | None

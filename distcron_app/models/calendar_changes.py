@@ -1,7 +1,5 @@
 """Notice calendars that changed without a new revision, as after ``loaddata`` or a restore."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -4,14 +4,12 @@ Nodes cache a calendar by its revision, so each write, even in bulk, ends in ``C
 which changes the revision and replans the schedules.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import uuid
 from collections.abc import Iterable, Iterator
 from datetime import date, datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.apps import apps
 from django.conf import settings
@@ -26,18 +24,11 @@ from distcron_app.models.base import PrimaryModel, PrimaryQuerySet
 from distcron_app.models.fields import KeptId, from_dump, to_dump
 from distcron_app.models.relations import related_rows
 from distcron_app.models.zones import zone_or_default
-from distcron_app.runtime.lazy import deferred
 from distcron_app.text.language import WEEKDAYS_ABBR
 from distcron_app.text.language import gettext_lazy as _
-
-if TYPE_CHECKING:
-    from distcron_app.timetable import calendars as calendar_rules
-    from distcron_app.timetable import events as calendar_events
-    from distcron_app.timetable import zones
-else:
-    calendar_rules = deferred("distcron_app.timetable.calendars")
-    calendar_events = deferred("distcron_app.timetable.events")
-    zones = deferred("distcron_app.timetable.zones")
+lazy from distcron_app.timetable import calendars as calendar_rules
+lazy from distcron_app.timetable import events as calendar_events
+lazy from distcron_app.timetable import zones
 
 _EXPIRY_NOTICE = timedelta(days=30)
 

@@ -1,9 +1,7 @@
 """Chains: schedules that trigger other schedules when a run ends."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from django.core.exceptions import ValidationError
 from django.db import models
@@ -18,7 +16,6 @@ from distcron_app.models.runs import Run
 from distcron_app.models.schedules import Schedule
 
 # Identifies a schedule: its id or its key.
-T = TypeVar("T")
 
 
 class ChainGraph(PrimaryModel):
@@ -184,7 +181,7 @@ class ChainStart(PrimaryModel):
         return f"{self.parent_key} #{self.parent_id} → #{self.run_id}"
 
 
-def find_path(links: Iterable[tuple[T, T]], start: T, end: T) -> list[T]:
+def find_path[T](links: Iterable[tuple[T, T]], start: T, end: T) -> list[T]:
     """Return the shortest path from ``start`` to ``end``, inclusive, or [] if there is none.
 
     The path from a schedule to itself is that schedule alone.

@@ -1,7 +1,5 @@
 """Compare a definition in code with its stored schedule, for the sync and for the nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime
 from typing import Any

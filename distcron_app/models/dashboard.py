@@ -1,7 +1,5 @@
 """A proxy model that represents the dashboard in the admin."""
 
-from __future__ import annotations
-
 from django.utils.translation import gettext_lazy as _
 
 from distcron_app.models.maintenance import Maintenance

@@ -1,7 +1,5 @@
 """The settings that are kept after a schedule is deleted, to alert about its last runs."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection
 from datetime import datetime

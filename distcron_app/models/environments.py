@@ -9,8 +9,6 @@ The conditions default to this process's environment. A ``compiled`` query must 
 explicitly.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.db.models import Exists, OuterRef, Q, Value

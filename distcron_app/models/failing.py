@@ -9,8 +9,6 @@ that are stored together can have the same time, and a failure then counts as th
 The functions take the models as arguments, because the models' querysets use them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import datetime, timedelta
 from itertools import groupby

@@ -1,7 +1,5 @@
 """Fields that survive ``dumpdata`` and ``loaddata``. Migrations see them as Django's fields."""
 
-from __future__ import annotations
-
 import functools
 import json
 import re

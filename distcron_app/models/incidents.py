@@ -1,7 +1,5 @@
 """Incidents: the alerting state of schedules that have stopped running."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import pgettext_lazy

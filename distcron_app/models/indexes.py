@@ -1,7 +1,5 @@
 """Partial indexes that work on every database."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 from django.db import models

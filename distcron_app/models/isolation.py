@@ -1,7 +1,5 @@
 """Schedules that nodes have moved out of the shared workers."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 

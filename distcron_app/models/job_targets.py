@@ -3,8 +3,6 @@
 Users think of each target as a separate job, so failures are grouped by job and target.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.db.models import Case, F, Q, TextField, Value, When

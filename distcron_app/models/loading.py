@@ -5,8 +5,6 @@ other ids than in the dump. If no row refers to such a schedule yet, it is moved
 the dump's rows keep their ids.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import uuid
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Maintenance mode, which stops all nodes from claiming runs."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from django.db import models

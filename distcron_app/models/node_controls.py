@@ -1,7 +1,5 @@
 """Pauses of single nodes, and requests to replace one that runs with ``--hot-restart``."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.db.models import OuterRef, Q
 

@@ -1,11 +1,8 @@
 """Nodes: the ``runscheduler`` processes and their leases."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Collection, Iterable
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING
 
 from django.db import models
 from django.utils.translation import gettext_noop
@@ -14,13 +11,8 @@ from distcron_app.conf import current_environment
 from distcron_app.database.instants import DatabaseNow, InstantField
 from distcron_app.models.base import Choices, PrimaryModel, PrimaryQuerySet
 from distcron_app.models.node_controls import NodePause
-from distcron_app.runtime.lazy import deferred
 from distcron_app.text.language import gettext_lazy as _
-
-if TYPE_CHECKING:
-    from distcron_app.locks import wakeup_pipes
-else:
-    wakeup_pipes = deferred("distcron_app.locks.wakeup_pipes")
+lazy from distcron_app.locks import wakeup_pipes
 
 # The error of the runs that were lost with a node in ``killed_while_draining()``. It is stored in
 # English and must not change.

@@ -5,27 +5,18 @@ being skipped. An explicit choice to skip it is stored as ``max_queued=0``, so a
 a schedule adds ``implied_limit()`` to its values.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import re
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.db.models import Case, F, IntegerField, Q, When
 
 from distcron_app.conf.environments import join_environments, normalize_environments
 from distcron_app.models.policies import DEFAULT_MAX_QUEUED
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    from distcron_app.parsing import durations
-    from distcron_app.timetable import grammar, zones
-else:
-    durations = deferred("distcron_app.parsing.durations")
-    zones = deferred("distcron_app.timetable.zones")
-    grammar = deferred("distcron_app.timetable.grammar")
+lazy from distcron_app.parsing import durations
+lazy from distcron_app.timetable import grammar, zones
 
 FIELDS = ("kind", "overlap", "max_queued")
 _SKIPS = ("once", "skip")

@@ -1,7 +1,5 @@
 """The notification outbox and its delivery history."""
 
-from __future__ import annotations
-
 import zlib
 from datetime import datetime, timedelta
 from typing import Any

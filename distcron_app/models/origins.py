@@ -1,7 +1,5 @@
 """The place and settings with which each environment last used the database."""
 
-from __future__ import annotations
-
 from django.db import models
 
 from distcron_app.models.base import PrimaryModel

@@ -1,9 +1,7 @@
 """The policy fields of a schedule: overlap, misfire, retries, timeouts, retention and alerts."""
 
-from __future__ import annotations
-
 import re
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.db import models
 from django.utils.functional import lazy
@@ -12,13 +10,8 @@ from django.utils.translation import gettext_lazy as _
 from distcron_app.conf import STANDARD, get_config
 from distcron_app.conf.recipients import events_problem, recipients_problem
 from distcron_app.models.base import Choices, PrimaryModel
-from distcron_app.runtime.lazy import deferred
 from distcron_app.timetable.limits import DEFAULT_CATCHUP_MAX
-
-if TYPE_CHECKING:
-    from distcron_app.locks import levels
-else:
-    levels = deferred("distcron_app.locks.levels")
+lazy from distcron_app.locks import levels
 
 DEFAULT_MAX_QUEUED = 100
 _MAX_ALERT_AFTER = 100

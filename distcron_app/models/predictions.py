@@ -1,10 +1,7 @@
 """Predict a schedule's runs, assuming that nodes are on time and that no runs overlap."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime
-from typing import TYPE_CHECKING
 
 from distcron_app.clock import utc_now
 from distcron_app.conf import get_config
@@ -14,9 +11,7 @@ from distcron_app.timetable.forecast import Stretch, end_of_runs
 from distcron_app.timetable.kinds import MICROSECOND
 from distcron_app.timetable.planning import SchedulePlanner, SchedulingRules
 from distcron_app.timetable.rules import runs_left
-
-if TYPE_CHECKING:
-    from distcron_app.models.schedules import Schedule
+lazy from distcron_app.models.schedules import Schedule
 
 
 class Prediction:

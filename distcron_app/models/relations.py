@@ -6,8 +6,6 @@ unprotected rows can still be deleted. They make no query if the project has no 
 model.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import dataclasses
@@ -24,7 +22,7 @@ from distcron_app.database.connection import db_alias
 
 Model = type[models.Model]
 # A model and a primary key.
-Row = tuple[Model, Any]
+type Row = tuple[Model, Any]
 _Effect = Literal["delete", "update", "protect", "restrict"]
 
 # The handlers are looked up by name, because the DB_* ones do not exist before Django 6.1.
@@ -245,7 +243,7 @@ def _tried_effect(key: Any, rows: models.QuerySet[Any]) -> _Effect:
     collector = Collector(rows.db)
     try:
         key.remote_field.on_delete(collector, key, rows, rows.db)
-    except (models.ProtectedError, models.RestrictedError):
+    except models.ProtectedError, models.RestrictedError:
         return "protect"
     if collector.data or collector.fast_deletes:
         return "delete"

@@ -5,14 +5,12 @@ which no node has created a run yet stays due if the edit does not affect it. Ot
 "dropped": recorded as skipped, in the same transaction.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import functools
 from collections.abc import Sequence
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from django.db import models, router
 from django.dispatch import Signal
@@ -21,13 +19,8 @@ from distcron_app.clock import EPOCH
 from distcron_app.conf import get_config
 from distcron_app.errors import TimetableError
 from distcron_app.models.schedule_fields import PLANNING_FIELDS
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    from distcron_app.models.schedules import Schedule
-    from distcron_app.timetable import rules
-else:
-    rules = deferred("distcron_app.timetable.rules")
+lazy from distcron_app.models.schedules import Schedule
+lazy from distcron_app.timetable import rules
 
 TICK = timedelta(microseconds=1)
 
@@ -38,12 +31,16 @@ occurrences_dropped = Signal()
 # Maps the schedule's state before the edit to the reason that is recorded on the skipped run.
 _SKIP_REASONS = {"active": "edited", "paused": "paused", "invalid": "invalid"}
 
+# Aliases, because the annotation of a field would complete its lazy import.
+type _Schedule = Schedule
+type _Span = rules.Span
+
 
 class Dropped(NamedTuple):
     """Consecutive scheduled times that will not run, and are recorded as one skipped run."""
 
-    schedule: Schedule
-    span: rules.Span
+    schedule: _Schedule
+    span: _Span
     reason: str
     at: datetime
 

@@ -1,9 +1,7 @@
 """Lock and save many schedules like ``Schedule.save()``, in a fixed number of statements."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from django.db import OperationalError
 from django.db.models import prefetch_related_objects
@@ -20,7 +18,6 @@ from distcron_app.models.wakeups import wake_nodes_on_commit
 # Keep transactions short, because nodes give up after waiting a second for a locked row.
 ROWS_PER_TRANSACTION = 200
 _MAX_DEADLOCKS = 10
-R = TypeVar("R")
 
 
 class Save(NamedTuple):
@@ -35,7 +32,7 @@ class Save(NamedTuple):
     fields: Collection[str] | None
 
 
-def in_transaction(write: Callable[[], R]) -> R:
+def in_transaction[R](write: Callable[[], R]) -> R:
     """Call ``write`` in a transaction, and retry after a deadlock.
 
     On MySQL and MariaDB, transactions that wait to insert the same key deadlock if the first one

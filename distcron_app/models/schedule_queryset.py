@@ -4,12 +4,10 @@ A bulk write clears ``next_run_at`` and a node's next sweep computes it. Only ro
 run due, or that are not active, are read one by one to keep or skip their due times.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.db import models
 from django.db.models import F, Q
@@ -38,9 +36,7 @@ from distcron_app.models.schedule_fields import (
     SCHEDULER_FIELDS,
 )
 from distcron_app.models.wakeups import wake_host_on_commit, wake_nodes_on_commit
-
-if TYPE_CHECKING:
-    from distcron_app.models.schedules import Schedule
+lazy from distcron_app.models.schedules import Schedule
 
 # A dump's runs may refer to a deleted schedule whose id belongs to another schedule in this
 # database. This offset is added to the id, so that the other schedule does not inherit the runs.

@@ -1,12 +1,10 @@
 """Schedules: which job runs when, with which arguments and policies."""
 
-from __future__ import annotations
-
 import copy
 import itertools
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime, tzinfo
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.core.exceptions import ValidationError
 from django.core.validators import slug_re
@@ -44,23 +42,12 @@ from distcron_app.models.schedule_fields import (
 from distcron_app.models.schedule_queryset import ScheduleQuerySet
 from distcron_app.models.timetables import calendar_of, skipped_days, timetable_of
 from distcron_app.models.wakeups import wake_nodes_on_commit
-from distcron_app.runtime.lazy import deferred
 from distcron_app.text.language import gettext_lazy as _
 from distcron_app.timetable.limits import MAX_CRON_TEXT
-
-if TYPE_CHECKING:
-    from distcron_app.models import predictions
-    from distcron_app.timetable import grammar, kinds, rules, spread, zones
-    from distcron_app.timetable import text as timetable_text
-    from distcron_app.timetable.text import chains as chain_text
-else:
-    predictions = deferred("distcron_app.models.predictions")
-    grammar = deferred("distcron_app.timetable.grammar")
-    rules = deferred("distcron_app.timetable.rules")
-    spread = deferred("distcron_app.timetable.spread")
-    zones = deferred("distcron_app.timetable.zones")
-    timetable_text = deferred("distcron_app.timetable.text")
-    chain_text = deferred("distcron_app.timetable.text.chains")
+lazy from distcron_app.models import predictions
+lazy from distcron_app.timetable import grammar, kinds, rules, spread, zones
+lazy from distcron_app.timetable import text as timetable_text
+lazy from distcron_app.timetable.text import chains as chain_text
 
 
 class Schedule(Policies):

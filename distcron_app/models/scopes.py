@@ -1,7 +1,5 @@
 """Row locks that serialize the claims of a scope: schedules with the same concurrency key."""
 
-from __future__ import annotations
-
 import hashlib
 
 from django.db import models

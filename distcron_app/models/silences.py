@@ -1,7 +1,5 @@
 """Silences: known failures that temporarily raise no alerts."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 from urllib.parse import urlencode
 

@@ -1,10 +1,8 @@
 """Builds and caches timetables from the fields of schedules."""
 
-from __future__ import annotations
-
 import functools
 from datetime import datetime, time
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import UUID
 
 from django.utils.translation import gettext_lazy as _
@@ -12,18 +10,12 @@ from django.utils.translation import gettext_lazy as _
 from distcron_app.errors import TimetableError
 from distcron_app.models.calendars import exclusions_of, stored_days
 from distcron_app.models.schedule_fields import TIMETABLE_FIELDS
-from distcron_app.runtime.lazy import deferred
 from distcron_app.timetable.limits import MAX_CRON_LINES
-
-if TYPE_CHECKING:
-    from distcron_app.models.schedules import Schedule
-    from distcron_app.timetable import calendars, kinds, rules
-else:
-    calendars = deferred("distcron_app.timetable.calendars")
-    rules = deferred("distcron_app.timetable.rules")
+lazy from distcron_app.models.schedules import Schedule
+lazy from distcron_app.timetable import calendars, kinds, rules
 
 # A holiday calendar as a schedule uses it: its id and revision, and the schedule's time zone.
-UsedCalendar = tuple[int, UUID, str]
+type UsedCalendar = tuple[int, UUID, str]
 
 
 def calendar_of(schedule: Schedule) -> UsedCalendar | None:

@@ -1,7 +1,5 @@
 """API tokens, with which a client acts on behalf of a user, and requests' idempotency keys."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from django.conf import settings

@@ -1,7 +1,5 @@
 """Run counts and start delay histograms per minute, hour and day."""
 
-from __future__ import annotations
-
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 

@@ -1,7 +1,5 @@
 """The foreign key to the project's user model, whose table may be in another database."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
@@ -14,7 +12,6 @@ from django.db.models.signals import class_prepared, post_delete
 
 from distcron_app.database.connection import atomic, on_commit, other_alias
 from distcron_app.database.tenants import has_tenant_users, uses_tenants
-from distcron_app.models.base import M
 
 if TYPE_CHECKING:
     _ForeignKey = models.ForeignKey[Any, Any]
@@ -70,7 +67,7 @@ def other_user_alias() -> str | None:
     return other_alias(settings.AUTH_USER_MODEL)
 
 
-def with_users(rows: models.QuerySet[M]) -> models.QuerySet[M]:
+def with_users[M: models.Model](rows: models.QuerySet[M]) -> models.QuerySet[M]:
     """Make ``rows`` load their users, by a join or from the users' separate database.
 
     In a separate database, a row's user may no longer exist.

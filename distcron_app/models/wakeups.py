@@ -1,7 +1,5 @@
 """Wake the nodes when a change commits, and warn if this process cannot wake sleeping nodes."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import logging
@@ -10,7 +8,6 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
 from datetime import datetime
-from typing import TYPE_CHECKING
 
 from django.db import Error, connections
 from django.utils.translation import gettext_lazy
@@ -24,13 +21,7 @@ from distcron_app.database.connection import (
     on_commit_first,
 )
 from distcron_app.models.nodes import Node
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    from distcron_app.locks import wakeup, wakeup_pipes
-else:
-    wakeup = deferred("distcron_app.locks.wakeup")
-    wakeup_pipes = deferred("distcron_app.locks.wakeup_pipes")
+lazy from distcron_app.locks import wakeup, wakeup_pipes
 
 logger = logging.getLogger("distcron.wakeup")
 

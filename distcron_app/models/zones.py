@@ -1,20 +1,12 @@
 """The time zone in which a schedule's times are shown and entered."""
 
-from __future__ import annotations
-
 import contextlib
 from datetime import UTC, tzinfo
-from typing import TYPE_CHECKING
 
 from django.conf import settings
 
 from distcron_app.errors import TimetableError
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    from distcron_app.timetable import zones
-else:
-    zones = deferred("distcron_app.timetable.zones")
+lazy from distcron_app.timetable import zones
 
 
 def zone_or_default(name: str) -> tzinfo:

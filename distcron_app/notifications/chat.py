@@ -1,7 +1,5 @@
 """Chat markup in which schedule names and errors stay plain text."""
 
-from __future__ import annotations
-
 import dataclasses
 import html
 import re

@@ -3,8 +3,6 @@
 The default catch-up window drops such times after a long outage.
 """
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 from collections.abc import Collection, Sequence

@@ -5,8 +5,6 @@ at most every NOTIFY_REMIND_HOURS. Reminders are decided for each recipient, fro
 that the recipient has already had. The calls of tasks are all counted; see ``failed_calls``.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 from collections import defaultdict

@@ -4,8 +4,6 @@ No later run makes up for a call, so an open alert must not hide it. Calls with 
 collect in an unsent notification, which is held back for longer with each message about that error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """HTTP requests to webhooks and ping URLs, which are secrets and never appear in errors."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import math
@@ -98,7 +96,7 @@ def _read(response: Any) -> str:
     with response:
         try:
             body: bytes = response.read1(_MAX_BODY_BYTES)
-        except (OSError, HTTPException, ValueError):
+        except OSError, HTTPException, ValueError:
             return ""
     return body.decode(json.detect_encoding(body), errors="replace")
 
@@ -133,13 +131,13 @@ def _retry_after_in_body(body: str) -> float:
     try:
         document = json.loads(body)
         return _seconds(document.get("parameters", document).get("retry_after"))
-    except (ValueError, AttributeError, RecursionError):
+    except ValueError, AttributeError, RecursionError:
         return 0.0
 
 
 def _seconds(value: Any) -> float:
     try:
         seconds = float(value)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return 0.0
     return min(max(seconds, 0.0), _MAX_RETRY_AFTER_SECONDS) if math.isfinite(seconds) else 0.0

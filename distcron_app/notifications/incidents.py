@@ -3,8 +3,6 @@
 Each environment in which such a schedule runs alerts its own recipients.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 from collections import Counter

@@ -1,7 +1,5 @@
 """Compose alert texts in LANGUAGE_CODE, with times in each schedule's time zone."""
 
-from __future__ import annotations
-
 import dataclasses
 import uuid
 from collections import Counter, defaultdict
@@ -379,7 +377,7 @@ class _OutageFormatter:
         return values.pop() if len(values) == 1 else ""
 
 
-_Entry = _EventFormatter | _OutageFormatter
+type _Entry = _EventFormatter | _OutageFormatter
 
 
 def _summarize(events: Sequence[_EventFormatter], config: Config) -> Sequence[_Entry]:

@@ -4,8 +4,6 @@ These alerts use no table, because the database may be the cause. Instead, the c
 ``notified``, which has the time of the last message to each recipient whose alert is open.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import hashlib
 from collections.abc import Iterator, Sequence
@@ -27,7 +25,7 @@ _MAX_CAUSE_LENGTH = 2000
 _MAX_AUDIENCES = 200
 
 # Pairs of a recipient that a message was due for, and the error or "" if it was sent.
-Results = Iterator[tuple[str, str]]
+type Results = Iterator[tuple[str, str]]
 
 
 class Audience(NamedTuple):

@@ -1,7 +1,5 @@
 """Run a node's notification work in background threads."""
 
-from __future__ import annotations
-
 import atexit
 import dataclasses
 import logging

@@ -9,8 +9,6 @@ uses only the recipient's own stored notifications, so it is the same on every n
 restart, and an alert that could not be delivered holds back nothing.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 import uuid

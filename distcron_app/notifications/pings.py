@@ -3,8 +3,6 @@
 Pings are not stored. A lost ping makes the monitor raise an alert, so it never hides a problem.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import uuid

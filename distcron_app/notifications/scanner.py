@@ -5,8 +5,6 @@ the transaction that stores the notifications, so concurrent scans and crashes n
 lose events. While no node runs, the cursor stays where it is, and pruning keeps the runs after it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 from collections.abc import Collection, Mapping, Sequence

@@ -3,8 +3,6 @@
 Webhook URLs are secrets and never appear in errors or logs.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import json
@@ -29,7 +27,7 @@ SIGNATURE_HEADER = "X-Distcron-Signature"
 # Django 5.2 ends a line at these characters when it looks for lines that are too long. SMTP does
 # not, so a line could exceed its limit of 998 bytes.
 _UNICODE_LINE_BREAK = re.compile("[\v\f\x1c-\x1e\x85\u2028\u2029]")
-_Payloads = Iterator[dict[str, Any]]
+type _Payloads = Iterator[dict[str, Any]]
 
 _DISCORD_LIMIT = 2000
 _DISCORD_SUPPRESS_EMBEDS = 1 << 2

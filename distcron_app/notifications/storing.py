@@ -1,7 +1,5 @@
 """Writes that store text in ASCII if the database rejects it, so that no alert is held up."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from typing import Any

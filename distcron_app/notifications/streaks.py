@@ -4,8 +4,6 @@ Failures are counted in the history, so runs need no counter, and it does not ma
 them or how many have ended since the last scan.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 from datetime import datetime

@@ -5,8 +5,6 @@ therefore sent only to the address of an active user with the ``view_output`` pe
 read at delivery, and are never stored in a notification or sent to a webhook.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """When alerts and pings next need a node; see ``scheduler.sleeping``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import datetime, timedelta
 

@@ -5,12 +5,10 @@ That checks the permissions and calls the operation, which validates the options
 change together with its audit entry. For a selection, they call ``selections.change()``.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Generic, ParamSpec, TypeVar
+from typing import Any
 
 from django.db.models import QuerySet
 from django.utils.functional import Promise
@@ -43,14 +41,11 @@ from distcron_app.queries.scheduling.related_rows import (
 )
 from distcron_app.text.language import gettext_lazy as _
 
-P = ParamSpec("P")
-R = TypeVar("R")
-T = TypeVar("T")
-Options = Mapping[str, Any]
+type Options = Mapping[str, Any]
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True, eq=False)
-class Action(Generic[P, R]):
+class Action[**P, R]:
     """An operation and the rules for offering it to a user.
 
     The *target* is the operation's first argument: one object or several. A ``Batch`` stands for
@@ -110,7 +105,9 @@ class Action(Generic[P, R]):
         """Return the ``refusal()`` for each object."""
         return [self.refusal(user, row, **options) for row in rows]
 
-    def permitted(self, user: Any, rows: Iterable[T], batch: Batch, /, **options: Any) -> list[T]:
+    def permitted[T](
+        self, user: Any, rows: Iterable[T], batch: Batch, /, **options: Any
+    ) -> list[T]:
         """Return the objects that the user may change. Count the rest as skipped in ``batch``."""
         rows = list(rows)
         refusals = list(zip(rows, self.refusals(user, rows, **options), strict=True))
@@ -132,7 +129,7 @@ class Action(Generic[P, R]):
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True, eq=False)
-class BulkAction(Action[P, R]):
+class BulkAction[**P, R](Action[P, R]):
     """An action that changes the objects of a selection together."""
 
     step: steps.Step
@@ -159,7 +156,7 @@ class BulkAction(Action[P, R]):
         )
 
 
-class _Deletion(BulkAction[P, R]):
+class _Deletion[**P, R](BulkAction[P, R]):
     """The delete action, which checks the project's related rows once for all schedules."""
 
     def refusals(self, user: Any, rows: Sequence[Any], /, **options: Any) -> list[str]:

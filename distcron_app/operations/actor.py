@@ -1,34 +1,25 @@
 """The parts that every operation shares: the actor, input checks and idempotency."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, NotRequired, TypedDict, TypeVar
+from typing import Any, NotRequired, TypedDict
 
 from django.db import IntegrityError
+from django.db.models import Model, QuerySet
 from django.utils.translation import gettext as _
+lazy from django.contrib.auth.models import AbstractBaseUser
 
 from distcron_app.database.connection import atomic
 from distcron_app.database.instants import database_now
 from distcron_app.database.tenants import refuse_tenant_user
 from distcron_app.models import AuditEntry
 from distcron_app.models.wakeups import wake_nodes_on_commit
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    from django.contrib.auth.models import AbstractBaseUser
-    from django.db.models import Model, QuerySet
-
-    from distcron_app.lifecycle import audit
-else:
-    audit = deferred("distcron_app.lifecycle.audit")
+lazy from distcron_app.lifecycle import audit
 
 REASON_LENGTH = 500
-T = TypeVar("T")
 # Rebuilds an operation's result from the ``after`` value of its audit entry.
-ResultReader = Callable[[dict[str, Any]], T | None]
+type ResultReader[T] = Callable[[dict[str, Any]], T | None]
 
 
 class InvalidInput(ValueError):
@@ -40,12 +31,17 @@ class InvalidInput(ValueError):
         self.problem = problem
 
 
+# Aliases, because the annotation of a field would complete its lazy import.
+type _Via = audit.Via
+type _User = AbstractBaseUser | None
+
+
 class Authorship(TypedDict):
     """The keyword arguments of every operation: who performs it, where, and why."""
 
     actor: str
-    via: audit.Via
-    user: NotRequired[AbstractBaseUser | None]
+    via: _Via
+    user: NotRequired[_User]
     reason: NotRequired[str]
 
 
@@ -137,13 +133,13 @@ def entries_with_key(key: str) -> QuerySet[AuditEntry]:
     return AuditEntry.objects.filter(idempotency_key=key)
 
 
-def previous_result(key: str | None, read_result: ResultReader[T]) -> T | None:
+def previous_result[T](key: str | None, read_result: ResultReader[T]) -> T | None:
     """Return the result of an earlier request with this key, or None if there was none."""
     entry = None if key is None else entries_with_key(key).first()
     return None if entry is None or entry.after is None else read_result(entry.after)
 
 
-def idempotent(
+def idempotent[T](
     key: str | None,
     read_result: ResultReader[T],
     change: Callable[[], T],

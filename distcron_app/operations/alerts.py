@@ -1,7 +1,5 @@
 """Send test alerts."""
 
-from __future__ import annotations
-
 import dataclasses
 import logging
 from collections.abc import Sequence

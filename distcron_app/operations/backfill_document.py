@@ -1,7 +1,5 @@
 """The JSON document of a backfill's plan."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from distcron_app.models import Schedule

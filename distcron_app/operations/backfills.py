@@ -1,7 +1,5 @@
 """Plan, queue and cancel backfills."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections import Counter
 from collections.abc import Iterable

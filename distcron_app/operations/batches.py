@@ -5,13 +5,11 @@ ids. Nothing is stored between requests. The action's idempotency key protects t
 already changed, so any request can be repeated.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from collections.abc import Callable, Mapping
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any
 
 from django.core import signing
 from django.db.models import Model, QuerySet
@@ -20,8 +18,6 @@ from django.utils.translation import ngettext_lazy
 
 from distcron_app.clock import Clock
 from distcron_app.timetable.text.phrases import group_digits
-
-M = TypeVar("M", bound=Model)
 
 # Keep requests short, so that even with one overlong step a request ends well within gunicorn's
 # default timeout of 30 s.
@@ -134,7 +130,7 @@ class Batch:
             for reason, count in self.skipped.items()
         ]
 
-    def first(self, rows: QuerySet[M], size: int | None = None) -> list[M]:
+    def first[M: Model](self, rows: QuerySet[M], size: int | None = None) -> list[M]:
         """Return the objects that still exist among the next ``size`` remaining ids.
 
         If all of those were deleted, try the following ids. Return [] if none is left.
@@ -152,7 +148,7 @@ class Batch:
         if count:
             self.skipped[reason] = self.skipped.get(reason, 0) + count
 
-    def process(
+    def process[M: Model](
         self,
         rows: QuerySet[M],
         step: Callable[[list[M]], None],

@@ -1,7 +1,5 @@
 """Duplicate schedules, change their time zone or start jitter, replan them, or delete them."""
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import logging

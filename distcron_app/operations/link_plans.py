@@ -3,8 +3,6 @@
 Nothing is written here; the ``links`` module applies the plan.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import graphlib
 import itertools

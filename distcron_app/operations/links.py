@@ -1,7 +1,5 @@
 """Change chain links. The admin, the importers, both APIs and the sync all call this."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Literal, NamedTuple

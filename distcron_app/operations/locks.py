@@ -1,7 +1,5 @@
 """Force the release of a lock."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any, Unpack
 
@@ -80,7 +78,7 @@ def release_lock(
                 result = _fence_scope(name, scope, author, key)
             else:
                 result = _fence_schedule(name, schedule, author, key)
-    except (IntegrityError, RunMovedOn):
+    except IntegrityError, RunMovedOn:
         # A concurrent request with the same idempotency key may have committed first. If so, return
         # its result.
         if earlier := previous_result(key, _release_from_audit):

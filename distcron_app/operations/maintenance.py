@@ -6,8 +6,6 @@ has the longest hold. If there are several, the latest audit entry lists them. T
 because a script may start maintenance with new code before it migrates.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any, NamedTuple, Unpack
 

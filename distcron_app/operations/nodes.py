@@ -1,7 +1,5 @@
 """Drain, pause, resume and restart nodes."""
 
-from __future__ import annotations
-
 import dataclasses
 from datetime import datetime
 from typing import Any, Literal, Unpack

@@ -1,7 +1,5 @@
 """Pause and resume schedules."""
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -24,9 +22,9 @@ from distcron_app.timetable.rules import Span
 _STATE_FIELDS = ("state", "state_reason", "state_by", "state_at", "paused_until")
 # Use smaller batches for catch-ups, because each is a backfill that takes several statements.
 _CATCH_UPS_PER_TRANSACTION = 100
-Guard = Callable[[Schedule], bool]
+type Guard = Callable[[Schedule], bool]
 # Locked schedules in primary key order, each with the idempotency key of its audit entry.
-Locked = Mapping[Schedule, str | None]
+type Locked = Mapping[Schedule, str | None]
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)

@@ -4,8 +4,6 @@ Django creates four permissions for each model, and never renames one. The coden
 because a project's groups and fixtures may refer to them.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.apps import AppConfig

@@ -1,12 +1,11 @@
 """Permission names, and the permissions that jobs and their arguments require."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.core.exceptions import PermissionDenied
 from django.utils.translation import gettext as _
+lazy from django.contrib.auth.models import AbstractUser, AnonymousUser
 
 from distcron_app.errors import UnknownJob
 from distcron_app.jobs import registry
@@ -15,10 +14,6 @@ from distcron_app.jobs.conversion import to_json
 from distcron_app.jobs.defined import all_definitions
 from distcron_app.jobs.sending.celery_tasks import CELERY_TASK
 from distcron_app.models import Schedule
-
-if TYPE_CHECKING:
-    from django.contrib.auth.models import AbstractUser, AnonymousUser
-
 
 RUN_SCHEDULE = "distcron.run_schedule"
 BACKFILL_SCHEDULE = "distcron.backfill_schedule"

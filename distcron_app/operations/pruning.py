@@ -1,7 +1,5 @@
 """Prune the run history manually, change its partitions, and delete expired one-offs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Literal, Unpack
 

@@ -1,7 +1,5 @@
 """Revert a change to a schedule from its audit entry."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, Unpack
 

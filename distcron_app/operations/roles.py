@@ -4,8 +4,6 @@ They are created with the tables and then belong to the project: an existing gro
 and a deleted one is not recreated.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.apps import AppConfig

@@ -1,12 +1,10 @@
 """Trigger, retry and cancel runs, and end a job that has ignored its cancellation."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
-from typing import Any, Literal, TypeVar, Unpack
+from typing import Any, Literal, Unpack
 
 from django.core.exceptions import PermissionDenied
 from django.db import IntegrityError, InterfaceError, OperationalError
@@ -31,9 +29,8 @@ from distcron_app.operations.actor import Actor, InvalidInput, Request, idempote
 from distcron_app.queries.history.reruns import find_repeated
 from distcron_app.queries.run_explanations.stopping import forced_stop_refusal
 
-T = TypeVar("T")
 # The idempotency key of each run's audit entry, by run id.
-_Keys = Mapping[int, str | None]
+type _Keys = Mapping[int, str | None]
 
 # Errors that are not specific to one run. They end a bulk action, because the next run would fail
 # in the same way.
@@ -224,7 +221,7 @@ def cancel_each(runs: Iterable[Run], **by: Unpack[Request]) -> dict[int, Cancell
     return dict(_once_each("cancel", runs, author, _read_cancellations, cancel))
 
 
-def _once_each(
+def _once_each[T](
     verb: str,
     runs: Iterable[Run],
     author: Actor,
@@ -262,7 +259,7 @@ def _once_each(
         yield from ((pk, results[pk]) for pk in keys)
 
 
-def _only(results: Mapping[int, T | Exception]) -> T:
+def _only[T](results: Mapping[int, T | Exception]) -> T:
     (result,) = results.values()
     if isinstance(result, Exception):
         raise result

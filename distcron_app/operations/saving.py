@@ -4,12 +4,10 @@ The admin, the dashboard, the CLI, both APIs, the importers and sync all end in 
 and ``save_with_audit()``. They differ only in how they read their input and report errors.
 """
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 from collections.abc import Collection, Iterable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.core.exceptions import ValidationError
 
@@ -21,14 +19,8 @@ from distcron_app.models import DEFINED_FIELDS, EDITABLE_FIELDS, Schedule
 from distcron_app.models.schedule_validation import known_valid_fields
 from distcron_app.operations import permissions
 from distcron_app.operations.actor import Actor
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    from distcron_app.lifecycle import audit
-    from distcron_app.models import schedule_batches
-else:
-    schedule_batches = deferred("distcron_app.models.schedule_batches")
-    audit = deferred("distcron_app.lifecycle.audit")
+lazy from distcron_app.lifecycle import audit
+lazy from distcron_app.models import schedule_batches
 
 _DEFINED = frozenset(DEFINED_FIELDS)
 _OTHER_EDITABLE = frozenset(EDITABLE_FIELDS) - _DEFINED

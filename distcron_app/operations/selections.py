@@ -5,8 +5,6 @@ the filter only later. The dashboard, the admin, the CLI and the API share these
 object is checked and audited as in a single action.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """Silence an error of one schedule, or of all schedules of a job."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any, Unpack
 

@@ -4,8 +4,6 @@ A step gets objects that the user may change, and returns those that it changed.
 in the batch, as unchanged or skipped.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
@@ -19,7 +17,7 @@ from distcron_app.operations.batches import Batch
 
 logger = logging.getLogger("distcron.operations")
 
-Options = Mapping[str, Any]
+type Options = Mapping[str, Any]
 Step = Callable[[Batch, Sequence[Any], Options], Sequence[Any]]
 # The states in which a pause by filter applies. Finished schedules are not paused, so that they run
 # again if they get a new time.

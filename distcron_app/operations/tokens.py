@@ -1,14 +1,13 @@
 """Create, revoke and authenticate API tokens."""
 
-from __future__ import annotations
-
 import hashlib
 import secrets
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, Unpack
+from typing import Any, Unpack
 
 from django.db.models import Q
 from django.utils.translation import gettext as _
+lazy from django.contrib.auth.models import AbstractBaseUser
 
 from distcron_app.clock import utc_now
 from distcron_app.database.connection import atomic
@@ -18,10 +17,6 @@ from distcron_app.models import ApiToken
 from distcron_app.models.users import with_users
 from distcron_app.operations.actor import Authorship, Request, identify
 from distcron_app.queries.scheduling.related_rows import Protected, protecting_objects, protections
-
-if TYPE_CHECKING:
-    from django.contrib.auth.models import AbstractBaseUser
-
 
 _PREFIX = "dct_"  # lets secret scanners recognize a token
 _HINT_LENGTH = 8

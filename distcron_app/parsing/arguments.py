@@ -1,7 +1,5 @@
 """Job arguments typed as text, in a form or with ``--arg``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import tzinfo
 

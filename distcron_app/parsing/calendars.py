@@ -1,7 +1,5 @@
 """The sources of a holiday calendar: an uploaded file, pasted text, or a country."""
 
-from __future__ import annotations
-
 import re
 from importlib.util import find_spec
 

@@ -1,7 +1,5 @@
 """Reads a pasted or CSV list of dates: one day or range per row, with an optional name."""
 
-from __future__ import annotations
-
 import csv
 import io
 import re

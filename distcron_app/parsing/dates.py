@@ -1,7 +1,5 @@
 """Dates in ISO 8601, with an English or Indonesian month name, or as three numbers."""
 
-from __future__ import annotations
-
 import re
 from datetime import date, datetime, time
 from typing import Literal
@@ -10,7 +8,7 @@ from django.utils.translation import gettext as _
 
 from distcron_app.parsing.text import clean_value
 
-DateOrder = Literal["dmy", "mdy"]
+type DateOrder = Literal["dmy", "mdy"]
 
 
 def _numbered(*groups: str) -> dict[str, int]:

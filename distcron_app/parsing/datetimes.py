@@ -1,7 +1,5 @@
 """Times of day and date-times, optionally followed by an offset or a time zone."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 

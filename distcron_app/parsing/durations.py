@@ -1,7 +1,5 @@
 """Durations such as ``90``, ``1h30m``, ``1,5 jam``, ``01:30:00`` and ``PT90M``."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 from decimal import Decimal
@@ -87,7 +85,7 @@ def _clock_seconds(clock: re.Match[str]) -> Decimal:
 def _iso_seconds(text: str) -> Decimal:
     try:
         duration = dateparse.parse_duration(text.upper())
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         duration = None
     if duration is None:
         raise _invalid(text)

@@ -1,10 +1,8 @@
 """Django form fields that read their input with the shared parsers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import date, datetime, time
-from typing import Any, TypeVar
+from typing import Any
 
 from django import forms
 from django.core.exceptions import ValidationError
@@ -16,8 +14,6 @@ from distcron_app.parsing.datetimes import parse_datetime, parse_instant, parse_
 from distcron_app.parsing.durations import parse_seconds
 from distcron_app.parsing.numbers import parse_integer
 from distcron_app.timetable.zones import parse_zone
-
-_T = TypeVar("_T")
 
 
 class IntegerField(forms.IntegerField):
@@ -80,7 +76,7 @@ def _in_current_zone(value: object) -> datetime:
     return from_current_timezone(parsed)
 
 
-def _parsed(parse: Callable[[object], _T], value: object) -> _T | None:
+def _parsed[T](parse: Callable[[object], T], value: object) -> T | None:
     if value is None or (isinstance(value, str) and not value.strip()):
         return None
     try:

@@ -1,7 +1,5 @@
 """Parse the times given to filters and actions: absolute, relative, or the end of a range."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, time, timedelta, tzinfo
 
 from django.utils.translation import gettext as _

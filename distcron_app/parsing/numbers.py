@@ -1,7 +1,5 @@
 """Numbers with a decimal point or a decimal comma, and yes/no values."""
 
-from __future__ import annotations
-
 import re
 from decimal import Decimal
 

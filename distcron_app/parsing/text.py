@@ -1,7 +1,5 @@
 """Decoding of files and clean-up of typed values."""
 
-from __future__ import annotations
-
 from datetime import date, time
 from decimal import Decimal
 

@@ -9,8 +9,6 @@ Every module of the app must be importable on every system. This package does no
 POSIX, because the fork server and the parent process of ``--with`` use it.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A new node or worker loads the project again, so it must start from the same sta
 would lack a variable that the settings remove after reading it, or apply a change twice.
 """
 
-from __future__ import annotations
-
 import functools
 import importlib
 import logging

@@ -1,7 +1,5 @@
 """Processes, pipes and wake-ups on Linux and macOS."""
 
-from __future__ import annotations
-
 import codecs
 import contextlib
 import functools
@@ -63,7 +61,7 @@ class Program:
     def _signal_group(self, number: int) -> bool:
         try:
             os.killpg(self.pid, number)
-        except (ProcessLookupError, PermissionError):
+        except ProcessLookupError, PermissionError:
             # macOS gives EPERM if all members of the group have exited.
             return False
         return True

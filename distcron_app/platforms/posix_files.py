@@ -1,7 +1,5 @@
 """Lock files on Linux and macOS."""
 
-from __future__ import annotations
-
 import os
 
 # The longest lock name that is used as a file name: the limit on Linux in bytes, minus two

@@ -3,8 +3,6 @@
 A node's parent process uses this module, so it must not import Django.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

@@ -8,8 +8,6 @@ the node gets it both directly and forwarded by the wrapper. Some wrappers forwa
 SIGTERM.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import signal

@@ -3,11 +3,8 @@
 A job object takes the place of a process group, and an event takes the place of a stop signal.
 """
 
-from __future__ import annotations
-
 import codecs
 import contextlib
-import importlib
 import io
 import ntpath
 import os
@@ -21,6 +18,16 @@ import sys
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
+lazy import ctypes
+lazy import msvcrt
+
+lazy import psutil
+lazy import win32api
+lazy import win32con
+lazy import win32event
+lazy import win32job
+lazy import win32pipe
+lazy import win32process
 
 from distcron_app.clock import Clock
 from distcron_app.runtime.lazy import Deferred
@@ -38,15 +45,6 @@ _ERROR_MORE_DATA = 234
 _BATCH_FILE = re.compile(r"\.(bat|cmd)[. ]*$", re.IGNORECASE)
 _PLAIN_ARGUMENT = re.compile(r"[\w.:/\\-]+", re.ASCII)
 
-
-def library(name: str) -> Any:
-    """Import a module on first use: only Windows has these, and a web process needs none."""
-    return Deferred(lambda: importlib.import_module(name))
-
-
-msvcrt, psutil, win32api, win32con = map(library, ["msvcrt", "psutil", "win32api", "win32con"])
-win32event, win32job, win32pipe = map(library, ["win32event", "win32job", "win32pipe"])
-ctypes, win32process = map(library, ["ctypes", "win32process"])
 kernel32: Any = Deferred(lambda: ctypes.WinDLL("kernel32", use_last_error=True))
 
 

@@ -1,10 +1,11 @@
 """Lock files on Windows. Defines the same names as ``posix_files``."""
 
-from __future__ import annotations
-
 import os
+lazy import msvcrt
 
-from distcron_app.platforms.windows import library, msvcrt, win32api, win32con
+lazy import win32api
+lazy import win32con
+lazy import win32file
 
 # Always hash lock names. On Windows, file names ignore case, some are reserved, and a whole path
 # may have only 260 characters.
@@ -12,8 +13,6 @@ MAX_STEM_LENGTH = 0
 # Lock a byte far beyond the file's contents, because other processes cannot read a locked byte.
 _LOCKED_OFFSET = 2**30
 _ERROR_LOCK_VIOLATION = 33
-
-win32file = library("win32file")
 
 
 def open_file(path: str, flags: int, mode: int = 0o600) -> int:

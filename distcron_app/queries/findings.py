@@ -1,7 +1,5 @@
 """The result of a health check."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterator, Sequence
 from typing import Self, TypedDict, Unpack

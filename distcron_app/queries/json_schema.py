@@ -4,20 +4,16 @@ Additional keys are allowed. Removing a key or changing its meaning requires a n
 ``JSON_VERSION``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
-from typing import Any, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 # Increment when a key is renamed or changes its meaning, but not for new keys.
 JSON_VERSION = 1
 
-Schema = dict[str, Any]
+type Schema = dict[str, Any]
 # The schemas of the possible responses, for each value of a response's "verb" key.
-Schemas = Mapping[str, Sequence[Schema]]
+type Schemas = Mapping[str, Sequence[Schema]]
 
 STRING: Schema = {"type": "string"}
 INTEGER: Schema = {"type": "integer"}
@@ -47,7 +43,7 @@ def record(given: Mapping[str, Schema] | None = None, /, **named: Schema) -> Sch
     return {"type": "object", "required": list(properties), "properties": properties}
 
 
-class Document(dict[str, Any], Generic[T]):
+class Document[T](dict[str, Any]):
     """A JSON schema that can also serialize a ``T`` into the object that it describes.
 
     Each keyword argument is a key of the object. Its value is a pair: the key's schema, and a

@@ -1,7 +1,5 @@
 """Summarize selected runs and schedules for a confirmation."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection
 
@@ -22,7 +20,7 @@ BATCH = record(
 )
 
 # The functions below count in Python, because GROUP BY ignores case on MySQL.
-Counts = list[tuple[str, int]]
+type Counts = list[tuple[str, int]]
 
 
 def count_pause_reasons(ids: Collection[int]) -> Counts:

@@ -1,53 +1,41 @@
 """Import on first use, so that a process that runs no jobs does not pay for the scheduler.
 
-``deferred()`` stands in for an import in a module that start-up loads. The real import stays beside
-it, under ``if TYPE_CHECKING:``, for mypy and import-linter.
+Modules do that with ``lazy import``. This one completes those imports for a node, and has a proxy
+for a value that must be handed over before its module is imported, such as the view of a route.
 """
 
-from __future__ import annotations
-
-import functools
-import threading
+import sys
 from collections.abc import Callable
 from importlib import import_module
 from types import ModuleType
 from typing import Any
 
-# How long a thread waits for ``_first_use`` before it imports without that lock. The limit breaks a
-# deadlock: the waiting thread may hold one of Python's import locks, which the holder of
-# ``_first_use`` needs. Python resolves a deadlock among its own locks, but not one that includes
-# ``_first_use``.
-_WAIT_SECONDS = 5.0
+# The libraries that distcron imports lazily, and that a node or a job can use.
+_LIBRARIES = ("croniter", "django.core.management", "django.utils.log", "icalendar", "psutil")
 # Module prefixes that preload() skips. Nodes and their workers use these modules only through
-# ordinary imports at the top of a module, never through a deferred one.
-_NOT_FOR_NODES = (
-    *(f"distcron_app.{name}." for name in ("admin", "checks", "forms", "transfer", "views")),
-    "wcwidth.",
+# ordinary imports at the top of a module, never through a lazy one.
+_NOT_FOR_NODES = tuple(
+    f"distcron_app.{name}."
+    for name in ("admin", "checks", "contrib", "forms", "testing", "transfer", "views")
 )
 # Module prefixes that preload() skips unless Redis is used. These modules import redis-py, which
 # takes a tenth of a node's start-up time.
-_FOR_REDIS = (
-    *(
-        f"distcron_app.locks.{name}."
-        for name in ("cluster", "redis", "redis_connection", "redlock")
-    ),
-    *("django_redis.", "redis."),
+_FOR_REDIS = tuple(
+    f"distcron_app.locks.{name}." for name in ("cluster", "redis", "redis_connection", "redlock")
 )
-# preload() skips distcron_app.transfer, but imports this module anyway, because jobs reach it
-# through ``distcron_app.schedules``. It imports everything else that ``schedules`` needs.
-_FOR_JOBS = "distcron_app.transfer.upserts"
-
-# Serializes deferred imports. Threads that enter a package through different modules could
-# otherwise see it half initialized.
-_first_use = threading.RLock()
-_declared: set[str] = set()
+_REDIS_LIBRARIES = ("django_redis.cache", "django_redis.client", "redis")
+_ALWAYS = (
+    # A job may import the Python API inside its function, after a deploy has replaced the package.
+    # The second module imports all that the API needs of ``transfer``.
+    *("schedules", "transfer.upserts"),
+    # ``apps`` imports these inside its functions.
+    *("database.pending_migration", "lifecycle.pauses", "models.loading"),
+    *("operations.permission_labels", "operations.roles", "queries.history.last_success"),
+)
 
 
 class Deferred:
-    """A lazy proxy that forwards calls and attribute access to the result of ``load()``.
-
-    If it is stored as a class attribute, reading that attribute gives the real object.
-    """
+    """A proxy that forwards calls and attribute access to the result of ``load()``."""
 
     __slots__ = ("_deferred_load",)
 
@@ -63,33 +51,14 @@ class Deferred:
     def __setattr__(self, name: str, value: object) -> None:
         setattr(self._deferred_load(), name, value)
 
-    def __delattr__(self, name: str) -> None:
-        delattr(self._deferred_load(), name)
-
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
         return self._deferred_load()(*args, **kwargs)
 
     def __deepcopy__(self, memo: object = None) -> Deferred:
-        # A copy is the same object, as for the functions and classes that this stands in for.
+        # A copy is the same object, as for the functions that this stands in for.
         return self
 
     __copy__ = __deepcopy__
-
-    def __get__(self, instance: object, owner: type | None = None) -> Any:
-        return self._deferred_load()
-
-
-def deferred(path: str) -> Any:
-    """Return a proxy that imports ``"package.module"`` or ``"package.module:name"`` on use.
-
-    Prefer the module. A proxy for a name can be called or be a class attribute, but does not work
-    as a constant, or in ``isinstance()`` and ``except``.
-    """
-    module, _, name = path.partition(":")
-    _declared.add(module)
-    # Look the name up on each use. If it were cached, a first use during mock.patch() would keep
-    # the mock.
-    return Deferred(lambda: getattr(_import(module), name) if name else _import(module))
 
 
 def resolve(value: Any) -> Any:
@@ -98,27 +67,33 @@ def resolve(value: Any) -> Any:
 
 
 def preload(*, uses_redis: bool = True, **_signal_arguments: object) -> None:
-    """Import every deferred module that a node or a job can use.
+    """Import every lazily imported module that a node or a job can use.
 
     Workers then share those modules, and a deploy that replaces the package cannot mix two releases
-    in one process.
+    in one process. The project's own lazy imports stay lazy.
     """
     skipped = _NOT_FOR_NODES if uses_redis else _NOT_FOR_NODES + _FOR_REDIS
-    # A job may import the Python API inside its function, after a deploy has replaced the package.
-    _import("distcron_app.schedules")
+    libraries = _LIBRARIES + _REDIS_LIBRARIES if uses_redis else _LIBRARIES
+    for name in _ALWAYS:
+        import_module(f"distcron_app.{name}")
     seen: set[str] = set()
-    while pending := sorted(_declared - seen):
+    while pending := sorted(sys.lazy_modules - seen):
         seen.update(pending)
         for name in pending:
-            if name == _FOR_JOBS or not f"{name}.".startswith(skipped):
-                _import(name)
+            is_own = name.startswith("distcron_app.") and not f"{name}.".startswith(skipped)
+            if is_own or name in libraries:
+                # ``lazy from a import b`` adds "a.b", whether or not that is a module.
+                import_if_present(name)
 
 
-@functools.cache
-def _import(name: str) -> ModuleType:
-    is_locked = _first_use.acquire(timeout=_WAIT_SECONDS)
+def import_if_present(name: str) -> ModuleType | None:
+    """Import a module. Return None if it does not exist."""
+    if not all(part.isidentifier() for part in name.split(".")):
+        return None
     try:
         return import_module(name)
-    finally:
-        if is_locked:
-            _first_use.release()
+    except ModuleNotFoundError as error:
+        # Ignore only the absence of this module itself, not that of one which it imports.
+        if not f"{name}.".startswith(f"{error.name}."):
+            raise
+        return None

@@ -1,7 +1,5 @@
 """Guards for private APIs, and reversible patches. docs/internals/patches.md lists their uses."""
 
-from __future__ import annotations
-
 import functools
 import logging
 from collections.abc import Callable

@@ -4,13 +4,11 @@ A batch is first written whole, which costs nothing extra. If that runs into the
 is rejected, the culprits are found and deferred, and the others are written without them.
 """
 
-from __future__ import annotations
-
 import collections
 import logging
 import operator
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from django.db import DatabaseError
 
@@ -22,7 +20,6 @@ from distcron_app.models import Run
 
 logger = logging.getLogger("distcron.scheduler")
 
-T = TypeVar("T")
 
 # The delays before a locked row is checked again and before a failed write is retried. The check is
 # frequent because it never waits, whereas a write waits for the lock timeout.
@@ -65,7 +62,7 @@ class BlockedRows:
         """Do not try these keys for ``seconds``."""
         self._retry_at = self._recent() | dict.fromkeys(keys, self._clock.monotonic() + seconds)
 
-    def write(
+    def write[T](
         self,
         items: Sequence[T],
         write: Callable[[Sequence[T]], object],
@@ -104,7 +101,7 @@ class BlockedRows:
             self.defer(map(key, untried), CHECK_SECONDS)
         return blocked + untried
 
-    def call(self, key: Any, action: Callable[[], T], default: T) -> T:
+    def call[T](self, key: Any, action: Callable[[], T], default: T) -> T:
         """Return the result of ``action``, or ``default`` if it meets a lock or is rejected.
 
         After such a failure, calls with the same ``key`` return ``default`` until a retry is due.
@@ -113,7 +110,7 @@ class BlockedRows:
         self.write([key], lambda _batch: results.append(action()), key=lambda item: item)
         return results[-1]
 
-    def _write_apart(
+    def _write_apart[T](
         self,
         batch: Sequence[T],
         write: Callable[[Sequence[T]], object],
@@ -148,7 +145,7 @@ class BlockedRows:
         oldest = self._clock.monotonic() - _FORGET_SECONDS
         return {key: at for key, at in self._retry_at.items() if at > oldest}
 
-    def _classify(
+    def _classify[T](
         self, items: Sequence[T], key: Callable[[T], Any]
     ) -> tuple[list[T], list[T], list[T]]:
         """Return the items that were never blocked, are due for a retry, and are still blocked."""

@@ -13,8 +13,6 @@ The parent keeps its code through every deploy, so after an upgrade of distcron,
 between two releases.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from collections import deque

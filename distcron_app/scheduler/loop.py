@@ -6,8 +6,6 @@ make the node look dead. Jobs run in worker processes, so a job that holds the G
 those threads either.
 """
 
-from __future__ import annotations
-
 import random
 import signal
 import threading

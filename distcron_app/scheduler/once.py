@@ -9,8 +9,6 @@ No other node may be running between two triggers, so the order of its work matt
    prunes on timers that would not fire here.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import threading

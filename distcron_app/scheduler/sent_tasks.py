@@ -5,8 +5,6 @@ in a helper thread that can be abandoned. Celery's backends and Django's connect
 thread, so the next thread reconnects.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging
@@ -49,7 +47,7 @@ from distcron_app.models import Run, RunQuerySet
 from distcron_app.models.environments import is_own_run, starts_here, unless_label
 from distcron_app.scheduler.session import NodeSession
 
-Reader = Callable[[], TaskOutcome | None]
+type Reader = Callable[[], TaskOutcome | None]
 
 logger = logging.getLogger("distcron.tasks")
 

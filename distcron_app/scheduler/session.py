@@ -3,8 +3,6 @@
 A ``runscheduler`` node and a Celery worker process each drive one session from their own loop.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Protocol

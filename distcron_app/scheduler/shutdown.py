@@ -4,8 +4,6 @@ A stop waits for running jobs until the end of the drain period. Unless DRAIN_SE
 period is long, so the runs that another node may repeat are handed over earlier.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import math

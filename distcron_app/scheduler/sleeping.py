@@ -18,8 +18,6 @@ function in ``WORK`` returns the earliest time, which may be in the past, or Non
 early side: a node that stays awake costs memory, but one that oversleeps is late.
 """
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import math

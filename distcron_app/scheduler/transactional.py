@@ -12,8 +12,6 @@ This does not cover external effects, other connections or threads, or statement
 themselves (DDL on MariaDB and MySQL, or an explicit COMMIT).
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import threading

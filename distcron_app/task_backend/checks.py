@@ -1,7 +1,5 @@
 """The system checks of the task backend."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Iterator

@@ -1,12 +1,10 @@
 """Turn the calls of a task into queued runs, which commit or roll back with the caller."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
@@ -23,19 +21,13 @@ from distcron_app.jobs.task_calls import CALL, DIGEST, NOT_DEFAULT, TENANT, equa
 from distcron_app.lifecycle import task_runs
 from distcron_app.models import Schedule
 from distcron_app.models.wakeups import announce_task_on_commit
-from distcron_app.runtime.lazy import deferred
 from distcron_app.task_backend import calls, registration, task_jobs, transactions
 from distcron_app.task_backend.framework import has_receivers, invalid_task, signals_named
 from distcron_app.task_backend.options import queue_problem
 from distcron_app.task_backend.task_class import policy_of
 from distcron_app.task_backend.task_jobs import TaskJob
-
-if TYPE_CHECKING:
-    from distcron_app.task_backend import checks
-    from distcron_app.transfer import task_schedules
-else:
-    checks = deferred("distcron_app.task_backend.checks")
-    task_schedules = deferred("distcron_app.transfer.task_schedules")
+lazy from distcron_app.task_backend import checks
+lazy from distcron_app.transfer import task_schedules
 
 # Later times would overflow when they are shown in another time zone.
 _LATEST = datetime(9999, 1, 1, tzinfo=UTC)
@@ -46,7 +38,7 @@ HOLD = timedelta(hours=1)
 _checked: dict[str, TaskJob] = {}
 
 # The positional and the keyword arguments of one call.
-Passed = tuple[Sequence[Any], Mapping[str, Any]]
+type Passed = tuple[Sequence[Any], Mapping[str, Any]]
 
 
 def read_calls(task: Any, given: Iterable[Any]) -> list[Passed]:

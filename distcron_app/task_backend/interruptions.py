@@ -4,8 +4,6 @@ The process that has stored the failure sends the signal. It calls the receivers
 thread, so that a slow one delays only other such signals.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Read a task's options, and the ``OPTIONS`` of distcron's backends in ``TASKS``."""
 
-from __future__ import annotations
-
 import dataclasses
 import difflib
 import functools
@@ -85,7 +83,7 @@ def queue_problem(name: str) -> str:
 def _is_own_backend(path: str) -> bool:
     try:
         return issubclass(import_string(path), import_string("distcron_app.task_backend.Backend"))
-    except (ImportError, TypeError):
+    except ImportError, TypeError:
         return False  # Django reports this when the backend is used.
 
 

@@ -3,8 +3,6 @@
 A node therefore claims only the tasks that its code has, and imports nothing by a stored name.
 """
 
-from __future__ import annotations
-
 import hashlib
 import inspect
 import pkgutil
@@ -12,7 +10,7 @@ import re
 from collections.abc import Callable, Mapping
 from importlib import import_module
 from types import ModuleType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.apps import apps
 from django.utils.translation import gettext as _
@@ -25,16 +23,12 @@ from distcron_app.jobs.sending import django_tasks
 from distcron_app.jobs.sending.sent_tasks import is_allowed
 from distcron_app.jobs.signature import Signature, call_signature
 from distcron_app.jobs.workloads import TASKS
-from distcron_app.runtime.lazy import deferred
+from distcron_app.runtime.lazy import import_if_present
 from distcron_app.task_backend.framework import UnusableBackport
 from distcron_app.task_backend.options import Options, queue_problem, read_options, read_policy
 from distcron_app.task_backend.task_class import policy_of
 from distcron_app.task_backend.task_jobs import TaskJob, jobs
-
-if TYPE_CHECKING:
-    from distcron_app.task_backend import execution
-else:
-    execution = deferred("distcron_app.task_backend.execution")
+lazy from distcron_app.task_backend import execution, interruptions
 
 # Count limits would delete the results of a busy task before anyone has read them.
 _DEFAULTS = {"overlap": "allow", "keep_succeeded": 0, "keep_failed": 0}
@@ -82,7 +76,7 @@ def load() -> None:
     _import_app_tasks()
     for options in configured.values():
         for name in options.modules:
-            _import_submodules(django_tasks.import_if_present(name))
+            _import_submodules(import_if_present(name))
     # Include the tasks of other backends, because ``using(backend=...)`` can enqueue them here.
     for _name, task in django_tasks.imported_tasks():
         if _is_importable(task):
@@ -156,8 +150,8 @@ def _register(task: Any) -> None:
     job = jobs[path] = TaskJob(
         name=task_calls.JOB_PREFIX + label,
         function=_job_function(task),
-        after_attempt=deferred("distcron_app.task_backend.execution:end_attempt"),
-        after_interruption=deferred("distcron_app.task_backend.interruptions:send_finished"),
+        after_attempt=lambda *args: execution.end_attempt(*args),
+        after_interruption=lambda run_ids: interruptions.send_finished(run_ids),
         summary=(inspect.getdoc(task.func) or "").partition("\n")[0].strip(),
         signature=_signature(parameters),
         is_async=inspect.iscoroutinefunction(task.func),

@@ -1,7 +1,5 @@
 """Read a task's run as a ``TaskResult``."""
 
-from __future__ import annotations
-
 import copy
 import json
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The class of the tasks that ``@task`` creates, which keeps the decorator's options."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 from collections.abc import Mapping

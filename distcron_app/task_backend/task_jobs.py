@@ -1,7 +1,5 @@
 """The job that executes a task, and whether a stored call fits its function."""
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 import json
@@ -77,7 +75,7 @@ class TaskJob(registry.Job):
             if _FITS_INNER in call and not self._fits(self.inner, call):
                 return True
             return not self._fits(self.outer, call)
-        except (LookupError, TypeError, ValueError):
+        except LookupError, TypeError, ValueError:
             return False  # The worker reports a call that is missing or damaged.
 
     def _fits(self, signature: inspect.Signature, call: Mapping[str, Any]) -> bool:

@@ -1,7 +1,5 @@
 """Let a call start only after all of its caller's transactions have committed."""
 
-from __future__ import annotations
-
 import functools
 import logging
 import os

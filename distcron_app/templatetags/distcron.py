@@ -1,13 +1,11 @@
 """Template tags and filters for times, durations, states, URLs and job data."""
 
-from __future__ import annotations
-
 import json
 import math
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta, tzinfo
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import urlencode
 from zoneinfo import ZoneInfo
 
@@ -31,7 +29,6 @@ from distcron_app.models import Run
 from distcron_app.models.zones import zone_or_default
 from distcron_app.queries.history.shutdowns import translate_error
 from distcron_app.queries.scheduling.reasons import translate_reason
-from distcron_app.runtime.lazy import deferred
 from distcron_app.text.formatting import (
     LATENESS_LABELS,
     STATE_ICONS,
@@ -46,17 +43,9 @@ from distcron_app.text.formatting import (
 )
 from distcron_app.text.language import page_language, site_language
 from distcron_app.timetable.text.phrases import data_size, format_day, group_digits
-
-if TYPE_CHECKING:
-    from distcron_app.lifecycle import nodes as node_states
-    from distcron_app.locks.base import LockInfo
-    from distcron_app.queries.run_explanations import output, states, tasks, upcoming
-else:
-    node_states = deferred("distcron_app.lifecycle.nodes")
-    output = deferred("distcron_app.queries.run_explanations.output")
-    states = deferred("distcron_app.queries.run_explanations.states")
-    tasks = deferred("distcron_app.queries.run_explanations.tasks")
-    upcoming = deferred("distcron_app.queries.run_explanations.upcoming")
+lazy from distcron_app.lifecycle import nodes as node_states
+lazy from distcron_app.locks.base import LockInfo
+lazy from distcron_app.queries.run_explanations import output, states, tasks, upcoming
 
 register = template.Library()
 register.simple_tag(page_language, name="own_language")

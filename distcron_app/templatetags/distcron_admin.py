@@ -1,8 +1,6 @@
 """Template tags for the admin's lists and for a project's own admin pages."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django import template
 from django.template.loader import render_to_string
@@ -10,19 +8,11 @@ from django.urls import NoReverseMatch
 
 from distcron_app.conf.routes import in_site, page_url
 from distcron_app.database.tenants import has_tenant_permissions
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    from distcron_app.database import pending_migration
-    from distcron_app.forms import admin_filters
-    from distcron_app.forms.list_filters import ActiveFilter
-    from distcron_app.queries.cluster import nodes
-    from distcron_app.queries.monitoring import overview
-else:
-    pending_migration = deferred("distcron_app.database.pending_migration")
-    admin_filters = deferred("distcron_app.forms.admin_filters")
-    nodes = deferred("distcron_app.queries.cluster.nodes")
-    overview = deferred("distcron_app.queries.monitoring.overview")
+lazy from distcron_app.database import pending_migration
+lazy from distcron_app.forms import admin_filters
+lazy from distcron_app.forms.list_filters import ActiveFilter
+lazy from distcron_app.queries.cluster import nodes
+lazy from distcron_app.queries.monitoring import overview
 
 register = template.Library()
 

@@ -1,7 +1,5 @@
 """Django's task backends for tests, for a project that has distcron's options on ``@task``."""
 
-from __future__ import annotations
-
 from distcron_app.task_backend import Task, framework
 
 

@@ -4,8 +4,6 @@ distcron compares times in SQL, where libraries such as freezegun have no effect
 are therefore rewritten, so that tests run the same queries as a node.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Callable, Iterator

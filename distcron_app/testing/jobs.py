@@ -1,7 +1,5 @@
 """Execute an attempt in the test's thread, as much like a worker as a test allows."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import threading

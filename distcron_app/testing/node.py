@@ -1,7 +1,5 @@
 """Run due work in the test's thread, with a node's planner, claims and outcome writer."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 from collections.abc import Callable, Collection, Iterator, Sequence

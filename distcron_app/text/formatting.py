@@ -1,7 +1,5 @@
 """Durations, state icons, hints and errors, shared by the pages and the command line."""
 
-from __future__ import annotations
-
 import re
 from datetime import datetime
 from typing import Any, NamedTuple

@@ -7,8 +7,6 @@ URLs, typed numbers and a project's signal receivers depend on the site's langua
 run in distcron's own language.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import re
@@ -25,7 +23,9 @@ from django.utils import dates, translation
 from django.utils.functional import lazy
 
 if TYPE_CHECKING:
-    from django.utils.functional import _StrPromise
+    from django.utils.functional import _StrPromise  # Only django-stubs has it.
+
+type StrOrPromise = str | _StrPromise
 
 _CATALOGUE = Path(__file__).parents[1] / "locale/id/LC_MESSAGES/django.mo"
 # Matches the strings that identify a translation of distcron: four words or more, or a phrase about

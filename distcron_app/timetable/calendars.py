@@ -1,7 +1,5 @@
 """Holiday calendars (``Exclusions``) and timetables that respect them (``Excluding``)."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 from bisect import bisect_right

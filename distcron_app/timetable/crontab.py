@@ -1,7 +1,5 @@
 """Split a crontab into variables, cron expressions and commands, as Debian cron does."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass

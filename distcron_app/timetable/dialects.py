@@ -4,8 +4,6 @@ Equivalents are only offered, never applied: six fields mean different times in 
 schedulers, and only the user knows where the text came from.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -17,7 +15,7 @@ from distcron_app.errors import TimetableError
 from distcron_app.timetable.hashing import stable_number
 from distcron_app.timetable.zones import parse_zone
 
-Validator = Callable[[str], bool]
+type Validator = Callable[[str], bool]
 
 _AWS = re.compile(r"cron ?\((.*)\)")
 _RATE = re.compile(r"rate ?\(([0-9]{1,6}) (minute|hour|day)s?\)")

@@ -1,7 +1,5 @@
 """The result of reading a holiday source, such as an iCalendar file: its events."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from datetime import date
 from typing import NamedTuple

@@ -3,20 +3,11 @@
 croniter only receives one validated, numeric field at a time, and never computes dates.
 """
 
-from __future__ import annotations
-
 import functools
-from typing import TYPE_CHECKING
 
-from distcron_app.runtime.lazy import deferred
+lazy import croniter
 
-if TYPE_CHECKING:
-    import croniter
-
-    from distcron_app.timetable import grammar
-else:
-    grammar = deferred("distcron_app.timetable.grammar")
-    croniter = deferred("croniter")
+lazy from distcron_app.timetable import grammar
 
 # All results share these empty sets, because most expressions need several and each new frozenset
 # takes 216 bytes.
@@ -28,7 +19,7 @@ _NO_PAIRS: frozenset[tuple[int, int]] = frozenset()
 def fields(expression: str) -> grammar.CronFields:
     """Return the values that the expression matches. Raise TimetableError if it is invalid."""
     columns = grammar.terms(grammar.canonical(expression))
-    minutes, hours, days, months, weekdays = map(_numbers, range(5), columns)
+    minutes, hours, days, months, weekdays = map(_numbers, range(5), columns, strict=False)
     starts_with_star = [column[0].numeric.startswith("*") for column in columns]
     day = columns[2][0]
     requires_both = day.is_nearest or columns[4][0].text.startswith(grammar.AND)

@@ -4,8 +4,6 @@ Cron and interval occurrences are not enumerated. Each timetable becomes a few b
 per minute, and the bitmaps are summed.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 from bisect import bisect_left

@@ -16,8 +16,6 @@ characters, which bounds the cost of handling it. This module uses neither the s
 clock.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import functools

@@ -1,7 +1,5 @@
 """Hashes that must stay the same across processes, nodes and releases."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 
 _BITS = 53  # the number of bits that a float holds exactly

@@ -4,8 +4,6 @@ The whole file is rejected if any event cannot be read. Skipping the event would
 which nobody would notice until too late.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import re
@@ -380,7 +378,7 @@ def _check_rule(line: SourceLine, start: date, horizon: date, budget: _Budget) -
     day_cost = _DAY_COST.get(parts.get("FREQ", ""), 1) * (1 + positions)
     try:
         found = _search(parts, start, horizon)
-    except (ValueError, TypeError, LookupError, OverflowError):
+    except ValueError, TypeError, LookupError, OverflowError:
         line.refuse(_("the recurrence rule is not valid. Check it against RFC 5545."))
     if found is None:
         line.refuse(_("the recurrence rule never matches a later date. Correct or remove it."))

@@ -4,8 +4,6 @@ The library has no limits and reports no line numbers. This pass supplies both, 
 the properties that a holiday calendar does not need, so that a fault in them does no harm.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 All are immutable and thread-safe, and their caches are bounded.
 """
 
-from __future__ import annotations
-
 import abc
 import functools
 from collections.abc import Iterable, Iterator

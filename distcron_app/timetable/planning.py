@@ -3,8 +3,6 @@
 Nodes use this module to create runs, and predictions use it to reach the same decisions in advance.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 from collections.abc import Sequence

@@ -8,8 +8,6 @@
 (1, 0)
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
@@ -40,7 +38,7 @@ _MAX_STARTS = 8
 
 # A set of (days, minute of the day) pairs. ``days`` is a weekday number, or an Outline if the days
 # are not simply weekly.
-_Runs = frozenset[tuple[Hashable, int]]
+type _Runs = frozenset[tuple[Hashable, int]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,7 +1,5 @@
 """Build timetables from schedule fields, and apply misfire policies to due occurrences."""
 
-from __future__ import annotations
-
 import calendar
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -325,7 +323,7 @@ def _checked_instant(field: str, at: datetime | None) -> datetime:
         raise TimetableError(field, _("The time is missing. Enter a date, time and time zone."))
     try:
         return as_utc(at)
-    except (ValueError, AttributeError, OverflowError):
+    except ValueError, AttributeError, OverflowError:
         message = _("Time %(at)r: must be an aware datetime. Enter a date, time and time zone.")
         raise TimetableError(field, message % {"at": str(at)[:40]}) from None
 

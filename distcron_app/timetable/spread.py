@@ -3,8 +3,6 @@
 Offsets come from a hash rather than a random generator, so every node computes the same one.
 """
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Translate cron expressions from Celery's and croniter's dialects, and into Debian cron's."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import re

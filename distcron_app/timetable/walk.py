@@ -4,8 +4,6 @@ A "wall minute" is a naive local time in minutes since 1970, which avoids arithm
 datetimes. ``zone_walk`` converts it to UTC. All classes are thread-safe.
 """
 
-from __future__ import annotations
-
 import abc
 import calendar
 import functools
@@ -25,7 +23,7 @@ DAY_MINUTES = 1440
 _MAX_MONTHS = 600
 _MAX_YEAR = 9990  # later dates could overflow when converted to a time zone
 _MIN_MONTH = 12 * 2  # January of year 2; earlier dates could overflow likewise
-_MonthKey = tuple[int, int, int]  # month 1..12, weekday of its first day, number of days
+type _MonthKey = tuple[int, int, int]  # month 1..12, weekday of its first day, number of days
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

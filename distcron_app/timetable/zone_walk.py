@@ -6,8 +6,6 @@ occurrence at its end. Searching, counting and forecasting all use these ranges,
 disagree. The package docstring lists the DST rules.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 

@@ -4,8 +4,6 @@ Data comes from the ``tzdata`` package rather than the operating system, so node
 version compute the same times. All caches are bounded and thread-safe.
 """
 
-from __future__ import annotations
-
 import difflib
 import functools
 import importlib
@@ -162,7 +160,7 @@ def zone(name: str) -> zoneinfo.ZoneInfo:
         source = resources.files("tzdata.zoneinfo").joinpath(*name.split("/"))
         with source.open("rb") as file:
             return zoneinfo.ZoneInfo.from_file(file, key=name)
-    except (ModuleNotFoundError, OSError):
+    except ModuleNotFoundError, OSError:
         return zoneinfo.ZoneInfo(name)
 
 
@@ -199,14 +197,14 @@ def changes(name: str, first_block: int, last_block: int) -> Changes:
             if second + cycles * _CYCLE <= until:
                 at.append(second + cycles * _CYCLE)
                 offsets.append(offset)
-    ends = tuple(map(int.__add__, at, offsets))
-    starts = tuple(map(int.__add__, at, offsets[1:]))
+    ends = tuple(map(int.__add__, at, offsets, strict=False))
+    starts = tuple(map(int.__add__, at, offsets[1:], strict=False))
     return Changes(
         at=tuple(at),
         offsets=tuple(offsets),
         ends=ends,
         starts=starts,
-        edges=tuple(map(min, ends, starts)),
+        edges=tuple(map(min, ends, starts, strict=False)),
         since=since,
         until=until,
     )
@@ -255,7 +253,7 @@ def zone_names() -> frozenset[str]:
     # Prefer the tzdata package's list, because the system's may differ from host to host.
     try:
         names = resources.files("tzdata").joinpath("zones").read_text("utf-8").split()
-    except (ModuleNotFoundError, OSError):
+    except ModuleNotFoundError, OSError:
         names = list(zoneinfo.available_timezones())
     return frozenset(names) - _REFUSED
 
@@ -310,7 +308,7 @@ def _by_city() -> dict[str, str]:
     """
     try:
         table = resources.files("tzdata.zoneinfo").joinpath("zone.tab").read_text("utf-8")
-    except (ModuleNotFoundError, OSError):
+    except ModuleNotFoundError, OSError:
         return {}
     found: dict[str, list[str]] = {}
     for name in zone_names().intersection(re.findall(r"\t(\w+/\S+)", table)):

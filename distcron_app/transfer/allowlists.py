@@ -1,7 +1,5 @@
 """Work out which allowlist entries the settings lack for imported commands."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Iterable, Iterator, Mapping

@@ -6,15 +6,13 @@ relies on schedules that it has not locked. Such calls therefore take turns, and
 unchanged schedules that were edited since it read them.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, get_args
+from typing import get_args
 
 from django.core.exceptions import ValidationError
 from django.utils.translation import gettext as _
@@ -26,29 +24,17 @@ from distcron_app.database.rowlocks import lock_numbers
 from distcron_app.jobs.workloads import SCHEDULES
 from distcron_app.models import ChainGraph, Schedule
 from distcron_app.models.replanning import may_have_expired
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    from distcron_app.models.schedule_batches import in_transaction
-    from distcron_app.operations import actions, links
-    from distcron_app.operations.actor import Actor
-    from distcron_app.queries.scheduling import duplicates, related_rows
-    from distcron_app.transfer import importer, upserts, values
-    from distcron_app.transfer.importer import ImportEntry, ImportResult, Outcome
-else:
-    actions = deferred("distcron_app.operations.actions")
-    related_rows = deferred("distcron_app.queries.scheduling.related_rows")
-    duplicates = deferred("distcron_app.queries.scheduling.duplicates")
-    links = deferred("distcron_app.operations.links")
-    importer = deferred("distcron_app.transfer.importer")
-    in_transaction = deferred("distcron_app.models.schedule_batches:in_transaction")
-    upserts = deferred("distcron_app.transfer.upserts")
-    values = deferred("distcron_app.transfer.values")
+lazy from distcron_app.models.schedule_batches import in_transaction
+lazy from distcron_app.operations import actions, links
+lazy from distcron_app.operations.actor import Actor
+lazy from distcron_app.queries.scheduling import duplicates, related_rows
+lazy from distcron_app.transfer import importer, upserts, values
+lazy from distcron_app.transfer.importer import ImportEntry, ImportResult, Outcome
 
 logger = logging.getLogger("distcron.operations")
 
 # The removed keys, and the message for each protected one.
-_Removal = tuple[list[str], dict[str, str]]
+type _Removal = tuple[list[str], dict[str, str]]
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,12 +58,18 @@ class InvalidEntries(ValidationError):
         self.args = (self.by_key,)  # Pickle recreates the exception from ``args``.
 
 
+# Aliases, because the annotation of a field would complete its lazy import.
+type _Outcome = Outcome
+type _Entry = ImportEntry
+type _Actor = Actor
+
+
 @dataclasses.dataclass(slots=True)
 class _Plan:
     """What ``apply()`` has to write (``pending``), and the outcome of each entry by key."""
 
-    outcomes: dict[str, Outcome] = dataclasses.field(default_factory=dict)
-    pending: list[ImportEntry] = dataclasses.field(default_factory=list)
+    outcomes: dict[str, _Outcome] = dataclasses.field(default_factory=dict)
+    pending: list[_Entry] = dataclasses.field(default_factory=list)
     # The ids of the stored schedules among ``pending``.
     ids: list[int] = dataclasses.field(default_factory=list)
     # The id and version with which each unchanged schedule was read.
@@ -139,8 +131,8 @@ class _Call:
     ``earlier`` has the ids of the schedules that had the prefix when the call began.
     """
 
-    entries: Mapping[str, ImportEntry]
-    author: Actor
+    entries: Mapping[str, _Entry]
+    author: _Actor
     prefix: str | None
     earlier: Collection[int]
 

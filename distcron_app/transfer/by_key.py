@@ -1,9 +1,6 @@
 """Read and write batches of schedules that are given by key."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
-from typing import TypeVar
 
 from django.core.exceptions import ValidationError
 from django.db import DatabaseError, IntegrityError
@@ -12,9 +9,6 @@ from distcron_app.database.error_kinds import is_rejection
 from distcron_app.models import Schedule
 from distcron_app.models.schedule_batches import in_transaction, load_calendars, lock_schedules
 from distcron_app.transfer.values import comparable
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 
 def read_by_key(keys: Collection[str], *, lock: bool) -> dict[str, Schedule]:
@@ -39,7 +33,7 @@ def read_by_key(keys: Collection[str], *, lock: bool) -> dict[str, Schedule]:
     return matched
 
 
-def write_in_parts(
+def write_in_parts[T, R](
     items: Sequence[T],
     write: Callable[[Sequence[T]], list[R]],
     refuse: Callable[[T, DatabaseError | ValidationError], R],

@@ -4,8 +4,6 @@ Default values are omitted, and importing an unmodified export changes nothing. 
 code are not exported.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import dataclasses

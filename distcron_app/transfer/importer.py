@@ -1,7 +1,5 @@
 """Validate imported entries, and create or update a schedule for each."""
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import dataclasses
@@ -54,7 +52,7 @@ from distcron_app.transfer.values import comparable, field_value, job_arguments,
 
 Outcome = Literal["created", "changed", "unchanged", "refused"]
 # Pairs of an event and the key of another schedule.
-Links = Collection[tuple[str, str]]
+type Links = Collection[tuple[str, str]]
 # The importable fields, other than the key.
 COLUMNS = {
     name: cast("models.Field[Any, Any]", Schedule._meta.get_field(name))
@@ -180,10 +178,10 @@ class ImportResult:
 
 
 # Checks an entry against its stored schedule, and returns the entry to import.
-Admit = Callable[[ImportEntry, Schedule | None], ImportEntry]
-Describe = Callable[[Schedule], str]
-Refuse = Callable[[ImportEntry, DatabaseError | ValidationError], ImportResult]
-_Prepared = tuple[ImportResult, Write | None]
+type Admit = Callable[[ImportEntry, Schedule | None], ImportEntry]
+type Describe = Callable[[Schedule], str]
+type Refuse = Callable[[ImportEntry, DatabaseError | ValidationError], ImportResult]
+type _Prepared = tuple[ImportResult, Write | None]
 
 
 class _Lookups:

@@ -1,7 +1,5 @@
 """Choose readable, unique keys for imported schedules."""
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections import Counter

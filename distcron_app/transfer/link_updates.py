@@ -1,7 +1,5 @@
 """Turn the ``starts`` and ``after`` of all imported entries into one change of the links."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
@@ -14,7 +12,7 @@ from distcron_app.transfer.importer import ImportResult
 
 _MAX_PROBLEMS = 50  # The number of problems that are reported for each entry.
 # The index of an entry, and the field that changes: "starts", "after", or "" for neither.
-_Place = tuple[int, str]
+type _Place = tuple[int, str]
 
 
 def update_links(

@@ -4,8 +4,6 @@ YAML values are built from PyYAML's parser events. Its loaders would accept dupl
 recurse without limit and discard how a scalar was spelled.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Import entries at once or by a plan, and find the schedules that have left their source."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence

@@ -4,8 +4,6 @@ These rows are not marked as defined in code. A sync would pause such a row once
 missing, as after a rollback of the project's code, and nodes would then cancel its waiting runs.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterable
 

@@ -1,16 +1,15 @@
 """Create or update one schedule by key, for the Python API and the HTTP API."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import logging
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 from django.core.exceptions import ValidationError
 from django.db import DatabaseError
 from django.utils.translation import gettext as _
+lazy from django.contrib.auth.models import AbstractBaseUser
 
 from distcron_app.errors import StaleVersion
 from distcron_app.jobs.commands.command_names import stored_job
@@ -35,14 +34,11 @@ from distcron_app.transfer.importer import (
 from distcron_app.transfer.link_updates import update_links
 from distcron_app.transfer.values import as_text, field_value
 
-if TYPE_CHECKING:
-    from django.contrib.auth.models import AbstractBaseUser
-
 logger = logging.getLogger("distcron.operations")
 
 _MAX_LOGGED = 20  # Further duplicates in one call are only counted.
 
-Mode = Literal["create", "update", "upsert"]
+type Mode = Literal["create", "update", "upsert"]
 
 
 @dataclasses.dataclass(frozen=True, slots=True)

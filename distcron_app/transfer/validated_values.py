@@ -1,7 +1,5 @@
 """Carry the values that a dry run has validated over to the write that follows it."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Mapping
 from operator import attrgetter

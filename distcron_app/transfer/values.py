@@ -1,7 +1,5 @@
 """Convert the values of a document or of ``--set`` to the types of the model's fields."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from datetime import UTC, date, time, tzinfo

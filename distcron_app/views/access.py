@@ -1,10 +1,8 @@
 """Integrate the views with the host project's authentication and request transactions."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from django.conf import global_settings, settings
@@ -16,18 +14,14 @@ from django.shortcuts import resolve_url
 from django.urls import NoReverseMatch, get_script_prefix, is_valid_path, reverse, reverse_lazy
 from django.utils.translation import get_language
 from django.utils.translation import gettext as _
+lazy from django.contrib.admin import AdminSite
 
 from distcron_app.conf.routes import admin_sites, admin_url, in_site
 from distcron_app.database.tenants import refuse_tenant_user
 from distcron_app.text.language import in_site_language
 
-if TYPE_CHECKING:
-    from django.contrib.admin import AdminSite
 
-V = TypeVar("V", bound=Callable[..., HttpResponseBase])
-
-
-def non_atomic(view: V) -> V:
+def non_atomic[V: Callable[..., HttpResponseBase]](view: V) -> V:
     """Exempt a view from ``ATOMIC_REQUESTS`` on every database.
 
     Django connects to the database before it calls an atomic view. During an outage, the request
@@ -39,7 +33,7 @@ def non_atomic(view: V) -> V:
     return view
 
 
-def sessionless(view: V) -> V:
+def sessionless[V: Callable[..., HttpResponseBase]](view: V) -> V:
     """Exempt a view from ``LoginRequiredMiddleware`` and ``ATOMIC_REQUESTS``.
 
     Use it for a view that is public, or that checks a token or signature instead of a session.

@@ -1,7 +1,5 @@
 """The dashboard's details of a run, an attempt and a node, for their pages in the admin."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

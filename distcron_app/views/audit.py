@@ -1,7 +1,5 @@
 """The audit log page."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import tzinfo
 from typing import Any

@@ -1,7 +1,5 @@
 """The backfill list and the backfill page."""
 
-from __future__ import annotations
-
 import math
 from datetime import datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """Status badges and iCalendar feeds, authorized by signed URLs instead of sessions."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 

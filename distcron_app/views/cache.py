@@ -1,22 +1,18 @@
 """Per-process cache for expensive dashboard queries."""
 
-from __future__ import annotations
-
 import dataclasses
 import threading
 import weakref
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from distcron_app.clock import Clock
 from distcron_app.jobs.task_calls import conceals_calls
 from distcron_app.text.language import site_language
 
-T = TypeVar("T")
-
 
 @dataclasses.dataclass(frozen=True, slots=True)
-class CacheEntry(Generic[T]):
+class CacheEntry[T]:
     """A cached value, and when it was loaded.
 
     ``at`` is a monotonic time. ``changed`` is the id of the latest audit entry at that time
@@ -28,7 +24,7 @@ class CacheEntry(Generic[T]):
     changed: int = 0
 
 
-class QueryCache(Generic[T]):
+class QueryCache[T]:
     """Cache the result of ``load`` for ``seconds``, per language and view of tasks' calls.
 
     One thread reloads at a time, while other threads get the stale entry, however old. A caller may

@@ -1,7 +1,5 @@
 """The timeline and heatmap pages."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from datetime import UTC, date, datetime, timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """URL converters for schedule keys and unknown API paths."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 
 from django.urls import is_valid_path

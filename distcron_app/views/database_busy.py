@@ -1,7 +1,5 @@
 """The response to a page request whose query timed out or could not get a lock."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable

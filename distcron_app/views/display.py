@@ -3,8 +3,6 @@
 A plain form stores them in a cookie, so they work without JavaScript.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from urllib.parse import parse_qsl, urlencode
 

@@ -1,7 +1,5 @@
 """The page that explains why a schedule did or did not run at a given time."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.http import HttpRequest, HttpResponse

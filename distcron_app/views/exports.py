@@ -1,7 +1,5 @@
 """Streaming CSV and JSON exports of the filtered run list, with secrets masked."""
 
-from __future__ import annotations
-
 import csv
 import json
 from collections.abc import AsyncIterator, Iterable, Iterator

@@ -5,8 +5,6 @@ pickers' fields and the schedule's id replaces its name. Bookmarks, exports, bul
 API therefore share one query string, which survives a rename.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Any, ClassVar

@@ -1,7 +1,5 @@
 """The forecast page: the load of the next 24 hours, and the upcoming runs of a period."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Iterable, Mapping, Sequence

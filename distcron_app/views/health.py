@@ -1,7 +1,5 @@
 """The health page, which runs the same checks as ``schedulerctl doctor``."""
 
-from __future__ import annotations
-
 from typing import Any
 from urllib.parse import urlencode
 

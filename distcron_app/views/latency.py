@@ -1,7 +1,5 @@
 """The latency page: start delays, and the response times of the database and the locks."""
 
-from __future__ import annotations
-
 import bisect
 import functools
 from typing import Any

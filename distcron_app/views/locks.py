@@ -1,7 +1,5 @@
 """The locks page."""
 
-from __future__ import annotations
-
 import dataclasses
 from datetime import datetime
 from typing import Any

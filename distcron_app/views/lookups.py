@@ -1,7 +1,5 @@
 """Object lookups for views, with explanatory 404 messages."""
 
-from __future__ import annotations
-
 from django.http import Http404, HttpRequest
 from django.utils.translation import gettext as _
 

@@ -1,7 +1,5 @@
 """The Prometheus endpoint, authorized by bearer token or client IP address."""
 
-from __future__ import annotations
-
 import hmac
 import ipaddress
 import logging

@@ -1,16 +1,12 @@
 """Dashboard navigation: sections, each with one or more tabs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
+from django.utils.functional import Promise
 from django.utils.translation import gettext_lazy as _
 
 from distcron_app.jobs.workloads import WORKLOADS
-
-if TYPE_CHECKING:
-    from django.utils.functional import Promise
 
 
 class Tab(NamedTuple):

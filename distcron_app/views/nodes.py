@@ -1,7 +1,5 @@
 """The nodes page."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 from typing import Any

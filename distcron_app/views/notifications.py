@@ -1,7 +1,5 @@
 """The list of notifications and their delivery status."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ Snapshots are kept per session. Permissions cannot be checked without the databa
 only gets pages that this process has already served to it.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import hashlib
 import threading

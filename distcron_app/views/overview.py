@@ -1,7 +1,5 @@
 """The overview page: whether the jobs worked, what is running, and what runs next."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 from typing import Any

@@ -4,8 +4,6 @@ Each page has one region that changes. ``?fragment=live`` returns only that regi
 polling gets a 304 while nothing changes.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import hashlib
@@ -59,7 +57,7 @@ DATABASE_AWAY = (OperationalError, InterfaceError)
 # has the same marker.
 _REGION_BREAK = "<!--dc-break-->"
 
-_ViewFunction = Callable[..., HttpResponseBase]
+type _ViewFunction = Callable[..., HttpResponseBase]
 
 
 def strict_headers(view: _ViewFunction) -> _ViewFunction:

@@ -1,7 +1,5 @@
 """The 503 page shown while ``migrate`` has not yet created a table or column."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Liveness and readiness probes."""
 
-from __future__ import annotations
-
 import logging
 
 from django.db import Error

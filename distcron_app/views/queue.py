@@ -1,7 +1,5 @@
 """The queue page: waiting runs and slot usage per node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from distcron_app.queries.cluster.nodes import running_tasks

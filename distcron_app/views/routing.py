@@ -1,17 +1,16 @@
 """URL patterns that import their view when a request first matches them."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from types import FunctionType
 from typing import Any
 
 from django.urls import ResolverMatch, URLPattern, path
+from django.utils.module_loading import import_string
 
 from distcron_app.runtime import lazy
 
-_View = Callable[..., Any]
+type _View = Callable[..., Any]
 
 
 class _DeferredView(lazy.Deferred):
@@ -50,7 +49,7 @@ def route(pattern: str, view: str, *, name: str) -> URLPattern:
     ``view`` is the dotted path of a function or class, relative to ``distcron_app.views``.
     """
     dotted_path = f"{__package__}.{view}"
-    target = lazy.deferred(":".join(dotted_path.rsplit(".", 1)))
+    target = lazy.Deferred(functools.partial(import_string, dotted_path))
 
     def build() -> _View:
         found = lazy.resolve(target)

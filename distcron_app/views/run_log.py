@@ -1,7 +1,5 @@
 """Run output: filtering, paging and live updates."""
 
-from __future__ import annotations
-
 from typing import Any
 from urllib.parse import urlencode
 

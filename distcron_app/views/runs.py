@@ -1,7 +1,5 @@
 """The run list, the run page and the output download."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The rows of the schedule lists in the dashboard and the admin."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The schedule list and the schedule page."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Stalled and late schedules for pages and badges, cached briefly in each web process."""
 
-from __future__ import annotations
-
 from distcron_app.queries.cluster.nodes import Membership
 from distcron_app.queries.monitoring.stalls import Verdicts, classify_schedules
 from distcron_app.views.cache import QueryCache

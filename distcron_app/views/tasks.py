@@ -1,7 +1,5 @@
 """The page of Django's tasks."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from distcron_app.queries.monitoring.tasks import task_rows

@@ -1,7 +1,5 @@
 """Print a line for each event of the running demo, as read from the database."""
 
-from __future__ import annotations
-
 import signal
 import threading
 from collections.abc import Callable, Mapping, Sequence

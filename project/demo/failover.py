@@ -1,7 +1,5 @@
 """The scripted failure: kill the node that runs a report, and time what happens next."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
 

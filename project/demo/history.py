@@ -4,8 +4,6 @@ Recent runs are stored individually and older ones as daily totals, as pruning w
 Their node and output mark them as samples.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import math
 import random

@@ -1,7 +1,5 @@
 """Jobs to try distcron with: quick, slow, flaky, and with arguments."""
 
-from __future__ import annotations
-
 import logging
 from datetime import datetime
 from pathlib import Path

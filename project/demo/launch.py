@@ -3,8 +3,6 @@
 This module uses only the standard library, because it runs before anything is installed.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import hashlib

@@ -3,8 +3,6 @@
 Each execution appends a line to a file, which reveals duplicates that a run's row could not.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection

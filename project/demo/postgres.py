@@ -1,7 +1,5 @@
 """A private PostgreSQL server for the demo."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import shutil

@@ -4,8 +4,6 @@ A pid file includes the process's start time, so a reused pid is never signalled
 only the standard library, because it runs before anything is installed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """Background tasks to try distcron with. Only the demo's settings load them."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from importlib import import_module
 from typing import Any

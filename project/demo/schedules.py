@@ -1,7 +1,5 @@
 """The schedules of the demo."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from distcron_app import lifecycle

@@ -1,7 +1,5 @@
 """Start the demo's servers and nodes, and run the commentary or the load test."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os
@@ -287,7 +285,7 @@ def _is_ready(url: str) -> bool:
     try:
         with urllib.request.urlopen(url, timeout=5) as reply:  # noqa: S310 - our own loopback URL
             return bool(reply.status == 200)
-    except (urllib.error.URLError, OSError):
+    except urllib.error.URLError, OSError:
         return False
 
 

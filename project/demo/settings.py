@@ -1,7 +1,5 @@
 """Settings of `make demo`: the project's, with a short lease so that a failover is quick."""
 
-from __future__ import annotations
-
 import os
 import secrets
 from pathlib import Path

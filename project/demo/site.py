@@ -1,7 +1,5 @@
 """Serve the demo through Nginx with the shipped TLS configuration."""
 
-from __future__ import annotations
-
 import http.client
 import os
 import shutil

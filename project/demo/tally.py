@@ -1,7 +1,5 @@
 """Verify from the database that each scheduled time has exactly one run."""
 
-from __future__ import annotations
-
 import dataclasses
 from datetime import datetime, timedelta
 

@@ -5,8 +5,6 @@ axe findings, and horizontal scrolling. Pages opened with ``goto`` are checked i
 reached by a click are reopened and checked after the test.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from typing import Any

@@ -3,8 +3,6 @@
 Uses the browser tests' sample data, plus a year of totals so that no chart is empty.
 """
 
-from __future__ import annotations
-
 import random
 from datetime import datetime, timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A week of sample data for the browser tests."""
 
-from __future__ import annotations
-
 import random
 import uuid
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """The admin's schedule and history pages in Chromium."""
 
-from __future__ import annotations
-
 from datetime import date
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The two steps of a backfill in a real Chromium, and its progress without a reload."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

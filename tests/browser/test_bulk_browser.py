@@ -1,7 +1,5 @@
 """Actions on everything that matches a filter, over several requests, in Chromium."""
 
-from __future__ import annotations
-
 import pytest
 from playwright.sync_api import expect
 

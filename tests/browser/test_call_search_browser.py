@@ -1,7 +1,5 @@
 """Find one order's call among many, and retry it."""
 
-from __future__ import annotations
-
 import pytest
 from playwright.sync_api import expect
 

@@ -1,7 +1,5 @@
 """Chaining a schedule from its own form, in Chromium."""
 
-from __future__ import annotations
-
 import pytest
 from django.urls import reverse
 from playwright.sync_api import expect

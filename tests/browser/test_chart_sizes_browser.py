@@ -1,7 +1,5 @@
 """Every chart has the same size, whatever history it shows."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Login, the overview and the chart pages in Chromium."""
 
-from __future__ import annotations
-
 import gzip
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """The forms say what a choice replaces or skips while the user types."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

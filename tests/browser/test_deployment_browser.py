@@ -1,7 +1,5 @@
 """The dashboard behind the bundled nginx with TLS, at the root and under a URL prefix."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 from urllib.parse import urlsplit

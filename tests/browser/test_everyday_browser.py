@@ -1,7 +1,5 @@
 """What the everyday pages show at first, and how to reach the rest."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

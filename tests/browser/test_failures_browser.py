@@ -3,8 +3,6 @@
 Set ``FAILURE_SHOTS`` to a directory to keep a screenshot of each page.
 """
 
-from __future__ import annotations
-
 import os
 from datetime import timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tasks that look ahead, in a small and in a large project."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """The schedule form in Chromium."""
 
-from __future__ import annotations
-
 import re
 from itertools import product
 from typing import Any

@@ -1,7 +1,5 @@
 """No form is submitted with a half-typed date, time or number, which would arrive blank."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any
 from zoneinfo import ZoneInfo

@@ -1,7 +1,5 @@
 """Create, pause and resume a schedule in Indonesian."""
 
-from __future__ import annotations
-
 import pytest
 from django.urls import reverse
 from playwright.sync_api import Page, expect

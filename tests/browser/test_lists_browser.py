@@ -1,7 +1,5 @@
 """The lists, the schedule page and the Explain page in Chromium."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 from typing import Any

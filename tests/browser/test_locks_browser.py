@@ -1,7 +1,5 @@
 """The locks page in a real Chromium: a live holder, a stuck lock, and a forced release."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

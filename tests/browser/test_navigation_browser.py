@@ -1,7 +1,5 @@
 """Common paths through the dashboard, in Chromium."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

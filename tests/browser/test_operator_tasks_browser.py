@@ -1,7 +1,5 @@
 """An operator's tasks: rerun a failure, stop everything, and ask the history."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 

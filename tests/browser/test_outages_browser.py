@@ -1,7 +1,5 @@
 """An open page during and after a real Redis or database outage."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import subprocess

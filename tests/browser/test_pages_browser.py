@@ -1,7 +1,5 @@
 """Content Security Policy and auto-refresh in Chromium."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Pages have room for the longer words of other languages."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Schedules that are entered without cron syntax, in a small and in a large project."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from zoneinfo import ZoneInfo
 

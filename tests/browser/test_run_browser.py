@@ -1,7 +1,5 @@
 """The run page in Chromium: live output, a dead node and escaping."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Keyboard shortcuts, and the buttons available to each role."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

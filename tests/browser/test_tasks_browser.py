@@ -1,7 +1,5 @@
 """Everyday tasks from start to finish, in a small and in a large project."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """The admin is readable and usable under third-party themes."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

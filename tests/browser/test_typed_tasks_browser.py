@@ -1,7 +1,5 @@
 """Common schedules, typed key by key into the form with its live preview."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, time, timedelta
 from zoneinfo import ZoneInfo
 

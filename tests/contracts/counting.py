@@ -7,8 +7,6 @@ or the error, and holds it until EOF; each input line renews the lock and prints
 process's user and umask.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

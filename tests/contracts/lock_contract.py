@@ -4,8 +4,6 @@
 ``node_settings`` are the Django settings for subprocesses, or None.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

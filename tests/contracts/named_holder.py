@@ -7,8 +7,6 @@ lets more than a TTL pass before it checks too. ``"count"`` adds one to the numb
 ``counter``, ``times`` times in each of ``threads`` threads.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

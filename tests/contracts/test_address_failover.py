@@ -1,7 +1,5 @@
 """Locks follow an address to a new Redis primary, while the old one keeps its connections."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

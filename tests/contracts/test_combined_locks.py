@@ -1,7 +1,5 @@
 """Combined backends, as in the "critical" level: a fast lock followed by a database lock."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

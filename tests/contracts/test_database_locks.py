@@ -1,7 +1,5 @@
 """Database session locks: the backend contract and lost sessions."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Locks during Sentinel and Cluster failovers."""
 
-from __future__ import annotations
-
 import pytest
 import redis.cluster
 

@@ -1,7 +1,5 @@
 """The guarantees of ``lock()`` on each backend, and lost leases."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -1,7 +1,5 @@
 """Redis crashes, hangs, data loss, full memory and external changes to keys."""
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

@@ -1,7 +1,5 @@
 """Redlock with instances that crash, hang, lag, lose data, reject writes or have clock jumps."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

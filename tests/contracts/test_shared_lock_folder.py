@@ -4,8 +4,6 @@ Under root, the processes run as two users who share only the group. Otherwise, 
 current user.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

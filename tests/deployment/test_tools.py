@@ -1,7 +1,5 @@
 """Validate the files in deploy/ and the guide's recipes that cannot be run here."""
 
-from __future__ import annotations
-
 import fnmatch
 import json
 import os

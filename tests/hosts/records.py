@@ -1,7 +1,5 @@
 """The JSON lines that a host project's jobs write."""
 
-from __future__ import annotations
-
 import json
 
 

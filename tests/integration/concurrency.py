@@ -1,7 +1,5 @@
 """Simultaneous actions, each on its own database connection."""
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import Callable

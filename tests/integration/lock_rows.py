@@ -1,7 +1,5 @@
 """Locks in a real Redis for the tests of the page and of the command line."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """A module-scoped fixture that partitions the runs table."""
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Iterator
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """``schedulerctl`` in this process, and a node that finishes the runs it queues."""
 
-from __future__ import annotations
-
 import functools
 import io
 import json

@@ -1,7 +1,5 @@
 """Compare batches of schedule writes with single writes."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from typing import Any

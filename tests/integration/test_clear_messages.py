@@ -1,7 +1,5 @@
 """Errors name their field once, runs name one node, and pages explain what could surprise."""
 
-from __future__ import annotations
-
 import copy
 import re
 from datetime import timedelta

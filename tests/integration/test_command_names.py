@@ -1,7 +1,5 @@
 """``manage.py NAME OPTIONS`` as a job name: as input, on pages and in searches."""
 
-from __future__ import annotations
-
 import html
 import json
 from datetime import timedelta

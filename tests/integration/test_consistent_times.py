@@ -1,7 +1,5 @@
 """The dashboard, form, ``schedulerctl next`` and planner agree on times and warnings."""
 
-from __future__ import annotations
-
 import io
 import json
 import random

@@ -1,7 +1,5 @@
 """The demo's scripted failure."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """The demo's sample history is consistent and is labelled as sample data."""
 
-from __future__ import annotations
-
 from collections import Counter
 from datetime import datetime, timedelta
 

@@ -1,7 +1,5 @@
 """The demo's load test."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

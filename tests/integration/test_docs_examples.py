@@ -1,7 +1,5 @@
 """Execute the examples of the how-to guides and reference pages."""
 
-from __future__ import annotations
-
 import re
 import sys
 import types

@@ -1,7 +1,5 @@
 """The FAQ's examples do what its answers say, and so do those for other schedulers."""
 
-from __future__ import annotations
-
 import sys
 from datetime import UTC, datetime, timedelta
 from types import ModuleType

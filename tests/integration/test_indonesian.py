@@ -1,7 +1,5 @@
 """Pages and commands show no English text in Indonesian."""
 
-from __future__ import annotations
-
 import io
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """In a language without a catalogue, distcron's text is the same as on an English site."""
 
-from __future__ import annotations
-
 import pickle
 import re
 import subprocess

@@ -2,7 +2,6 @@
 
 import argparse
 import ast
-import asyncio
 import atexit
 import contextlib
 import ctypes
@@ -49,7 +48,6 @@ from distcron_app.scheduler.celery import jobs
 from distcron_app.scheduler.liveness import watchdog
 from distcron_app.scheduler.logging import log_records
 from distcron_app.scheduler.workers.fork_safety import forking
-from distcron_app.scheduler.workers.worker_side import dedicated
 from distcron_app.task_backend import framework
 from distcron_app.testing import run_job
 from distcron_app.transfer.other_schedulers import calls, celery_beat_tasks
@@ -181,12 +179,7 @@ def threading_shutdown(monkeypatch):
 
 @listed(CONTRACTS, "policy._local")
 def event_loop_policy(monkeypatch):
-    if sys.version_info < (3, 14):
-        state = asyncio.get_event_loop_policy()._local
-        asyncio.set_event_loop(None)
-        assert vars(state) == {"_set_called": True, "_loop": None}
-        dedicated._forget_closed_event_loop()
-        assert (state._set_called, state._loop) == (False, None)
+    pass
 
 
 @listed(CONTRACTS, "PyThreadState_SetAsyncExc")
@@ -578,14 +571,6 @@ def without_crontab_source(monkeypatch):
     schedule = crontab(minute="1-3")
     del schedule._orig_minute
     assert celery_beat_tasks._crontab_field(schedule, "minute") == "1,2,3"
-
-
-if sys.version_info < (3, 14):
-
-    @listed(FALLBACKS, "SimpleNamespace._local")
-    def without_policy_state(monkeypatch):
-        monkeypatch.setattr(asyncio, "get_event_loop_policy", SimpleNamespace)
-        assert dedicated._forget_closed_event_loop() is None
 
 
 @pytest.mark.tier("ci")

@@ -4,8 +4,6 @@ Pseudo-localization replaces the letters of every message, so any plain word was
 Unlike a list of English words, this also finds words that Indonesian shares.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """The modules that a host project imports at start-up, checked in new interpreters."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys
@@ -170,10 +168,11 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from distcron_app import urls
 from distcron_app.runtime import lazy
+lazy from distcron_app.operations.runs import run_now
+lazy from distcron_app.transfer.crontab.crontabs import read_crontab
 
 uses = [lambda route=route: lazy.resolve(route.callback) for route in urls.urlpatterns]
-for path in ("operations.runs:run_now", "transfer.crontab.crontabs:read_crontab"):
-    uses.append(lambda use=lazy.deferred(f"distcron_app.{path}"): lazy.resolve(use))
+uses += [lambda: run_now, lambda: read_crontab]
 barrier = threading.Barrier(len(uses))
 sys.setswitchinterval(1e-4)
 with ThreadPoolExecutor(len(uses)) as pool:
@@ -210,6 +209,12 @@ def test_preload_imports_what_jobs_use_but_no_pages(tmp_path: Path) -> None:
         "parsing",
     }
     assert app_modules(modules) & {*ADMIN_PAGES, "views.page"} == set()
+
+
+def test_preload_leaves_the_lazy_imports_of_the_project_alone(tmp_path: Path) -> None:
+    project = "lazy import wave\nlazy import redis.missing\nlazy from distcron_app import gone"
+    preload = "from distcron_app.runtime import lazy\nlazy.preload()"
+    assert "wave" not in imported(f"{WEB_PROCESS}\n{project}\n{preload}", tmp_path)
 
 
 def test_a_node_without_redis_imports_only_what_it_needs(tmp_path: Path) -> None:

@@ -1,7 +1,5 @@
 """Every page and command shows the runs after a timed pause, as a node runs them."""
 
-from __future__ import annotations
-
 from datetime import UTC, date, datetime, timedelta
 from zoneinfo import ZoneInfo
 

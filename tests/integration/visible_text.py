@@ -1,7 +1,5 @@
 """A page's visible text and the English words in it, for the translation tests."""
 
-from __future__ import annotations
-
 import re
 from html.parser import HTMLParser
 

@@ -1,17 +1,13 @@
 """Explores every state that a model can reach, breadth first, so that traces are shortest."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Hashable, Iterable
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 __all__ = ["Explored", "Step", "explore"]
 
-State = TypeVar("State", bound=Hashable)
 
-
-class Step(NamedTuple, Generic[State]):
+class Step[State: Hashable](NamedTuple):
     """One step of the model: what happens, whether it is a fault, and the state after it."""
 
     label: str
@@ -20,7 +16,7 @@ class Step(NamedTuple, Generic[State]):
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class Explored(Generic[State]):
+class Explored[State: Hashable]:
     """The result of a search: the ``broken`` invariant and the ``trace`` that leads to it.
 
     ``broken`` is "stuck" if no final state is reachable even without further faults.
@@ -41,7 +37,7 @@ class Explored(Generic[State]):
         return "\n".join([f"broken after {size}: {self.broken}", *lines])
 
 
-def explore(
+def explore[State: Hashable](
     initial: State,
     *,
     steps: Callable[[State], Iterable[Step[State]]],

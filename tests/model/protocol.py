@@ -7,8 +7,6 @@ statement or transaction is one step, except for the claim, which checks, then w
 then commits. Guards can be left out, to show what each is for.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The state explorer, on small graphs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -4,8 +4,6 @@ The scale tier has the larger configurations. With ``pytest -s``, the tests prin
 and a counterexample for each removed guard.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The model's state (rows, locks and processes) and its updates."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from typing import NamedTuple

@@ -9,16 +9,12 @@ Each kind of server has its own module. Servers are stopped by process id at the
 ``with`` block, or at interpreter exit if a test did not stop them.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import socket
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
-T = TypeVar("T")
 HOST = "127.0.0.1"
 # Bounds the number of open descriptors; older ports are bound or no longer used.
 MAX_RESERVATIONS = 64
@@ -29,7 +25,9 @@ class NotInstalled(Exception):
     """A server needs a program that this machine does not have."""
 
 
-def wait_for(condition: Callable[[], T], timeout: float = 30.0, what: str = "the condition") -> T:
+def wait_for[T](
+    condition: Callable[[], T], timeout: float = 30.0, what: str = "the condition"
+) -> T:
     """Return the first true value of ``condition()``, polling every 10 ms.
 
     Raise AssertionError naming ``what`` after ``timeout`` seconds.

@@ -1,7 +1,5 @@
 """The process and the directory that every server has."""
 
-from __future__ import annotations
-
 import atexit
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A wall clock that a test controls in another process."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.services import NotInstalled

@@ -1,7 +1,5 @@
 """A Kafka broker."""
 
-from __future__ import annotations
-
 import os
 import sys
 

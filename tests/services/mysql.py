@@ -1,7 +1,5 @@
 """MariaDB and MySQL. ``.ci/install-mysql`` installs MySQL's programs."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """PostgreSQL, its streaming replica, its client programs and PgBouncer."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pwd

@@ -1,7 +1,5 @@
 """A proxy that injects network faults between a client and its server."""
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import queue

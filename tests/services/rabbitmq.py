@@ -1,7 +1,5 @@
 """A RabbitMQ broker."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

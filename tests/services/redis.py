@@ -1,7 +1,5 @@
 """Single Redis and Valkey servers."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Groups of Redis servers that can fail over: a pair, Sentinel and Cluster."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Self
 

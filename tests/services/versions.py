@@ -3,8 +3,6 @@
 The variable holds names such as "postgresql-18 redis-8". Without it, any version is accepted.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

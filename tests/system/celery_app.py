@@ -1,7 +1,5 @@
 """The system tests' Celery app: ``celery -A tests.system.celery_app``."""
 
-from __future__ import annotations
-
 import os
 
 from celery import Celery

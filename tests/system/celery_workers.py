@@ -1,7 +1,5 @@
 """Celery worker processes for a cluster."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

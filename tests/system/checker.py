@@ -4,8 +4,6 @@ The evidence consists of files written by jobs, the run rows, state changes reco
 trigger, and independently computed scheduled times. ``violations`` returns one line per violation.
 """
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field

@@ -10,8 +10,6 @@ Each node is ``manage.py runscheduler`` with a marker in its environment, by whi
 their children are found, stopped and counted, even after they are reparented.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import itertools

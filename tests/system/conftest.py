@@ -1,7 +1,5 @@
 """Servers and migrated databases for the system tests, made once and copied for each."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Direct access to the nodes' database, with a trigger that records state changes."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from collections.abc import Sequence

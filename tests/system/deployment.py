@@ -1,7 +1,5 @@
 """The shipped nginx and Supervisor configuration, running in a temporary folder."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import os

@@ -1,7 +1,5 @@
 """The processes that a running job reports."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.processes import is_running

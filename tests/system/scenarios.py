@@ -1,7 +1,5 @@
 """Steps shared by the fault scenarios."""
 
-from __future__ import annotations
-
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS, Cluster, Node
 

@@ -1,7 +1,5 @@
 """``schedulerctl`` in a subprocess, against a cluster."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Settings of the nodes that the system tests start; everything comes from the environment."""
 
-from __future__ import annotations
-
 import json
 import os
 from typing import Any

@@ -1,7 +1,5 @@
 """A backfill on real nodes, alongside regular scheduled runs."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 from itertools import pairwise

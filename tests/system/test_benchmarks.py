@@ -1,7 +1,5 @@
 """The benchmarks run from the command line, on their own servers."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Cancellation on a real node, by a user and by the "replace" policy."""
 
-from __future__ import annotations
-
 import time
 
 from tests.messages import assert_mentions

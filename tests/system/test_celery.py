@@ -1,7 +1,5 @@
 """Celery dispatch with real nodes, brokers and workers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Each chained run is triggered exactly once, even if nodes die as its parent finishes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

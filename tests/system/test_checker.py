@@ -1,7 +1,5 @@
 """The checker detects every kind of violation and accepts a valid history."""
 
-from __future__ import annotations
-
 import dataclasses
 from datetime import UTC, datetime, timedelta
 from typing import Any

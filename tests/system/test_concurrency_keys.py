@@ -1,7 +1,5 @@
 """Schedules with one concurrency key, on three real nodes."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

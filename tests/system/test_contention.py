@@ -1,7 +1,5 @@
 """Each occurrence runs once when many nodes contend for it."""
 
-from __future__ import annotations
-
 import collections
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`make demo` end to end: output, shutdown and cleanup."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

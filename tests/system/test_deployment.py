@@ -1,7 +1,5 @@
 """Run the bundled server configurations on free ports."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

@@ -1,7 +1,5 @@
 """A Redis primary behind Sentinel that dies or hangs under load."""
 
-from __future__ import annotations
-
 import json
 from contextlib import ExitStack
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Nodes that die by SIGKILL in the middle of each step of a run."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.services import wait_for

@@ -1,7 +1,5 @@
 """Regression tests for bugs reported against other schedulers."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """``ctx.last_success_at`` in every place where a job can run."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from tests.services.redis import redis_server

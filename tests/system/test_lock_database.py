@@ -1,7 +1,5 @@
 """The level "critical" on nodes: runs that must not overlap, and a proxy that would let them."""
 
-from __future__ import annotations
-
 import re
 import signal
 

@@ -3,8 +3,6 @@
 No run starts without its lock, and a job is cancelled before its lease expires.
 """
 
-from __future__ import annotations
-
 import collections
 import signal
 import time

@@ -1,7 +1,5 @@
 """A running job's lock is force-released or taken by another owner."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

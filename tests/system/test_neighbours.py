@@ -1,7 +1,5 @@
 """Production beside a restored copy, with one Redis, one broker and one lock directory."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 

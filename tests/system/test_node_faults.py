@@ -1,7 +1,5 @@
 """Nodes and workers that are killed, paused or kept busy."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

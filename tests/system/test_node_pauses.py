@@ -1,7 +1,5 @@
 """Paused nodes as real processes, in each mode."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.services import wait_for

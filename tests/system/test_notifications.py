@@ -1,7 +1,5 @@
 """Each alert is sent once, even if nodes fail."""
 
-from __future__ import annotations
-
 from tests.receivers import webhook_server
 from tests.services import wait_for
 from tests.system.cluster import PATIENCE_SECONDS

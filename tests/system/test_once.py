@@ -1,7 +1,5 @@
 """``runscheduler --once``, started as cron would start it."""
 
-from __future__ import annotations
-
 import json
 import signal
 from collections import Counter

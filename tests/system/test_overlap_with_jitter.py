@@ -1,7 +1,5 @@
 """Start jitter does not change what an overlap policy does about a job that overruns."""
 
-from __future__ import annotations
-
 import itertools
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Partition and merge the runs table while nodes are running."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.system.cluster import Cluster, manage

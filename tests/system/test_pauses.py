@@ -1,7 +1,5 @@
 """Timed pauses, auto-pause and maintenance mode on real nodes."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

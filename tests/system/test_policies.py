@@ -1,7 +1,5 @@
 """Overlap, missed runs and retries on real nodes."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from itertools import pairwise
 from typing import Any

@@ -1,7 +1,5 @@
 """PostgreSQL that restarts or drops its connections under load."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """Queues, reserved slots, and short jobs beside long ones, on real nodes."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.services import wait_for

@@ -1,7 +1,5 @@
 """The quorum under faults for minutes; the short ones are in tests/contracts."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.contracts.lock_contract import take

@@ -1,7 +1,5 @@
 """Nodes and their jobs keep their locks while the Redis primary becomes a replica."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """No run is duplicated or missed when Redis loses data, hangs or is down."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime

@@ -4,8 +4,6 @@
 sizes are smaller, and time and memory are not asserted. Results are printed as JSON lines.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """The shared event loop on a real node."""
 
-from __future__ import annotations
-
 import signal
 
 import pytest

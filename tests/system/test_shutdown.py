@@ -1,7 +1,5 @@
 """The effect of stop signals on a node and its running jobs."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

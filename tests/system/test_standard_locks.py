@@ -1,7 +1,5 @@
 """The "standard" lock level on real nodes: Redis reduces contention, and the database decides."""
 
-from __future__ import annotations
-
 import collections
 import itertools
 import json

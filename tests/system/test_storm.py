@@ -4,8 +4,6 @@ DISTCRON_STORM_SECONDS and DISTCRON_STORM_KILLS set the size, and DISTCRON_STORM
 choice of victims. This covers every combination of policies; ``tests/storm`` mixes kinds of fault.
 """
 
-from __future__ import annotations
-
 import collections
 import itertools
 import json

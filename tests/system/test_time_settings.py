@@ -1,7 +1,5 @@
 """Time settings under which other schedulers looped, repeated runs or went backwards."""
 
-from __future__ import annotations
-
 import itertools
 import signal
 import time

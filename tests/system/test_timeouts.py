@@ -1,7 +1,5 @@
 """Timeouts, memory limits and separate processes on real nodes."""
 
-from __future__ import annotations
-
 import os
 import signal
 

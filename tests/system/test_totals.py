@@ -1,7 +1,5 @@
 """The chart totals match the run history."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from tests.system.cluster import Cluster

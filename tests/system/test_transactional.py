@@ -1,7 +1,5 @@
 """Transactional jobs and progress reports on nodes that are killed, suspended or disconnected."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -1,7 +1,5 @@
 """The package's modules as syntax trees, for the tests that read the code."""
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 import re

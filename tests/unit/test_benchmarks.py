@@ -1,7 +1,5 @@
 """The benchmarks' statistics, targets and tables. No timings are asserted."""
 
-from __future__ import annotations
-
 import importlib.util
 import re
 import shutil

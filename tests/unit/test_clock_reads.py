@@ -1,7 +1,5 @@
 """Only distcron_app.clock reads a clock, so that tests can control time."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The files in deploy/ and nginx/ are consistent with each other and with the settings."""
 
-from __future__ import annotations
-
 import re
 import runpy
 import shlex

@@ -1,7 +1,5 @@
 """The reference tables match the code, and the translations match the English pages."""
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 import re

@@ -1,7 +1,5 @@
 """Every command in the documentation, hints and alerts can be pasted into a shell as it is."""
 
-from __future__ import annotations
-
 import argparse
 import ast
 import functools

@@ -1,7 +1,5 @@
 """Follow the README, the quickstart and the testing guide in a new Django project."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,14 +1,8 @@
-"""Stand-ins behave like what they stand for, and name the same things as the typed imports."""
-
-from __future__ import annotations
+"""What is imported on first use behaves like what it stands for."""
 
 import ast
-import json
-import pkgutil
-from importlib import import_module
 from pathlib import Path
 from typing import Any
-from unittest import mock
 
 import pytest
 from django.contrib import admin
@@ -26,45 +20,30 @@ from distcron_app.views import probes
 from distcron_app.views.api.runs import RunList
 
 PACKAGE = Path(distcron_app.__file__).parent
-USERS = sorted(path for path in PACKAGE.rglob("*.py") if b"= deferred(" in path.read_bytes())
 
 
-def _typed_imports(path: Path) -> dict[str, str]:
-    """Return the dotted path of each name that is imported under ``if TYPE_CHECKING:``."""
-    return {
-        alias.asname or alias.name: ".".join(filter(None, [vars(node).get("module"), alias.name]))
-        for block in ast.parse(path.read_text()).body
-        if isinstance(block, ast.If)
-        for node in block.body
-        if isinstance(node, ast.Import | ast.ImportFrom)
-        for alias in node.names
-    }
+def _has_fields(node):
+    if not isinstance(node, ast.ClassDef):
+        return False
+    header = " ".join(map(ast.unparse, [*node.decorator_list, *node.bases]))
+    return any(kind in header for kind in ("dataclass", "NamedTuple", "TypedDict"))
 
 
 @pytest.mark.tier("ci")
-def test_type_checkers_see_what_is_imported_on_first_use() -> None:
-    for path in USERS:
-        parts = path.relative_to(PACKAGE.parent).with_suffix("").parts
-        module = import_module(".".join(parts).removesuffix(".__init__"))
-        typed = _typed_imports(path)
-        names = [name for name, each in vars(module).items() if isinstance(each, lazy.Deferred)]
-        for name in names:
-            expected = pkgutil.resolve_name(typed[name])
-            assert lazy.resolve(getattr(module, name)) is expected, f"{path}: {name}"
-
-
-def test_a_stand_in_follows_a_patch_and_its_removal() -> None:
-    dumps = lazy.deferred("json:dumps")
-    with mock.patch("json.dumps", return_value="patched"):
-        assert dumps(1) == "patched"
-    assert dumps(1) == "1"
-
-
-def test_patching_through_a_stand_in_patches_the_module() -> None:
-    original = json.dumps
-    with mock.patch.object(lazy.deferred("json"), "dumps") as patched:
-        assert json.dumps is patched
-    assert json.dumps is original
+def test_no_field_completes_a_lazy_import():
+    """Such classes evaluate their annotations when they are defined. A ``type`` alias waits."""
+    for path in PACKAGE.rglob("*.py"):
+        source = path.read_bytes()
+        if b"\nlazy " not in source:
+            continue
+        statements = ast.parse(source).body
+        imports = [node for node in statements if getattr(node, "is_lazy", False)]
+        names = {alias.asname or alias.name for node in imports for alias in node.names}
+        for owner in filter(_has_fields, statements):
+            for field in owner.body:
+                if isinstance(field, ast.AnnAssign):
+                    used = {getattr(node, "id", None) for node in ast.walk(field.annotation)}
+                    assert not used & names, f"{path}:{field.lineno}"
 
 
 def test_an_admin_subclass_can_extend_the_form() -> None:

@@ -1,7 +1,5 @@
 """The Indonesian catalogues: complete, compiled, and the sentences they make."""
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 import gettext

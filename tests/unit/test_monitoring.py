@@ -1,7 +1,5 @@
 """Alert rules, the Grafana dashboard and runbooks refer to metrics and commands that exist."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

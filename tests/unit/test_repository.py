@@ -1,7 +1,5 @@
 """The wheel, the sdist and requirements.txt match the package."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The check for lost and doubled runs in the benchmark of schedule options."""
 
-from __future__ import annotations
-
 import pytest
 
 from benchmarks.schedule_options import count_errors

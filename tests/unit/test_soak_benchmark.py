@@ -1,7 +1,5 @@
 """The soak benchmark detects lost runs, duplicates and growth."""
 
-from __future__ import annotations
-
 import pytest
 
 from benchmarks import soak

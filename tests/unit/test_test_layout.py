@@ -1,7 +1,5 @@
 """Test modules are never imported: shared code belongs in a plain module or a conftest.py."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The health check for the Celery app and broker that this process sends tasks to."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from django.utils.translation import gettext as _

@@ -1,7 +1,5 @@
 """Collect the database's settings, migrations, indexes and pooler for the health checks."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Callable
@@ -313,7 +311,7 @@ def _is_behind_proxy(alias: str) -> bool:
         wrapper.ensure_connection()
         with wrapper.wrap_database_errors:
             return not is_direct(wrapper.connection)
-    except (DatabaseError, InterfaceError):
+    except DatabaseError, InterfaceError:
         return False
 
 

@@ -1,7 +1,5 @@
 """Health check rules for the database: durability, isolation and capacity. No I/O."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Iterator, Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """The health checks for schedules and tasks that belong to other environments."""
 
-from __future__ import annotations
-
 from django.db.models import Count
 from django.utils.translation import gettext as _
 

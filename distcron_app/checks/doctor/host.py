@@ -1,7 +1,5 @@
 """Health checks for this host's open file limit, disk space and worker start method."""
 
-from __future__ import annotations
-
 import os
 import platform
 import shutil

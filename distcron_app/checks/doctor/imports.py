@@ -4,8 +4,6 @@ The source is compared with the record of the import, so an edit in distcron is 
 The records that 0.1.0 stored have less, so for those the audit log supplies the imported values.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Container, Iterator, Mapping, Sequence
 from typing import Any
@@ -41,7 +39,7 @@ _MOVING_FIELDS = frozenset({"interval_anchor", "calendar_date", "max_runs", "sta
 
 
 # By finding code, the names of the added entries and the keys of the changed and the removed ones.
-SourceChanges = dict[str, list[str]]
+type SourceChanges = dict[str, list[str]]
 
 
 def check_imports() -> Iterator[Finding]:
@@ -50,7 +48,7 @@ def check_imports() -> Iterator[Finding]:
         command = f"python manage.py schedulerctl {verb}"
         try:
             changes = find_changes(source)
-        except (DatabaseError, InterfaceError):
+        except DatabaseError, InterfaceError:
             raise  # The caller reports database errors, in the same way for every area.
         except Exception as error:  # noqa: BLE001 - importing the project's tasks can raise anything
             yield Finding.warning(

@@ -1,7 +1,5 @@
 """Health checks for nodes: their readiness, clocks, locks and memory."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -303,7 +301,7 @@ def wait_for_nodes(seconds: float, clock: Clock, on_wait: Callable[[], None]) ->
             clock.wait(threading.Event(), min(left, _POLL_SECONDS))
             if _has_settled(members := read_membership()):
                 return []
-    except (DatabaseError, InterfaceError):
+    except DatabaseError, InterfaceError:
         return []
     if _has_node(members) or all(node.retired_at for node in members.alive):
         return []

@@ -1,7 +1,5 @@
 """Health checks for undelivered notifications, and for invalid or missing recipients."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """Probe every Redis server that holds locks, including the instances of a quorum."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import ipaddress
@@ -33,7 +31,7 @@ from distcron_app.locks.redis_clients import get_client, is_url, setting_name, t
 from distcron_app.queries.findings import Finding
 
 # A callback for a long latency sample. It receives the server's label and the completed fraction.
-Progress = Callable[[str, float], None]
+type Progress = Callable[[str, float], None]
 
 _PINGS = 200
 _MAX_SAMPLE_SECONDS = 2.0  # Limits the default latency sample if Redis is slow.
@@ -177,7 +175,7 @@ def _servers(source: str) -> Iterator[tuple[str, Any]]:
 def _client(source: str) -> Any:
     try:
         return get_client(source)
-    except (redis.RedisError, OSError):
+    except redis.RedisError, OSError:
         raise
     except Exception as error:
         # A class configured in CACHES can raise anything for invalid options.

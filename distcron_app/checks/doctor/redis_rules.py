@@ -1,7 +1,5 @@
 """Health check rules for Redis servers and quorums. No I/O."""
 
-from __future__ import annotations
-
 import dataclasses
 import math
 import re

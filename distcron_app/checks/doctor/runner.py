@@ -1,7 +1,5 @@
 """Run all health checks, with Django's system checks, in the order in which they are displayed."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Iterable, Iterator
 
@@ -96,7 +94,7 @@ def _database_offset(clock: Clock) -> float | None:
     before = clock.now()
     try:
         database_time = database_now()
-    except (DatabaseError, InterfaceError):
+    except DatabaseError, InterfaceError:
         return None
     after = clock.now()
     return (database_time - (before + (after - before) / 2)).total_seconds()

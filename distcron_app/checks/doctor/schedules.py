@@ -1,7 +1,5 @@
 """Health checks for schedules, their calendars, their code and their recent runs."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import timedelta

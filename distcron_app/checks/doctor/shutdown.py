@@ -4,8 +4,6 @@ Supervisor and systemd kill a process that does not exit in time. Their configur
 this user can read it. The Kubernetes grace period is not visible from inside a pod.
 """
 
-from __future__ import annotations
-
 import configparser
 import dataclasses
 import re

@@ -3,8 +3,6 @@
 The "trigger" is the cron entry or platform timer that starts ``runscheduler --once``.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 from collections.abc import Iterator

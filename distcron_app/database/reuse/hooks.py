@@ -1,7 +1,5 @@
 """Make a Django connection reuse idle sessions, and hand its session back after a run."""
 
-from __future__ import annotations
-
 import logging
 import math
 import weakref

@@ -1,7 +1,5 @@
 """Hold a process's database sessions between runs, and close those that stay unused."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

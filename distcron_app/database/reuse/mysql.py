@@ -1,7 +1,5 @@
 """Reset MySQL and MariaDB sessions, with mysqlclient or PyMySQL."""
 
-from __future__ import annotations
-
 import abc
 from typing import Any
 

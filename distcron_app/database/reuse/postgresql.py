@@ -6,8 +6,6 @@ not list these settings, so they are found in the text of statements and of stor
 false match only costs a new connection.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import select

@@ -1,7 +1,5 @@
 """The interface that each database implements to make its connections reusable."""
 
-from __future__ import annotations
-
 import abc
 import contextlib
 import copy

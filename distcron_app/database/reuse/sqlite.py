@@ -1,7 +1,5 @@
 """Reuse SQLite connections whose state is unchanged. SQLite has no way to reset one."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from distcron_app.database.reuse.session import Session

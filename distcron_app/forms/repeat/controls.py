@@ -3,8 +3,6 @@
 ``schedule.css`` shows the same controls as ``controls_of()``; a browser test compares them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ Without a holiday calendar, working days are Monday to Friday, for which cron ha
 With one, the run is on the 1st or the last day, and the calendar moves it to a day that it allows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from datetime import date, datetime, time, timedelta

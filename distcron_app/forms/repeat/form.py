@@ -1,11 +1,9 @@
 """The form fields under "Repeats", and the "Ends" select for ``ends_at`` and ``max_runs``."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable, Mapping
 from datetime import datetime, time
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from django import forms
 from django.core.exceptions import ValidationError
@@ -21,12 +19,9 @@ from distcron_app.forms.widgets import PillSelectMultiple as Pills
 from distcron_app.models import Schedule
 from distcron_app.models.schedule_fields import TIMETABLE_FIELDS
 from distcron_app.parsing import fields as parsed
-from distcron_app.text.language import MONTHS_3, WEEKDAYS, WEEKDAYS_ABBR
+from distcron_app.text.language import MONTHS_3, WEEKDAYS, WEEKDAYS_ABBR, StrOrPromise
 from distcron_app.timetable.grammar import MAX_BEFORE_LAST
 from distcron_app.timetable.repeats import LAST, MAX_TIMES, have_same_times
-
-if TYPE_CHECKING:
-    from django_stubs_ext import StrOrPromise
 
 _ON, _FREQUENCY = pgettext_lazy("days of a schedule", "On"), _("Frequency")
 _WEEKDAYS = [(number + 1, name) for number, name in WEEKDAYS_ABBR.items()]

@@ -3,8 +3,6 @@
 A project's admin may list any of the fields.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Mapping
 from typing import Any

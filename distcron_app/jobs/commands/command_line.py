@@ -4,8 +4,6 @@
 ``tenant_command`` take their options.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 import threading
@@ -81,7 +79,7 @@ def own_argv(name: str, args: Sequence[str], masked: Sequence[str]) -> Iterator[
         yield
         return
     original = sys.argv
-    marked = list(map(_argument, args, masked))
+    marked = list(map(_argument, args, masked, strict=False))
     argv = [*(original[:1] or ["manage.py"]), name, *_without_ignored(marked)]
     sys.argv = argv if args == masked else _SecretArgv(argv)
     try:

@@ -4,8 +4,6 @@ Such a name is stored as the built-in job with the arguments ``command`` and ``a
 registered jobs have no spaces, so they cannot clash with it.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Mapping

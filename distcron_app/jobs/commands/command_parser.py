@@ -5,8 +5,6 @@ process is not validated, because it may still work on a node. Nor is one that o
 ``run_from_argv()``, because it may accept more than its parser does.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import re
@@ -117,7 +115,7 @@ def _load_parser(name: str) -> Any:
         return None
     try:
         parser = load_command(name).create_parser("manage.py", name)
-    except (Exception, SystemExit):  # importing project code can raise anything
+    except Exception, SystemExit:  # importing project code can raise anything
         logger.warning("command_not_loaded command=%s", name, exc_info=True)
         return None
     return parser
@@ -183,7 +181,7 @@ def _parse(parser: argparse.ArgumentParser, args: Sequence[str]) -> str:
         return str(error).removeprefix("Error: ")
     except SystemExit as error:  # --help and --version exit with 0
         return _("the arguments are invalid") if error.code else ""
-    except (_ReadsFile, OSError):  # accept a file that cannot be read here; the node may have it
+    except _ReadsFile, OSError:  # accept a file that cannot be read here; the node may have it
         return ""
     except Exception as error:  # noqa: BLE001 - a custom argument type can raise anything
         return f"{type(error).__name__}: {error}"

@@ -5,8 +5,6 @@ script), so they need an allowlist just as the program does. If ``SHELL_COMMANDS
 editors can already run anything, and nothing is restricted.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 Their codes are stored with the run, whose page then describes them.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from distcron_app.database.sqlite_turns import measured_runs

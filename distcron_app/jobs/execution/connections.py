@@ -8,8 +8,6 @@ the thread's connections. A run therefore only has to check the queue, which nev
 connections of a live thread.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import logging

@@ -4,8 +4,6 @@ Django keeps the active language, time zone and URLconf in context variables, an
 ``decimal``. Running each attempt in a new context resets all of them.
 """
 
-from __future__ import annotations
-
 import contextvars
 import copy
 from typing import Any

@@ -5,8 +5,6 @@ to place its carets. In an outage, when many jobs fail in the same place, that w
 worker's time.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -1,7 +1,5 @@
 """Report failed attempts and lost runs to the ``distcron.jobs`` logger and to Sentry."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import importlib

@@ -6,25 +6,22 @@ is never replaced, because tracing libraries wrap it and rely on its signature. 
 context variable is propagated, just as in a management command.
 """
 
-from __future__ import annotations
-
 import contextvars
 import functools
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from distcron_app.runtime.private_apis import MethodPatch
 
-T = TypeVar("T")
-_Values = dict["AttemptVar[Any]", Any]
+type _Values = dict["AttemptVar[Any]", Any]
 
 _THREAD_ATTRIBUTE = "_distcron_attempt"
 _variables: list[AttemptVar[Any]] = []
 
 
-class AttemptVar(Generic[T]):
+class AttemptVar[T]:
     """A context variable that is inherited by the threads that an attempt starts.
 
     If it is not set in the current context, it has the value that it had when the thread was
@@ -76,7 +73,7 @@ def _current_values() -> _Values:
     return {variable: variable.get() for variable in _variables}
 
 
-def _call_with(values: _Values, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
+def _call_with[T](values: _Values, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
     # Store the values on the thread too. The thread runs the future's callbacks after this function
     # has reset the context variables, and the callbacks need the same values.
     setattr(threading.current_thread(), _THREAD_ATTRIBUTE, values)

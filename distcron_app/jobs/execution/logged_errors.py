@@ -5,8 +5,6 @@ library is imported here. The hooks stay installed for the life of the process. 
 they write no output and change no events.
 """
 
-from __future__ import annotations
-
 import contextvars
 import inspect
 import logging

@@ -1,18 +1,10 @@
 """Measure and limit the memory of a process."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    import psutil
-else:
-    psutil = deferred("psutil")
+lazy import psutil
 
 _MB = 1024 * 1024
 

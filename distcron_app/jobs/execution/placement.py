@@ -1,14 +1,12 @@
 """Where a job is executing, which decides how it can be stopped."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Literal, NamedTuple
 
 # A node runs a job in a separate process, in a thread of a shared worker, or on a shared event
 # loop. Celery runs it in a prefork process, or in a process that Celery would not replace if it
 # were killed.
-PlacementKind = Literal["process", "thread", "loop", "celery_process", "celery_shared"]
+type PlacementKind = Literal["process", "thread", "loop", "celery_process", "celery_shared"]
 
 
 class Placement(NamedTuple):

@@ -1,7 +1,5 @@
 """Convert a job's return value to masked JSON for display, and to exact JSON for its followers."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import reprlib
@@ -43,7 +41,7 @@ def result_fields(
         if size <= RESULT_LIMIT_BYTES:
             value = json.loads(text)
             stored = cleaned(value, mask)
-    except (TypeError, ValueError, RecursionError, MemoryError):
+    except TypeError, ValueError, RecursionError, MemoryError:
         size, text = 0, ""
     if not 0 < size <= RESULT_LIMIT_BYTES:
         stored = _cut(result, size, mask, on_cut)

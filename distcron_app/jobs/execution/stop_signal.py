@@ -4,8 +4,6 @@ The processes receive the signal in any order. A worker whose program has died o
 a moment to learn whether the node has received it too.
 """
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import threading

@@ -9,8 +9,6 @@ An exception that a job has caught, such as a database error, can keep the frame
 Only the collector can find such an exception, so it runs if they still exist.
 """
 
-from __future__ import annotations
-
 import gc
 import inspect
 import sys

@@ -10,8 +10,6 @@ A buffer keeps the first and the last part of the output. Its memory is bounded 
 twice its limit, whatever the job writes.
 """
 
-from __future__ import annotations
-
 import codecs
 import contextlib
 import contextvars

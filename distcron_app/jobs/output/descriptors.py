@@ -1,7 +1,5 @@
 """Capture file descriptors 1 and 2 in a process that runs one job at a time."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

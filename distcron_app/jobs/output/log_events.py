@@ -1,7 +1,5 @@
 """Mask a run's secrets in structured logs: ``extra``, and a message that is a dictionary."""
 
-from __future__ import annotations
-
 import dataclasses
 import logging
 import sys

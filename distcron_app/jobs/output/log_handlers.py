@@ -4,24 +4,18 @@ The handlers get a filter when a record is on its way to them, because a project
 logging at any time. The filter passes every record that has not been marked here.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import dataclasses
 import logging
 from collections.abc import Iterator
 from types import TracebackType
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
-from distcron_app.runtime.lazy import deferred
+# It loads the database layer.
+lazy from django.utils import log
 
-if TYPE_CHECKING:
-    from django.utils import log
-else:
-    log = deferred("django.utils.log")  # It loads the database layer.
-
-ExcInfo = tuple[type[BaseException], BaseException, TracebackType]
+type ExcInfo = tuple[type[BaseException], BaseException, TracebackType]
 
 # The marks on a record. Formatters and Sentry leave out attributes with a leading underscore.
 _HAS_ALERT, _TRACEBACK = "_distcron_has_alert", "_distcron_traceback"

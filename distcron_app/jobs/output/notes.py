@@ -4,8 +4,6 @@ Output is saved while the job runs and kept for each attempt, so a trace ID at i
 retries, rollbacks and killed workers.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 

@@ -4,8 +4,6 @@ Line numbers are stable during an attempt, even after the output is truncated, s
 for the lines after the last one it has.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from collections.abc import Iterator, Sequence

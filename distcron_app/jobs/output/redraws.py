@@ -1,7 +1,5 @@
 """Reduce the lines that a progress bar redraws to what a terminal would show."""
 
-from __future__ import annotations
-
 import re
 
 ANSI_SEQUENCE = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(?:\x07|\x1b\\)|[@-Z\\^_])")

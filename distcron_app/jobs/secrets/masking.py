@@ -9,8 +9,6 @@ read them. Its parser is inspected rather than run, because invalid lines need m
 a word is secret depends only on it and the words before it, which ``command_search`` relies on.
 """
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 import functools
@@ -19,12 +17,14 @@ import logging
 import math
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 from urllib.parse import quote, quote_plus, unquote
 
 from django.apps import apps
 from django.utils.translation import gettext as _
+
+# Lazy because these modules load the database layer, which the job registry must not do.
+lazy from django.core import management
 
 from distcron_app.conf.config import get_valid_config
 from distcron_app.jobs.conversion import short_repr
@@ -35,23 +35,14 @@ from distcron_app.jobs.secrets.secret_patterns import (
     find_in_text,
     is_secret_name,
 )
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    from django.core import management
-
-    from distcron_app.jobs.commands import command_line
-else:
-    # Deferred because these modules load the database layer, which the job registry must not do.
-    management = deferred("django.core.management")
-    command_line = deferred("distcron_app.jobs.commands.command_line")
+lazy from distcron_app.jobs.commands import command_line
 
 # Shorter secrets are not masked in free text. They match ordinary words, and hiding every match
 # would make the text unreadable.
 SHORTEST_MASKED_VALUE = 4
 
-Declared = Mapping[str, bool]
-_UNDECLARED: Declared = MappingProxyType({})
+type Declared = Mapping[str, bool]
+_UNDECLARED: Declared = frozendict()
 
 logger = logging.getLogger("distcron.jobs")
 
@@ -379,7 +370,7 @@ def _secret_starts(command: str, words: Sequence[str]) -> list[tuple[int, int]]:
         starts += _scan(grammar, words, 0)
         for inner in filter(commands.__contains__, dict.fromkeys(words) if may_wrap else ()):
             starts += _scan(_load(inner, commands[inner])[0], words, words.index(inner) + 1)
-    except (Exception, SystemExit):  # importing project code can raise anything
+    except Exception, SystemExit:  # importing project code can raise anything
         logger.debug("command_not_loaded command=%s", command, exc_info=True)
     return sorted(starts, key=lambda each: (each[0], -each[1]))
 

@@ -4,8 +4,6 @@ A secret is recognized by its name, by the text around it or by its job's declar
 can change each of these.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections import Counter

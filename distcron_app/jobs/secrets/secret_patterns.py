@@ -1,7 +1,5 @@
 """Recognize secrets by their name, or by their position in a URL or a command line."""
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Iterator, Sequence

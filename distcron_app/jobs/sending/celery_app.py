@@ -1,7 +1,5 @@
 """Access to the project's Celery app, which is optional."""
 
-from __future__ import annotations
-
 import re
 import sys
 import threading

@@ -9,8 +9,6 @@ A task class may change the ID, the options or the producer, or send nothing. On
 ``before_task_publish`` signal shows what reaches the broker.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import struct

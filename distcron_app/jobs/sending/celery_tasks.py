@@ -1,7 +1,5 @@
 """The built-in job that sends one of the project's Celery tasks to its own workers."""
 
-from __future__ import annotations
-
 import contextlib
 import difflib
 import inspect

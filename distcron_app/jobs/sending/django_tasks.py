@@ -4,14 +4,11 @@ A job that ``@job`` makes from a task enqueues it on any backend. The job that e
 distcron's own backend is another one; see ``jobs.task_calls``.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from importlib import import_module
-from types import ModuleType
 from typing import Any
 
 from django.apps import apps
@@ -21,6 +18,7 @@ from distcron_app.errors import JobError
 from distcron_app.jobs.conversion import to_json
 from distcron_app.jobs.sending.sent_tasks import SentTask, TaskOutcome, is_allowed
 from distcron_app.jobs.signature import call_signature
+from distcron_app.runtime.lazy import import_if_present
 
 _FRAMEWORKS = ("django.tasks.base", "django_tasks.base")
 
@@ -62,19 +60,6 @@ def imported_tasks() -> Iterator[tuple[str, Any]]:
                     yield f"{name}.{attribute}", value
 
 
-def import_if_present(name: str) -> ModuleType | None:
-    """Import a module. Return None if it does not exist, which a system check should report."""
-    if not all(part.isidentifier() for part in name.split(".")):
-        return None
-    try:
-        return import_module(name)
-    except ModuleNotFoundError as error:
-        # Ignore only the absence of this module itself, not that of one which it imports.
-        if not f"{name}.".startswith(f"{error.name}."):
-            raise
-        return None
-
-
 def enqueuing_function(task: Any) -> Callable[..., Any]:
     """Return a function that enqueues ``task``, with the task's name, docstring and parameters."""
 
@@ -112,7 +97,7 @@ def _outcome(result: Any) -> TaskOutcome | None:
     error = result.errors[-1]
     try:
         exception_class = error.exception_class
-    except (ImportError, ValueError):
+    except ImportError, ValueError:
         exception_class = Exception
     # Extract the error message from the traceback, which is the only place where it is stored.
     name = error.exception_class_path.removeprefix("builtins.")

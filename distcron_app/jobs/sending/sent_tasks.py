@@ -1,7 +1,5 @@
 """Values shared by the jobs that send a task to another queue and the nodes that track it."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterable, Mapping
 from contextvars import ContextVar

@@ -4,8 +4,6 @@ Its scope tracks the tasks and thread calls that the job starts, and stops them 
 other runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars
@@ -15,7 +13,7 @@ import os
 import types
 from collections.abc import Callable, Coroutine, Generator
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
 from asgiref.sync import ThreadSensitiveContext, async_to_sync, sync_to_async
 
@@ -39,7 +37,6 @@ from distcron_app.jobs.shared_loop.threads import (
 # How often a run that waits to enter the middleware checks whether it was cancelled.
 _CANCEL_POLL_SECONDS = 1.0
 
-T = TypeVar("T")
 
 # Never interrupt code in these packages. An exception at an arbitrary point could corrupt state
 # that all runs share.
@@ -186,7 +183,7 @@ class JobScope:
         self._calls: set[Future[Any]] = set()
         self._is_interrupted = False
 
-    async def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    async def run[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Await the job, and cancel it if the run is asked to stop.
 
         Afterwards, cancel the tasks that it has left running, and wait for them and for its
@@ -233,7 +230,7 @@ class JobScope:
             task.cancel()
 
     @types.coroutine
-    def _drive(self, coroutine: Coroutine[Any, Any, T]) -> Generator[Any, None, T]:
+    def _drive[T](self, coroutine: Coroutine[Any, Any, T]) -> Generator[Any, None, T]:
         """Await the job's coroutine, forwarding each exception that asyncio throws into it.
 
         This acts like ``await``, except that after ``interrupt()`` the job gets RunStopped instead
@@ -311,7 +308,7 @@ def _create_task(
 
 
 class _DefaultExecutor(CleanThreadPool):
-    def submit(self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+    def submit[T](self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         call = super().submit(function, *args, **kwargs)
         if scope := _current.get(None):
             scope.add_call(call)

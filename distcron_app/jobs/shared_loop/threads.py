@@ -1,7 +1,5 @@
 """The threads that execute synchronous code, including the ORM, for the runs on a loop."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import functools
@@ -11,7 +9,7 @@ import threading
 import weakref
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
-from typing import Any, TypeVar
+from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
@@ -23,7 +21,6 @@ from distcron_app.database import tenants
 from distcron_app.database.connection import wrapped
 from distcron_app.jobs.execution.connections import clean_up_connections, prepare_connections
 
-T = TypeVar("T")
 # Statements and functions that change the session's state. If these lists miss a change, it is lost
 # when the connection is reset, so it never reaches another run.
 _STATEFUL_COMMAND = re.compile(
@@ -36,7 +33,7 @@ _STATEFUL_FUNCTIONS = ("advisory_lock", "get_lock", "set_config")
 class CleanThreadPool(ThreadPoolExecutor):
     """Checks a thread's database connections before each call, and releases them afterwards."""
 
-    def submit(self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+    def submit[T](self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         return super().submit(_call_and_clean_up, functools.partial(function, *args, **kwargs))
 
 
@@ -72,7 +69,7 @@ class RunExecutor(Executor):
         self._is_closed = False
         self._loan: Future[None] | None = None
 
-    def submit(self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+    def submit[T](self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         future: Future[T] = Future()
         with self._changed:
             self._calls.append((future, functools.partial(function, *args, **kwargs)))
@@ -108,7 +105,7 @@ class RunExecutor(Executor):
             return self._has_thread
 
 
-def _call_and_clean_up(function: Callable[[], T]) -> T:
+def _call_and_clean_up[T](function: Callable[[], T]) -> T:
     outer_transactions = prepare_connections()
     try:
         with tenants.using():
@@ -117,7 +114,7 @@ def _call_and_clean_up(function: Callable[[], T]) -> T:
         clean_up_connections(outer_transactions)
 
 
-def _resolve(future: Future[T], function: Callable[[], T]) -> None:
+def _resolve[T](future: Future[T], function: Callable[[], T]) -> None:
     if future.set_running_or_notify_cancel():
         try:
             future.set_result(function())

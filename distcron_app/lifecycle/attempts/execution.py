@@ -4,8 +4,6 @@ A node stores both in the run's details only once they matter: when the job is a
 schedule's limits are edited. Ordinary runs therefore cost no write. A new attempt has no details.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ The functions for running runs take ``tokens``, which maps run ids to (fencing t
 They ignore the runs that are no longer running with those tokens.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
@@ -19,7 +17,7 @@ from distcron_app.models import Attempt, Run, RunOutput
 
 # The key of ``Finished.caveats`` in a run's details, which each new attempt clears.
 CAVEATS = "caveats"
-Tokens = Mapping[int, tuple[int, str]]
+type Tokens = Mapping[int, tuple[int, str]]
 
 
 def store_output(

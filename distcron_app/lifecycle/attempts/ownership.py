@@ -1,7 +1,5 @@
 """Lock the runs that a node still owns, and take runs away from their node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from django.db.models import QuerySet

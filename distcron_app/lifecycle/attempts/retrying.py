@@ -1,7 +1,5 @@
 """Queue the automatic retries of failed attempts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Start claimed runs: with one statement on PostgreSQL, and otherwise under row locks."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 from uuid import UUID

@@ -5,8 +5,6 @@ and then raises an alert. The mark is set when the run is skipped, so later edit
 and the misfires that early releases stored have none.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import operator
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Load claimed runs with the data needed to execute them."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from uuid import UUID
 

@@ -4,8 +4,6 @@ The schedules are locked and read, ``admission`` decides whether each run starts
 skipped, and the results are written in bulk.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -59,7 +57,7 @@ WHERE state IN ('queued', 'claimed', 'running') AND schedule_id IN ({})
 """
 _NO_OPEN_RUNS = OpenRuns()
 # A schedule's id and a scheduled time in UTC.
-_Occurrence = tuple[int, datetime]
+type _Occurrence = tuple[int, datetime]
 
 
 @dataclasses.dataclass(slots=True, kw_only=True)

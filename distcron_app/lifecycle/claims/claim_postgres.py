@@ -4,8 +4,6 @@ An ordinary run is one that no policy can affect: it starts now, and its schedul
 concurrency key or run limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from uuid import UUID
 

@@ -5,8 +5,6 @@ version are not enough, because ``flush``, ``loaddata`` and a restore can reuse 
 values.
 """
 
-from __future__ import annotations
-
 from django.db.models import TextField
 from django.db.models.functions import Cast
 

@@ -6,8 +6,6 @@ call therefore has a start after its caller's commit, although ``enqueue()`` tak
 A claim clears its run's ``call_digest``, so a run that serves others is never merged itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime
 

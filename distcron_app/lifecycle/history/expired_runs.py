@@ -5,8 +5,6 @@ A search takes no locks, and its cost does not grow with the number of runs wait
 
 # ruff: noqa: S608 - the statements contain only constants and integers
 
-from __future__ import annotations
-
 import abc
 import dataclasses
 from collections.abc import Iterator, Sequence

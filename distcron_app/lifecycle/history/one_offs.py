@@ -1,7 +1,5 @@
 """Delete finished one-off schedules with their runs, after KEEP_ONE_OFF_DAYS."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from datetime import timedelta
 

@@ -5,8 +5,6 @@ writes to the partition after that, so it is rolled up in several transactions, 
 its position in the table comment. Charts are incomplete until the last transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import datetime
 from typing import Any

@@ -12,8 +12,6 @@ for the table lock, because claims queue up behind it. ``join_partitions()`` the
 while it copies all rows.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import threading

@@ -7,8 +7,6 @@ they skip each other's locked rows.
 
 # ruff: noqa: S608 - the statements contain only constants and integers
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Collection, Mapping
 

@@ -6,8 +6,6 @@ statistics are updated, so its statements are tied to indexes, which the ORM can
 
 # ruff: noqa: S608 - the statements contain only constants and integers
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Iterator
 

@@ -1,7 +1,5 @@
 """Retention limits, from the settings and the schedules that override them."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 from datetime import timedelta

@@ -10,8 +10,6 @@ Nor are the starts and outcomes of tasks, which would drown those of the schedul
 therefore take failures from the run table; see ``queries.history.statistics``.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterable, Sequence
 from datetime import UTC, date, datetime, timedelta

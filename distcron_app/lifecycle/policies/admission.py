@@ -5,8 +5,6 @@ called again when the run is claimed from the queue. A scheduled run counts towa
 unless it is skipped, so any code that skips a queued run must call ``uncount()``.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from collections.abc import Iterable

@@ -5,8 +5,6 @@ Celery or Django tasks, or for a follower whose policy discards runs. Those skip
 that they raise an alert.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 
 from django.db.models import F

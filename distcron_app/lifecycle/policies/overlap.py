@@ -6,8 +6,6 @@ Decisions for one concurrency key are serialized. Locking its schedules is not e
 are different rows. Each key maps to a ``ScopeLock`` row instead.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime
@@ -31,8 +29,8 @@ BY_POLICY = "by_policy"
 # Stored in Run.cancel_cause and matched for translation, so the text must not change.
 REPLACE_CAUSE = "a newer occurrence replaces it"
 
-OverlapAction = Literal["start", "queue", "skip"]
-_Group = Literal["claimed", "running", "retrying", "waiting"]
+type OverlapAction = Literal["start", "queue", "skip"]
+type _Group = Literal["claimed", "running", "retrying", "waiting"]
 # The fields of a schedule that ``overlap_action`` reads.
 OVERLAP_FIELDS = ("kind", "overlap", "max_active", "max_queued")
 

@@ -1,7 +1,5 @@
 """Retry policies: whether to retry a failed attempt, with which backoff and jitter."""
 
-from __future__ import annotations
-
 import dataclasses
 import logging
 import random

@@ -4,8 +4,6 @@ Occurrences that were skipped as misfires are still in the future, and are plann
 Occurrences that ran early keep their rows, so the unique key prevents a second run.
 """
 
-from __future__ import annotations
-
 import copy
 from datetime import date, datetime, timedelta
 

@@ -3,8 +3,6 @@
 See ``notifications.scanner``.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from django.db.models import Q

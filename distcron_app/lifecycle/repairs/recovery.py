@@ -1,7 +1,5 @@
 """Recover runs after a node or worker dies or a lock is released, and clean up the queue."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import functools

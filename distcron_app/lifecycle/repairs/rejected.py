@@ -1,10 +1,8 @@
 """End runs whose normal write the database rejects, for example because of its encoding."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from django.core.serializers.json import DjangoJSONEncoder
 from django.db.models import QuerySet
@@ -18,8 +16,6 @@ from distcron_app.jobs.execution.error_text import ERROR_LENGTH
 from distcron_app.jobs.sending.sent_tasks import SentTask
 from distcron_app.lifecycle.types import ClaimedRun, Finished
 from distcron_app.models import Run
-
-T = TypeVar("T")
 
 
 def store_reduced(report: Finished, cause: str, write: Callable[[Finished], object]) -> bool:
@@ -62,7 +58,7 @@ def fail_queued(run_id: int, cause: str) -> None:
     _fail(Run.objects.filter(pk=run_id, state=Run.State.QUEUED), cause)
 
 
-def change_each(
+def change_each[T](
     runs: QuerySet[Run], ids: Sequence[int], change: Callable[[list[Run]], T]
 ) -> list[T]:
     """Call ``change`` in a transaction with those of ``ids`` that are in ``runs`` and unlocked.

@@ -1,7 +1,5 @@
 """The Redlock algorithm."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import threading
@@ -218,7 +216,7 @@ class RedlockBackend(LockBackend):
 
     def members(self) -> tuple[InstanceStatus, ...]:
         """Return the status of each instance. Blocks for the socket timeout if one is hung."""
-        return tuple(map(_status, self._voters, self._probe(quorum=None)))
+        return tuple(map(_status, self._voters, self._probe(quorum=None), strict=False))
 
     def close(self) -> None:
         """Close the connections and stop their threads. The next call opens new ones."""
@@ -244,7 +242,7 @@ class RedlockBackend(LockBackend):
         expires_at = lease_end(self._clock.monotonic(), ttl_ms)
         calls = build_calls(scripts.RENEW, self._namespace, owners, str(ttl_ms))
         replies = self._instances.broadcast(calls, owners, quorum=self.quorum)
-        ballots = list(map(_renewal_ballot, self._voters, replies))
+        ballots = list(map(_renewal_ballot, self._voters, replies, strict=False))
         self._require_quorum(ballots)
         kept, lost, _split = self._tally(owners, ballots, expires_at)
         self._instances.roll_back(lost, owners, ballots)
@@ -273,7 +271,7 @@ class RedlockBackend(LockBackend):
         return cast
 
     def _unavailable(self, ballots: list[Ballot]) -> LockUnavailable:
-        statuses = map(_status, self._voters, ballots)
+        statuses = map(_status, self._voters, ballots, strict=False)
         causes = [f"{status.alias}: {status.cause}" for status in statuses if status.state != "up"]
         text = _("%(count)d of %(all)d instances responded, %(quorum)d required; %(causes)s") % {
             "count": len(ballots) - len(causes),

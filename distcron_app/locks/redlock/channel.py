@@ -5,8 +5,6 @@ server, and requests are written in the order they were submitted, so a release 
 the acquire that it undoes. Order is not guaranteed across a reconnect; see ``Voter.barred()``.
 """
 
-from __future__ import annotations
-
 import collections
 import dataclasses
 import enum
@@ -32,7 +30,7 @@ _MAX_QUEUED = 1000
 _MAX_SENDS = 2
 
 # One result for each script call, or the error that prevented them.
-Reply = list[Any] | Exception
+type Reply = list[Any] | Exception
 
 _clock = Clock()
 _MIN_GRACE_SECONDS = 0.001
@@ -187,9 +185,9 @@ class Wait(enum.Enum):
 
 
 # The calls for each instance. An instance without calls is skipped.
-_Requests = Sequence[Sequence[ScriptCall]]
+type _Requests = Sequence[Sequence[ScriptCall]]
 # Decides how to wait, given the replies so far. A missing reply is None.
-_WaitPolicy = Callable[[list[Reply | None]], Wait]
+type _WaitPolicy = Callable[[list[Reply | None]], Wait]
 
 
 class Fanout:

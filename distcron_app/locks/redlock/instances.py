@@ -1,7 +1,5 @@
 """Run a lock script on all Redlock instances, count the votes, and clean up after failed ones."""
 
-from __future__ import annotations
-
 import collections
 import dataclasses
 import functools
@@ -19,7 +17,7 @@ from distcron_app.locks.scripts import RELEASE, WON, Owner, ScriptCall, build_ca
 # One instance's vote on each owner, a (lock name, token) pair, of a request, or the error that
 # prevented it from voting. A vote is WON, a refusal (0, or the holder's token), or None for an
 # abstention.
-Ballot = list[Any] | Exception
+type Ballot = list[Any] | Exception
 
 
 class Tally(NamedTuple):

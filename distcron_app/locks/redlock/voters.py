@@ -1,7 +1,5 @@
 """Per-instance Redlock state: whether it may vote, and which tokens it still has to release."""
 
-from __future__ import annotations
-
 import dataclasses
 import math
 import re

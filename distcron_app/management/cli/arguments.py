@@ -1,7 +1,5 @@
 """Argument types and flags shared by the subcommands."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import gettext as standard_gettext

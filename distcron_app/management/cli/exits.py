@@ -1,7 +1,5 @@
 """Exit codes and the exceptions that map to them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any

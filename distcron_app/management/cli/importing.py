@@ -1,7 +1,5 @@
 """The plan, confirm, apply and report steps shared by the import subcommands."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import sys

@@ -1,19 +1,18 @@
 """Resolve command-line values to objects, raising Exit if they are invalid or not found."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import difflib
 import getpass
 from collections.abc import Iterable, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from django.contrib.auth import get_user_model
 from django.db import DatabaseError
 from django.db.models import OuterRef
 from django.utils.translation import gettext as _
+lazy from django.contrib.auth.models import AbstractBaseUser
 
 from distcron_app.database.bulk import inline_ids
 from distcron_app.database.instants import database_now
@@ -28,9 +27,6 @@ from distcron_app.operations.actions import Action, MissingPermission
 from distcron_app.platforms import user_id
 from distcron_app.queries.json_schema import iso
 from distcron_app.queries.scheduling.schedules import SHARED_FILTERS, schedules_matching
-
-if TYPE_CHECKING:
-    from django.contrib.auth.models import AbstractBaseUser
 
 SCHEDULE_FILTERS = ("state", "job", "exact_job", "queue", *SHARED_FILTERS)
 _MAX_SUGGESTIONS = 3
@@ -123,7 +119,7 @@ def actor_name(user: AbstractBaseUser | None = None) -> str:
         return user.get_username()
     try:
         return f"cli:{getpass.getuser()}"
-    except (ImportError, KeyError, OSError):  # a container's user may have no name
+    except ImportError, KeyError, OSError:  # a container's user may have no name
         return f"cli:{user_id()}"
 
 

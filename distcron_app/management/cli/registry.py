@@ -3,8 +3,6 @@
 To add one, create its module in ``subcommands/`` and list its name in ``GROUPS``.
 """
 
-from __future__ import annotations
-
 import argparse
 import keyword
 import shutil

@@ -1,7 +1,5 @@
 """The run filters of ``runs``, ``retry`` and ``cancel``, and acting on all matches."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from datetime import datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """Parse and show schedule fields and job arguments for ``add``, ``edit``, ``run`` and ``next``."""
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import json
@@ -245,7 +243,7 @@ def _json_object(job: registry.Job, text: str) -> dict[str, Any]:
     """Parse ``--arguments`` without validation, since ``--arg`` may supply missing values."""
     try:
         arguments = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return job.parse(text)  # This raises an error that includes the position of the mistake.
     return arguments if isinstance(arguments, dict) else job.dump(arguments)
 
@@ -268,5 +266,5 @@ def _convert(parameter: Parameter | None, text: str, tz: tzinfo) -> Any:
         return next((form for form in forms if str(form) == text), text)
     try:
         return json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text

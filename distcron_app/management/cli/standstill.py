@@ -1,24 +1,15 @@
 """Warn on the command line if no runs can start, as the dashboard's banners do."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from datetime import datetime
-from typing import TYPE_CHECKING
 
 from django.utils.translation import gettext as _
 
 from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.console import Console
 from distcron_app.models import wakeups
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    from distcron_app.queries.cluster import node_warnings, nodes
-else:
-    node_warnings = deferred("distcron_app.queries.cluster.node_warnings")
-    nodes = deferred("distcron_app.queries.cluster.nodes")
+lazy from distcron_app.queries.cluster import node_warnings, nodes
 
 
 @contextlib.contextmanager

@@ -1,7 +1,5 @@
 """Selection, confirmation and output shared by ``pause`` and ``resume``."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from datetime import datetime

@@ -5,8 +5,6 @@ pipe however the holder ends. The script imports only the standard library, so t
 milliseconds.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

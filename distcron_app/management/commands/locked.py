@@ -1,7 +1,5 @@
 """``manage.py locked NAME -- command ...``: run any command under a lock."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal
@@ -282,7 +280,7 @@ class _ChildProcess:
         try:
             os.killpg(self._process.pid, 0)
         # macOS raises PermissionError if only zombies are left.
-        except (ProcessLookupError, PermissionError):
+        except ProcessLookupError, PermissionError:
             return True
         return False
 

@@ -1,7 +1,5 @@
 """Run one scheduler node until it receives a stop signal or, with --once, has nothing to do."""
 
-from __future__ import annotations
-
 import argparse
 import atexit
 import contextlib
@@ -10,7 +8,7 @@ import io
 import signal
 import sys
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, TextIO, cast
+from typing import Any, TextIO, cast
 
 from django.core.management.base import BaseCommand, CommandError, CommandParser, OutputWrapper
 from django.utils.translation import gettext as _
@@ -21,26 +19,15 @@ from distcron_app.errors import ConfigurationError
 from distcron_app.jobs.checks import definitions_tolerated
 from distcron_app.platforms import IS_POSIX, native, signals_named
 from distcron_app.platforms.stop_signals import exit_on_stop_signals
-from distcron_app.runtime.lazy import deferred
 from distcron_app.scheduler.logging.log_relay import LogRelay
 from distcron_app.scheduler.workers.spawning import import_urlconf, run_if_worker
 from distcron_app.scheduler.workers.worker_signals import do_nothing
 
-# These imports are deferred, because a spawned worker also imports this module and needs none of
-# them.
-if TYPE_CHECKING:
-    from distcron_app.management.cli import arguments
-    from distcron_app.management.node import assembly, node_options
-    from distcron_app.management.node.node_options import NodeOptions
-    from distcron_app.management.parent import alert_sender, launch, lifeline, sources
-else:
-    arguments = deferred("distcron_app.management.cli.arguments")
-    assembly = deferred("distcron_app.management.node.assembly")
-    node_options = deferred("distcron_app.management.node.node_options")
-    alert_sender = deferred("distcron_app.management.parent.alert_sender")
-    launch = deferred("distcron_app.management.parent.launch")
-    lifeline = deferred("distcron_app.management.parent.lifeline")
-    sources = deferred("distcron_app.management.parent.sources")
+# These imports are lazy, because a spawned worker also imports this module and needs none of them.
+lazy from distcron_app.management.cli import arguments
+lazy from distcron_app.management.node import assembly, node_options
+lazy from distcron_app.management.node.node_options import NodeOptions
+lazy from distcron_app.management.parent import alert_sender, launch, lifeline, sources
 
 EXIT_USAGE = 2
 

@@ -1,7 +1,5 @@
 """``manage.py schedulerctl``: inspect and manage the scheduler from a shell."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -1,7 +1,5 @@
 """Assemble and run the node of ``runscheduler``: its console, banner, workers and loop."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import functools

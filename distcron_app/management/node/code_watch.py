@@ -7,8 +7,6 @@ anything that only its workers import. Unlike the watcher of ``--reload``, this 
 data directories of a production host.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

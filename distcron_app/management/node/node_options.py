@@ -1,7 +1,5 @@
 """The options of ``runscheduler``, as one frozen value."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Mapping, Sequence
 from typing import Any

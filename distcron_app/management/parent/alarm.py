@@ -1,7 +1,5 @@
 """Decide when to report a node that cannot start. ``alert_sender`` does the reporting."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import math

@@ -6,8 +6,6 @@ parent has saved. The parent passes those in a JSON request. It keeps its code t
 restart, so after an upgrade of distcron, the request comes from another release.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import hashlib
@@ -18,7 +16,7 @@ import sys
 from collections.abc import Sequence
 from datetime import datetime
 from pathlib import PurePath
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import UUID
 
 import django
@@ -37,17 +35,11 @@ from distcron_app.management.parent import lifeline, posix
 from distcron_app.management.parent.alarm import AlarmPlan
 from distcron_app.management.parent.plan import ParentLog
 from distcron_app.platforms.origin import Invocation, original_environment, python_command
-from distcron_app.runtime.lazy import deferred
 
-if TYPE_CHECKING:
-    from distcron_app.lifecycle import node_controls
-    from distcron_app.locks import lock_directory
-    from distcron_app.notifications import http, node_alerts
-else:  # Deferred, because importing these requires configured settings.
-    node_controls = deferred("distcron_app.lifecycle.node_controls")
-    lock_directory = deferred("distcron_app.locks.lock_directory")
-    http = deferred("distcron_app.notifications.http")
-    node_alerts = deferred("distcron_app.notifications.node_alerts")
+# Lazy, because importing these requires configured settings.
+lazy from distcron_app.lifecycle import node_controls
+lazy from distcron_app.locks import lock_directory
+lazy from distcron_app.notifications import http, node_alerts
 
 _TIMEOUT_SECONDS = 120
 # The exit code that shows that the project has sent the alert. It is not 0, because a project's
@@ -223,7 +215,7 @@ def _open_state(directory: str, name: str) -> int:
     try:
         lock_directory.prepare_directory(directory)
         descriptor = os.open(os.path.join(directory, name), os.O_RDWR | os.O_CREAT, 0o600)
-    except (OSError, LockUnavailable):
+    except OSError, LockUnavailable:
         with posix.scratch_file(b"") as file:
             descriptor = os.dup(file.fileno())
     os.set_inheritable(descriptor, True)

@@ -1,22 +1,18 @@
 """The parent's records of its running and sleeping nodes, and when to start the next one."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os
 import select
 import signal
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 from distcron_app.clock import Clock, backoff_seconds
 from distcron_app.management.parent.plan import Plan
 from distcron_app.platforms.stop_signals import EXIT_DRAIN_TIMEOUT, EXIT_INTERRUPTED
 from distcron_app.scheduler.liveness.systemd import ALIVE_FILE_VARIABLE
-
-if TYPE_CHECKING:
-    from distcron_app.management.parent import system
+lazy from distcron_app.management.parent import system
 
 # A node's state goes from "loading" to "ready" to "draining". A "recording" process is not a node:
 # it only marks a sleeping node as stopped.
@@ -24,7 +20,7 @@ State = Literal["loading", "ready", "draining", "recording"]
 # The child's part in a hot restart; without --hot-restart, it is always "current". A "candidate" is
 # a new node that is loading to replace the current one, which then becomes "retired". A "probe"
 # loads the project again to find out why a candidate has failed.
-Part = Literal["current", "candidate", "retired", "probe"]
+type Part = Literal["current", "candidate", "retired", "probe"]
 # A node has these exit codes only if it was told to stop.
 DRAINED_CODES = (0, EXIT_DRAIN_TIMEOUT, EXIT_INTERRUPTED)
 _EXIT_ERROR = 1
@@ -35,7 +31,7 @@ _STABLE_SECONDS = 60
 # the first start after a fix.
 _MAX_LOAD_SECONDS = 960
 
-_Verdict = Literal["end_command", "stay_stopped", "await_edit", "restart"]
+type _Verdict = Literal["end_command", "stay_stopped", "await_edit", "restart"]
 
 # A node is started this long, plus twice its last load time, before it is needed.
 _LEAD_SECONDS = 5.0

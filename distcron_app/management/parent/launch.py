@@ -1,7 +1,5 @@
 """Check the command of ``--with``, and turn this process into the parent."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import pickle

@@ -3,8 +3,6 @@
 Nodes and helper processes need them, because they all repeat the ``runscheduler`` command line.
 """
 
-from __future__ import annotations
-
 import json
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 The server's exit stops the node, but never the reverse.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os
@@ -12,7 +10,7 @@ import queue
 import signal
 from collections.abc import Callable
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 from distcron_app.clock import Clock
 from distcron_app.management.parent import system
@@ -24,9 +22,7 @@ from distcron_app.management.parent.service import ServiceRelay
 from distcron_app.platforms.origin import Invocation
 from distcron_app.platforms.stop_signals import EXIT_INTERRUPTED, STOP_SIGNALS, StopCounter
 from distcron_app.scheduler.workers.processes import adopt_orphans
-
-if TYPE_CHECKING:
-    from distcron_app.management.parent.sources import SourceWatcher
+lazy from distcron_app.management.parent.sources import SourceWatcher
 
 _POLL_SECONDS = 0.5
 # A SIGHUP this close to the terminal's disappearance means that the terminal has closed. The signal

@@ -3,13 +3,11 @@
 ``Replacer`` is the parent's side of ``--hot-restart``, whose steps ``scheduler.hot_restart`` lists.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import Any, BinaryIO
 
 from distcron_app.clock import Clock
 from distcron_app.management.parent import lifeline, posix
@@ -25,10 +23,8 @@ from distcron_app.management.parent.plan import HotRestartPlan, Plan
 from distcron_app.platforms.origin import Invocation
 from distcron_app.platforms.releases import ReleaseLink
 from distcron_app.platforms.stop_signals import EXIT_DRAIN_TIMEOUT
-
-if TYPE_CHECKING:
-    from distcron_app.management.parent import system
-    from distcron_app.management.parent.sources import SourceWatcher
+lazy from distcron_app.management.parent import system
+lazy from distcron_app.management.parent.sources import SourceWatcher
 
 # The minimum time allowed for marking a sleeping node as stopped. That requires loading the
 # project, however short the drain period is.

@@ -1,7 +1,5 @@
 """Everything that the parent takes from the project and the command line, and its log."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from datetime import tzinfo

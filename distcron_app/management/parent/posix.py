@@ -1,7 +1,5 @@
 """The parent's system calls that only POSIX has: sessions, signals, reaping and the terminal."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json
@@ -59,7 +57,7 @@ class Child:
         """Signal the child's process group, and return whether it has a member."""
         try:
             os.killpg(self.process.pid, signum)
-        except (ProcessLookupError, PermissionError):
+        except ProcessLookupError, PermissionError:
             return False
         return True
 

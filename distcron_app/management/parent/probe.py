@@ -3,8 +3,6 @@
 Only that process knows the secrets that are new in its release, and so can mask them.
 """
 
-from __future__ import annotations
-
 import sys
 import traceback
 

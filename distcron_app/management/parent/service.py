@@ -3,8 +3,6 @@
 The node sends none, so that its failure or its drain cannot make systemd restart the site.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -3,8 +3,6 @@
 Its arguments are the node's, so that ``ps`` still shows the command.
 """
 
-from __future__ import annotations
-
 import os
 import pickle
 import sys

@@ -5,8 +5,6 @@ draining, and watches only the modules that its own process has imported, which 
 ``jobs.py`` and whatever a job imports in its worker.
 """
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import os
@@ -23,7 +21,7 @@ from distcron_app.jobs.execution.error_text import is_library
 _IGNORED_DIRECTORIES = ("__pycache__", "node_modules")
 
 # The modification time and size of each file.
-Snapshot = dict[str, tuple[int, int]]
+type Snapshot = dict[str, tuple[int, int]]
 
 
 class SourceWatcher:

@@ -4,8 +4,6 @@ The stop requests are Ctrl-C and Ctrl-Break. The server gets them from the conso
 from its parent. Both are killed if the parent dies.
 """
 
-from __future__ import annotations
-
 import contextlib
 import queue
 import shutil

@@ -5,8 +5,6 @@ policy does not ask for that. Each has its own parent run, so a later run does n
 runs are recognized by their stored fields, whichever step skipped them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from django.db.models import Exists, OuterRef, Q

@@ -4,19 +4,14 @@ A parent is gone if it was deleted or removed from the code, or if its link was 
 or could not be created. A paused parent, or a link that a user has removed, is not reported.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
-from django.db.models import Exists, F, OuterRef, Q, Subquery
+from django.db.models import Exists, F, OuterRef, Q, QuerySet, Subquery
 from django.utils.translation import gettext as _
 
 from distcron_app.database.bulk import inline_ids
 from distcron_app.models import ChainLink, Schedule, ScheduleQuerySet
-
-if TYPE_CHECKING:
-    from django.db.models import QuerySet
 
 _MAX_NAMED = 20
 

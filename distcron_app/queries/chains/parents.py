@@ -1,17 +1,13 @@
 """Read the parents of chained schedules, which ``Schedule.in_words()`` names."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Iterable
-from typing import TYPE_CHECKING
+
+from django.db.models import QuerySet
 
 from distcron_app.database.bulk import inline_ids
 from distcron_app.models import ChainLink, Schedule
 from distcron_app.timetable.text.chains import Parent
-
-if TYPE_CHECKING:
-    from django.db.models import QuerySet
 
 
 def load_parents(

@@ -1,7 +1,5 @@
 """Describe what draining a node would do to its jobs."""
 
-from __future__ import annotations
-
 from django.utils.translation import gettext as _
 
 from distcron_app.conf import get_config

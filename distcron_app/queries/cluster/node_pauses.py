@@ -1,7 +1,5 @@
 """Find the node to pause or resume, and describe the effects of pauses."""
 
-from __future__ import annotations
-
 from django.db.models import QuerySet
 from django.utils.translation import gettext as _
 

@@ -4,8 +4,6 @@ Each check decides here which nodes it looks at. An interface only selects findi
 and renders them, so that no two interfaces can disagree.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Iterator
 

@@ -1,7 +1,5 @@
 """Cluster membership, deployments and unserved queues."""
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 from collections import Counter

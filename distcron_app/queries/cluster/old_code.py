@@ -1,7 +1,5 @@
 """Find the nodes that were not restarted after a deploy. They do not affect the health status."""
 
-from __future__ import annotations
-
 import dataclasses
 import socket
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Track hot restarts on behalf of the command that requested them."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 from pathlib import PurePath

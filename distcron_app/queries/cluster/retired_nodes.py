@@ -1,7 +1,5 @@
 """The runs that retired and paused nodes are finishing."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

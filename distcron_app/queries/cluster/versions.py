@@ -1,7 +1,5 @@
 """The distcron versions that live nodes run."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

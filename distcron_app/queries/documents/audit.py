@@ -1,7 +1,5 @@
 """The JSON document of an audit entry."""
 
-from __future__ import annotations
-
 from distcron_app.lifecycle import audit
 from distcron_app.models import AuditEntry
 from distcron_app.queries.json_schema import (

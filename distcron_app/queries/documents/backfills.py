@@ -1,7 +1,5 @@
 """The JSON document of a backfill."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from distcron_app.database.instants import database_now

@@ -1,7 +1,5 @@
 """The JSON documents of grouped failures."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from distcron_app.models import FailureKey

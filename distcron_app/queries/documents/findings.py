@@ -1,7 +1,5 @@
 """The JSON documents of health checks."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from distcron_app.queries.findings import Finding

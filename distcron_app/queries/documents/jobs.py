@@ -1,7 +1,5 @@
 """The JSON document of a registered job."""
 
-from __future__ import annotations
-
 from distcron_app.jobs.conversion import Parameter
 from distcron_app.jobs.registry import Job
 from distcron_app.queries.json_schema import BOOLEAN, STRING, Document, array, nullable

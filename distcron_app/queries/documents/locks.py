@@ -1,7 +1,5 @@
 """The JSON documents of locks and lock levels."""
 
-from __future__ import annotations
-
 from distcron_app.queries.json_schema import (
     BOOLEAN,
     COUNT,

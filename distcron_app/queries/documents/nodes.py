@@ -1,7 +1,5 @@
 """The JSON documents of nodes, their pauses and their warnings."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any, NamedTuple
 

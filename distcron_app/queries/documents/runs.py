@@ -1,7 +1,5 @@
 """The JSON documents of runs and their attempts."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """The JSON documents of schedules, their upcoming runs and their chain links."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Collection, Sequence
 from datetime import date, datetime, time, tzinfo

@@ -1,7 +1,5 @@
 """Read the output of single attempts, and checkpoints for display."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

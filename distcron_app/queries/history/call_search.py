@@ -5,8 +5,6 @@ match after masking. Nothing that a user can see, such as a count or a cursor, m
 candidates. They too need whole words, so that guessing a part of a secret loads and masks no call.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import dataclasses

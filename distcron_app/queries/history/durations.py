@@ -1,7 +1,5 @@
 """Read the data for a schedule's duration charts, at a cost that does not grow with history."""
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections.abc import Iterable, Sequence

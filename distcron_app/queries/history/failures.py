@@ -1,7 +1,5 @@
 """Failed and lost runs, grouped by fingerprint and by job or schedule."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections import defaultdict
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """The last failure and last success of one schedule."""
 
-from __future__ import annotations
-
 import dataclasses
 from datetime import datetime
 from typing import Any

@@ -5,8 +5,6 @@ skip work. So only scheduled and chained runs count: manual and backfill runs ma
 arguments and any scheduled time. ``pruning_sql`` applies the same rule to pruned runs.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from django.db.models import F, Max

@@ -1,7 +1,5 @@
 """Queries for reruns: other runs for the same scheduled time, and changes since the first."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from datetime import UTC, datetime
 

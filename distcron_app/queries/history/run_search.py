@@ -4,8 +4,6 @@ Lists use keyset pagination, so no query counts the whole table. A filter that n
 scans a limited number of runs per request, and the next page continues from there.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import itertools

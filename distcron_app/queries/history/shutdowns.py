@@ -1,7 +1,5 @@
 """Explain the runs that a node has ended because it was stopping."""
 
-from __future__ import annotations
-
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_noop
 

@@ -1,7 +1,5 @@
 """Run statistics per schedule: failure counts, durations and daily totals."""
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import statistics

@@ -4,8 +4,6 @@ Up to ``MAX_BARS`` runs are drawn as bars. Beyond that, rows have counts per per
 come from the totals, and only the failures are read from the runs.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
@@ -316,7 +314,7 @@ def _counted_runs(runs: RunQuerySet, time_range: TimeRange) -> dict[int, Sequenc
 
 
 # (total, failed or lost) by period number since the Unix epoch.
-_Counts = dict[int, tuple[int, int]]
+type _Counts = dict[int, tuple[int, int]]
 _NodePeriod = tuple[UUID | None, int]
 
 

@@ -5,8 +5,6 @@ one database can have several addresses. Locks are therefore matched by the hold
 which every run stores.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Iterable, Mapping
 

@@ -1,7 +1,5 @@
 """Describe the effects of force-releasing a lock, for the confirmation step."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from django.utils.translation import gettext as _

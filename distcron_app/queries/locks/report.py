@@ -3,8 +3,6 @@
 Each backend is queried once, without scanning keys.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import math
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence

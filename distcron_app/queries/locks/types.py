@@ -1,7 +1,5 @@
 """Value objects for lock reports."""
 
-from __future__ import annotations
-
 import dataclasses
 import math
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Waiting work: queued runs by queue and priority, unclaimed schedules, and backfills."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections import Counter
 from collections.abc import Collection, Sequence

@@ -1,10 +1,7 @@
 """A schedule's status badge (SVG) and iCalendar feed, and the signatures for their URLs."""
 
-from __future__ import annotations
-
 import unicodedata
 from datetime import datetime
-from typing import TYPE_CHECKING
 from urllib.parse import quote
 
 from django.core.signing import BadSignature, Signer
@@ -12,6 +9,7 @@ from django.utils.html import format_html
 from django.utils.safestring import SafeString
 from django.utils.translation import gettext as _
 from django.utils.translation import pgettext
+lazy import icalendar
 
 from distcron_app.models import Schedule
 from distcron_app.models.predictions import Prediction
@@ -19,13 +17,7 @@ from distcron_app.queries.chains.dropped_children import find_dropped
 from distcron_app.queries.history.last_outcomes import read_last_outcomes
 from distcron_app.queries.history.runs import newest_runs
 from distcron_app.queries.history.statistics import count_consecutive_failures
-from distcron_app.runtime.lazy import deferred
 from distcron_app.text.formatting import LATENESS_LABELS
-
-if TYPE_CHECKING:
-    import icalendar
-else:
-    icalendar = deferred("icalendar")
 
 _RUNS_READ = 20
 _FEED_RUNS = 50

@@ -1,7 +1,5 @@
 """The definitions of health shared by ``status``, the dashboard, the API and the metrics."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections import Counter
 from collections.abc import Mapping

@@ -5,8 +5,6 @@ from an index. Counters never decrease when nodes die or totals are merged; they
 new database.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import math
 from collections import Counter, defaultdict

@@ -5,8 +5,6 @@ index ``distcron_run_queue`` has each line in the order in which its runs start.
 the head of each long line, and the ranges of the index between them.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence

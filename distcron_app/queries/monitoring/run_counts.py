@@ -12,8 +12,6 @@ counters. Those counters are always ahead of the previous totals, so their runs 
 the remainder. Such a mistake would be permanent, because a counter must not decrease.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
@@ -37,7 +35,7 @@ _SETTLED_AFTER = timedelta(seconds=5)
 # How long the node of a lost run is expected to report its outcome.
 _LATE_REPORT = timedelta(days=1)
 _ZEROS = (0,) * len(OUTCOMES)
-Counts = Sequence[int]
+type Counts = Sequence[int]
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,7 +1,5 @@
 """Counts and short lists of schedules and failures for the overview."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime, timedelta

@@ -3,8 +3,6 @@
 Every page, command, metric and alert takes its verdict from ``classify_schedules()``.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection, Mapping
 from datetime import datetime
@@ -27,7 +25,7 @@ from distcron_app.queries.waiting import causes, excuses
 from distcron_app.queries.waiting.causes import CAUSES, NotStarted, Skipped, Stall, Unclaimed
 from distcron_app.queries.waiting.obstacles import FullSlots, SlotUsage, obstacle_on_nodes
 
-_Suspects = dict[type[Stall], list[tuple[int, int]]]
+type _Suspects = dict[type[Stall], list[tuple[int, int]]]
 
 _WAITING = (Unclaimed, NotStarted)
 _WAITS_FOR_TASK = gettext_lazy(

@@ -1,7 +1,5 @@
 """The state of Django's tasks: their open runs, the Tasks page's rows and the overview's totals."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections import defaultdict
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """Describe how a backfill runs and which scheduled times it excludes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from django.utils.translation import ngettext

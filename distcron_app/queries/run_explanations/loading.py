@@ -1,7 +1,5 @@
 """Load the data that is needed to explain a run, so that all interfaces explain it alike."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 from datetime import datetime

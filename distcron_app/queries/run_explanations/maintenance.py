@@ -1,7 +1,5 @@
 """Find and describe the period of maintenance mode that delays a run, or made it miss its time."""
 
-from __future__ import annotations
-
 import dataclasses
 from datetime import datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Prepare job output and tracebacks for display."""
 
-from __future__ import annotations
-
 import re
 
 from django.utils.translation import gettext as _

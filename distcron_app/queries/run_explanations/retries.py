@@ -1,7 +1,5 @@
 """Describe a schedule's retries, with the delays that a node would use."""
 
-from __future__ import annotations
-
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 

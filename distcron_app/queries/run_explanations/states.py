@@ -3,8 +3,6 @@
 Nothing here queries the database; interfaces call ``loading.read_explanation()``.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Explain how a running job is stopped, and whether a user can force it to stop."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 from django.utils.translation import gettext as _

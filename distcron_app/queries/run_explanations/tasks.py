@@ -1,7 +1,5 @@
 """Describe the call of one of Django's tasks."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """List upcoming runs, and describe conditions that affect them."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterable, Iterator
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Describe schedule changes for users: the timing as a sentence, and only changed arguments."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import tzinfo
@@ -114,7 +112,7 @@ def _sentence(values: Mapping[str, Any]) -> str | None:
     try:
         schedule.normalize_timing()
         schedule.timetable()
-    except (TimetableError, ValidationError):
+    except TimetableError, ValidationError:
         return None
     return schedule.in_words()
 

@@ -5,8 +5,6 @@ depends only on that word and the words before it. So if the typed words contain
 do the stored words that they match, and a result reveals nothing that is masked.
 """
 
-from __future__ import annotations
-
 from django.db.models import Q, TextField, Value
 from django.db.models.fields.json import KT
 from django.db.models.functions import Cast

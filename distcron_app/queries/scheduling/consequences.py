@@ -1,7 +1,5 @@
 """Sentences that say what a choice replaces or skips, for the forms, the CLI and the imports."""
 
-from __future__ import annotations
-
 import copy
 from datetime import datetime
 

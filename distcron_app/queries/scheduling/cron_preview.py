@@ -1,7 +1,5 @@
 """Validate and describe a cron expression that is not stored yet. Makes no query."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import heapq

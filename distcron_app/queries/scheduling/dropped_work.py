@@ -1,7 +1,5 @@
 """Find the work that a resume, a catch-up or a backfill would drop, to warn beforehand."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Any
 

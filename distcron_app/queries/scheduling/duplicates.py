@@ -6,8 +6,6 @@ runs twice whatever they are. A schedule whose pause will end by itself counts a
 with a secret argument are not compared, because the warning would confirm a guess at its value.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import itertools

@@ -1,7 +1,5 @@
 """Forecast the runs of all schedules: counted by minute, or listed in an agenda."""
 
-from __future__ import annotations
-
 import dataclasses
 import heapq
 import itertools

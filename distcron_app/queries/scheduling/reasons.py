@@ -4,8 +4,6 @@ Reasons are stored as text in the writer's language. The common built-in ones ar
 translated again; any other text is returned unchanged.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Mapping

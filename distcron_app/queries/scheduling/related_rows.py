@@ -1,7 +1,5 @@
 """Describe the project's objects that a deletion would remove, or that protect against it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from django.contrib.auth import get_permission_codename

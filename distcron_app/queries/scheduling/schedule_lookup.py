@@ -1,7 +1,5 @@
 """Read a schedule by key with a precompiled query. Compiling would dominate the request time."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.db.models import CharField, QuerySet

@@ -1,7 +1,5 @@
 """Find and show a schedule by its name, which need not be unique."""
 
-from __future__ import annotations
-
 import re
 
 from distcron_app.models import Run, Schedule

@@ -3,8 +3,6 @@
 ``schedulerctl`` and the HTTP API match a phrase instead; see ``schedules_matching()``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Filter schedules and read their next run, chains, changes and warnings."""
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import dataclasses

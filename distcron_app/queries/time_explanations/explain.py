@@ -1,7 +1,5 @@
 """Choose the explanation for a scheduled time, trying the most certain evidence first."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 from django.utils.translation import gettext as _

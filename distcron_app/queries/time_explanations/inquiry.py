@@ -1,7 +1,5 @@
 """The question of ``explain_time()`` with its records, and the form of the answer."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 from collections.abc import Iterator, Sequence

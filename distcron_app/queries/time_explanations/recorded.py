@@ -1,7 +1,5 @@
 """Explain a time for which a run is recorded."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Explain a time without a run: not scheduled, paused, pruned, still due or in the future."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 from datetime import datetime

@@ -4,13 +4,11 @@ To add a cause, add a subclass of ``Stall`` here. Every alert, page, command and
 it. If several causes apply, the first in this file is reported.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, ClassVar, Self
+from typing import Any, ClassVar, Self
 
 from django.db.models import Case, Exists, F, Min, OuterRef, Q, When
 from django.db.models.functions import Coalesce, Least
@@ -37,18 +35,12 @@ from distcron_app.queries.scheduling.reasons import translate_reason
 from distcron_app.queries.waiting import excuses
 from distcron_app.queries.waiting.obstacles import FullSlots, Obstacle
 from distcron_app.queries.waiting.unsynced import unsynced_schedules
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    from django_stubs_ext import StrOrPromise
-
-    from distcron_app.queries.locks import foreign
-else:
-    foreign = deferred("distcron_app.queries.locks.foreign")
+from distcron_app.text.language import StrOrPromise
+lazy from distcron_app.queries.locks import foreign
 
 Problem = Incident.Problem
 # Pairs of a schedule's id and a run's id, which is 0 if there is no run, in ascending order.
-Suspects = Sequence[tuple[int, int]]
+type Suspects = Sequence[tuple[int, int]]
 
 # A timestamp further ahead than this means that the database clock was set back.
 CLOCK_TOLERANCE = timedelta(minutes=1)

@@ -1,7 +1,5 @@
 """Recognize late work that is not stalled: it only waits for a busy queue or for a deploy."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 from collections import defaultdict

@@ -1,14 +1,12 @@
 """Find what keeps a queued run or a due schedule from starting at this moment."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import functools
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 from uuid import UUID
 
 from django.utils.translation import gettext as _
@@ -21,12 +19,7 @@ from distcron_app.lifecycle.copies import read_copied_work
 from distcron_app.locks.levels import get_level
 from distcron_app.models import Node, Run, Schedule
 from distcron_app.queries.cluster.nodes import Membership
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    from distcron_app.queries.locks import foreign
-else:
-    foreign = deferred("distcron_app.queries.locks.foreign")
+lazy from distcron_app.queries.locks import foreign
 
 _MAX_NAMES = 3
 _MAX_RUN_IDS = 5

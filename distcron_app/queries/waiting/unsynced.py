@@ -1,7 +1,5 @@
 """Find schedules whose definition in the running code has not been synced to the database."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterator
 from datetime import datetime, timedelta

@@ -8,8 +8,6 @@ RabbitMQ's publisher confirms are awaited for a whole batch, because kombu's ``c
 waits after each message, and a confirmation takes a write to disk.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import importlib
@@ -211,7 +209,7 @@ class Sender(NamedTuple):
         try:
             environment, database, node_id, at, identity = headers[_HEADER].split(",")
             return cls(environment, database, UUID(node_id), datetime.fromisoformat(at), identity)
-        except (AttributeError, KeyError, TypeError, ValueError):
+        except AttributeError, KeyError, TypeError, ValueError:
             return None
 
     def headers(self) -> dict[str, str]:

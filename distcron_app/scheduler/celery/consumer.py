@@ -6,8 +6,6 @@ the ``Delivery`` before it, and for the outcome after it. A monitor thread write
 applies cancellations. ``CeleryJobs`` enforces timeouts.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import logging
@@ -16,7 +14,7 @@ import sys
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, TypeVar
+from typing import Any
 from uuid import UUID
 
 from django.conf import settings
@@ -56,8 +54,6 @@ from distcron_app.scheduler.runs.assignments import (
 from distcron_app.scheduler.session import NodeSession
 from distcron_app.scheduler.workers.events import decode_event
 from distcron_app.scheduler.workers.progress import ProgressReporter
-
-T = TypeVar("T")
 
 logger = logging.getLogger("distcron.consumer")
 
@@ -311,7 +307,7 @@ class Consumer:
             if event.run_id in self._session.runs:
                 self._session.progress.add(event)
 
-    def _retry_on_db_error(self, action: Callable[[], T]) -> T:
+    def _retry_on_db_error[T](self, action: Callable[[], T]) -> T:
         """Run ``action`` on the database thread. Retry with backoff; re-raise at shutdown."""
         failures = 0
         while True:
@@ -326,11 +322,11 @@ class Consumer:
                 failures += 1
 
 
-def _close_connection_on_error(action: Callable[[], T]) -> T:
+def _close_connection_on_error[T](action: Callable[[], T]) -> T:
     try:
         follow_primary()
         return action()
-    except (DatabaseError, InterfaceError):
+    except DatabaseError, InterfaceError:
         connection.close()
         raise
 

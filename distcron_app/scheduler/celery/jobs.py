@@ -7,8 +7,6 @@ the process between tasks, so there the interrupt is repeated instead.
 Nothing here waits for the database, so it also works during an outage.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import dataclasses

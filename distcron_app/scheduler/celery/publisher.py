@@ -6,8 +6,6 @@ publish; (4) record that no node owns the runs. After a crash before step 4, oth
 claims, which invalidates the token in any message that was already sent.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import logging
 import threading

@@ -6,8 +6,6 @@ Each run of a ``--fresh`` node needs a new process that loads the project. The n
 that have to wait for that, its overflow, because they would otherwise count as missed.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import logging
 import math

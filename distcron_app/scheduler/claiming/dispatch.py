@@ -4,8 +4,6 @@ Every step handles the whole batch: one read, one lock call per level and one tr
 one schedule is due or a thousand. A node that loses a lock race sends no claim for that schedule.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import operator

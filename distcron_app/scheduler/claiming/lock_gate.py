@@ -8,8 +8,6 @@ and it is foreign, that is of another database, if two lookups in a row find no 
 that holds it.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import logging
 import random
@@ -41,7 +39,7 @@ _LOOKUP_SECONDS = 0.2
 
 # Identifies the run that wanted a lock: its id, or its time if it has not been created yet. Queued
 # runs can share a due time, and the races that a node loses for different runs must not add up.
-RunMark = int | datetime
+type RunMark = int | datetime
 # How long a lock stays known as foreign, and is reported, after it was last seen.
 REMEMBER_SECONDS = 60.0
 _MAX_REFUSALS = 10_000

@@ -1,7 +1,5 @@
 """Find the due work that a node leaves to the new code of a deploy; see ``lifecycle.new_code``."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Turn due schedules into decisions for the claim. Nothing is written here."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Sequence
 from datetime import datetime, timedelta

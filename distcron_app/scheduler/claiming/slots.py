@@ -1,7 +1,5 @@
 """A node's slots: which claimed runs may take one, and how many more runs may be claimed."""
 
-from __future__ import annotations
-
 import bisect
 import dataclasses
 from collections.abc import Collection, Iterable, Sequence

@@ -5,8 +5,6 @@ longer than the call, so a claim brings successors along. They count as active, 
 nodes out of the scope, and this node starts one only when a holder of a place has ended.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection, Container, Iterable, Sequence
 from uuid import UUID

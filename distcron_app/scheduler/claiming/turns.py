@@ -4,8 +4,6 @@ Once a schedule has started queued runs, the rest of its waiting runs go to the 
 work that is due when a slot is next free. Neither side can therefore starve the other.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections import Counter
 from collections.abc import Collection, Sequence

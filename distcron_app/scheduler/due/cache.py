@@ -4,8 +4,6 @@ Most due schedules have been due before, so a poll needs to read only seven smal
 a digest of the cached columns, which shows any change, however it was written.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 from collections.abc import Collection, Mapping

@@ -3,8 +3,6 @@
 Each lane has its own queries, so that a backlog in one cannot fill the batches of another.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -6,19 +6,14 @@ SKIP LOCKED works for any number of rows, but briefly locks the rows that it rea
 use it at other times.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Mapping
-from typing import TypeVar
 
 from distcron_app.clock import Clock
 from distcron_app.database.rowlocks import locked_keys
 from distcron_app.lifecycle import pk_in
 from distcron_app.models import Run, Schedule, ScopeLock, scope_bucket
 from distcron_app.scheduler.contention import BlockedRows
-
-T = TypeVar("T")
 
 # The longest wait between polls while rows are locked, which limits the delay after their release.
 RECHECK_SECONDS = 0.25
@@ -65,7 +60,7 @@ class LockedWork:
         self._watched = self._watched and self._find_locked(self._watched)
         self._buckets = _locked_buckets(self._buckets)
 
-    def read(
+    def read[T](
         self,
         fetch: Callable[[int, bool], list[T]],
         limit: int,

@@ -1,7 +1,5 @@
 """The compiled queries with which a node polls for work."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Collection
 from datetime import timedelta
@@ -48,7 +46,7 @@ from distcron_app.queries.monitoring.queue_lines import Line
 from distcron_app.scheduler.due.lanes import ALL_WORK, Lane
 from distcron_app.scheduler.due.types import QueuedRun
 
-Among = Literal["startable", "candidates", "backfills"]
+type Among = Literal["startable", "candidates", "backfills"]
 
 _RENAMED_COLUMNS = {
     "lock_level": "schedule__lock_level",

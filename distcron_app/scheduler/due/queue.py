@@ -5,8 +5,6 @@ reads only the first runs of a long line, its head; see ``queue_lines``. A searc
 has a fixed cost: it reads a few short ranges of an index, and continues there in the next poll.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import math

@@ -5,8 +5,6 @@ start of the ``next_run_at`` index. While any exist, polls read only recent sche
 less frequent query checks the older ones.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import operator

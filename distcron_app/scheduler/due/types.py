@@ -1,7 +1,5 @@
 """The schedules and queued runs that a node has read."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import NamedTuple
 from uuid import UUID

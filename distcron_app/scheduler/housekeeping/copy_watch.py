@@ -1,7 +1,5 @@
 """Keep a node from starting the work in a copy of another environment's database."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 

@@ -4,8 +4,6 @@ Each node makes passes over its own shard of the schedules, so capacity grows wi
 Deleting is not rate-limited. Searching is, because it takes time even if nothing has expired.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import logging
 import math

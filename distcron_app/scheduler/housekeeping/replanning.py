@@ -3,13 +3,11 @@
 The cost grows with the schedules, so each step gets only a slice of the main loop's time.
 """
 
-from __future__ import annotations
-
 import math
 import operator
 from collections.abc import Iterator, Sequence
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any
 
 from django.db.models import OuterRef, QuerySet
 from django.utils.translation import gettext_noop
@@ -30,8 +28,6 @@ from distcron_app.locks.levels import get_level
 from distcron_app.models import Run, Schedule, ScheduleQuerySet
 from distcron_app.models.calendar_changes import forget_changed_calendars
 from distcron_app.models.replanning import History
-
-T = TypeVar("T")
 
 BATCH = 500
 SLICE_SECONDS = 0.1
@@ -59,7 +55,7 @@ class TimeSlices:
         self._was_cut = False
         self.has_backlog = False
 
-    def take(self, items: Sequence[T]) -> Iterator[T]:
+    def take[T](self, items: Sequence[T]) -> Iterator[T]:
         """Yield at least one of the items, and more until the slice or the batch is used up."""
         self._was_cut, deadline = len(items) >= BATCH, None
         for item in items[:BATCH]:
@@ -199,7 +195,7 @@ class Reactivator:
         try:
             get_level(schedule.lock_level, config=self._config)
             job = registry.get(schedule.job)
-        except (ConfigurationError, UnknownJob):
+        except ConfigurationError, UnknownJob:
             return False
         if is_undecided(job, schedule.arguments):
             return False

@@ -4,8 +4,6 @@ It also keeps ``Node.unsynced`` current, because another release may sync at any
 lists the schedules whose definition in this node's code differs from the database.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import logging

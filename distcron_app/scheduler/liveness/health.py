@@ -1,7 +1,5 @@
 """Track the availability of the database and the lock backends, and log each change once."""
 
-from __future__ import annotations
-
 import logging
 import random
 import threading

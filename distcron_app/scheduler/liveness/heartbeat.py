@@ -5,8 +5,6 @@ renewals and a hung Redis does not stop heartbeats. The heartbeat stops if the l
 a whole node lease, because a node with a hung loop must look dead.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math

@@ -3,8 +3,6 @@
 The loop adds and releases leases; a background thread renews them.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import logging
 import threading
@@ -20,7 +18,7 @@ from distcron_app.locks.levels import Level
 logger = logging.getLogger("distcron.leases")
 
 # Returns a lock level by its name; raises ConfigurationError for one that cannot be used.
-FindLevel = Callable[[str], Level]
+type FindLevel = Callable[[str], Level]
 
 
 class Grant(NamedTuple):

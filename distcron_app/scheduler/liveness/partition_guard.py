@@ -11,8 +11,6 @@ backend acts as a witness:
 A healthy node takes no liveness locks. ``docs/reference/guarantees.md`` lists the limits.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import threading
@@ -182,7 +180,7 @@ class RecoveryGate:
         try:
             seen = set(witness(self._config).inspect(run_ids)) if run_ids else set()
             in_doubt = seen | (previous.keys() & run_ids.keys())
-        except (LockUnavailable, ConfigurationError):
+        except LockUnavailable, ConfigurationError:
             seen, in_doubt = set(), set(run_ids)
         for name in in_doubt - previous.keys():
             logger.warning("recovery_deferred run=%d", run_ids[name])

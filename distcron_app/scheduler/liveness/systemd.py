@@ -4,19 +4,14 @@ systemd provides ``NOTIFY_SOCKET`` for a unit with ``Type=notify``, which ``Watc
 uses. A probe checks the age of the file named by ``DISTCRON_ALIVE_FILE``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os
 import socket
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from distcron_app.clock import Clock
-
-if TYPE_CHECKING:
-    from distcron_app.scheduler.logging.console import EventLog
+lazy from distcron_app.scheduler.logging.console import EventLog
 
 NOTIFY_VARIABLE = "NOTIFY_SOCKET"
 ALIVE_FILE_VARIABLE = "DISTCRON_ALIVE_FILE"

@@ -5,8 +5,6 @@ therefore counted here, from the interpreter's wakeup descriptor. When the proce
 fork server kills the workers, and other nodes recover the runs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

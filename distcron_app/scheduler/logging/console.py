@@ -3,14 +3,12 @@
 It bypasses the logging module, so a node is never silent, whatever LOGGING says.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import threading
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from django.utils.translation import ngettext
 
@@ -19,8 +17,6 @@ from distcron_app.scheduler.logging.event_text import EventFormatter, Fields
 from distcron_app.scheduler.logging.log_records import are_failures_unhandled, shortened
 from distcron_app.text.formatting import escape_controls, escape_json_controls
 from distcron_app.timetable.zones import zone
-
-T = TypeVar("T")
 
 # The text log shows this many run events per second. The rest are summarized as a count.
 LINES_PER_SECOND = 40
@@ -63,7 +59,9 @@ class EventLog(Protocol):
     def __call__(self, event: str, **fields: Any) -> None:
         """Log one event."""
 
-    def each(self, event: str, items: Sequence[T], fields: Callable[[T], dict[str, Any]]) -> None:
+    def each[T](
+        self, event: str, items: Sequence[T], fields: Callable[[T], dict[str, Any]]
+    ) -> None:
         """Log one event per item. ``fields`` is called only for the items that are shown."""
 
 
@@ -98,7 +96,9 @@ class JsonConsole:
             self._node_id = str(fields["node"])
         self.each(event, [fields], dict)
 
-    def each(self, event: str, items: Sequence[T], fields: Callable[[T], dict[str, Any]]) -> None:
+    def each[T](
+        self, event: str, items: Sequence[T], fields: Callable[[T], dict[str, Any]]
+    ) -> None:
         if not (items := _shown(event, items, fields, debug=self._debug, quiet=self._quiet)):
             return
         at = _to_json(self._clock.now())
@@ -163,7 +163,9 @@ class TextConsole:
     def __call__(self, event: str, **fields: Any) -> None:
         self.each(event, [fields], dict)
 
-    def each(self, event: str, items: Sequence[T], fields: Callable[[T], dict[str, Any]]) -> None:
+    def each[T](
+        self, event: str, items: Sequence[T], fields: Callable[[T], dict[str, Any]]
+    ) -> None:
         items = _shown(event, items, fields, debug=self._debug, quiet=self._quiet)
         if event == "run_finished" and are_failures_unhandled():
             # The project has no log handler for job failures, so these lines are their only trace
@@ -218,7 +220,7 @@ class TextConsole:
             self._stream.flush()
 
 
-def _shown(
+def _shown[T](
     event: str, items: Sequence[T], fields: Callable[[T], Fields], *, debug: bool, quiet: bool
 ) -> Sequence[T]:
     if quiet:

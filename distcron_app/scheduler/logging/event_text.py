@@ -1,10 +1,8 @@
 """The node's log events: the fields of those about runs, and the messages of the text log."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, tzinfo
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.utils import formats
 from django.utils.translation import gettext as _
@@ -12,11 +10,9 @@ from django.utils.translation import gettext_lazy, ngettext
 
 from distcron_app.clock import Clock
 from distcron_app.scheduler.workers.events import describe_fault, describe_growth
+lazy from distcron_app.lifecycle import ClaimedRun, SkippedRun
 
-if TYPE_CHECKING:
-    from distcron_app.lifecycle import ClaimedRun, SkippedRun
-
-Fields = Mapping[str, Any]
+type Fields = Mapping[str, Any]
 
 _MAX_LISTED_RUNS = 10
 # The messages that only need their event's fields filled in.

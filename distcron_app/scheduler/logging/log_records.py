@@ -4,8 +4,6 @@ Records that the project does not handle are written to standard error as marked
 ``log_relay`` formats. File handlers are kept on the current file, whichever process rotates it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

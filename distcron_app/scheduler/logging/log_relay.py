@@ -5,8 +5,6 @@ fails in any process of the node, whatever happens to the real streams. ``LogWri
 real streams in a thread, so that a full disk or an unread pipe cannot stop the node.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging
@@ -33,7 +31,7 @@ _TRACEBACK = "Traceback (most recent call last):"
 _TRACEBACK_LINES = 5000
 
 # A function that formats an event's name and fields as log lines.
-Format = Callable[[str, dict[str, Any]], str]
+type Format = Callable[[str, dict[str, Any]], str]
 # Lines are dropped once this much waits for a stream. A busy node logs a few megabytes a second.
 _BUFFER_BYTES = 32 * 1024 * 1024
 # A write to a pipe returns only when it is complete. Writing in pieces of this size lets wait() see

@@ -1,7 +1,5 @@
 """In-memory state of the runs that a process has claimed and not yet finished."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterable, Iterator, KeysView, Sequence
 

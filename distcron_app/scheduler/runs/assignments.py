@@ -1,7 +1,5 @@
 """Build a worker's assignment from a claim, and the outcomes that no worker can report."""
 
-from __future__ import annotations
-
 import dataclasses
 
 from distcron_app.errors import JobError

@@ -1,12 +1,10 @@
 """Write the progress and outcomes of attempts in batches, and then announce the outcomes."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any
 from uuid import UUID
 
 from django.utils.translation import gettext as _
@@ -33,16 +31,14 @@ from distcron_app.scheduler.runs.active_runs import ActiveRuns
 from distcron_app.scheduler.runs.assignments import log_failure
 from distcron_app.scheduler.workers.events import Checkpointed, Printed, Progressed
 
-T = TypeVar("T", bound=Finished | ClaimedRun)
-
 # A batch is written with the next start, or when it reaches this age or this size.
 FLUSH_SECONDS = 0.05
 FLUSH_ROWS = 500
 _INTERRUPTIONS = (*Run.SYSTEM_STOP_REASONS, Run.Reason.WORKER_DIED, Run.Reason.CONNECTION_LOST)
 
-ProgressEvent = Progressed | Checkpointed | Printed
-TokensOf = Callable[[Collection[int]], Tokens]
-Store = Callable[[Mapping[int, Any], Tokens], None]
+type ProgressEvent = Progressed | Checkpointed | Printed
+type TokensOf = Callable[[Collection[int]], Tokens]
+type Store = Callable[[Mapping[int, Any], Tokens], None]
 _WRITE_SECONDS = 1.0
 
 
@@ -161,7 +157,7 @@ class OutcomeWriter:
     def count_skipped(self, count: int) -> None:
         self._totals.ended(Run.State.SKIPPED, self._database_time(), count)
 
-    def _write_unblocked(
+    def _write_unblocked[T: Finished | ClaimedRun](
         self, items: Sequence[T], write: Callable[[Sequence[T]], None], settle: Settle[T]
     ) -> None:
         if self._blocked is None:

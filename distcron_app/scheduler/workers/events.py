@@ -1,7 +1,5 @@
 """The events and errors that the worker pool reports to its node."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 from typing import Any, Literal, NamedTuple
@@ -11,7 +9,7 @@ from django.utils.translation import gettext as _
 from distcron_app.errors import DistcronError
 from distcron_app.jobs.execution.runner import Outcome
 
-Fault = Literal["loop_blocked", "worker_blocked", "no_descriptors"]
+type Fault = Literal["loop_blocked", "worker_blocked", "no_descriptors"]
 _MAX_SUSPECTS = 3
 # This untranslated mark precedes the text of describe_growth() in a node's alert, so that doctor
 # can find that text in any language.
@@ -143,7 +141,7 @@ def decode_event(item: Sequence[Any]) -> Progressed | Checkpointed | Printed:
     return _PROGRESS_EVENTS[item[0]](*item[1:])
 
 
-WorkerEvent = (
+type WorkerEvent = (
     Ended
     | Progressed
     | Checkpointed

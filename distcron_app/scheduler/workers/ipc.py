@@ -4,8 +4,6 @@ They are encoded with ``marshal``, which is much faster than JSON. That is safe 
 run the same interpreter, and no other process can connect to the socket pair.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import json

@@ -10,8 +10,6 @@ A process is detached if it has left the worker's session. A detached process ou
 run.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import functools
@@ -22,15 +20,10 @@ import threading
 import warnings
 from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING
+
+lazy import psutil
 
 from distcron_app.clock import Clock
-from distcron_app.runtime.lazy import deferred
-
-if TYPE_CHECKING:
-    import psutil
-else:
-    psutil = deferred("psutil")
 
 _WORKER_VARIABLE = "DISTCRON_WORKER_PID"
 _PR_SET_PDEATHSIG = 1

@@ -3,8 +3,6 @@
 A job may print or save checkpoints at any rate. Only the latest state is sent, at a limited rate.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import threading
 from collections.abc import Callable

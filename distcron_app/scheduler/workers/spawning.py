@@ -1,7 +1,5 @@
 """Start workers as new interpreters that load the project like any management command."""
 
-from __future__ import annotations
-
 import importlib
 import json
 import os

@@ -7,18 +7,17 @@ differs from its default, and a process that does not know the name ignores it. 
 default and a JSON value.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from datetime import datetime
 from operator import attrgetter
 from typing import Any, NamedTuple
+lazy from pkgutil import resolve_name
 
 from distcron_app.jobs.context import EarlierAttempt, ParentRun
 from distcron_app.jobs.execution.runner import Assignment, Outcome, Transact
-from distcron_app.runtime.lazy import deferred
+from distcron_app.runtime.lazy import Deferred
 
 # Most runs need only the basic fields, so the optional ones are omitted if all have their defaults.
 _BASIC_ASSIGNMENT = (
@@ -184,5 +183,5 @@ class WorkerOptions(NamedTuple):
         if protocol not in _SERVED_PROTOCOLS:
             raise SystemExit(UPGRADED)
         threads, output_limit_bytes, path, relays_log, is_fresh, *_trailer = options
-        transact = deferred(":".join(path.rsplit(".", 1))) if path else None
+        transact = Deferred(functools.cache(lambda: resolve_name(path))) if path else None
         return cls(threads, output_limit_bytes, transact, relays_log, is_fresh)

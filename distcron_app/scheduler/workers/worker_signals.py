@@ -1,7 +1,5 @@
 """Signal handling of workers, and its reset in the processes that jobs fork."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import threading

@@ -5,8 +5,6 @@ renders it in distcron's own language. A test compares outlines with their expre
 description cannot differ from the actual times.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Describe the chain links that start a schedule."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

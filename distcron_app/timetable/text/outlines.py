@@ -1,7 +1,5 @@
 """Summarize a cron expression as a language-independent, testable structure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from itertools import pairwise

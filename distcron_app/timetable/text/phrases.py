@@ -1,21 +1,15 @@
 """Localized phrases for lists, dates, times, numbers and intervals."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterable, Sequence
 from datetime import date, datetime, timedelta, tzinfo
 from itertools import groupby
-from typing import ParamSpec, TypeVar
 
 from django.utils import formats
 from django.utils.translation import get_language, ngettext, pgettext
 from django.utils.translation import gettext as _
 
 from distcron_app.text.language import MONTHS, WEEKDAYS, in_own_language
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 # The times that are implied if a start or an end is given as a date only.
 DAY_START, DAY_END = "00:00:00", "23:59:59"
@@ -98,7 +92,7 @@ def weekday_name(weekday: int) -> str:
     return str(WEEKDAYS[weekday - 1])
 
 
-def cache_per_language(function: Callable[P, T]) -> Callable[P, T]:
+def cache_per_language[**P, T](function: Callable[P, T]) -> Callable[P, T]:
     """Cache a pure function of hashable arguments separately for each language."""
 
     @functools.lru_cache(4096)

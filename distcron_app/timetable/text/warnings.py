@@ -3,8 +3,6 @@
 Each has a code, so that callers need not match text. Statistics from the database are passed in.
 """
 
-from __future__ import annotations
-
 import calendar
 import re
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Translate a crontab command into jobs: management commands, a program or a shell script."""
 
-from __future__ import annotations
-
 import dataclasses
 import posixpath
 import re

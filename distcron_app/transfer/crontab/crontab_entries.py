@@ -1,7 +1,5 @@
 """Check one crontab line and choose how to run it."""
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import re

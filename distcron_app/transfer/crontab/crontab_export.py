@@ -1,7 +1,5 @@
 """Write schedules as crontab lines."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable
 

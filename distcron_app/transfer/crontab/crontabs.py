@@ -4,8 +4,6 @@ A line has no identifier, so a schedule records its source and digests of its co
 ``imported_from``. Only that source may change the schedule.
 """
 
-from __future__ import annotations
-
 import codecs
 import dataclasses
 import hashlib

@@ -4,8 +4,6 @@
 This tokenizer keeps each word as it was written, and ``expand`` resolves it afterwards.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import re

@@ -3,8 +3,6 @@
 ``flock`` and ``timeout`` become schedule options, with notes on what cannot be kept.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import math
 import posixpath

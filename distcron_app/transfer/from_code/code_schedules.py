@@ -1,14 +1,12 @@
 """Validate the schedules defined in code, and compare them with the stored ones."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import difflib
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Literal, cast
+from typing import Any, Literal, cast
 
 from django.apps import AppConfig
 from django.conf import settings
@@ -25,17 +23,14 @@ from distcron_app.jobs import registry
 from distcron_app.jobs.checks import definition_problem
 from distcron_app.jobs.conversion import to_json
 from distcron_app.jobs.defined import all_definitions, defined_keys, defined_parents
-from distcron_app.jobs.definitions import default_key, default_name
+from distcron_app.jobs.definitions import After, Definition, default_key, default_name
 from distcron_app.jobs.secrets.restoring import ExposedSecret
 from distcron_app.models import DEFINED_FIELDS, Calendar, ChainLink, Schedule
 from distcron_app.models.code_changes import changed_fields, split_calendar_start
 from distcron_app.operations.saving import keep_arguments, validate_schedule
 from distcron_app.text.formatting import field_error
 from distcron_app.timetable.rules import build
-
-if TYPE_CHECKING:
-    from distcron_app.jobs.definitions import After, Definition
-    from distcron_app.operations.link_plans import LinkPlan
+lazy from distcron_app.operations.link_plans import LinkPlan
 
 E030 = "distcron.E030"
 E031 = "distcron.E031"
@@ -45,7 +40,7 @@ COLUMNS = {
 }
 _KEY = "key"
 
-SyncOutcome = Literal[
+type SyncOutcome = Literal[
     "created", "changed", "adopted", "returned", "left", "unchanged", "refused", "unusable"
 ]
 

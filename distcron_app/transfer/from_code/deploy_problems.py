@@ -5,8 +5,6 @@ Nothing is written and no alert is sent, because during a rolling deploy this pr
 older code.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import logging
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Translate another scheduler's function call into a job and its arguments."""
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 import hashlib

@@ -1,7 +1,5 @@
 """Translate django-celery-beat's periodic tasks, and the entries of ``beat_schedule``."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shlex

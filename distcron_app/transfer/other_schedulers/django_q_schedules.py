@@ -1,7 +1,5 @@
 """Translate django-q's schedules."""
 
-from __future__ import annotations
-
 import ast
 import math
 from collections.abc import Mapping
@@ -97,7 +95,7 @@ def _arguments(args_text: str, kwargs_text: str) -> tuple[tuple[Any, ...], dict[
     try:
         args = ast.literal_eval(args_text.strip() or "()")
         kwargs = _keywords(kwargs_text.strip())
-    except (SyntaxError, ValueError, TypeError, MemoryError):
+    except SyntaxError, ValueError, TypeError, MemoryError:
         message = _("args and kwargs must be Python literals, such as 1, 'a' and size=5.")
         raise UnsupportedRow(message) from None
     return args if isinstance(args, tuple) else (args,), kwargs

@@ -1,7 +1,5 @@
 """Read the tables of django-celery-beat and django-q, whether or not they are still installed."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import zlib

@@ -1,10 +1,8 @@
 """The sync and the warnings at the end of ``migrate``."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import Any, TextIO
 
 from django.db import connections, router
 from django.utils import timezone
@@ -22,10 +20,6 @@ from distcron_app.transfer.from_code.deploy_problems import (
 )
 from distcron_app.transfer.sync.synchronizer import SyncActor, sync
 from distcron_app.transfer.task_schedules import store_task_schedules
-
-if TYPE_CHECKING:
-    from typing import TextIO
-
 
 # The name recorded in the audit log and on pauses.
 _ACTOR = "migrate"

@@ -3,15 +3,14 @@
 Each decision is repeated under the row lock, so concurrent syncs apply and audit a change once.
 """
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, NoReturn
+from typing import NoReturn
 
 from django.utils.translation import gettext as _
+lazy from django.contrib.auth.models import AbstractBaseUser
 
 from distcron_app.database.bulk import batches
 from distcron_app.database.connection import atomic
@@ -38,14 +37,13 @@ from distcron_app.transfer.from_code.code_schedules import (
     sync_errors,
 )
 
-if TYPE_CHECKING:
-    from django.contrib.auth.models import AbstractBaseUser
-
-
 _UNWRITTEN = ("unchanged", "refused", "unusable")
 _FIELDS = (*DEFINED_FIELDS, "defined_in", "left_code_at", "overridden")
 # The outcome for a definition, and the fields that changed in code.
-_Decision = tuple[SyncOutcome, tuple[str, ...]]
+type _Decision = tuple[SyncOutcome, tuple[str, ...]]
+
+# An alias, because the annotation of a field would complete its lazy import.
+type _User = AbstractBaseUser | None
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,7 +51,7 @@ class SyncActor:
     """The author of a sync, for the audit log. ``user`` is None if the author has no account."""
 
     actor: str
-    user: AbstractBaseUser | None = None
+    user: _User = None
     # Recorded before the default reason, which says where a schedule is defined.
     reason: str = ""
 

@@ -1,7 +1,5 @@
 """Send a test alert."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 from typing import Any

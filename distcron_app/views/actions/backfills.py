@@ -1,7 +1,5 @@
 """Start or cancel a backfill."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.http import HttpResponse

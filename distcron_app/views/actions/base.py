@@ -1,7 +1,5 @@
 """The base views of the dashboard's confirmation pages."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 from django.http import HttpRequest, HttpResponse
@@ -14,12 +12,12 @@ from distcron_app.operations import actions
 from distcron_app.operations.actor import InvalidInput
 from distcron_app.operations.batches import Batch
 from distcron_app.text.language import in_page_language
-from distcron_app.views.actions.flow import BatchConfirmation, Confirmation, Target
+from distcron_app.views.actions.flow import BatchConfirmation, Confirmation
 from distcron_app.views.lookups import schedule_or_404
 from distcron_app.views.page import Page
 
 
-class ActionView(Confirmation[Target], Page):
+class ActionView[Target](Confirmation[Target], Page):
     """A confirmation in the dashboard. Its title names the ``subject`` of its context."""
 
     via = "dashboard"

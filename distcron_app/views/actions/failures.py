@@ -1,7 +1,5 @@
 """Retry or silence an error, in one schedule or in all schedules of a job."""
 
-from __future__ import annotations
-
 import functools
 from datetime import timedelta
 from typing import Any, ClassVar

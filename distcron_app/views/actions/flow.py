@@ -3,13 +3,11 @@
 Each of the two supplies its own layout, and its own answer to a refusal or an error.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import uuid
 from collections.abc import Iterable, Sequence
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar
 
 from django.contrib import messages
 from django.core import signing
@@ -30,15 +28,14 @@ from distcron_app.operations.selections import select_schedules
 from distcron_app.views.actions.results import Message, summarize, warn_about_options
 from distcron_app.views.page import add_message
 
-Target = TypeVar("Target")
 # What a page names, each with the state that the page shows for it.
-Subjects = dict[str, str]
+type Subjects = dict[str, str]
 
 _SALT = "distcron.shown"
 _STATE_FIELDS = ("state", "state_at", "version", "attempt", "at", "until")
 
 
-class Confirmation(View, Generic[Target]):
+class Confirmation[Target](View):
     """Show an action's form, and perform the action when the form is posted."""
 
     action: ClassVar[actions.Action[..., Any]]

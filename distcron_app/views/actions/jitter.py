@@ -1,7 +1,5 @@
 """Add start jitter to the schedules that are due in the same minute."""
 
-from __future__ import annotations
-
 import functools
 from typing import Any
 

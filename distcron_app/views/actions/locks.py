@@ -1,7 +1,5 @@
 """Force the release of a lock."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.contrib import messages

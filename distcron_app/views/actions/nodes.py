@@ -1,7 +1,5 @@
 """Drain, pause or resume a node, and start or end maintenance mode."""
 
-from __future__ import annotations
-
 import functools
 from typing import Any
 

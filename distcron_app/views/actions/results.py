@@ -1,7 +1,5 @@
 """Result messages of bulk actions, shared with the admin."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
@@ -31,7 +29,7 @@ from distcron_app.text.language import in_own_language
 from distcron_app.views.page import add_message
 
 # A result message: its django.contrib.messages level and its text.
-Message = tuple[int, str]
+type Message = tuple[int, str]
 
 # Results beyond this number are reported only as counts.
 _MAX_MESSAGES = 20

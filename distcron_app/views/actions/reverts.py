@@ -1,7 +1,5 @@
 """Revert one change to a schedule."""
 
-from __future__ import annotations
-
 import copy
 import functools
 from typing import Any

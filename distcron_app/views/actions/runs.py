@@ -1,7 +1,5 @@
 """Cancel or retry a run, or all runs that match a filter."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from typing import Any, ClassVar

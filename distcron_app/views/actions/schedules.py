@@ -1,7 +1,5 @@
 """Run, pause, resume or delete schedules. A single schedule is a batch of one."""
 
-from __future__ import annotations
-
 import functools
 from datetime import datetime
 from typing import Any, ClassVar

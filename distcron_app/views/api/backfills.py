@@ -1,7 +1,5 @@
 """Preview, start, read and cancel backfills."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.http import HttpRequest, HttpResponse

@@ -4,8 +4,6 @@ A request with a ``filter`` only counts. A request with the returned ``cursor`` 
 objects for a few seconds, and returns the cursor for the rest.
 """
 
-from __future__ import annotations
-
 import uuid
 from functools import partial
 from typing import Any, ClassVar

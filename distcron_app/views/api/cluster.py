@@ -1,7 +1,5 @@
 """Read the registered jobs, the nodes, the locks and the health checks."""
 
-from __future__ import annotations
-
 from django.http import HttpRequest, HttpResponse
 
 import distcron_app

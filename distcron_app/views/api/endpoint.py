@@ -1,7 +1,5 @@
 """Base views for the API: token authentication, permissions and transactions."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial

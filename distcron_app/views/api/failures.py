@@ -1,7 +1,5 @@
 """List and silence failures, grouped by job and error."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The JSON 404 for unknown paths under ``api/``."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.http import HttpRequest, HttpResponseBase

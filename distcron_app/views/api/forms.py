@@ -1,7 +1,5 @@
 """The dashboard's forms, with the parameters that only the API has."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django import forms

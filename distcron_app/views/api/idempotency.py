@@ -5,8 +5,6 @@ This module also checks that a retry has the same body, apart from ``reason``, a
 repeated requests that create, update or delete.
 """
 
-from __future__ import annotations
-
 import hmac
 import json
 import uuid

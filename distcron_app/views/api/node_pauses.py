@@ -1,7 +1,5 @@
 """Pause and resume a node."""
 
-from __future__ import annotations
-
 from django.http import Http404, HttpRequest, HttpResponse
 
 from distcron_app.operations import actions

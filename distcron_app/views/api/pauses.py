@@ -1,7 +1,5 @@
 """Pause and resume a schedule."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.http import HttpRequest, HttpResponse

@@ -1,7 +1,5 @@
 """JSON responses, and the error response for each exception."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import logging

@@ -1,7 +1,5 @@
 """List, read, start, cancel and retry runs."""
 
-from __future__ import annotations
-
 from django.http import HttpRequest, HttpResponse
 
 from distcron_app.lifecycle import audit

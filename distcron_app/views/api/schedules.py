@@ -1,7 +1,5 @@
 """List, read, create, update and delete schedules."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

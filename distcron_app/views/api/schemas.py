@@ -1,7 +1,5 @@
 """Helpers with which endpoints describe their requests and responses for OpenAPI."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Mapping
 from typing import Any

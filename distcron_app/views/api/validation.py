@@ -1,7 +1,5 @@
 """Parse request bodies, and convert validation errors to ``Problem`` objects."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

@@ -1,7 +1,5 @@
 """The chart of expected starts over the next 24 hours, and its table."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta, tzinfo

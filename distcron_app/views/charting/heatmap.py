@@ -1,7 +1,5 @@
 """The heatmap of daily failure rates."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 from datetime import date, timedelta

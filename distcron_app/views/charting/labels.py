@@ -1,7 +1,5 @@
 """Labels shared by the charts."""
 
-from __future__ import annotations
-
 from datetime import datetime, tzinfo
 
 from django.utils.translation import gettext as _

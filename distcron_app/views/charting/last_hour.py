@@ -3,8 +3,6 @@
 The server renders a table with a row per minute, from which overview.js draws each chart.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from collections.abc import Callable, Sequence

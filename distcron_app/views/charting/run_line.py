@@ -1,7 +1,5 @@
 """A chart of one run's attempts, to scale, from its due time to its end."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
 from typing import NamedTuple

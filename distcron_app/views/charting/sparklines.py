@@ -1,7 +1,5 @@
 """Sparklines of a schedule's recent runs."""
 
-from __future__ import annotations
-
 import functools
 import math
 from collections import Counter

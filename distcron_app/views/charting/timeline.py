@@ -1,7 +1,5 @@
 """The timeline chart: runs per node or per schedule."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 from collections.abc import Iterable, Iterator, Sequence

@@ -3,8 +3,6 @@
 Labels are HTML outside the SVG, so that they keep their size on narrow screens.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import math

@@ -145,7 +145,7 @@ class Survey:
         try:
             with rolled_back():
                 yield
-        except (Exception, SystemExit):
+        except Exception, SystemExit:
             self.problems.append(f"{label}: {traceback.format_exc(limit=-3)}")
 
     def call_subcommands(self):

@@ -4,8 +4,6 @@ The requests concern the schedule "close", whose job has a permission of its own
 selection also concern "open", whose job has none.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Send one request through each interface, as a user would, and say how it ended."""
 
-from __future__ import annotations
-
 import html
 import re
 import shlex

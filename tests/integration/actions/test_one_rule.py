@@ -1,7 +1,5 @@
 """A request has the same effect, audit entries and refusals in every interface."""
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import re

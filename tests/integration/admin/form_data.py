@@ -1,7 +1,5 @@
 """POST data for the schedule form."""
 
-from __future__ import annotations
-
 import re
 from html import unescape
 from typing import Any

@@ -1,7 +1,5 @@
 """URLs and minimal POST data for the schedule admin."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.urls import reverse

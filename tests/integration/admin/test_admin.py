@@ -1,7 +1,5 @@
 """The admin's form and lists: errors on their fields, secrets masked, history kept."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Schedule actions in the admin: permissions, GET requests and double submissions."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

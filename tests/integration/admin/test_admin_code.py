@@ -1,7 +1,5 @@
 """Schedules defined in code can be run and paused; only arguments and notes are editable."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Admin pages other than the form: mobile lists, history and tokens."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 from typing import Any

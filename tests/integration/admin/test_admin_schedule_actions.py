@@ -1,7 +1,5 @@
 """Admin actions on whole schedules: confirmation, previews and results."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, timedelta
 from io import StringIO

@@ -1,7 +1,5 @@
 """Links stay within an admin site that has a custom name and path."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

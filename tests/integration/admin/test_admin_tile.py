@@ -1,7 +1,5 @@
 """The status tile for a project's admin index."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Every field that decides when a schedule runs, through the admin's form."""
 
-from __future__ import annotations
-
 from datetime import date, time
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The app's models, views and template tags in the pages of ``django.contrib.admindocs``."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

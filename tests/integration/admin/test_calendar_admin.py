@@ -1,7 +1,5 @@
 """Editing, importing and auditing holiday calendars in the admin."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, date, datetime, timedelta
 from typing import Any

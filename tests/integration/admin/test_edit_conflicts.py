@@ -1,7 +1,5 @@
 """No form of the admin saves over another editor's change, or saves one submission twice."""
 
-from __future__ import annotations
-
 import html
 from datetime import date
 from typing import Any

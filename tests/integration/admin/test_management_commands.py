@@ -1,7 +1,5 @@
 """Management commands in the job picker, and the validation of their arguments."""
 
-from __future__ import annotations
-
 import argparse
 import json
 from decimal import Decimal

@@ -1,7 +1,5 @@
 """Links and redirects between the admin and the dashboard."""
 
-from __future__ import annotations
-
 import pytest
 from django.urls import reverse
 from django.utils.http import urlencode

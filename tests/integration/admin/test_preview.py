@@ -1,7 +1,5 @@
 """The live preview of the schedule form."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, date, datetime, timedelta
 from pathlib import Path

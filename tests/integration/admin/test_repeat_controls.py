@@ -1,7 +1,5 @@
 """The "Repeats" controls store what they say, and a stored schedule reopens in them."""
 
-from __future__ import annotations
-
 import random
 from calendar import monthrange
 from datetime import UTC, date, datetime, time, timedelta

@@ -1,7 +1,5 @@
 """The "Runs after" field, and the descriptions of chained schedules."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

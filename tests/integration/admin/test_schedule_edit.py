@@ -3,8 +3,6 @@
 The database clock is fixed during planning, so that the expected times can be literals.
 """
 
-from __future__ import annotations
-
 import re
 import threading
 from collections.abc import Callable

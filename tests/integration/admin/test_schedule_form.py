@@ -1,7 +1,5 @@
 """The schedule form: simple rules, fixes, double submissions, copies and "Save and run now"."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, date, datetime, time
 from html import unescape

@@ -1,7 +1,5 @@
 """The columns of the admin's schedule list, and what a subclass can change."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 

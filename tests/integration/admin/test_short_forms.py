@@ -1,7 +1,5 @@
 """Forms have at most one short sentence for each field, and fold their rare fields."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

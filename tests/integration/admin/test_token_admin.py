@@ -1,7 +1,5 @@
 """API tokens in the admin are shown once and cannot escalate privileges."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Compiled queries cache their SQL, not their results."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Any

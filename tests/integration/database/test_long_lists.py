@@ -1,7 +1,5 @@
 """No statement has more parameters than a database allows, however many rows it concerns."""
 
-from __future__ import annotations
-
 import contextlib
 import pickle
 import sqlite3

@@ -1,7 +1,5 @@
 """Non-BMP characters in every field that users or jobs write."""
 
-from __future__ import annotations
-
 import pytest
 from django.test import Client
 from django.urls import reverse

@@ -1,7 +1,5 @@
 """Attempts of a run that is retried."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Shared test data: due schedules, and runs at each stage of their lifecycle."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 from typing import Any
 

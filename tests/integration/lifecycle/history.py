@@ -1,7 +1,5 @@
 """Run history in bulk, for the pruning tests."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
 
 from distcron_app.models import Run, Schedule

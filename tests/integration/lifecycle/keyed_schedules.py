@@ -1,7 +1,5 @@
 """Schedules and runs with a concurrency key, and their job."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from distcron_app import job, lifecycle

@@ -1,7 +1,5 @@
 """Lifecycle tests that run on both a plain and a partitioned runs table."""
 
-from __future__ import annotations
-
 import threading
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Retention tests that run on both a plain and a partitioned runs table."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Claims, starts and finishes write a whole batch at once, with each row's own values."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import sqlite3

@@ -1,7 +1,5 @@
 """A finished run triggers each follower once, in the same transaction."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any

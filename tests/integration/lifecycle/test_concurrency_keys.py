@@ -1,7 +1,5 @@
 """Schedules with the same concurrency key count as one for overlapping runs."""
 
-from __future__ import annotations
-
 import random
 import threading
 from collections.abc import Callable, Iterator

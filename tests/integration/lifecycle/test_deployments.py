@@ -1,7 +1,5 @@
 """Release markers on the dashboard."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from datetime import datetime, timedelta

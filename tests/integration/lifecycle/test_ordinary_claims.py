@@ -1,7 +1,5 @@
 """The fast path for claims gives the same result as the general one."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Overlap policies."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Partitioning preserves all runs and daily totals."""
 
-from __future__ import annotations
-
 import importlib
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Retention, daily totals, and protection against rerunning pruned occurrences."""
 
-from __future__ import annotations
-
 import threading
 from datetime import timedelta
 

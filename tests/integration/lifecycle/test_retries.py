@@ -1,7 +1,5 @@
 """Automatic retries when a batch of outcomes is written."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Displaying and releasing the lock of a concurrency key."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -7,8 +7,6 @@ DISTCRON_MACHINE_EXAMPLES and DISTCRON_MACHINE_STEPS set the size. Setting eithe
 randomizes the examples.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Iterator

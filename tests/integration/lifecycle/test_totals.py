@@ -1,7 +1,5 @@
 """Run totals for charts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from datetime import UTC, date, datetime, timedelta
 from typing import Any

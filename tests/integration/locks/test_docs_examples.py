@@ -1,7 +1,5 @@
 """Execute the examples in docs/how-to/locks.md."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """``schedulerctl doctor`` during and after a deploy."""
 
-from __future__ import annotations
-
 import io
 import socket
 from datetime import UTC, datetime, timedelta

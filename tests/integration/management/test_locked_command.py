@@ -1,7 +1,5 @@
 """``manage.py locked`` as a process: exit codes, streams, signals, and a lock that is lost."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

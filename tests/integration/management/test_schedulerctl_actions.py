@@ -1,7 +1,5 @@
 """The run, cancel, retry, pause and resume subcommands."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """``schedulerctl add``: a schedule from the shell."""
 
-from __future__ import annotations
-
 import pytest
 from django.contrib.auth import get_user_model
 

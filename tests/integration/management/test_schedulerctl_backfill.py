@@ -1,7 +1,5 @@
 """``schedulerctl backfill``, ``backfills`` and ``run --at``."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

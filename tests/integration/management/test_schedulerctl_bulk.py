@@ -1,7 +1,5 @@
 """``retry``, ``cancel``, ``pause`` and ``resume`` with ``--all``."""
 
-from __future__ import annotations
-
 import signal
 from typing import Any
 

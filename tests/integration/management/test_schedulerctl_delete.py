@@ -1,7 +1,5 @@
 """``schedulerctl delete``."""
 
-from __future__ import annotations
-
 import pytest
 from django.contrib.auth.models import Permission, User
 

@@ -1,7 +1,5 @@
 """Finding jobs, fields and subcommands: listings, help, aliases and suggestions."""
 
-from __future__ import annotations
-
 import pytest
 
 from distcron_app.management.cli.registry import suggest_subcommands

@@ -1,7 +1,5 @@
 """``schedulerctl doctor`` against real servers with good and bad settings."""
 
-from __future__ import annotations
-
 import math
 import os
 import pty

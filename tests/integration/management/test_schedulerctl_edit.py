@@ -1,7 +1,5 @@
 """``schedulerctl edit --set``. The interactive editor is in test_schedulerctl_process."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """The examples in the help and in the CLI reference work."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """``schedulerctl explain`` and the Explain page, for each explanation code."""
 
-from __future__ import annotations
-
 from datetime import UTC, date, datetime, timedelta
 from typing import Any
 

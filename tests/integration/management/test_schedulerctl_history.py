@@ -1,7 +1,5 @@
 """The show, tail, failures and audit subcommands."""
 
-from __future__ import annotations
-
 import json
 import threading
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """The list, next, nodes, locks and status subcommands."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 

@@ -1,7 +1,5 @@
 """Ctrl-C ends ``schedulerctl`` with exit code 130, whatever it interrupts."""
 
-from __future__ import annotations
-
 import io
 import threading
 

@@ -1,7 +1,5 @@
 """``schedulerctl locks``: listing, inspecting, releasing and terminal output."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

@@ -1,7 +1,5 @@
 """``schedulerctl logs``."""
 
-from __future__ import annotations
-
 import doctest
 import itertools
 import json

@@ -1,7 +1,5 @@
 """``schedulerctl partitions``: preview, confirmation and auditing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import timedelta
 

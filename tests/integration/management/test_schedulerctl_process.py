@@ -1,7 +1,5 @@
 """``schedulerctl`` as a subprocess: exit codes, streams, terminals, encodings and imports."""
 
-from __future__ import annotations
-
 import os
 import pty
 import subprocess

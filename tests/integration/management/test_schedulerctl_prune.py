@@ -1,7 +1,5 @@
 """``schedulerctl prune``: counts, confirmation, batches and interruption."""
 
-from __future__ import annotations
-
 import json
 import os
 import pty

@@ -1,7 +1,5 @@
 """``schedulerctl runs``."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime
 

@@ -1,7 +1,5 @@
 """``schedulerctl sync``, and how ``list`` marks schedules defined in code."""
 
-from __future__ import annotations
-
 import pytest
 
 from distcron_app import cron, every

@@ -1,7 +1,5 @@
 """Text layout: widths, times, and tables on a small terminal."""
 
-from __future__ import annotations
-
 import doctest
 import io
 from datetime import UTC, datetime, timedelta

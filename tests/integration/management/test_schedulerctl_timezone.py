@@ -1,7 +1,5 @@
 """``--timezone`` sets where a schedule runs, and ``--tz`` how times are shown."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Start jitter, run limits, calendars, DST and tzdata in ``schedulerctl`` output."""
 
-from __future__ import annotations
-
 from datetime import UTC, date, datetime, time, timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Schedules from and to files, crontabs and the tables of other schedulers."""
 
-from __future__ import annotations
-
 import io
 import json
 import signal

@@ -1,7 +1,5 @@
 """Causing, detecting and repairing the incidents of a schedule."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 from distcron_app.conf import get_config

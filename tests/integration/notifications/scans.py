@@ -1,7 +1,5 @@
 """Ended runs, and the scan that turns them into notifications."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``alert_after`` holds an alert back until several runs in a row have failed."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 

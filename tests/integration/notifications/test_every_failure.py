@@ -1,7 +1,5 @@
 """Each recipient hears of each failure, whatever happens before it is reported."""
 
-from __future__ import annotations
-
 import importlib
 import uuid
 from datetime import timedelta

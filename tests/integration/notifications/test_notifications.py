@@ -1,7 +1,5 @@
 """Alert detection, recipients, content and delivery."""
 
-from __future__ import annotations
-
 import copy
 import hashlib
 import hmac

@@ -1,7 +1,5 @@
 """Failure emails include the traceback and output only for users who may view output."""
 
-from __future__ import annotations
-
 import pytest
 from django.contrib.auth.models import User
 from django.core import mail

@@ -1,7 +1,5 @@
 """The shared action definitions, and the dashboard's delete and test alert pages."""
 
-from __future__ import annotations
-
 import pytest
 from django.contrib.messages import get_messages
 

@@ -1,7 +1,5 @@
 """Planning, queueing, ordering and ending backfills."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Grouping, retrying and silencing failures."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

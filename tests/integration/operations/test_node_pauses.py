@@ -1,7 +1,5 @@
 """Pausing and resuming a node, in each interface."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """Run, retry, cancel, pause and resume are idempotent and audited, and never run past times."""
 
-from __future__ import annotations
-
 import threading
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Timed pauses, runs missed while paused, and auto-pause."""
 
-from __future__ import annotations
-
 import uuid
 from datetime import UTC, datetime, timedelta
 from typing import Any

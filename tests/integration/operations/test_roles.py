@@ -1,7 +1,5 @@
 """The permissions of the default viewer and operator groups."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Selecting by filter, and working through a selection in steps."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 from urllib.parse import urlencode

@@ -1,7 +1,5 @@
 """Query plans on every supported database."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.db import connection

@@ -1,7 +1,5 @@
 """The queries of the hot path find an index, whatever the size of the history."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Lock holders and lock health, as reported by the dashboard and the CLI."""
 
-from __future__ import annotations
-
 import io
 import re
 from collections.abc import Iterator

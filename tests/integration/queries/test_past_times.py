@@ -1,7 +1,5 @@
 """Past scheduled times do not run after a resume, a new schedule or a node start."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """The manual's rules for alerts: what each recipient must hear, and what it must not."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta

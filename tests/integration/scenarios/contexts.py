@@ -1,7 +1,5 @@
 """The manual's rules for what a job sees in its context."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime
 from typing import Any

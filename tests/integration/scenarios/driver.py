@@ -1,7 +1,5 @@
 """Use distcron as a project does, and report what its jobs and recipients get."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import re

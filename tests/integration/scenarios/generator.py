@@ -3,8 +3,6 @@
 Each scenario favours a few kinds of step, so that rare sequences of them occur.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from dataclasses import replace

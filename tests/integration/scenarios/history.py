@@ -4,8 +4,6 @@ The manual leaves open how much a node does in one poll. So the model takes from
 runs and schedules a node has dealt with, but never what it has decided about them.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ The model does not predict the order of unrelated work. Given the run or schedul
 selected, it computes the expected result. It also checks that an idle node has left no work.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Callable, Iterable

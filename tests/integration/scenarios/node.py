@@ -4,8 +4,6 @@ There are no workers. A run keeps its lock from its start until the scenario end
 is its job called. Any number of jobs can therefore be running in the test's one thread.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 

@@ -3,18 +3,14 @@
 A test requires each editable field of ``Schedule`` to vary in scenarios, or to be in ``EXEMPT``.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Callable, Collection
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from tests.integration.scenarios.times import DST_ZONE, EPOCH, HOLIDAYS, MINUTE, Cron, Dates
-
-if TYPE_CHECKING:
-    from tests.integration.scenarios.values import Schedule
+lazy from tests.integration.scenarios.values import Schedule
 
 # A separate database refuses transactional delivery. Two values keep each seed's other choices.
 IS_SEPARATE = os.environ.get("TEST_SEPARATE_DATABASE") == "1"

@@ -4,8 +4,6 @@ A prediction holds until something happens that it could not know: a user's acti
 pause, a late node, or a skipped run that leaves room under the run limit.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 

@@ -1,7 +1,5 @@
 """The manual's rules for the result of a task."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.integration.scenarios.values import Run, expect, show

@@ -1,7 +1,5 @@
 """The manual's rules for timeouts and automatic retries."""
 
-from __future__ import annotations
-
 import builtins
 from datetime import datetime, timedelta
 

@@ -1,9 +1,6 @@
 """Play one seed against the model and, if there is a driver, against the product."""
 
-from __future__ import annotations
-
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING
 
 from tests.integration.scenarios import contexts, history, results
 from tests.integration.scenarios.alerts import LONGEST_DELAY
@@ -20,9 +17,7 @@ from tests.integration.scenarios.values import (
     show,
 )
 from tests.integration.scenarios.watchdog import LOOK_INTERVAL, LOOKS, Watchdog
-
-if TYPE_CHECKING:
-    from tests.integration.scenarios.driver import Driver
+lazy from tests.integration.scenarios.driver import Driver
 
 # Each step and each attempt takes this long, so that no two of them have the same time.
 _MOMENT = timedelta(milliseconds=3)

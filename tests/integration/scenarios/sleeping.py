@@ -5,8 +5,6 @@ time passes, a node that stays awake also takes a turn at the last moment of tha
 find nothing to do, and its turn is rolled back.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from datetime import datetime, timedelta

@@ -3,8 +3,6 @@
 These choices have their own random numbers, so they do not change the scenarios without tasks.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """The tasks that scenarios enqueue. The driver decides what each attempt does."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,15 +1,11 @@
 """The manual's rules for scheduled times: each kind of schedule, DST and holidays."""
 
-from __future__ import annotations
-
 import functools
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
-from typing import TYPE_CHECKING
 from zoneinfo import ZoneInfo
 
-if TYPE_CHECKING:
-    from tests.integration.scenarios.values import Schedule
+lazy from tests.integration.scenarios.values import Schedule
 
 TICK = timedelta(microseconds=1)
 SECOND = timedelta(seconds=1)

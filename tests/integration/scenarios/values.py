@@ -1,7 +1,5 @@
 """The terms that the generator, the model and the driver share."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta

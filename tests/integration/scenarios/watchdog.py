@@ -6,8 +6,6 @@ rule does not know which events alert, so it also finds a gap that the product a
 The alerts guide has the same list: change them together.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass

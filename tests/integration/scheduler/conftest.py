@@ -1,7 +1,5 @@
 """Fixtures shared by the scheduler tests."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable, Iterator
 from typing import Any

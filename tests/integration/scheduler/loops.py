@@ -1,7 +1,5 @@
 """A node's main loop without worker processes."""
 
-from __future__ import annotations
-
 import io
 import math
 from collections.abc import Iterable

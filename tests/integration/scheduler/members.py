@@ -1,7 +1,5 @@
 """Cluster members without a process, and a lock backend that counts calls."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from distcron_app import lifecycle

@@ -1,7 +1,5 @@
 """Assignments for a worker pool, and the events that it reports."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime

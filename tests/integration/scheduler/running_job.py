@@ -1,7 +1,5 @@
 """A node session with one running job."""
 
-from __future__ import annotations
-
 import io
 import json
 from collections.abc import Mapping

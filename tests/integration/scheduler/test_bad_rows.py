@@ -1,7 +1,5 @@
 """Invalid schedule rows must not stop the valid ones from running."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, date, datetime, time, timedelta
 from typing import Any

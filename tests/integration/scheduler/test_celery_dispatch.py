@@ -1,7 +1,5 @@
 """Publishing runs to Celery and consuming them."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Claiming due schedules and queued runs."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Collection
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Locks that the nodes of another database hold under the same names."""
 
-from __future__ import annotations
-
 import io
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """A node's heartbeat and lease renewal."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from collections.abc import Callable, Collection, Iterator, Mapping

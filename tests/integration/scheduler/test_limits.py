@@ -1,7 +1,5 @@
 """Timeouts and memory limits: storage, validation and display."""
 
-from __future__ import annotations
-
 import json
 from datetime import timedelta
 from typing import Any

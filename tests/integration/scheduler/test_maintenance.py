@@ -1,7 +1,5 @@
 """Maintenance mode."""
 
-from __future__ import annotations
-
 import uuid
 from datetime import timedelta
 from typing import Any

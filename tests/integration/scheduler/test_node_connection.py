@@ -1,7 +1,5 @@
 """The loop's database connection is persistent and is prepared in advance."""
 
-from __future__ import annotations
-
 import pytest
 from django.db import close_old_connections, connection
 from django.test.utils import CaptureQueriesContext

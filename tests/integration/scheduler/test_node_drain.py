@@ -1,7 +1,5 @@
 """Requests to drain a node."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

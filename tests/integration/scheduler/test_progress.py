@@ -1,7 +1,5 @@
 """Progress, checkpoints and live output of running jobs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A node's pruning thread: complete passes, shards, pacing and errors."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta

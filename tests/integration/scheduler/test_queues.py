@@ -1,7 +1,5 @@
 """Queues, priorities and reserved slots."""
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 from collections.abc import Iterator

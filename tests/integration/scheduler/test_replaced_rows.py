@@ -1,7 +1,5 @@
 """Rows that are replaced under a live node, as by ``loaddata``, ``flush`` or a restore."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The run bookkeeping that nodes and Celery consumers share."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

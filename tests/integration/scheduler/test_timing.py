@@ -1,7 +1,5 @@
 """Claims with start jitter, run limits, calendars, multiple expressions and tzdata changes."""
 
-from __future__ import annotations
-
 from datetime import UTC, date, datetime, time, timedelta
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Transactional delivery commits a job's writes and its outcome atomically."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import threading

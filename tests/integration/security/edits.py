@@ -1,7 +1,5 @@
 """Jobs with secrets, and a user who edits and runs their schedules through every interface."""
 
-from __future__ import annotations
-
 import json
 import logging
 import uuid

@@ -1,7 +1,5 @@
 """The admin's lists accept only the lookups and orderings that their pages offer."""
 
-from __future__ import annotations
-
 import html
 import re
 

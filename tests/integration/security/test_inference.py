@@ -1,7 +1,5 @@
 """Responses do not depend on the value of a secret."""
 
-from __future__ import annotations
-
 import re
 import time
 from itertools import zip_longest

@@ -1,7 +1,5 @@
 """A schedule in Jakarta and a backfill of it."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

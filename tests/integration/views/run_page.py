@@ -1,7 +1,5 @@
 """The HTML of a run page, and the values of the form that repeats a run."""
 
-from __future__ import annotations
-
 from django.test import Client
 
 from distcron_app.models import Run

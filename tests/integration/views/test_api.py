@@ -1,7 +1,5 @@
 """The API returns the same data as the CLI, subject to the token user's permissions."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

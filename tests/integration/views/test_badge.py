@@ -1,7 +1,5 @@
 """Status badges and their signed URLs."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Acting on everything that matches a filter, in the dashboard, the admin and the API."""
 
-from __future__ import annotations
-
 import html
 import re
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Chains in the form, the dashboard, the CLI and explanations."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any

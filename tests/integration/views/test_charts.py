@@ -1,7 +1,5 @@
 """Charts in lists: shapes, text alternatives and query counts."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Lists name the filters that are set, and each can be removed."""
 
-from __future__ import annotations
-
 import html
 import re
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Prometheus metrics: accuracy, cost, monotonic counters and access control."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Dashboard permissions and response headers."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """Run now, pause and resume in the dashboard."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Backfills in the dashboard, and manual runs with arguments and a scheduled time."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """The timeline, heatmap, forecast and last-hour charts."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """Dashboard content for each schedule and run state."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """The Explain page."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 from html import unescape

@@ -1,7 +1,5 @@
 """CSV and JSON exports of the run list."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

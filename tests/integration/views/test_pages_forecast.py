@@ -1,7 +1,5 @@
 """The forecast's list of upcoming runs, and the links to it."""
 
-from __future__ import annotations
-
 import html
 import re
 from datetime import UTC, datetime, timedelta

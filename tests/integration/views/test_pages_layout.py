@@ -1,7 +1,5 @@
 """Navigation, search, admin links, and the information that each page leads with."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 from html import unescape

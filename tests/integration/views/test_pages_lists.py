@@ -1,7 +1,5 @@
 """Dashboard filters, pagination, polling and query counts."""
 
-from __future__ import annotations
-
 import re
 import time
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """The run page: live updates, delivery guarantees and recoveries."""
 
-from __future__ import annotations
-
 import json
 import re
 from datetime import timedelta

@@ -1,7 +1,5 @@
 """The locks page, and the release of a lock from it."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from typing import Any

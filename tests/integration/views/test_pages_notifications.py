@@ -1,7 +1,5 @@
 """The notifications page."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """The order of facts and rows on the everyday pages, and the format of a list's times."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 

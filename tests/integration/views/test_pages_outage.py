@@ -1,7 +1,5 @@
 """The dashboard while the database is unavailable or slow."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """Cancel and retry a run from its page."""
 
-from __future__ import annotations
-
 import dataclasses
 from datetime import timedelta
 from typing import Any

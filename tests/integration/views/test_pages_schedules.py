@@ -1,7 +1,5 @@
 """The schedule list, bulk actions and the schedule page."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """The nodes, health and audit log pages."""
 
-from __future__ import annotations
-
 import re
 import threading
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """How the pages and commands show a run that is, or was, retried."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 

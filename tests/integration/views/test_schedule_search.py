@@ -1,7 +1,5 @@
 """The admin and the dashboard share one search of schedules."""
 
-from __future__ import annotations
-
 import pytest
 from django.http import QueryDict
 from django.urls import reverse

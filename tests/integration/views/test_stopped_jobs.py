@@ -1,7 +1,5 @@
 """The pages say which jobs a drain or a cancellation stops, and which nodes were replaced."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 import pytest

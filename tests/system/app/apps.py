@@ -1,7 +1,5 @@
 """Install the test hooks selected by environment variables when a node starts."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 

@@ -1,7 +1,5 @@
 """Jobs that end in every possible way, and report which of their local objects still exist."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

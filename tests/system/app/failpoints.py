@@ -4,8 +4,6 @@ With DISTCRON_SYSTEM_FAILPOINT=<name>, a node sends itself SIGKILL when it first
 and creates the file DISTCRON_SYSTEM_FLAG.
 """
 
-from __future__ import annotations
-
 import functools
 import importlib
 import os

@@ -4,8 +4,6 @@ DISTCRON_SYSTEM_WITHOUT lists the guards to remove, separated by commas. For "un
 test also has to drop the constraint.
 """
 
-from __future__ import annotations
-
 import importlib
 import os
 

@@ -4,8 +4,6 @@ Each appends a line when it begins and a line when it has had its effect, by one
 a file opened with O_APPEND, so that lines of many processes never mix.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Subprocess workloads for the scale tests. Each function prints one JSON line."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import threading

@@ -1,7 +1,5 @@
 """Jobs for the shared event loop. They are registered on request, because that adds a lane."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import ctypes

@@ -3,8 +3,6 @@
 Enabled by DISTCRON_SYSTEM_OBSERVER=<file>. Each event is appended atomically as a JSON line.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import os

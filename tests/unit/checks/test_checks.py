@@ -1,7 +1,5 @@
 """System checks for the Content Security Policy, job permissions, SQLite and time zones."""
 
-from __future__ import annotations
-
 import re
 from types import MappingProxyType
 from typing import Any

@@ -1,7 +1,5 @@
 """The rules of ``schedulerctl doctor``, without I/O."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Validation of recipients in settings, forms and code."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

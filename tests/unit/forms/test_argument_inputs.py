@@ -1,7 +1,5 @@
 """Argument inputs preserve unchanged values and convert edited ones to JSON."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from dataclasses import dataclass

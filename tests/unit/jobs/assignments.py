@@ -1,7 +1,5 @@
 """Running a function as a job in this process."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 from distcron_app import job

@@ -1,7 +1,5 @@
 """A job context with defaults for every field."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 from distcron_app import JobContext

@@ -1,7 +1,5 @@
 """Running a registered job in this process."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 from distcron_app.jobs.execution.runner import Assignment, Outcome, execute

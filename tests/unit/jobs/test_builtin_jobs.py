@@ -1,7 +1,5 @@
 """Built-in jobs: allowlists, and cleanup of child processes."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

@@ -1,7 +1,5 @@
 """Output capture: isolation between runs, truncation and sanitizing."""
 
-from __future__ import annotations
-
 import contextvars
 import functools
 import logging

@@ -1,7 +1,5 @@
 """Validating and rendering concurrency key templates."""
 
-from __future__ import annotations
-
 from datetime import date
 from typing import Any
 

@@ -1,7 +1,5 @@
 """JobContext: cancellation, progress and ``current_context()``."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from datetime import UTC, datetime, timedelta, timezone

@@ -1,7 +1,5 @@
 """Schedules defined in code, and their system check."""
 
-from __future__ import annotations
-
 from datetime import UTC, date, datetime, timedelta
 from typing import Any
 

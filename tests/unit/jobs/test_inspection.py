@@ -64,50 +64,50 @@ def test_only_process_wide_features_need_a_process(function, expected, monkeypat
 
 
 # Lazy imports are new in Python 3.15, and a skipped test would fail `make test-all`.
-if sys.version_info >= (3, 15):
+@pytest.mark.parametrize(
+    ("statement", "use", "expected"),
+    [
+        ("import signal", "signal.alarm(1)", True),
+        ("import subprocess as programs", "programs.run([])", True),
+        ("import os.path", "os.chdir('/')", True),
+        ("import os.path", "os.path.exists('/')", False),
+        ("from signal import signal", "signal(1, None)", True),
+        ("from concurrent import futures", "futures.ProcessPoolExecutor()", True),
+        ("from django.core.management import call_command as call", "call('check')", True),
+        (f"from {__name__} import replaces_a_stream", "replaces_a_stream()", True),
+        (f"from {__name__} import syncs_a_file", "syncs_a_file('')", False),
+        ("from not_installed import run", "run()", False),
+    ],
+)
+def test_lazy_import_is_recognized_without_running_it(statement, use, expected, monkeypatch):
+    monkeypatch.setattr(registry, "_jobs", {})
+    namespace = {"__name__": "inspected"}
+    with monkeypatch.context() as patch:
+        # Python takes a name from a loaded module at once, so let the module be loaded later.
+        patch.delitem(sys.modules, statement.split()[1], raising=False)
+        exec(f"lazy {statement}\ndef work(): {use}", namespace)
+    registry.job(namespace["work"], name="inspected.work")
+    assert inspection.needs_process.__wrapped__("inspected.work") is expected
 
-    @pytest.mark.parametrize(
-        ("statement", "use", "expected"),
-        [
-            ("import signal", "signal.alarm(1)", True),
-            ("import subprocess as programs", "programs.run([])", True),
-            ("import os.path", "os.chdir('/')", True),
-            ("import os.path", "os.path.exists('/')", False),
-            ("from signal import signal", "signal(1, None)", True),
-            ("from concurrent import futures", "futures.ProcessPoolExecutor()", True),
-            ("from django.core.management import call_command as call", "call('check')", True),
-            (f"from {__name__} import replaces_a_stream", "replaces_a_stream()", True),
-            (f"from {__name__} import syncs_a_file", "syncs_a_file('')", False),
-            ("from not_installed import run", "run()", False),
-        ],
-    )
-    def test_lazy_import_is_recognized_without_running_it(statement, use, expected, monkeypatch):
-        monkeypatch.setattr(registry, "_jobs", {})
-        namespace = {"__name__": "inspected"}
-        with monkeypatch.context() as patch:
-            # Python takes a name from a loaded module at once, so let the module be loaded later.
-            patch.delitem(sys.modules, statement.split()[1], raising=False)
-            exec(f"lazy {statement}\ndef work(): {use}", namespace)
-        registry.job(namespace["work"], name="inspected.work")
-        assert inspection.needs_process.__wrapped__("inspected.work") is expected
 
-    @pytest.mark.parametrize(("name", "expected"), [("alarm", True), ("circular", False)])
-    def test_lazy_reexport_is_followed(name, expected, monkeypatch):
-        monkeypatch.setattr(registry, "_jobs", {})
-        namespace, package = {"__name__": "inspected"}, ModuleType("exports")
-        with monkeypatch.context() as patch:
-            patch.delitem(sys.modules, "signal")
-            exec("lazy from signal import alarm\nlazy from exports import circular", vars(package))
-            exec(f"lazy from exports import {name}\ndef work(): {name}()", namespace)
-        monkeypatch.setitem(sys.modules, "exports", package)
-        registry.job(namespace["work"], name="inspected.work")
-        assert inspection.needs_process.__wrapped__("inspected.work") is expected
+@pytest.mark.parametrize(("name", "expected"), [("alarm", True), ("circular", False)])
+def test_lazy_reexport_is_followed(name, expected, monkeypatch):
+    monkeypatch.setattr(registry, "_jobs", {})
+    namespace, package = {"__name__": "inspected"}, ModuleType("exports")
+    with monkeypatch.context() as patch:
+        patch.delitem(sys.modules, "signal")
+        exec("lazy from signal import alarm\nlazy from exports import circular", vars(package))
+        exec(f"lazy from exports import {name}\ndef work(): {name}()", namespace)
+    monkeypatch.setitem(sys.modules, "exports", package)
+    registry.job(namespace["work"], name="inspected.work")
+    assert inspection.needs_process.__wrapped__("inspected.work") is expected
 
-    def test_lazy_submodule_is_recognized_before_it_is_loaded(monkeypatch):
-        monkeypatch.setattr(registry, "_jobs", {})
-        monkeypatch.delitem(sys.modules, "multiprocessing.pool", raising=False)
-        monkeypatch.setitem(sys.modules, "multiprocessing", ModuleType("multiprocessing"))
-        namespace = {"__name__": "inspected"}
-        exec("lazy import multiprocessing.pool\ndef work(): multiprocessing.pool.Pool()", namespace)
-        registry.job(namespace["work"], name="inspected.work")
-        assert inspection.needs_process.__wrapped__("inspected.work")
+
+def test_lazy_submodule_is_recognized_before_it_is_loaded(monkeypatch):
+    monkeypatch.setattr(registry, "_jobs", {})
+    monkeypatch.delitem(sys.modules, "multiprocessing.pool", raising=False)
+    monkeypatch.setitem(sys.modules, "multiprocessing", ModuleType("multiprocessing"))
+    namespace = {"__name__": "inspected"}
+    exec("lazy import multiprocessing.pool\ndef work(): multiprocessing.pool.Pool()", namespace)
+    registry.job(namespace["work"], name="inspected.work")
+    assert inspection.needs_process.__wrapped__("inspected.work")

@@ -1,7 +1,5 @@
 """Timeouts and memory limits, without worker processes."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import re

@@ -1,7 +1,5 @@
 """The output of a run as numbered lines."""
 
-from __future__ import annotations
-
 import pytest
 
 from distcron_app.jobs.output import output_lines

@@ -1,7 +1,5 @@
 """Registering jobs, finding them by name, and checking arguments."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import functools
@@ -790,14 +788,11 @@ def test_deferred_annotation_with_an_undefined_name_keeps_the_others() -> None:
     assert (count.name, count.type.kind, price.name) == ("count", "int", "price")
 
 
-# Lazy imports are new in Python 3.15, and a skipped test would fail `make test-all`.
-if sys.version_info >= (3, 15):
-
-    def test_annotation_whose_lazy_import_fails_does_not_affect_the_others():
-        namespace = {}
-        source = (
-            "lazy from nowhere import Missing\ndef work(count: int, other: Missing) -> Missing: ..."
-        )
-        exec(compile(source, "jobs.py", "exec", dont_inherit=True), namespace)
-        parameters = read_signature(namespace["work"], "work").parameters
-        assert [each.type.kind for each in parameters] == ["int", "json"]
+def test_annotation_whose_lazy_import_fails_does_not_affect_the_others():
+    namespace = {}
+    source = (
+        "lazy from nowhere import Missing\ndef work(count: int, other: Missing) -> Missing: ..."
+    )
+    exec(compile(source, "jobs.py", "exec", dont_inherit=True), namespace)
+    parameters = read_signature(namespace["work"], "work").parameters
+    assert [each.type.kind for each in parameters] == ["int", "json"]

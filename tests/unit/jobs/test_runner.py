@@ -1,7 +1,5 @@
 """The outcome of an attempt for each way that a job can end."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """A retry policy, and its decision about a failed attempt."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 from distcron_app.lifecycle.policies.retries import RetryPolicy, retry_time

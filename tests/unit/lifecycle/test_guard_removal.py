@@ -1,7 +1,5 @@
 """The guards that system tests remove are part of the claim statements."""
 
-from __future__ import annotations
-
 import pytest
 
 from distcron_app.lifecycle.claims import claim_postgres

@@ -1,7 +1,5 @@
 """Retry decisions and backoff."""
 
-from __future__ import annotations
-
 import dataclasses
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """Static check that runs and nodes each have a single writer."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

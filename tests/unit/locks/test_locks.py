@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import re
 import threading
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Stored reasons are translated into the active language."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

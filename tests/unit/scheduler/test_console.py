@@ -1,7 +1,5 @@
 """The node's text and JSON logs."""
 
-from __future__ import annotations
-
 import io
 import json
 import re

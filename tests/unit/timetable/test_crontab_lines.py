@@ -1,7 +1,5 @@
 """Splitting crontab lines into expression, user, command, input and variables."""
 
-from __future__ import annotations
-
 import pytest
 
 from distcron_app.timetable.crontab import read_lines, split_typed

@@ -1,7 +1,5 @@
 """Repeat rules and suggested fixes."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, time
 from itertools import combinations
 from typing import Any

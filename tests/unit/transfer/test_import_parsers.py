@@ -43,7 +43,7 @@ def test_celery_crontabs_select_the_same_times():
     for parts in [*map(str.split, known), *(random_fields(rng) for _ in range(400))]:
         try:
             theirs = crontab(**dict(zip(CRONTAB_FIELDS, parts, strict=True)))
-        except (ValueError, ParseException):
+        except ValueError, ParseException:
             if celery.VERSION < (5, 5) and any(map(str.isalpha, parts[3])):
                 continue  # This version has no month names.
             with pytest.raises(TimetableError):

@@ -1,7 +1,5 @@
 """Formatting of times, durations and job output in the dashboard."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

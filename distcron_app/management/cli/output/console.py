@@ -4,8 +4,6 @@ Tables contain user input: escape sequences must not reach the terminal, and wid
 not misalign columns.
 """
 
-from __future__ import annotations
-
 import codecs
 import contextlib
 import dataclasses
@@ -14,22 +12,17 @@ import os
 import shutil
 import sys
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.conf import settings
 from django.core.management.base import OutputWrapper
 from django.utils.translation import gettext as _
+lazy import wcwidth
 
 from distcron_app.database.connection import atomic, connection
 from distcron_app.management.cli.exits import REFUSED, Exit
 from distcron_app.queries.json_schema import json_document
-from distcron_app.runtime.lazy import deferred
 from distcron_app.text.formatting import escape_controls, escape_json_controls, split_command
-
-if TYPE_CHECKING:
-    import wcwidth
-else:
-    wcwidth = deferred("wcwidth")
 
 _COLOURS = {"green": "32", "red": "31", "yellow": "33", "cyan": "36", "grey": "90", "bold": "1"}
 _GAP = "  "

@@ -1,7 +1,5 @@
 """Polling, ``--watch``, progress bars and graceful Ctrl-C handling for long operations."""
 
-from __future__ import annotations
-
 import shlex
 import signal
 import sys
@@ -9,7 +7,6 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
-from typing import TYPE_CHECKING
 
 from django.utils.translation import gettext as _
 
@@ -20,9 +17,7 @@ from distcron_app.management.cli.output import times
 from distcron_app.management.cli.output.console import Console
 from distcron_app.platforms.stop_signals import StopCounter
 from distcron_app.timetable.text.phrases import group_digits
-
-if TYPE_CHECKING:
-    from distcron_app.operations.batches import Batch
+lazy from distcron_app.operations.batches import Batch
 
 _BAR_CELLS = 20
 _LINE_EVERY_SECONDS = 10.0  # The interval of progress lines if stderr is not a terminal.

@@ -1,7 +1,5 @@
 """Output shared by the subcommands that show or follow runs."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any
 

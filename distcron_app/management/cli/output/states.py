@@ -1,7 +1,5 @@
 """Symbols, labels and colours of states."""
 
-from __future__ import annotations
-
 from distcron_app.lifecycle.nodes import STATE_LABELS
 from distcron_app.management.cli.output.console import Cell
 from distcron_app.models import Run, Schedule

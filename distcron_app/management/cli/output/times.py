@@ -1,7 +1,5 @@
 """Format and parse dates and times for the command line."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, tzinfo
 
 from django.utils.translation import gettext as _

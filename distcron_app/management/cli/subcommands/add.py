@@ -1,7 +1,5 @@
 """``schedulerctl add``."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``schedulerctl doctor``."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

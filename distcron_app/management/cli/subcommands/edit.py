@@ -1,7 +1,5 @@
 """``schedulerctl edit``."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """``schedulerctl explain``: say why a schedule did or did not run at a given time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import datetime
 from typing import Any

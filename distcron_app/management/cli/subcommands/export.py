@@ -1,7 +1,5 @@
 """``schedulerctl export``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``schedulerctl import``."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 from collections.abc import Sequence

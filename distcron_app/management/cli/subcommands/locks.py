@@ -1,7 +1,5 @@
 """``schedulerctl locks``."""
 
-from __future__ import annotations
-
 import argparse
 import math
 import shlex

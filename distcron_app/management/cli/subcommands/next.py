@@ -1,7 +1,5 @@
 """``schedulerctl next``. Previewing a cron expression needs neither Redis nor the database."""
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import re

@@ -1,7 +1,5 @@
 """``schedulerctl nodes``."""
 
-from __future__ import annotations
-
 import dataclasses
 from datetime import datetime, timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """``schedulerctl partitions``."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Sequence
 from datetime import datetime

@@ -1,7 +1,5 @@
 """``schedulerctl pause``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``schedulerctl prune``."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``schedulerctl restart``."""
 
-from __future__ import annotations
-
 import shlex
 import threading
 from collections.abc import Sequence
@@ -207,7 +205,7 @@ def _wait(console: Console, restarts: list[RestartProgress], timeout: float) -> 
         try:
             with response_deadline():
                 update_progress(restarts, clock.monotonic())
-        except (OperationalError, InterfaceError):
+        except OperationalError, InterfaceError:
             # The database is unreachable. Keep waiting, because the nodes survive an outage. Close
             # the connection, so that the next poll reconnects.
             connection.close()

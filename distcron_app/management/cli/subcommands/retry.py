@@ -1,7 +1,5 @@
 """``schedulerctl retry``: repeat one run, or all runs that match a filter."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.core.management.base import CommandParser

@@ -1,7 +1,5 @@
 """``schedulerctl run``."""
 
-from __future__ import annotations
-
 import json
 from datetime import datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """``schedulerctl schema``."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

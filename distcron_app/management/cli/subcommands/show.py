@@ -1,7 +1,5 @@
 """``schedulerctl show``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """``schedulerctl silence``."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

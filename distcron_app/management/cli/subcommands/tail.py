@@ -1,7 +1,5 @@
 """``schedulerctl tail``."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterable, Sequence
 from datetime import datetime

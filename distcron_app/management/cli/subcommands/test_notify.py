@@ -1,7 +1,5 @@
 """``schedulerctl test-notify``."""
 
-from __future__ import annotations
-
 import dataclasses
 import difflib
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """``schedulerctl token``."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any
 

@@ -10,8 +10,6 @@ runs it. The project's own handlers get no trial: after a job has run, they may 
 that all workers share.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import functools

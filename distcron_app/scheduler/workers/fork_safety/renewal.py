@@ -5,8 +5,6 @@ opened on import, they would move each other's file positions and take each othe
 ``Image.open()`` keeps its file open, and Daphne creates a loop when Django starts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

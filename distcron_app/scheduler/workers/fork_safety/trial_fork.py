@@ -1,7 +1,5 @@
 """Find out how the project's libraries behave in a fork, in a child that is thrown away (Linux)."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import platform

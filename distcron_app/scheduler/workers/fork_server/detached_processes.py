@@ -6,8 +6,6 @@ processes. The server reads the pipe before each kill, so it knows what to spare
 exits right after its report.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Collection

@@ -12,8 +12,6 @@ session, so that it survives a SIGKILL to the node's process group long enough t
 A new interpreter imports this module without Django, so it must need only the standard library.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import gc
@@ -32,8 +30,8 @@ from distcron_app.scheduler.workers.processes import ProcessTable
 
 # shared: runs jobs in threads. loop: runs async jobs on a shared event loop. dedicated: runs one
 # job at a time. own: runs one job and exits.
-WorkerKind = Literal["shared", "loop", "dedicated", "own"]
-WorkerMain = Callable[[WorkerKind, socket.socket], None]
+type WorkerKind = Literal["shared", "loop", "dedicated", "own"]
+type WorkerMain = Callable[[WorkerKind, socket.socket], None]
 
 # The environment variable that gives a spawned worker its kind, its socket's descriptor and its
 # options.
@@ -224,7 +222,7 @@ def _signal_group(worker: int, signum: int) -> None:
     try:
         os.killpg(worker, signum)
     # The worker has no process group yet, or has exited.
-    except (ProcessLookupError, PermissionError):
+    except ProcessLookupError, PermissionError:
         with contextlib.suppress(ProcessLookupError):
             os.kill(worker, signum)
 

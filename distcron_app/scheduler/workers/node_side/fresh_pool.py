@@ -1,7 +1,5 @@
 """The pool of a fresh node, which spawns one single-use worker for each attempt."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """The node's records of its worker processes, and the outcome of the runs that die with one."""
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import math

@@ -5,8 +5,6 @@ One thread owns the pool, and waits only in ``poll``. Other threads may use ``wa
 is blocked.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import functools
@@ -14,7 +12,7 @@ import selectors
 import signal
 import threading
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 from django.utils.translation import gettext as _
 
@@ -80,11 +78,8 @@ LEAK_ALERT_SECONDS = 600.0
 # How often to check whether the node has had a stop signal, after a worker died of one.
 _SETTLE_SECONDS = 0.25
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-def _synchronized(
+def _synchronized[**P, T](
     method: Callable[Concatenate[ProcessPool, P], T],
 ) -> Callable[Concatenate[ProcessPool, P], T]:
     @functools.wraps(method)

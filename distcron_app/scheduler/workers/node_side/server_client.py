@@ -1,16 +1,13 @@
 """Start the fork server (see ``fork_server.server``), and send it the node's requests."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os
 import socket
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from distcron_app.jobs.output import capture
 from distcron_app.platforms.origin import Invocation, python_command
-from distcron_app.runtime.lazy import deferred
 from distcron_app.scheduler.workers import processes
 from distcron_app.scheduler.workers.events import PoolBroken, UnsafeToFork
 from distcron_app.scheduler.workers.fork_safety import forking
@@ -20,11 +17,7 @@ from distcron_app.scheduler.workers.fork_server.server import (
     WorkerMain,
     run_and_exit,
 )
-
-if TYPE_CHECKING:
-    from distcron_app.locks.orphans import release as release_locks
-else:
-    release_locks = deferred("distcron_app.locks.orphans:release")
+lazy from distcron_app.locks.orphans import release as release_locks
 
 _SERVER_EXITED = "The workers' fork server exited. Restart the node."
 # This code lets the fork server skip the __init__.py of its parent packages. They import Django,

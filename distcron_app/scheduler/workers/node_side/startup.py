@@ -1,7 +1,5 @@
 """Choose between forking and spawning a node's workers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Literal
 

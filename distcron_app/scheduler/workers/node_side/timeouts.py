@@ -3,8 +3,6 @@
 The node enforces them, because a job that holds the GIL would delay enforcement in the worker.
 """
 
-from __future__ import annotations
-
 import math
 import signal
 from collections.abc import Callable
@@ -25,7 +23,7 @@ FLUSH_SECONDS = 3.0
 # The steps in stopping a job. "limit" asks it to stop at its timeout. "terminate" and "kill" send
 # SIGTERM and SIGKILL to its process. "interrupt" and "evict" replace those two in a worker with
 # several runs, and spare the other runs.
-Step = Literal["limit", "terminate", "kill", "interrupt", "evict"]
+type Step = Literal["limit", "terminate", "kill", "interrupt", "evict"]
 
 
 class TimeoutEnforcer:

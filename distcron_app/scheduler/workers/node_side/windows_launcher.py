@@ -4,8 +4,6 @@ The node starts the workers itself. No fork server is needed, because Windows jo
 workers when the node exits.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import json

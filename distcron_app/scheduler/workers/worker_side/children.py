@@ -5,8 +5,6 @@ library may start one on their behalf. An audit hook notices that, so the slow s
 is made only after such runs.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

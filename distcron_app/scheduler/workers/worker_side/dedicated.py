@@ -6,9 +6,6 @@ If the worker exits, the node settles the run only after the fork server has kil
 that the worker started.
 """
 
-from __future__ import annotations
-
-import asyncio
 import contextlib
 import os
 import select
@@ -25,7 +22,6 @@ from distcron_app.jobs.execution import stop_signal
 from distcron_app.jobs.execution.runner import TRANSACTIONAL, Assignment, Outcome
 from distcron_app.jobs.output import capture
 from distcron_app.runtime.lazy import resolve
-from distcron_app.runtime.private_apis import has_private
 from distcron_app.scheduler.workers import worker_signals
 from distcron_app.scheduler.workers.fork_safety import forking
 from distcron_app.scheduler.workers.fork_safety.forking import join_threads
@@ -203,14 +199,6 @@ def _process_state_restored(handlers: Mapping[int, Any]) -> Iterator[None]:
 
 def _forget_closed_event_loop() -> None:
     """Let ``get_event_loop()`` create a loop again, as it does in a new process."""
-    if sys.version_info < (3, 14):  # From Python 3.14, get_event_loop() never creates a loop.
-        # This uses private state, because there is no public way to undo set_event_loop(), which
-        # asyncio.run() also calls.
-        policy: Any = asyncio.get_event_loop_policy()
-        if has_private(policy, "_local") and has_private(policy._local, "_loop"):
-            loop = policy._local._loop
-            if loop is None or loop.is_closed():
-                vars(policy._local).clear()
 
 
 class FreshWorker(DedicatedWorker):

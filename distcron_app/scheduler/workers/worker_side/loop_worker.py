@@ -3,8 +3,6 @@
 The loop runs in the main thread, so that a signal can interrupt a job that blocks it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """The single-use worker of a node on Windows."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

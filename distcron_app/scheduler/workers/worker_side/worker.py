@@ -1,7 +1,5 @@
 """Worker processes: execute the node's assignments and send events back in batches."""
 
-from __future__ import annotations
-
 import abc
 import contextlib
 import errno

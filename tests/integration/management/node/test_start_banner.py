@@ -1,7 +1,5 @@
 """The schedules in a node's startup banner."""
 
-from __future__ import annotations
-
 import io
 
 import pytest

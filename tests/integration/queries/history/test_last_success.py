@@ -1,7 +1,5 @@
 """``ctx.last_success_at``: which runs count, and that deleting history does not change it."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo
 

@@ -1,7 +1,5 @@
 """The text search over runs, and its scan limit."""
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 

@@ -1,7 +1,5 @@
 """The backlog by queue and priority, with backfills counted separately."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """The overview's data, and next run times that respect the holiday calendar."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 
 import pytest

@@ -1,7 +1,5 @@
 """The forecast reads schedules as the scheduler does: one count for each occurrence."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """Async jobs on a shared event loop, with real worker processes."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -1,8 +1,5 @@
 """The worker pool, with real processes."""
 
-from __future__ import annotations
-
-import asyncio
 import collections
 import contextlib
 import dataclasses
@@ -273,7 +270,7 @@ def wait_for_exit(pid: int) -> None:
         try:
             with open(f"/proc/{pid}/stat") as stat:
                 return stat.read().rsplit(")", 1)[1].split()[0] == "Z"
-        except (FileNotFoundError, ProcessLookupError):  # reaped before or during the read
+        except FileNotFoundError, ProcessLookupError:  # reaped before or during the read
             return True
 
     wait_for(is_gone, what=f"process {pid} to end")
@@ -432,21 +429,6 @@ def test_output_through_a_replaced_stream_stays_with_its_run(pool):
 
 
 # Python 3.14 has no default event loop, and a skipped test would fail `make test-all`.
-if sys.version_info < (3, 14):
-
-    def test_each_job_in_a_dedicated_worker_gets_a_default_event_loop(make_pool):
-        # An earlier asyncio.run() in this process leaves it without a default loop.
-        asyncio.set_event_loop_policy(None)
-        pool = make_pool()
-        outcomes = []
-        for run_id, unset in enumerate([False, True, False]):
-            job = limited_assignment(
-                run_id, "tests.use_default_loop", unset=unset, dedicated_process=True
-            )
-            pool.submit([job])
-            outcomes.append(outcome_of(pool, run_id))
-        assert [each.error for each in outcomes] == ["", "", ""]
-        assert len({each.result for each in outcomes}) == 1
 
 
 # --- limits: separate processes ---------------------------------------------------

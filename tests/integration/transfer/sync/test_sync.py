@@ -1,7 +1,5 @@
 """Syncing schedules from code: the code owns the definition, and users own the paused state."""
 
-from __future__ import annotations
-
 import io
 import threading
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """``after()``: code owns the link that it made, and users own all others."""
 
-from __future__ import annotations
-
 import io
 from datetime import UTC, datetime
 from typing import Any

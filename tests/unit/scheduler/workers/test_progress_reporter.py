@@ -1,7 +1,5 @@
 """Workers throttle progress reports and send none after a run ends."""
 
-from __future__ import annotations
-
 import threading
 from datetime import UTC, datetime
 from typing import Any

@@ -64,7 +64,7 @@ def _setting_problems(alias: str, options: Options) -> Iterator[str]:
     for name in options.modules:
         if name not in sys.modules:
             yield "OPTIONS: " + _("MODULES: there is no module %r.") % name
-    queues = getattr(settings, "TASKS")[alias].get("QUEUES", ())  # noqa: B009 - unknown to Django 5.2
+    queues = settings.TASKS[alias].get("QUEUES", ())
     if isinstance(queues, str):
         yield _("QUEUES: got %r. Use a list of names.") % queues
     else:

@@ -41,7 +41,7 @@ class Options:
 
 def read_options() -> dict[str, Options]:
     """Return the options of each backend that is distcron's, by alias."""
-    backends = getattr(settings, "TASKS", {})
+    backends = settings.TASKS
     return {
         alias: _parse(entry.get("OPTIONS", {}))
         for alias, entry in backends.items()

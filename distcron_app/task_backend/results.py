@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from django.db.models import F, QuerySet, TextField
 from django.db.models.fields.json import KT
 from django.db.models.lookups import Exact
+from django.tasks import base
 
 from distcron_app.database import tenants
 from distcron_app.database.compiled import Placeholder, compiled
@@ -19,7 +20,7 @@ from distcron_app.lifecycle.task_runs import parse_result_id
 from distcron_app.models import Run, RunQuerySet
 from distcron_app.models.runs import IS_TASK
 from distcron_app.task_backend import calls
-from distcron_app.task_backend.framework import base, update
+from distcron_app.task_backend.framework import update
 from distcron_app.task_backend.task_jobs import TaskJob
 
 _STATUSES = {"queued": "READY", "claimed": "READY", "running": "RUNNING", "succeeded": "SUCCESSFUL"}

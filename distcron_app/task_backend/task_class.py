@@ -5,7 +5,7 @@ import functools
 from collections.abc import Mapping
 from typing import Any
 
-from distcron_app.task_backend.framework import base
+from django.tasks import base
 
 
 class _CollectsPolicy(type):
@@ -22,7 +22,7 @@ class _CollectsPolicy(type):
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
-class Task(base.Task, metaclass=_CollectsPolicy):  # type: ignore[misc]
+class Task(base.Task, metaclass=_CollectsPolicy):  # type: ignore[type-arg]
     """A task that accepts the options of ``POLICIES`` as keywords, and has them in ``policy``."""
 
     policy: Mapping[str, Any] = dataclasses.field(default_factory=dict, hash=False)

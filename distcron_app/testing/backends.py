@@ -1,15 +1,17 @@
 """Django's task backends for tests, for a project that has distcron's options on ``@task``."""
 
-from distcron_app.task_backend import Task, framework
+from django.tasks.backends import dummy, immediate
+
+from distcron_app.task_backend import Task
 
 
-class ImmediateBackend(framework.backend_module("immediate").ImmediateBackend):  # type: ignore[misc]
+class ImmediateBackend(immediate.ImmediateBackend):
     """Calls a task at once. It accepts distcron's options, and ignores them."""
 
     task_class = Task
 
 
-class DummyBackend(framework.backend_module("dummy").DummyBackend):  # type: ignore[misc]
+class DummyBackend(dummy.DummyBackend):
     """Keeps the calls in ``results``. It accepts distcron's options, and ignores them."""
 
     task_class = Task

@@ -2,14 +2,10 @@
 
 import os
 import threading
-from importlib import import_module
 
-import django
+from django.tasks import default_task_backend, task
 
 from distcron_app.models import Run
-
-framework = import_module("django.tasks" if django.VERSION >= (6, 0) else "django_tasks")
-task = framework.task
 
 
 @task
@@ -71,7 +67,7 @@ def read_results():
     """
     results = {}
     for run in Run.objects.filter(trigger="task").order_by("pk"):
-        result = framework.default_task_backend.get_result(run.arguments["distcron:call"]["id"])
+        result = default_task_backend.get_result(run.arguments["distcron:call"]["id"])
         task = result.task
         times = (result.enqueued_at, result.started_at, result.finished_at)
         case = result.args[0]

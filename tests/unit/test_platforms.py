@@ -75,7 +75,8 @@ def test_a_job_object_is_listed_whatever_its_count_of_processes(monkeypatch, lis
         return len(answer) <= size
 
     monkeypatch.setattr(windows, "kernel32", SimpleNamespace(QueryInformationJobObject=query))
-    monkeypatch.setattr(windows, "win32job", SimpleNamespace(JobObjectBasicProcessIdList=3))
+    # setattr() would read the old value, and so complete the lazy import.
+    monkeypatch.setitem(vars(windows), "win32job", SimpleNamespace(JobObjectBasicProcessIdList=3))
     monkeypatch.setattr(
         windows, "ctypes", SimpleNamespace(**vars(ctypes), get_last_error=lambda: 234)
     )

@@ -1,4 +1,4 @@
-"""Adapt a task of Django's tasks framework, or of its backport django-tasks, to a job.
+"""Adapt a task of Django's tasks framework, or of the package django-tasks, to a job.
 
 A job that ``@job`` makes from a task enqueues it on any backend. The job that executes a task on
 distcron's own backend is another one; see ``jobs.task_calls``.

@@ -6,25 +6,11 @@ unexport PYTHONDONTWRITEBYTECODE
 # Targets share virtualenvs, so only test-ci runs stages side by side, after it has installed them.
 .NOTPARALLEL:
 
-# The Python of .python-version, or else the newest one on this machine; PYTHON=… overrides it.
-PYTHON ?= $(shell sh .ci/find-python)
-ANY_PYTHON = "$(or $(PYTHON),$(error Python 3.11 or later is needed))"
+# PYTHON=… chooses the interpreter. By default, .ci/find-python looks for one.
+NEEDED = distcron needs Python $(shell cat .python-version) or later. Install it, or name it with PYTHON=/path/to/python
+ANY_PYTHON = "$(or $(shell sh .ci/find-python $(if $(PYTHON),"$(PYTHON)")),$(error $(NEEDED)))"
 
-# `make test PYTHON_VERSION=3.14 DJANGO_VERSION=6.1` uses a virtualenv with these versions.
-# They count only on the command line, because Python's Docker images export PYTHON_VERSION.
-PYTHON_VERSION :=
-DJANGO_VERSION :=
-ifeq ($(PYTHON_VERSION)$(DJANGO_VERSION),)
 VENV := .venv
-else ifeq ($(and $(PYTHON_VERSION),$(DJANGO_VERSION)),)
-$(error Give both versions, such as PYTHON_VERSION=3.14 DJANGO_VERSION=6.1)
-else
-VENV := .venv-py$(PYTHON_VERSION)-django$(DJANGO_VERSION)
-endif
-# CI also tests the two older Django series.
-VENV_52 := .venv-py3.11-django5.2
-VENV_60 := .venv-py3.13-django6.0
-
 PY := $(VENV)/bin/python
 RUN_PYTEST = -m pytest -q $(PYTEST_ARGS)
 PYTEST = $(PY) $(RUN_PYTEST)
@@ -72,15 +58,14 @@ test: ruff ## ruff and the quick tier; needs only Python; SEED=2 changes the ord
 	$(PYTEST) $(QUICK)
 
 # Two stages run at a time, the longest first, so that no core is idle while tests wait.
-CI_STAGES := ci-postgresql ci-smoke ci-oldest ci-mysql lint lint-workflows docs dist
-CI_TOOLS := $(VENV)/.browser $(VENV_52)/.installed $(VENV_60)/.installed
+CI_STAGES := ci-postgresql ci-smoke ci-mysql lint lint-workflows docs dist
 # A recipe that names $(MAKE) directly would also run under --dry-run.
 STAGE := bash .ci/stage $(MAKE) --no-print-directory
-test-ci: $(CI_TOOLS) ## what CI runs after `make test`
+test-ci: $(VENV)/.browser ## what CI runs after `make test`
 	@echo $(CI_STAGES) | xargs -n 1 -P 2 $(STAGE) || { echo 'Search above for STAGE FAILED.'; exit 1; }
 
 MATRIX_STAGES := matrix-sqlite matrix-postgresql matrix-mariadb matrix-mysql matrix-separate matrix-newest-servers
-test-matrix: $(MATRIX_STAGES) ## repeats at full size, with more seeds, and on other versions and databases
+test-matrix: $(MATRIX_STAGES) ## repeats at full size, with more seeds, and on other databases
 
 test-system: $(VENV)/.installed mysql ## real nodes that are killed, stopped and cut off
 	$(PYTEST) -n 4 --tier system
@@ -108,37 +93,29 @@ test-all: ## every tier; required before a release
 
 ##@ Stages of test-ci and test-matrix
 .PHONY: $(CI_STAGES) $(MATRIX_STAGES) integration
-ci-postgresql: $(VENV)/.installed ## the slower tests on PostgreSQL
-	TEST_DATABASE=postgresql $(PYTEST) -n auto --tier ci $(IN_PROCESS)
+ci-postgresql: $(VENV)/.installed ## the slower tests, and the quick ones that depend on the database, on PostgreSQL
+	TEST_DATABASE=postgresql $(PYTEST) -n auto --tier ci --with-sql $(IN_PROCESS)
 
-# These depend on bytecode, private APIs or the backport of django.tasks.
-# The stage's first command has already run their every_database tests.
-VERSION_TESTS := tests/unit/jobs tests/integration/task_backend tests/integration/scheduler/workers/test_workers.py
-ci-oldest: $(VENV_52)/.installed ## the tests that depend on the database or the versions, on Python 3.11 and Django 5.2
-	TEST_DATABASE=postgresql $(VENV_52)/bin/python $(RUN_PYTEST) -n 2 --tier quick --only-sql tests/integration
-	$(VENV_52)/bin/python $(RUN_PYTEST) -n 2 --tier quick -m 'not every_database' $(VERSION_TESTS)
-	$(VENV_52)/bin/python $(RUN_PYTEST) tests/integration/test_private_apis.py
-
-ci-mysql: $(VENV_60)/.installed ## the SQL tests on MySQL 9, Python 3.13 and Django 6.0
+ci-mysql: $(VENV)/.installed ## the SQL tests on MySQL 9
 	@.ci/install-mysql $(or $(TEST_MYSQL_VERSION),9)
-	TEST_DATABASE=mysql $(VENV_60)/bin/python $(RUN_PYTEST) -n 2 --tier quick --tier ci -m 'every_database or databases' tests/integration
+	TEST_DATABASE=mysql $(PYTEST) -n 2 --tier quick --tier ci -m 'every_database or databases' tests/integration
 
 ci-smoke: $(VENV)/.browser ## smoke tests of nodes, of a host project and in Chromium
 	$(PYTEST) -n 2 --dist loadfile --tier ci tests/system tests/hosts
 	$(PYTEST) --tier ci tests/browser
 
 INTEGRATION := --no-print-directory integration
-matrix-sqlite: ## Python 3.11, Django 5.2 and SQLite, with the unit tests
-	@$(MAKE) $(INTEGRATION) PYTHON_VERSION=3.11 DJANGO_VERSION=5.2 TEST_DATABASE=sqlite MORE_TESTS=tests/unit
+matrix-sqlite: ## SQLite, with the unit tests
+	@$(MAKE) $(INTEGRATION) TEST_DATABASE=sqlite MORE_TESTS=tests/unit
 
-matrix-postgresql: ## the default versions and PostgreSQL, with the unit, model and contract tests
+matrix-postgresql: ## PostgreSQL, with the unit, model and contract tests
 	@$(MAKE) $(INTEGRATION) TEST_DATABASE=postgresql MORE_TESTS='tests/unit tests/model tests/contracts'
 
-matrix-mariadb: ## Python 3.12, Django 6.0 and MariaDB
-	@$(MAKE) $(INTEGRATION) PYTHON_VERSION=3.12 DJANGO_VERSION=6.0 TEST_DATABASE=mariadb
+matrix-mariadb: ## MariaDB
+	@$(MAKE) $(INTEGRATION) TEST_DATABASE=mariadb
 
-matrix-mysql: mysql ## Python 3.14, Django 6.1 and MySQL 8.4
-	@$(MAKE) $(INTEGRATION) PYTHON_VERSION=3.14 DJANGO_VERSION=6.1 TEST_DATABASE=mysql TEST_MYSQL_VERSION=8.4
+matrix-mysql: mysql ## MySQL 8.4
+	@$(MAKE) $(INTEGRATION) TEST_DATABASE=mysql TEST_MYSQL_VERSION=8.4
 
 matrix-separate: $(VENV)/.installed ## scenarios, actions and every route, with SQLite as default and PostgreSQL for distcron
 	TEST_DATABASE=postgresql TEST_SEPARATE_DATABASE=1 $(PYTEST) -n auto --tier quick --tier ci --tier matrix \
@@ -153,28 +130,19 @@ matrix-newest-servers: $(VENV)/.installed ## integration, contract and failover 
 	$(ON_REDIS) $(PYTEST) -n auto --tier ci --tier system -k 'not mysql' $(FAILOVERS)
 	$(ON_VALKEY) $(PYTEST) -n auto --tier quick --tier ci --tier matrix tests/contracts
 
-integration: $(VENV)/.installed ## the integration tests at full size; PYTHON_VERSION=3.13 DJANGO_VERSION=6.0 TEST_DATABASE=mariadb
+integration: $(VENV)/.installed ## the integration tests at full size; TEST_DATABASE=mariadb
 	DISTCRON_SCALE=1 $(PYTEST) -n auto --tier quick --tier ci --tier matrix tests/integration $(MORE_TESTS)
 
 ##@ Dependencies
-.PHONY: constraints versions-newest versions-lowest
+.PHONY: constraints versions-newest
 constraints: ## pin the newest allowed versions in constraints/
 	sh .ci/venv .venv-constraints $(ANY_PYTHON) '' --upgrade --group installers
 	sh .ci/update-constraints .venv-constraints/bin/uv
 
 versions-newest: ## the quick tier with the newest allowed versions, without pins
 	rm -rf .venv-newest
-	python=$$(sh .ci/install-python "$$(cat .python-version)") && sh .ci/venv .venv-newest "$$python" '' --upgrade $(DEV)
+	sh .ci/venv .venv-newest $(ANY_PYTHON) '' --upgrade $(DEV)
 	.venv-newest/bin/python $(RUN_PYTEST) $(QUICK)
-
-# The test tools keep their pins. The Redis transport of a current kombu refuses redis-py 5.
-versions-lowest: ## the quick tier with the lowest allowed versions of distcron's dependencies
-	rm -rf .venv-lowest
-	python=$$(sh .ci/install-python 3.11) && sh .ci/venv .venv-lowest "$$python" constraints/django5.2.txt $(DEV)
-	.venv-lowest/bin/uv pip install --quiet --python .venv-lowest --upgrade --resolution lowest-direct \
-	    -r pyproject.toml --all-extras 'kombu>=5.3.4'
-	.venv-lowest/bin/uv pip check --python .venv-lowest
-	.venv-lowest/bin/python $(RUN_PYTEST) $(QUICK)
 
 ##@ Checks and documentation
 .PHONY: lint lint-workflows docs ruff mysql pictures
@@ -211,10 +179,8 @@ mysql:
 
 ##@ Benchmarks
 .PHONY: bench bench-table
-# django-celery-beat, one of the peers, does not install with Django 6.1.
-BENCH_VENV := $(if $(PYTHON_VERSION),$(VENV),$(VENV_60))
-bench: $(BENCH_VENV)/.bench ## run the benchmarks beside their peers; BENCH_ARGS="--quick lag"
-	@$(BENCH_VENV)/bin/python -m benchmarks $(BENCH_ARGS)
+bench: $(VENV)/.bench .venv-beat/.installed ## run the benchmarks beside their peers; BENCH_ARGS="--quick lag"
+	@$(PY) -m benchmarks $(BENCH_ARGS)
 
 bench-table: $(VENV)/.installed ## update docs/performance.md from the stored results
 	@$(PY) -m benchmarks.table
@@ -232,24 +198,22 @@ clean: demo-clean ## remove virtualenvs, caches and build output
 	rm -rf .venv .venv-* .mypy_cache .ruff_cache .pytest_cache .hypothesis build dist
 
 DEV := -r requirements.txt --group dev
-# The name of a virtualenv, such as .venv-py3.13-django6.0, gives its Python and its pins.
-NAMED = $(subst -, ,$(@D:.venv-py%=%))
-INSTALL_NAMED = python=$$(sh .ci/install-python $(word 1,$(NAMED))) && \
-    sh .ci/venv $(@D) "$$python" constraints/$(word 2,$(NAMED)).txt
-INSTALL = $(if $(filter .venv-py%,$(@D)),$(INSTALL_NAMED),sh .ci/venv $(@D) $(ANY_PYTHON) constraints/default.txt)
-PINS := pyproject.toml $(wildcard constraints/*.txt)
+INSTALL = sh .ci/venv $(@D) $(ANY_PYTHON) constraints/default.txt
+PINS := pyproject.toml constraints/default.txt
 
-$(addsuffix /.installed,$(sort $(VENV) $(VENV_52) $(VENV_60))): requirements.txt $(PINS)
+$(VENV)/.installed: requirements.txt $(PINS)
 	$(INSTALL) $(DEV)
 
-$(VENV)/.browser $(VENV)/.deployment: $(VENV)/.installed
-$(BENCH_VENV)/.bench: $(BENCH_VENV)/.installed
-$(VENV)/.browser $(VENV)/.deployment $(BENCH_VENV)/.bench:
+$(VENV)/.browser $(VENV)/.deployment $(VENV)/.bench: $(VENV)/.installed
 	$(INSTALL) $(DEV) --group $(@F:.%=%)
 	@touch $@
 
 .venv-docs/.installed .venv-dist/.installed: .venv-%/.installed: $(PINS)
 	$(INSTALL) --group $*
+
+# Without pins, because django-celery-beat needs an older Django.
+.venv-beat/.installed: pyproject.toml
+	sh .ci/venv $(@D) $(ANY_PYTHON) '' --group bench-beat
 
 help:
 	@awk -F ':.*## ' '/^##@/ {print "\n" substr($$0, 5)} /^[a-z-]+:.*## / {printf "  make %-18s %s\n", $$1, $$2}' Makefile

@@ -40,11 +40,11 @@ _IN_PROCESS = ("unit", "model", "contracts", "integration")
 TIERS = {
     QUICK: Tier("the fast tests, on SQLite and Valkey", _IN_PROCESS),
     "ci": Tier(
-        "mypy, docs, PostgreSQL, MySQL, Redis, older versions, slower tests and smoke tests",
+        "mypy, docs, PostgreSQL, MySQL, Redis, slower tests and smoke tests",
         marked_in=(*_IN_PROCESS, "system", "hosts", "browser"),
     ),
     "matrix": Tier(
-        "repeats at full size, with more seeds, and on other versions and databases",
+        "repeats at full size, with more seeds, and on other databases",
         marked_in=_IN_PROCESS,
     ),
     "system": Tier("real nodes that are killed, stopped and cut off", ("system",)),
@@ -103,9 +103,9 @@ def pytest_addoption(parser):
         help="Run the tests of this tier; may be repeated. Default: quick, unless paths are given.",
     )
     parser.addoption(
-        "--only-sql",
+        "--with-sql",
         action="store_true",
-        help="Run only the tests whose result depends on the database.",
+        help="Also run the quick tests whose result depends on the database.",
     )
 
 
@@ -127,7 +127,8 @@ def pytest_collection_modifyitems(config, items):
         tier, vendors = _placement(item)
         if "ci" in tiers and _is_further_database(item, tier):
             tier = tier_of(item.path, "matrix", vendors)
-        is_wanted = tier in tiers and (not config.option.only_sql or _depends_on_database(item))
+        is_added = config.option.with_sql and tier == QUICK and _depends_on_database(item)
+        is_wanted = tier in tiers or is_added
         (selected if is_wanted and connection.vendor in vendors else deselected).append(item)
     config.hook.pytest_deselected(items=deselected)
     items[:] = selected
@@ -143,7 +144,7 @@ def pytest_terminal_summary(terminalreporter, config):
     if skipped := _forbidden_skips(config):
         write(f"REQUIRE_SERVICES=1: {skipped} tests were skipped.", red=True)
     options = config.option
-    if selected_tiers(options) == {QUICK} and not (options.collectonly or options.only_sql):
+    if selected_tiers(options) == {QUICK} and not options.collectonly:
         write("This was the quick tier. These tiers were left out (make test-all runs them all):")
         for name, tier in TIERS.items():
             if name != QUICK:
@@ -182,8 +183,9 @@ def _is_further_database(item, tier):
 
 def _depends_on_database(item):
     is_marked = any(map(item.get_closest_marker, ("every_database", "databases")))
-    package = item.path.relative_to(TESTS).parts[1]
-    return is_marked or (package in SQL_PACKAGES and uses_database(item))
+    directory, package, *_ = item.path.relative_to(TESTS).parts
+    is_sql = is_marked or (package in SQL_PACKAGES and uses_database(item))
+    return directory == "integration" and is_sql
 
 
 @functools.cache

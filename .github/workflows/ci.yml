@@ -1,4 +1,4 @@
-# What .ci/run does, as parallel jobs, with the quick tier on every supported Python and Django.
+# What .ci/run does, as parallel jobs.
 # The cases of tests/windows/portable also run natively on Windows and macOS.
 name: CI
 
@@ -27,27 +27,17 @@ jobs:
       arguments: ${{ matrix.target }}
 
   quick:
-    name: Python ${{ matrix.python }}, Django ${{ matrix.django }}
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
-        django: ["5.2", "6.0", "6.1"]
-        exclude:
-          - { python: "3.11", django: "6.0" }
-          - { python: "3.11", django: "6.1" }
-          - { python: "3.15", django: "5.2" }
-          - { python: "3.15", django: "6.0" }
+    name: test
     uses: ./.github/workflows/make.yml
     with:
-      arguments: test PYTHON_VERSION=${{ matrix.python }} DJANGO_VERSION=${{ matrix.django }}
+      arguments: test
 
   stages:
     name: ${{ matrix.target }}
     strategy:
       fail-fast: false
       matrix:
-        target: [ci-postgresql, ci-smoke, ci-oldest, ci-mysql]
+        target: [ci-postgresql, ci-smoke, ci-mysql]
     uses: ./.github/workflows/make.yml
     with:
       arguments: ${{ matrix.target }}

@@ -44,10 +44,7 @@ jobs:
         if: inputs.programs != 'none'
         env:
           OPTION: ${{ inputs.programs == 'all' && '--all' || '' }}
-        run: |
-          .ci/install-packages "$OPTION"
-          .ci/install-python 3.11
-          .ci/install-python 3.13
+        run: .ci/install-packages "$OPTION"
       - name: make ${{ inputs.arguments }}
         env:
           ARGUMENTS: ${{ inputs.arguments }}

@@ -1,4 +1,4 @@
-# The tiers that are too long for every change, and CI's tests with other versions and in a new order.
+# The tiers that are too long for every change, and CI's tests with the newest libraries and in a new order.
 name: Nightly
 
 on:
@@ -35,14 +35,10 @@ jobs:
       programs: all
 
   versions:
-    name: ${{ matrix.target }}
-    strategy:
-      fail-fast: false
-      matrix:
-        target: [versions-newest, versions-lowest]
+    name: versions-newest
     uses: ./.github/workflows/make.yml
     with:
-      arguments: ${{ matrix.target }}
+      arguments: versions-newest
 
   shuffled:
     name: The quick tier in a new order

@@ -418,7 +418,7 @@ def _follower_runs(followers: Iterable[Schedule]) -> dict[int, _FollowerRuns]:
     keys = {scope.key for scope in scopes if scope.key}
     # Keys are compared exactly, regardless of the collation.
     runs = Run.objects.blocking().order_by().annotate(exactly=ExactText("concurrency_key"))
-    groups = runs.values("schedule_id", "concurrency_key", "exactly").annotate(**aggregates)
+    groups = runs.values("schedule_id", "concurrency_key", "exactly").annotate(**aggregates)  # type: ignore[misc]
     own = groups.filter(schedule__in=inline_ids([scope.schedule_id for scope in scopes]))
     counted = {
         Scope(row["schedule_id"] or 0, row["concurrency_key"]): row

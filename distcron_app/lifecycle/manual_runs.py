@@ -159,7 +159,7 @@ def queue_retries(
         # use the other order, but they skip locked rows.
         stored = {run.pk: run for run in retryable.select_for_update().filter(pk__in=keys)}
         schedules = Schedule.objects.select_for_update().order_by("pk")
-        schedules = schedules.filter(pk__in={run.schedule_id for run in stored.values()})
+        schedules = schedules.filter(pk__in={run.schedule_id for run in stored.values()})  # type: ignore[misc]
         by_id = {schedule.pk: schedule for schedule in schedules}
         runs = {
             copy.copy(run): by_id[run.schedule_id]

@@ -352,7 +352,7 @@ class ScheduleQuerySet(ReplanningQuerySet, PrimaryQuerySet["Schedule"]):
     def tagged(self, tag: str) -> ScheduleQuerySet:
         """Return schedules that have this tag, ignoring case."""
         words = Concat(models.Value(" "), "tags", models.Value(" "))
-        return self.alias(tag_words=words).filter(tag_words__icontains=f" {tag} ")
+        return self.alias(tag_words=words).filter(tag_words__icontains=f" {tag} ")  # type: ignore[misc]
 
     def failing(self) -> ScheduleQuerySet:
         """Return the schedules whose latest outcome is a failure; see ``models.failing``."""

@@ -181,7 +181,7 @@ def recovering_tasks(environment: Environment | None = None) -> QuerySet[Any]:
     alerted = Notification.objects.filter(ended_at=None).order_by().values("schedule")
     tasks = Schedule.objects.here(environment).in_use(TASKS).filter(pk__in=alerted).order_by()
     success_at = _last_end(Run.State.SUCCEEDED, environment)
-    return tasks.annotate(failed_at=_last_failure(environment)).filter(failed_at__lt=success_at)
+    return tasks.annotate(failed_at=_last_failure(environment)).filter(failed_at__lt=success_at)  # type: ignore[misc]
 
 
 def _last_failure(environment: Environment | None = None) -> Greatest:

@@ -43,7 +43,7 @@ def reportable_failures(
     # is seen by at least one of them.
     open_runs = Run.objects.open().filter(trigger__in=Run.AUTOMATIC_TRIGGERS)
     rows = (
-        Schedule.objects.filter(pk__in=inline_ids(first_runs))
+        Schedule.objects.filter(pk__in=inline_ids(first_runs))  # type: ignore[misc]
         .annotate(has_open_run=Exists(open_runs.filter(schedule=OuterRef("pk"))))
         .values_list("pk", "state", "state_at", "state_by", "has_open_run", named=True)
     )

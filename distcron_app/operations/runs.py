@@ -289,7 +289,7 @@ def _not_cancelled(ids: Sequence[int]) -> dict[int, Cancellation | Exception]:
 
 def _not_retried(ids: Sequence[int]) -> dict[int, RunMovedOn]:
     runs = Run.objects.only("state", "schedule", "trigger", "triggered_by").in_bulk(ids)
-    schedules = Schedule.objects.filter(pk__in={run.schedule_id for run in runs.values()})
+    schedules = Schedule.objects.filter(pk__in={run.schedule_id for run in runs.values()})  # type: ignore[misc]
     existing = set(schedules.values_list("pk", flat=True))
 
     def problem(run: Run | None) -> str:

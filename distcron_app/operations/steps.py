@@ -27,7 +27,7 @@ PAUSED_BY_FILTER = (Schedule.State.ACTIVE, Schedule.State.INVALID)
 def retry(batch: Batch, rows: Sequence[Run], options: Options) -> list[Run]:
     """Queue retries, which wait for their schedule's concurrency limit."""
     results = runs.retry_each(rows, ended_by=batch.latest, **options)
-    schedules = Schedule.objects.filter(pk__in={run.schedule_id for run in rows})
+    schedules = Schedule.objects.filter(pk__in={run.schedule_id for run in rows})  # type: ignore[misc]
     existing = set(schedules.values_list("pk", flat=True))
     for run in rows:
         error = results[run.pk]

@@ -77,7 +77,7 @@ def test_sdist_leaves_out_secrets_and_stray_files(tmp_path: Path) -> None:
         ".gitignore",
         "LICENSE",
         "README.md",
-        "constraints/django5.2.txt",
+        "constraints/default.txt",
         "deploy/docker/compose.yaml",
         "distcron_app/__init__.py",
         "distcron_app/static/distcron_app/uplot/LICENSE",
@@ -155,5 +155,5 @@ def test_a_clone_is_installed_by_its_path(page: str) -> None:
 def test_requirements_match_the_package_server_and_postgresql_dependencies() -> None:
     wanted = {*project()[""], *project()["server"], *project()["postgres"]}
     # The server asks for the same redis with its C parser.
-    wanted.discard("redis>=5.0.1,<9")
+    wanted.discard("redis>=8.2,<9")
     assert lines_of("requirements.txt") == wanted

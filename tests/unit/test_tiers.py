@@ -137,7 +137,7 @@ def test_nightly(): ...
         (QUICK, {"plain", "query", "claim"}),
         ("ci", {"slow", "case[b]"}),
         ("matrix", {"nightly", "case[a]"}),
-        (f"{QUICK} --only-sql", {"query", "claim"}),
+        ("ci --with-sql", {"slow", "case[b]", "query", "claim"}),
     ],
 )
 def test_a_session_runs_the_tests_of_its_tier_and_leaves_no_files(tier, expected, tmp_path):

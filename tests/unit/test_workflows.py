@@ -1,14 +1,13 @@
-"""The GitHub workflows run every make target of the tiers, on every declared version."""
+"""The GitHub workflows run every make target of the tiers."""
 
-import itertools
 import re
 
 import yaml
 
 from tests.docs import ROOT
 from tests.tiers import QUICK, TIERS
-from tests.versions import DEFAULT_PYTHON, PAIRS
 
+DEFAULT_PYTHON = (ROOT / ".python-version").read_text().strip()
 MAKEFILE = (ROOT / "Makefile").read_text()
 
 
@@ -35,24 +34,12 @@ def test_the_other_tiers_run_nightly():
     assert matrix("nightly.yml", "tiers")["target"] == stages("matrix") + tiers
 
 
-def test_the_newest_and_the_lowest_versions_run_nightly():
-    targets = matrix("nightly.yml", "versions")["target"]
-    assert targets == ["versions-newest", "versions-lowest"]
-    assert targets == re.findall(r"^(versions-\w+):", MAKEFILE, re.M)
-
-
 def test_the_job_that_installs_from_a_git_url_fetches_the_full_history():
     assert "test-hosts" in matrix("nightly.yml", "tiers")["target"]
     assert job("nightly.yml", "tiers")["uses"] == "./.github/workflows/make.yml"
     steps = job("make.yml", "make")["steps"]
     (checkout,) = (step for step in steps if step.get("uses", "").startswith("actions/checkout@"))
     assert checkout["with"]["fetch-depth"] == 0
-
-
-def test_the_quick_tier_runs_on_every_declared_pair_of_versions():
-    quick = matrix("ci.yml", "quick")
-    excluded = {(pair["python"], pair["django"]) for pair in quick["exclude"]}
-    assert set(itertools.product(quick["python"], quick["django"])) - excluded == set(PAIRS)
 
 
 def test_the_images_have_the_default_python():

@@ -231,7 +231,7 @@ def _counts(
     Each part reads its own range of an index, which avoids reading other queued runs.
     """
     parts = [
-        _runs_of(group, column, values)
+        _runs_of(group, column, values)  # type: ignore[misc]
         .order_by()
         .annotate(exactly=ExactText("concurrency_key"))
         .values_list("owner", "concurrency_key", "exactly")

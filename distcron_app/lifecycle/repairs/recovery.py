@@ -196,7 +196,7 @@ def release_scope(concurrency_key: str) -> list[tuple[Schedule, Released]]:
         runs = Run.objects.filter(concurrency_key=concurrency_key, state__in=Run.ACTIVE_STATES)
         # Compare again in Python, because the database's collation may also match other keys.
         keyed = [run for run in runs if run.concurrency_key == concurrency_key]
-        schedules = Schedule.objects.select_for_update().filter(
+        schedules = Schedule.objects.select_for_update().filter(  # type: ignore[misc]
             pk__in={run.schedule_id for run in keyed}
         )
         matching = Run.objects.filter(pk__in=[run.pk for run in keyed])
@@ -347,7 +347,7 @@ def _recover_part(rows: Sequence[Run]) -> Recovered:
 
     If that node was killed while draining, the run's error says so.
     """
-    nodes = Node.objects.killed_while_draining().filter(pk__in={run.node_id for run in rows})
+    nodes = Node.objects.killed_while_draining().filter(pk__in={run.node_id for run in rows})  # type: ignore[misc]
     killed = set(nodes.values_list("pk", flat=True))
     recovered = Recovered()
     for detail, part in (
@@ -435,7 +435,7 @@ def report_interrupted(runs: Sequence[Run], attempts: Sequence[Attempt]) -> None
         on_commit(functools.partial(report_ended_tasks, ended))
     died = {attempt.run_id for attempt in attempts if attempt.reason == Run.Reason.NODE_DIED}
     runs = [run for run in runs if run.state == Run.State.LOST or run.pk in died]
-    schedules = Schedule.objects.filter(pk__in={run.schedule_id for run in runs})
+    schedules = Schedule.objects.filter(pk__in={run.schedule_id for run in runs})  # type: ignore[misc]
     keys = dict(schedules.values_list("pk", "key"))
     for run in runs:
         key = keys.get(run.schedule_id or 0, run.schedule_name)

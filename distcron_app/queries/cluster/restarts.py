@@ -52,7 +52,7 @@ def left_behind(restarts: Sequence[RestartProgress]) -> list[RestartProgress]:
 
 def update_progress(restarts: Sequence[RestartProgress], now: float) -> None:
     """Set the outcome of the restarts that have ended. ``now`` is a monotonic time."""
-    requests = NodeRestart.objects.filter(pk__in=[each.request_id for each in restarts])
+    requests = NodeRestart.objects.filter(pk__in=[each.request_id for each in restarts])  # type: ignore[misc]
     errors = dict(requests.exclude(ended_at=None).values_list("pk", "error"))
     alive = list(Node.objects.alive().exclude(parent_id=None).defer("jobs"))
     for each in restarts:

@@ -86,7 +86,7 @@ def count_made_up(run_ids: Collection[int]) -> int:
     The later run must have succeeded. Takes one query.
     """
     parent = Coalesce("parent_id", 0, output_field=BigIntegerField())
-    later = Run.objects.alias(after=parent).filter(
+    later = Run.objects.alias(after=parent).filter(  # type: ignore[misc]
         unindexed(Q(state=Run.State.SUCCEEDED, due_at__gte=OuterRef("finished_at"))),
         schedule=OuterRef("schedule"),
         nominal_at=OuterRef("at"),

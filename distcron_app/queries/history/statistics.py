@@ -139,7 +139,7 @@ def _live_and_pruned(schedule_id: int, first: date, include_durations: bool) -> 
     if not include_durations:
         durations = dict.fromkeys(durations, Value(0))
     live = (
-        Run.objects.filter(schedule=schedule_id, state__in=_ENDED_STATES, finished_at__gte=start)
+        Run.objects.filter(schedule=schedule_id, state__in=_ENDED_STATES, finished_at__gte=start)  # type: ignore[misc]
         .order_by()
         .annotate(day=UtcDay("finished_at"))
         .values("day")

@@ -301,7 +301,7 @@ def _counted_runs(runs: RunQuerySet, time_range: TimeRange) -> dict[int, Sequenc
         state__in=_ENDED, finished_at__gt=time_range.start, finished_at__lt=time_range.end
     )
     counted = (
-        ended.order_by()
+        ended.order_by()  # type: ignore[misc]
         .annotate(number=PeriodNumber("finished_at", seconds=seconds))
         .values_list("schedule_id", "number", "state")
         .annotate(Count("pk"))

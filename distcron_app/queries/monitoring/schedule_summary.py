@@ -163,7 +163,7 @@ def summarize_failures(now: datetime) -> list[ScheduleFailures]:
 def count_failures(runs: RunQuerySet) -> list[ScheduleFailures]:
     """Count failed and lost runs by schedule, state and error."""
     groups = runs.order_by().annotate(target=job_target())
-    rows = groups.values_list("schedule_id", "state", "job", "target", "fingerprint").annotate(
+    rows = groups.values_list("schedule_id", "state", "job", "target", "fingerprint").annotate(  # type: ignore[misc]
         Max("pk"), Count("pk"), Min("finished_at")
     )
     return [

@@ -153,7 +153,7 @@ def with_moving_queue(first_ids: Mapping[int, int], since: datetime) -> set[int]
     own = Run.objects.filter(schedule=OuterRef("schedule"))
     active = own.active_by_index().annotate(at=Coalesce("first_started_at", "claimed_at"))
     waiting = Run.objects.filter(pk__in=list(first_ids.values()), state=Run.State.QUEUED)
-    rows = waiting.order_by().annotate(turn=active.order_by("-at").values("at")[:1])
+    rows = waiting.order_by().annotate(turn=active.order_by("-at").values("at")[:1])  # type: ignore[misc]
     moving = set()
     for state in (Run.State.SUCCEEDED, Run.State.FAILED):
         times = map(own.filter(state=state).last_finished, ("started_at", "finished_at"))

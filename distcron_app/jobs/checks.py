@@ -1,13 +1,35 @@
-"""The severity of system check messages about schedules defined in code."""
+"""The system check of argument types, and the severity of messages about schedules in code."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any
 
-from django.core.checks import CheckMessage, Error, Warning
+from django.core.checks import CheckMessage, Error, Warning, register
+from django.utils.translation import gettext as _
+
+from distcron_app.errors import InvalidArguments
+from distcron_app.jobs import registry
 
 _tolerated: ContextVar[bool] = ContextVar("_tolerated", default=False)
+
+
+@register("distcron")
+def check_argument_types(app_configs: object, **kwargs: Any) -> list[CheckMessage]:
+    """Report the parameters whose types cannot be loaded.
+
+    That is only a warning, because an error would stop ``migrate`` and the other jobs.
+    """
+    return [
+        Warning(
+            str(InvalidArguments(job.name, {path: problem})),
+            hint=_("The job refuses every value for it."),
+            obj=job.source,
+            id="distcron.W080",
+        )
+        for job in registry.all_jobs()
+        for path, problem in job.signature.problems()
+    ]
 
 
 def definition_problem(text: str, **kwargs: Any) -> CheckMessage:

@@ -37,7 +37,7 @@ import json
 import pathlib
 import reprlib
 import uuid
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from django.utils.dateparse import parse_duration
@@ -58,7 +58,9 @@ TEXT_KINDS = ("str", "Path", "Decimal", "date", "datetime", "UUID", "time", "tim
 class ValueType:
     """The type of an argument. ``choices`` holds (JSON value, Python value) pairs.
 
-    A record (dataclass or TypedDict) is built by passing its ``fields`` to ``factory``.
+    A record (dataclass or TypedDict) is built by passing its ``fields`` to ``factory``. A type with
+    a ``problem`` refuses its values with that message. Where a type contains itself, it is entered
+    as JSON, and ``recursive`` returns the type that converts it.
     """
 
     kind: str = "json"
@@ -67,18 +69,33 @@ class ValueType:
     item: ValueType | None = None
     fields: tuple[Parameter, ...] = ()
     factory: Callable[..., object] = dict
+    problem: Promise | str | None = None
+    recursive: Callable[[], ValueType] | None = None
 
     def convert(self, value: object) -> Any:
         """Convert a JSON value to Python. Raise ValueError with a message for the user."""
         if value is None and self.is_nullable:
             return None
+        if self.problem is not None:
+            raise ValueError(str(self.problem))
+        if self.recursive is not None:
+            return self.recursive().convert(value)
         return _CONVERTERS[self.kind](value, self)
+
+    def problems(self, path: str) -> Iterator[tuple[str, object]]:
+        """Yield the path and the message of each part of this type that refuses its values."""
+        if self.problem is not None:
+            yield path, self.problem
+        if self.item is not None:
+            yield from self.item.problems(path)
+        for field in self.fields:
+            yield from field.type.problems(f"{path}.{field.name}")
 
     def without_factories(self) -> ValueType:
         """Return this type with dictionaries for its records, whose classes are the project's."""
         item = self.item and self.item.without_factories()
         fields = tuple(each.without_factories() for each in self.fields)
-        return dataclasses.replace(self, item=item, fields=fields, factory=dict)
+        return dataclasses.replace(self, item=item, fields=fields, factory=dict, recursive=None)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -276,7 +293,8 @@ def _to_record(value: object, type_: ValueType) -> object:
         converted[name] = _entry(name, each, known[name].type)
     for field in type_.fields:
         if field.is_required and field.name not in data:
-            raise ValueError(f"{field.name}: " + _("is required."))
+            problem = _("is required.") if field.type.problem is None else field.type.problem
+            raise ValueError(f"{field.name}: {problem}")
     return type_.factory(**converted)
 
 

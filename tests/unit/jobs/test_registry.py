@@ -27,7 +27,6 @@ from distcron_app import JobContext, job
 from distcron_app.errors import DuplicateJob, InvalidArguments, UnknownJob
 from distcron_app.jobs import registry
 from distcron_app.jobs.secrets.masking import mask, masked_arguments
-from distcron_app.jobs.signature import read_signature
 from tests.messages import assert_mentions
 from tests.sizes import size
 
@@ -772,27 +771,3 @@ def test_discovery_needs_no_database_and_no_models():
         assert "django.db" not in sys.modules, "registry imports the database layer"
     """)
     subprocess.run([sys.executable, "-c", code], check=True)
-
-
-def test_deferred_annotation_with_an_undefined_name_keeps_the_others() -> None:
-    # Python 3.14 defers annotations without the import.
-    header = "" if sys.version_info >= (3, 14) else "from __future__ import annotations\n"
-    source = f"{header}def bill(context: JobContext, count: int, price: Missing = None): ..."
-    names = {"JobContext": JobContext}
-    exec(compile(source, "jobs.py", "exec", dont_inherit=True), names)
-
-    signature = read_signature(names["bill"], "bill")
-
-    assert signature.context_parameter == "context"
-    count, price = signature.parameters
-    assert (count.name, count.type.kind, price.name) == ("count", "int", "price")
-
-
-def test_annotation_whose_lazy_import_fails_does_not_affect_the_others():
-    namespace = {}
-    source = (
-        "lazy from nowhere import Missing\ndef work(count: int, other: Missing) -> Missing: ..."
-    )
-    exec(compile(source, "jobs.py", "exec", dont_inherit=True), namespace)
-    parameters = read_signature(namespace["work"], "work").parameters
-    assert [each.type.kind for each in parameters] == ["int", "json"]

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 
 from uv import find_uv_bin
 
-from tests.versions import DEFAULT_PYTHON, ROOT
+from tests.docs import ROOT
 
-PYTHON_FOR_DJANGO = {"5.2": "3.11", "6.0": "3.13", "6.1": DEFAULT_PYTHON}
+CONSTRAINTS = ROOT / "constraints/default.txt"
 GROUPS = tomllib.loads((ROOT / "pyproject.toml").read_text())["dependency-groups"]
 
 
@@ -21,7 +21,7 @@ class Environment:
 
     ``lowest`` installs the lowest allowed version of distcron's dependencies and of
     ``requirements``. ``pinned`` installs the versions in constraints/, which every test in the CI
-    tier needs. ``django`` chooses their series, and the Python, which is installed if necessary.
+    tier needs. ``has_distcron=False`` leaves out the wheel, for a library that conflicts with it.
     """
 
     name: str
@@ -29,18 +29,12 @@ class Environment:
     extras: tuple[str, ...] = ()
     lowest: bool = False
     pinned: bool = False
-    django: str = "6.1"
+    has_distcron: bool = True
 
 
 # A library has no effect until a project's settings enable it, so most tests share this one.
 STANDARD = Environment("standard", tuple(GROUPS["host"]), ("postgres", "server"), pinned=True)
-# The Redis transport of kombu 5.6 imports packaging, which is not always installed with it.
-BEAT = Environment(
-    "beat",
-    ("django-celery-beat", "django-celery-results", "packaging"),
-    ("postgres",),
-    django="6.0",
-)
+CELERY = Environment("celery", ("celery[redis]", "django-celery-results"), ("postgres",))
 
 
 class Installer:
@@ -68,12 +62,13 @@ class Installer:
 
     def _install(self, environment, path):
         uv = find_uv_bin()
-        python = _run("sh", ROOT / ".ci/install-python", PYTHON_FOR_DJANGO[environment.django])
-        _run(uv, "venv", "--clear", "--no-project", "--python", python, path)
-        extras = f"[{','.join(environment.extras)}]" if environment.extras else ""
-        arguments = [f"distcron{extras} @ {self.wheel().as_uri()}", *environment.requirements]
+        _run(uv, "venv", "--clear", "--no-project", "--python", sys.executable, path)
+        arguments = [*environment.requirements]
+        if environment.has_distcron:
+            extras = f"[{','.join(environment.extras)}]" if environment.extras else ""
+            arguments.append(f"distcron{extras} @ {self.wheel().as_uri()}")
         if environment.pinned:
-            arguments += ["-c", ROOT / f"constraints/django{environment.django}.txt"]
+            arguments += ["-c", CONSTRAINTS]
         if environment.lowest:
             # Naming pyproject.toml makes the wheel's dependencies direct ones.
             arguments += ["--resolution=lowest-direct", "-r", ROOT / "pyproject.toml"]

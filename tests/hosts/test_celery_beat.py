@@ -1,4 +1,4 @@
-"""Follow "Migrate from celery beat" with django-celery-beat, RabbitMQ and a real worker."""
+"""Follow "Migrating from celery beat" with django-celery-beat, RabbitMQ and a real worker."""
 
 import json
 import os
@@ -11,13 +11,14 @@ from itertools import pairwise
 import pytest
 
 from tests.docs import code_blocks, example
-from tests.hosts.environments import BEAT
+from tests.hosts.celery_beat import previous_release
+from tests.hosts.environments import CELERY
 from tests.services.rabbitmq import RabbitServer
 from tests.services.redis import redis_server
 
 PAGE = "docs/how-to/celery.md"
 SETTINGS = """
-INSTALLED_APPS += ["django_celery_beat", "django_celery_results"]
+INSTALLED_APPS += ["django_celery_results"]
 CELERY_RESULT_BACKEND = "django-db"
 CELERY_BEAT_SCHEDULE = {"orders": {"task": "shop.tasks.sync_orders", "schedule": 2}}
 """
@@ -73,13 +74,14 @@ def broker():
         yield server
 
 
-def test_migrate_lose_a_node_and_go_back(broker, make_host):
-    _add, preview, node, apply, check, pause, start_beat, _worker = map(
+def test_migrate_lose_a_node_and_go_back(broker, make_host, installer):
+    _add, _uninstall, preview, node, apply, check, pause, start_beat, _worker = map(
         shlex.split, code_blocks(PAGE, "sh")
     )
     settings = f"{SETTINGS}CELERY_BROKER_URL = {broker.url!r}"
-    host = make_host(BEAT, database="postgresql", redis=True, settings=settings, files=FILES)
-    host.shell(ROW)
+    host = make_host(CELERY, database="postgresql", redis=True, settings=settings, files=FILES)
+    previous = previous_release(host, installer)
+    previous.shell(ROW)
 
     def executed():
         return Counter(map(json.loads, (host.path / "executed").read_text().splitlines()))
@@ -92,7 +94,7 @@ def test_migrate_lose_a_node_and_go_back(broker, make_host):
 
     # With two processes, Celery could store RETRY after the immediate retry has stored SUCCESS.
     host.spawn("celery", "-A", "mysite", "worker", "-c", "1", "-Q", "celery,reports")
-    beat = host.spawn(*start_beat)
+    beat = previous.spawn(*start_beat)
     host.wait_for(executed, "beat to send a task")
 
     report = host.run(*preview, check=False)
@@ -130,7 +132,7 @@ def test_migrate_lose_a_node_and_go_back(broker, make_host):
     times = sorted(run["scheduled_at"] for run in runs)
     assert {later - earlier for earlier, later in pairwise(times)} == {timedelta(seconds=2)}
 
-    host.spawn(*start_beat)
+    previous.spawn(*start_beat)
     host.wait_for(lambda: len(executed()) > len(counts) + 1, "beat to take over")
     assert len(host.runs("orders")) == len(runs)
 
@@ -141,7 +143,7 @@ def test_redis_results_timeouts_and_a_broker_outage(make_host):
             CELERY_BROKER_URL = CELERY_RESULT_BACKEND = {redis.url!r}
             DISTCRON["CELERY_TASKS"] = ["shop.*"]
         """
-        host = make_host(BEAT, settings=settings, files=FILES)
+        host = make_host(CELERY, settings=settings, files=FILES)
 
         def run(key, arguments, **fields):
             fields |= {"job": "distcron.celery_task", "arguments": arguments}

@@ -66,8 +66,8 @@ NEEDS_MORE = {
     *("end_silence", "release_lock", "run_failures_again", "silence_failures", "spread"),
     *("retry_job_failures", "silence_job_failures", "end_job_silence"),
 }
-# axe findings in Django 5.2's own admin: the changelist search field, and inline links such
-# as breadcrumbs.
+# axe findings in Django's own admin: the changelist search field, and inline links such as
+# breadcrumbs.
 KNOWN_IN_DJANGO = ("label-title-only", "link-in-text-block")
 MOST_TABS = 25
 # Pages that axe is checking. It injects styles, which the CSP blocks.

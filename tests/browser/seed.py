@@ -27,7 +27,7 @@ TRACEBACK = """Traceback (most recent call last):
     send_summary(closed)
   File "/srv/shop/billing/mail.py", line 17, in send_summary
     connection.sendmail(sender, receivers, message)
-  File "/srv/venv/lib/python3.12/site-packages/mailer/transport.py", line 212, in sendmail
+  File "/srv/venv/lib/python3.15/site-packages/mailer/transport.py", line 212, in sendmail
     raise MailError(code, answer)
 billing.mail.MailError: 451 The mail server is busy, try again later.
 """

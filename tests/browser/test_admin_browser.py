@@ -115,7 +115,7 @@ def test_selected_rows_and_all_matches_can_be_paused_without_javascript(
         for name in names:
             page.get_by_role("row", name=name).get_by_role("checkbox").check()
         page.get_by_label("Action:").select_option("Pause…")
-        page.click("button[name=index]")  # "Go" before Django 6.1, then "Run"
+        page.click("button[name=index]")
 
     ask_to_pause("Mailing 00", "Mailing 01", "Mailing 02")
     expect(page.locator(".distcron-page h1")).to_have_text("Pause: 3 schedules")

@@ -62,7 +62,7 @@ def test_pause_a_customers_schedules_in_the_admin(page: Page) -> None:
     for box in page.locator("#result_list tbody").get_by_role("checkbox").all():
         box.check()
     page.get_by_label("Action:").select_option("Pause…")
-    page.click("button[name=index]")  # "Go" before Django 6.1, then "Run"
+    page.click("button[name=index]")
     page.get_by_label("Reason").fill("Unpaid invoice")
     page.get_by_role("button", name="Pause", exact=True).click()
     expect(page.locator(".success")).to_contain_text("2 schedules")

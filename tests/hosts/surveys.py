@@ -8,7 +8,6 @@ from tests.services.redis import redis_server
 
 SURVEY = """
     import importlib, pkgutil
-    from importlib.util import find_spec
     import distcron_app, distcron_app.urls
     from django.contrib import admin
     from django.contrib.auth.models import User
@@ -16,8 +15,6 @@ SURVEY = """
     from distcron_app.models import Run, Schedule
 
     optional = ("distcron_app.contrib.",)  # these need their extras
-    if not (find_spec("django.tasks") or find_spec("django_tasks")):
-        optional += ("distcron_app.task_backend", "distcron_app.testing.backends")
     # The loop imports each package itself, and so raises the errors that the walk ignores.
     for module in pkgutil.walk_packages(distcron_app.__path__, "distcron_app.", onerror=str):
         if not module.name.startswith(optional):

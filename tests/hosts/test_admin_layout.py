@@ -1,14 +1,12 @@
-"""The admin's forms in Chromium on each Django series, whose markup and styles differ."""
+"""The admin's forms in Chromium, in a project with only the admin's own styles."""
 
 import pytest
 from playwright.sync_api import sync_playwright
 
 from distcron_app.admin.schedule_actions import ADMIN_ACTIONS
 from tests.browser.conftest import CHROMIUM, FLAGS
-from tests.hosts.environments import ROOT, Environment
 from tests.hosts.web import PASSWORD, RUNSERVER, create_admin, serve
 
-SERIES = sorted(path.stem.removeprefix("django") for path in ROOT.glob("constraints/django*.txt"))
 JOBS = """
     from distcron_app import job
 
@@ -43,11 +41,9 @@ UNUSABLE = """() => {
 }"""
 
 
-@pytest.fixture(scope="module", params=SERIES)
-def admin_url(request, make_module_host):
-    environment = Environment(f"django-{request.param}", pinned=True, django=request.param)
-    host = make_module_host(environment, jobs=JOBS, settings="DEBUG = True")
-    assert host.manage("version").stdout.startswith(request.param)
+@pytest.fixture(scope="module")
+def admin_url(make_module_host):
+    host = make_module_host(jobs=JOBS, settings="DEBUG = True")
     create_admin(host)
     host.shell(ROWS)
     yield f"{serve(host, RUNSERVER)}/admin/distcron/"

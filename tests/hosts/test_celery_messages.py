@@ -4,7 +4,7 @@ import uuid
 
 import pytest
 
-from tests.hosts.environments import BEAT
+from tests.hosts.environments import CELERY
 from tests.services.rabbitmq import RabbitServer
 from tests.services.redis import redis_server
 
@@ -71,7 +71,7 @@ def host(request, make_module_host):
             CELERY_TASK_PROTOCOL = {protocol}
             DISTCRON["CELERY_TASKS"] = ["shop.*"]
         """
-        host = make_module_host(BEAT, settings=settings, files=FILES)
+        host = make_module_host(CELERY, settings=settings, files=FILES)
         host.start_node()
         yield host
         host.close()

@@ -6,12 +6,8 @@ from urllib.parse import urlsplit
 import pytest
 
 from tests.hosts.databases import create_database, query
-from tests.hosts.environments import Environment
 from tests.services.postgres import run_tool
 
-BACKPORT = Environment(
-    "tasks-5.2", ("django-tasks", "PyMySQL"), ("postgres",), pinned=True, django="5.2"
-)
 SETTINGS = """
 import os
 DEBUG = "DEBUG" in os.environ
@@ -26,7 +22,7 @@ def invoices():
     open("invoiced", "w").close()
 """
 TASKS = """
-from django_tasks import task
+from django.tasks import task
 
 @task
 def charge(name):
@@ -55,7 +51,7 @@ def copy_database(host, request, kind):
 )
 def test_copied_work_waits_for_the_confirmation(make_host, request, webhook, kind, change):
     files = {"shop/tasks.py": TASKS}
-    host = make_host(BACKPORT, database=kind, settings=SETTINGS, jobs=JOBS, files=files)
+    host = make_host(database=kind, settings=SETTINGS, jobs=JOBS, files=files)
     host.add_settings(f"""
         DISTCRON["NOTIFY_CHANNELS"] = {{"hook": {{"webhook": "{webhook.url}"}}}}
         DISTCRON["NOTIFY"] = ["hook"]

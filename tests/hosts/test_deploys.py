@@ -21,13 +21,8 @@ PLAIN_JOB = """
         count("plain")
 """
 ALERTS = """
-    import django
-
-    mailer, mailbox = "django.core.mail.backends.filebased.EmailBackend", f"{RECORDS}/mail"
-    if django.VERSION >= (6, 1):
-        MAILERS = {"default": {"BACKEND": mailer, "OPTIONS": {"file_path": mailbox}}}
-    else:
-        EMAIL_BACKEND, EMAIL_FILE_PATH = mailer, mailbox
+    mailer = "django.core.mail.backends.filebased.EmailBackend"
+    MAILERS = {"default": {"BACKEND": mailer, "OPTIONS": {"file_path": f"{RECORDS}/mail"}}}
     DISTCRON["NOTIFY"] = ["ops@example.com"]
 """
 OLD_JOBS = """

@@ -1,15 +1,11 @@
 """Django tasks, scheduled in code and in the admin, on a real database-backed worker."""
 
-import pytest
-
 from tests.docs import example
 from tests.hosts.environments import Environment
 from tests.hosts.web import Browser, create_admin, serve
 
 PAGE = "docs/how-to/django-tasks.md"
-EXTRAS = ("postgres", "server")
-BUILT_IN = Environment("tasks", ("django>=6", "django-tasks-db"), EXTRAS)
-BACKPORT = Environment("tasks-backport", ("django-tasks-db[compat]",), EXTRAS, django="5.2")
+TASKS_DB = Environment("tasks-db", ("django-tasks-db",), ("postgres", "server"))
 SETTINGS = """
 INSTALLED_APPS += ["django_tasks_db"]
 TASKS = {
@@ -34,20 +30,10 @@ def dummy():
 """
 
 
-@pytest.mark.parametrize(
-    ("environment", "package"),
-    [(BUILT_IN, "django.tasks"), (BACKPORT, "django_tasks")],
-)
-def test_outcomes_arrive_after_a_restart(make_host, environment, package):
-    tasks = (example(PAGE, "shop/tasks.py, with a schedule") + UNCHANGED).replace(
-        "django.tasks", package
-    )
-    settings = (SETTINGS + example(PAGE, "settings.py, for scheduled tasks")).replace(
-        "django.tasks", package
-    )
-    host = make_host(
-        environment, database="postgresql", settings=settings, files={"shop/tasks.py": tasks}
-    )
+def test_outcomes_arrive_after_a_restart(make_host):
+    files = {"shop/tasks.py": example(PAGE, "shop/tasks.py, with a schedule") + UNCHANGED}
+    settings = SETTINGS + example(PAGE, "settings.py, for scheduled tasks")
+    host = make_host(TASKS_DB, database="postgresql", settings=settings, files=files)
     create_admin(host)
     browser = Browser(serve(host))
     browser.log_in()
@@ -80,7 +66,7 @@ def test_switch_keeps_the_old_backends_waiting_tasks(make_host):
         "shop/tasks.py": example(PAGE, "shop/tasks.py, with a task"),
         "old_tasks.py": example(PAGE, "old_tasks.py"),
     }
-    host = make_host(BUILT_IN, database="postgresql", settings=SETTINGS, files=files)
+    host = make_host(TASKS_DB, database="postgresql", settings=SETTINGS, files=files)
     view = f"from shop.tasks import *\n{example(PAGE, 'In a view')}\nprint(result.id)"
     host.shell(view)
 

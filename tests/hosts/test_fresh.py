@@ -19,7 +19,7 @@ ALERTS = """
     MAILERS["default"] = dict(BACKEND=mailer, OPTIONS=dict(file_path=BASE_DIR / "mail"))
     DISTCRON.update(NOTIFY=["ops@example.com"], NOTIFY_GATHER_SECONDS=1)
 """
-OTHER_VERSION = "from distcron_app.scheduler.workers import wire as o; o._SERVED_PROTOCOLS = ()"
+OTHER_VERSION = "from distcron_app.scheduler.workers import wire as o; o._PROTOCOL = 'other'"
 
 
 @pytest.fixture

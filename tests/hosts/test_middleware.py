@@ -9,13 +9,7 @@ from tests.hosts.environments import Environment
 from tests.hosts.records import lines
 
 EXTRAS = ("postgres", "celery", "sentry", "opentelemetry")
-NEWEST = Environment("tracing", ("opentelemetry-sdk", "celery[redis]"), EXTRAS)
-OLDEST = Environment(
-    "tracing-oldest",
-    ("sentry-sdk==2.20.0", "opentelemetry-sdk==1.25.0", "celery[redis]"),
-    EXTRAS,
-    django="5.2",
-)
+TRACING = Environment("tracing", ("opentelemetry-sdk", "celery[redis]"), EXTRAS)
 TELEMETRY = """
     import json
     import sentry_sdk
@@ -119,14 +113,10 @@ SCHEDULES = {
 }
 
 
-@pytest.fixture(
-    scope="module",
-    params=[NEWEST, OLDEST],
-    ids=["newest", "oldest"],
-)
-def host(request, make_module_host, redis):
+@pytest.fixture(scope="module")
+def host(make_module_host, redis):
     host = make_module_host(
-        request.param,
+        TRACING,
         database="postgresql",
         jobs=JOBS,
         env={"BROKER": redis.url},

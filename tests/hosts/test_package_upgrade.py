@@ -1,4 +1,4 @@
-"""The upgrade from 0.9.0 without downtime, as docs/how-to/upgrading.md describes it.
+"""The upgrade from 0.10.0 without downtime, as docs/how-to/upgrading.md describes it.
 
 Two hosts share a database and a Redis. Each has its own copy of the package, which is replaced in
 place, as pip does it. The jobs record their runs in a file.
@@ -12,13 +12,13 @@ from pathlib import Path
 import pytest
 
 import distcron_app
-from tests.hosts.environments import BEAT
+from tests.hosts.environments import CELERY
 from tests.hosts.hot_releases import Releases
 from tests.services.redis import redis_server
 
 ROOT = Path(distcron_app.__file__).parents[1]
-RELEASED_COMMIT = "3ed6a9ef"
-RELEASED, CURRENT = "0.9.0", distcron_app.__version__
+RELEASED_COMMIT = "ea5d2976"
+RELEASED, CURRENT = "0.10.0", distcron_app.__version__
 INTERVAL_SECONDS = 3
 # Both nodes serve "default". Only the first sends the runs of "first-celery" to Celery, and only
 # the second those of "second-celery".
@@ -87,14 +87,14 @@ def releases(make_host, webhook):
     with redis_server() as broker:
         settings = f"""
             CELERY_BROKER_URL = {broker.url!r}
-            EMAIL_BACKEND = "django.core.mail.backends.locmem.EmailBackend"
+            MAILERS = {{"default": {{"BACKEND": "django.core.mail.backends.locmem.EmailBackend"}}}}
             DISTCRON["CELERY_QUEUES"] = ["first-celery", "second-celery"]
             DISTCRON["NOTIFY_CHANNELS"] = {{"hook": {{"webhook": "{webhook.url}"}}}}
             DISTCRON.update(NOTIFY=["hook"], NOTIFY_GATHER_SECONDS=1)
         """
         files = {"mysite/celery.py": CELERY_APP, "mysite/__init__.py": "from .celery import app"}
         host = make_host(
-            BEAT, database="postgresql", redis=True, migrate=False, settings=settings, files=files
+            CELERY, database="postgresql", redis=True, migrate=False, settings=settings, files=files
         )
         releases = Releases(host)
         host.append("shop/jobs.py", JOBS)

@@ -9,10 +9,8 @@ from tests.hosts.environments import Environment
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="Only Linux forks.")
 
-# This SciPy has an OpenBLAS that deadlocks after a fork. It has no wheel for Python 3.15.
-IMAGING = Environment(
-    "imaging", ("Pillow", "numpy", "scipy==1.17.1", "threadpoolctl"), django="6.0"
-)
+# NumPy and SciPy each bring an OpenBLAS, of which some builds deadlock after a fork.
+IMAGING = Environment("imaging", ("Pillow", "numpy", "scipy", "threadpoolctl"))
 TRACKER = """
     import atexit, pathlib
 

@@ -6,13 +6,10 @@ import signal
 
 import pytest
 
-from tests.hosts.environments import Environment
+from tests.hosts.environments import CELERY, STANDARD, Environment
 
-EXTRAS = ("postgres",)
-BACKPORT = Environment("tasks-5.2", ("django-tasks", "PyMySQL"), EXTRAS, pinned=True, django="5.2")
-DJANGO_60 = Environment("tasks-6.0", ("django-tasks", "PyMySQL"), EXTRAS, pinned=True, django="6.0")
-DJANGO_61 = Environment("tasks-6.1", ("PyMySQL",), EXTRAS, pinned=True)
-WITH_CELERY = Environment("tasks-celery", ("celery[redis]",), EXTRAS)
+# Wagtail and other libraries import the package django-tasks instead of django.tasks.
+WAGTAIL = Environment("wagtail", ("wagtail>=8.1",), ("postgres",))
 SETTINGS = """
 POLICIES = {
     "shop.tasks.flaky": {"max_attempts": 2, "backoff_delays": [0]},
@@ -30,12 +27,7 @@ DISTCRON |= {"PROCESSES": 1, "THREADS": 2}
 """
 TASKS = """
 import os, pathlib, time
-import django
-
-if django.VERSION >= (6, 0):
-    from django.tasks import signals, task
-else:
-    from django_tasks import signals, task
+from django.tasks import signals, task
 
 def record(name, value):
     with open(f"{name}.txt", "a") as file:
@@ -89,7 +81,7 @@ def tick():
 
 @pytest.fixture
 def make_shop(make_host):
-    def make(environment=BACKPORT, settings="", **options):
+    def make(settings="", environment=STANDARD, **options):
         files = {"shop/tasks.py": TASKS}
         return make_host(
             environment, settings=SETTINGS + settings, jobs=JOBS, files=files, **options
@@ -123,20 +115,18 @@ def recorded(host, name):
 
 
 @pytest.mark.parametrize(
-    ("environment", "database", "flags", "settings"),
+    ("database", "flags", "settings"),
     [
-        pytest.param(DJANGO_61, "postgresql", [], "", marks=pytest.mark.tier("ci"), id="default"),
-        pytest.param(DJANGO_60, "mariadb", ["--fresh"], "", id="fresh"),
-        pytest.param(DJANGO_60, "mysql", ["--hot-restart"], "", id="hot restart"),
-        pytest.param(BACKPORT, "sqlite", ["--once"], "", id="once"),
-        pytest.param(BACKPORT, "sqlite", ["--sleep"], "USE_TZ = False", id="sleep"),
-        pytest.param(
-            BACKPORT, "postgresql", [], 'DISTCRON["WORKER_START_METHOD"] = "spawn"', id="spawn"
-        ),
+        pytest.param("postgresql", [], "", marks=pytest.mark.tier("ci"), id="default"),
+        pytest.param("mariadb", ["--fresh"], "", id="fresh"),
+        pytest.param("mysql", ["--hot-restart"], "", id="hot restart"),
+        pytest.param("sqlite", ["--once"], "", id="once"),
+        pytest.param("sqlite", ["--sleep"], "USE_TZ = False", id="sleep"),
+        pytest.param("postgresql", [], 'DISTCRON["WORKER_START_METHOD"] = "spawn"', id="spawn"),
     ],
 )
-def test_tasks_run_in_every_mode(make_shop, environment, database, flags, settings):
-    host = make_shop(environment, settings, database=database)
+def test_tasks_run_in_every_mode(make_shop, database, flags, settings):
+    host = make_shop(settings, database=database)
     ids = enqueue(
         host,
         "echo.enqueue(1.0, z=1, a=2)",
@@ -167,7 +157,7 @@ def test_tasks_run_in_every_mode(make_shop, environment, database, flags, settin
 )
 def test_transactions_on_sqlite_wait_for_the_nodes(make_shop, settings, mode):
     settings = f'DATABASES["default"]["OPTIONS"] = {{}}\n{settings}'
-    host = make_shop(DJANGO_61, settings, migrate=False)
+    host = make_shop(settings, migrate=False)
     code = """
         from django.db import connection
 
@@ -178,7 +168,7 @@ def test_transactions_on_sqlite_wait_for_the_nodes(make_shop, settings, mode):
 
 
 def test_tasks_of_a_celery_queue_run_on_its_workers(make_shop, redis):
-    host = make_shop(WITH_CELERY, 'DISTCRON["CELERY_QUEUES"] = ["default"]', database="postgresql")
+    host = make_shop('DISTCRON["CELERY_QUEUES"] = ["default"]', CELERY, database="postgresql")
     app = f"from celery import Celery\napp = Celery(broker={redis.url!r})\napp.autodiscover_tasks()"
     host.write("mysite/celery.py", app)
     host.write("mysite/__init__.py", "from .celery import app")
@@ -204,7 +194,7 @@ def test_task_finished_is_sent_once_for_a_killed_task(make_shop, flags):
 POLICIES["shop.tasks.hold_apart"]["kill_grace_seconds"] = 1
 DISTCRON["DRAIN_SECONDS"] = 0
 """
-    host = make_shop(DJANGO_61, settings, database="postgresql")
+    host = make_shop(settings, database="postgresql")
     enqueue(host, "crash.enqueue()")
     node = host.start_node(*flags)
     host.wait_for(lambda: recorded(host, "finished"), "the signal of the crash")
@@ -232,7 +222,7 @@ def test_task_wakes_a_sleeping_node(make_shop):
     ],
 )
 def test_slow_tasks_leave_every_slot_to_schedules_and_survive_a_stop(make_shop, task, flags):
-    host = make_shop(DJANGO_61, database="postgresql")
+    host = make_shop(database="postgresql")
     enqueue(host, *(f"{task}.enqueue({number})" for number in range(6)))
     node = host.start_node(*flags)
     host.wait_for(lambda: len(recorded(host, "started")) == 2, "the tasks to fill their slots")
@@ -253,7 +243,7 @@ def test_slow_tasks_leave_every_slot_to_schedules_and_survive_a_stop(make_shop, 
     "separate", [None, pytest.param("postgresql", marks=pytest.mark.tier("ci"))]
 )
 def test_task_commits_and_rolls_back_with_its_caller(make_shop, separate):
-    host = make_shop(DJANGO_61, database="postgresql", separate=separate)
+    host = make_shop(database="postgresql", separate=separate)
     host.shell("""
         from contextlib import suppress
         from django.db import transaction
@@ -299,11 +289,9 @@ def test_task_is_dropped_if_another_database_rolls_back(make_shop):
 
 
 @pytest.mark.parametrize("version", ["0.7.0", "0.9.0", "0.11.0"])
-@pytest.mark.parametrize("django", ["5.2", "6.1"])
-def test_old_backport_is_refused(make_shop, version, django):
-    requirements = (f"django-tasks=={version}", f"django=={django}.*")
-    environment = Environment(f"tasks-{version}-{django}", requirements, django=django)
-    host = make_shop(environment, migrate=False)
+def test_django_tasks_before_0_12_is_refused(make_shop, version):
+    environment = Environment(f"django-tasks-{version}", (f"django-tasks=={version}",))
+    host = make_shop(environment=environment, migrate=False)
     host.write("shop/tasks.py", "import django_tasks\ndjango_tasks.task()(print)")
     for command in ("check", "runscheduler"):
         error = host.manage(command, check=False).stderr
@@ -328,8 +316,8 @@ def test_open_transaction_delays_no_other_task(make_shop, database):
     host.wait_for(lambda: len(recorded(host, "echo")) == 2, "the committed task")
 
 
-def test_library_on_the_backport_works_on_django_6(make_shop):
-    host = make_shop(DJANGO_60)
+def test_library_that_uses_django_tasks_gets_its_signals_and_exceptions(make_shop):
+    host = make_shop(environment=WAGTAIL)
     host.append(
         "shop/tasks.py",
         """
@@ -353,6 +341,33 @@ def test_library_on_the_backport_works_on_django_6(make_shop):
         with contextlib.suppress(django_tasks.exceptions.TaskResultDoesNotExist):
             index.get_result("unknown")
     """)
+
+
+def test_wagtail_indexes_a_page_through_a_node(make_shop):
+    settings = """
+INSTALLED_APPS += ["django.contrib.postgres", "wagtail.search", "wagtail", "taggit"]
+MAILERS = {"default": {"BACKEND": "django.core.mail.backends.locmem.EmailBackend"}}
+"""
+    host = make_shop(settings, WAGTAIL, database="postgresql")
+    search = "from wagtail.models import Page; print(Page.objects.search('Harvest').count())"
+    host.shell("""
+        from wagtail.models import Page
+
+        page = Page.get_first_root_node().add_child(instance=Page(title="Harvest"))
+        page.save_revision().publish()
+    """)
+    assert host.shell(search) == "0"
+
+    host.start_node()
+    runs = host.wait_for_runs(count=len(host.runs()))
+
+    assert {run["state"] for run in runs} == {"succeeded"}, [run["error"] for run in runs]
+    assert host.shell(search) == "1"
+    serial = host.query("SELECT job FROM distcron_schedule WHERE max_active = 1")
+    assert {row["job"] for row in serial} == {
+        "task:modelsearch.tasks.insert_or_update_object_task",
+        "task:wagtail.tasks.update_reference_index_task",
+    }
 
 
 @pytest.mark.parametrize("flags", [[], ["--fresh"], ["--once"]], ids=str)
@@ -379,8 +394,7 @@ def test_a_small_connection_pool_fails_no_task(make_shop):
 DATABASES["default"]["OPTIONS"] = {"pool": frozendict(min_size=1, max_size=2, timeout=1)}
 DISTCRON["THREADS"] = 8
 """
-    environment = Environment("tasks-pool", ("django-tasks", "psycopg-pool"), EXTRAS, pinned=True)
-    host = make_shop(environment, settings, database="postgresql")
+    host = make_shop(settings, database="postgresql")
     code = """
         @task
         def report():

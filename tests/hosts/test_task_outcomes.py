@@ -20,10 +20,9 @@ LIBRARIES = Environment(
     "task-libraries",
     (
         *("celery[redis]", "celery-singleton", "celery-once", "django-celery-results"),
-        *("django-tasks-db[compat]", "opentelemetry-sdk", "sentry-sdk>=3.1", "packaging"),
+        *("django-tasks-db", "opentelemetry-sdk", "sentry-sdk"),
     ),
     ("postgres",),
-    django="5.2",
 )
 APP = """
 import os
@@ -38,7 +37,7 @@ TASKS = """
 from celery import Task, shared_task
 from celery_once import QueueOnce
 from celery_singleton import Singleton
-from django_tasks import task
+from django.tasks import task
 
 def mark(name):
     with open(name, "a") as file:

@@ -10,9 +10,7 @@ from tests.hosts.databases import create_database
 from tests.hosts.environments import Environment
 from tests.separate_database import GUIDE
 
-TENANTS = Environment(
-    "tenants", ("django-tenants", "django-tasks", "celery[redis]"), ("postgres",), django="5.2"
-)
+TENANTS = Environment("tenants", ("django-tenants", "celery[redis]"), ("postgres",))
 SETTINGS = """
 ALLOWED_HOSTS = ["*"]
 DATABASES["default"]["ENGINE"] = "django_tenants.postgresql_backend"
@@ -350,7 +348,7 @@ TASKS = """
 import os
 from django.contrib.auth.models import User
 from django.db import connection, transaction
-from django_tasks import signals, task
+from django.tasks import signals, task
 
 def record(name):
     with open("seen.txt", "a") as file:

@@ -5,9 +5,7 @@ import pytest
 from tests.hosts.databases import create_database, database_settings
 from tests.hosts.environments import Environment
 
-CELERY = Environment(
-    "celery-pools", ("celery[redis]", "gevent", "packaging", "pymysql"), ("postgres",)
-)
+CELERY = Environment("celery-pools", ("celery[redis]", "gevent", "pymysql"), ("postgres",))
 FILES = {
     "mysite/__init__.py": "from .celery import app",
     "mysite/celery.py": """

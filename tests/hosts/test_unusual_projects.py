@@ -10,17 +10,12 @@ from tests.hosts.environments import Environment
 from tests.hosts.web import Document
 
 REQUIREMENTS = ("django-prometheus", "django-click", "PyMySQL", "PyYAML")
-UNUSUAL = Environment("unusual", REQUIREMENTS, ("postgres",), django="5.2")
-NEWEST = Environment("unusual-newest", ("django>=6.1", "PyYAML"))
+UNUSUAL = Environment("unusual", REQUIREMENTS, ("postgres",))
 SURVEY = Path(__file__).parent / "sources" / "survey.py"
 
 SETTINGS = """
 TIME_ZONE = "Asia/Jakarta"
-LOCMEM = "django.core.mail.backends.locmem.EmailBackend"
-if "MAILERS" in globals():  # Django 6.1
-    MAILERS = {"default": {"BACKEND": LOCMEM}}
-else:
-    EMAIL_BACKEND = LOCMEM
+MAILERS = {"default": {"BACKEND": "django.core.mail.backends.locmem.EmailBackend"}}
 AUTH_USER_MODEL = "shop.Person"
 DISTCRON.update(
     MANAGEMENT_COMMANDS=["check", "clearsessions"],
@@ -128,11 +123,11 @@ PROJECTS = {
     "prometheus": {"settings": PROMETHEUS, "database": "postgresql"},
     "separate-database": {"separate": "postgresql"},
     "uuid-users-elsewhere": {"user": PLAIN_USER, "database": "postgresql", "separate": "sqlite"},
-    "csp-nonces": {"settings": NONCES, "environment": NEWEST},
+    "csp-nonces": {"settings": NONCES},
 }
 
 
-def make_project(make_host, *, settings, user=STANDARD_USER, environment=UNUSUAL, **options):
+def make_project(make_host, *, settings, user=STANDARD_USER, **options):
     files = {
         "shop/models.py": user,
         "shop/auth.py": OWN_AUTHENTICATION,
@@ -141,7 +136,7 @@ def make_project(make_host, *, settings, user=STANDARD_USER, environment=UNUSUAL
     }
     if "remove(" in settings:
         files["mysite/urls.py"] = NO_ADMIN_URLS
-    return make_host(environment, settings=SETTINGS + settings, jobs=JOBS, files=files, **options)
+    return make_host(UNUSUAL, settings=SETTINGS + settings, jobs=JOBS, files=files, **options)
 
 
 @pytest.mark.parametrize("name", PROJECTS)

@@ -16,10 +16,7 @@ from tests.services import free_port
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 EXTRAS = tuple(sorted(PROJECT["optional-dependencies"].keys() - {"bench", "demo", "dev"}))
 ENVIRONMENTS = {
-    # The Redis transport of a current kombu refuses redis-py 5.
-    "lowest": Environment(
-        "lowest-versions", ("kombu>=5.3.4",), extras=EXTRAS, lowest=True, django="5.2"
-    ),
+    "lowest": Environment("lowest-versions", extras=EXTRAS, lowest=True),
     "newest": Environment("newest-versions", ("celery[redis]",), extras=EXTRAS),
 }
 FILES = {

@@ -19,8 +19,7 @@ from tests.hosts.web import Browser, is_listening
 from tests.hosts.with_server import (
     CONFIGURATIONS,
     GUIDE,
-    SERVERS,
-    UWSGI,
+    add_uwsgi,
     assert_exits,
     child,
     documented_command,
@@ -76,8 +75,9 @@ def test_one_signal_drains_both(host, port, server, target, signum):
 
 
 @pytest.mark.parametrize("server", ["gunicorn", "uvicorn", "uwsgi"])
-def test_the_site_serves_throughout_the_drain_of_a_restart(make_site, port, server):
-    host = make_site(UWSGI if server == "uwsgi" else SERVERS)
+def test_the_site_serves_throughout_the_drain_of_a_restart(host, port, server):
+    if server == "uwsgi":
+        add_uwsgi(host)
     command = [*documented_command(server, port), "--drain-seconds=1h"]
     timing = {"kind": "interval", "interval_seconds": 5, "overlap": "allow", "misfire": "run_all"}
     host.create_schedules(tick={"job": "shop.tick", "catchup_window_seconds": 3600, **timing})
@@ -102,8 +102,8 @@ def test_the_site_serves_throughout_the_drain_of_a_restart(make_site, port, serv
     assert early == list(range(early[0], int(restarted_at) + 1, 5))
 
 
-def test_uwsgi_stops_without_a_master_process(make_site, port):
-    host = make_site(UWSGI)
+def test_uwsgi_stops_without_a_master_process(host, port):
+    add_uwsgi(host)
     *words, server = documented_command("uwsgi", port)
     parent = start(host, port, *words, server.replace("--master", ""))
     assert get(port)
@@ -327,6 +327,16 @@ def test_both_follow_the_configuration_of_django_configurations(make_site, port)
     for name, module in {"manage.py": "management", "mysite/wsgi.py": "wsgi"}.items():
         text = (host.path / name).read_text().replace("mysite.settings", "mysite.classes")
         host.write(name, text.replace(f"django.core.{module}", f"configurations.{module}"))
+    # The package's import hook has only load_module(), which Python 3.15 does not call.
+    host.write(
+        "mysite/__init__.py",
+        """
+        from configurations.importer import ConfigurationLoader as Loader
+
+        Loader.create_module = lambda self, spec: self.load_module(spec.name)
+        Loader.exec_module = lambda self, module: None
+        """,
+    )
     host.append("shop/jobs.py", "from django.conf import settings")
     host.append("shop/jobs.py", 'job(lambda: print(settings.CONFIGURATION), name="shop.which")')
     view = "lambda request: HttpResponse(settings.CONFIGURATION)"

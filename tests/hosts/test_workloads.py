@@ -61,11 +61,7 @@ STORAGES = {
 MEDIA_ROOT = "out/thumbnails"
 STATIC_ROOT = "out/static_files"
 mailer = "django.core.mail.backends.filebased.EmailBackend"
-if "MAILERS" in globals():  # from Django 6.1
-    MAILERS = {"default": {"BACKEND": mailer, "OPTIONS": {"file_path": "out/mail_queue"}}}
-else:
-    POST_OFFICE = {"BACKENDS": {"default": mailer}}
-    EMAIL_FILE_PATH = "out/mail_queue"
+MAILERS = {"default": {"BACKEND": mailer, "OPTIONS": {"file_path": "out/mail_queue"}}}
 """
 ROTATING_LOG = """
 rotating = {"filename": "out/rotating_log/log", "maxBytes": 50, "backupCount": 9}

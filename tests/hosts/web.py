@@ -137,5 +137,5 @@ class Browser:
         """Create an interval schedule in the admin."""
         timing = {"kind": "interval", "interval_seconds": seconds, "interval_seconds_unit": 1}
         if "max_runs" in values:
-            timing |= {"ends": "runs", "max_runs_count": values.pop("max_runs")}
+            timing |= {"ends": "runs", "max_runs": values.pop("max_runs")}
         self.submit("admin/distcron/schedule/add/", key=key, name=key, job=job, **timing, **values)

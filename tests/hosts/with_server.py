@@ -4,10 +4,11 @@ import contextlib
 import http.client
 import os
 import shlex
+import subprocess
 from pathlib import Path
 
 from distcron_app.scheduler.workers.processes import process_children
-from tests.docs import code_blocks
+from tests.docs import ROOT, code_blocks
 from tests.hosts.environments import Environment
 from tests.hosts.project import TIMEOUT
 from tests.hosts.web import is_listening
@@ -16,10 +17,7 @@ from tests.services import HOST
 
 GUIDE = "docs/how-to/with-server.md"
 SERVERS = Environment("servers", ("gunicorn", "uvicorn"), ("postgres",))
-# Apart, because it is compiled on installation, against the library of Debian's Python.
-UWSGI = Environment("uwsgi", ("uwsgi",), django="5.2")
-# Its import hook has only load_module(), which Python 3.15 no longer calls.
-CONFIGURATIONS = Environment("configurations", ("gunicorn", "django-configurations"), django="5.2")
+CONFIGURATIONS = Environment("configurations", ("gunicorn", "django-configurations"))
 ADDRESSES = {
     "gunicorn": f"--bind {HOST}:%d",
     "uvicorn": f"--host {HOST} --port %d",
@@ -69,6 +67,11 @@ URLS = """
         path("debug", debug),
     ]
 """
+PLAIN_SITE = """
+    def application(environ, start_response):
+        start_response("200 OK", [])
+        return [b"ok"]
+"""
 
 
 def documented_command(server, port):
@@ -78,6 +81,17 @@ def documented_command(server, port):
     (line,) = [block.splitlines()[-1] for block in code_blocks(page, "sh") if name in block]
     *words, command = shlex.split(line.replace("--sleep", "--fresh"))
     return [*words, f"{command} {ADDRESSES[name] % port} {options}"]
+
+
+def add_uwsgi(host):
+    """Put conda-forge's uWSGI on the PATH, and replace the site with one that needs no Django.
+
+    This uWSGI has its own Python. Compiling one would need a libpython, which some Pythons lack.
+    """
+    install = ["sh", ROOT / ".ci/conda-install", "uwsgi-2.0.31", "uwsgi", "uwsgi==2.0.31"]
+    program = subprocess.check_output(install, text=True).strip()
+    host.env["PATH"] += f"{os.pathsep}{Path(program).parent}"
+    host.write("mysite/wsgi.py", PLAIN_SITE)
 
 
 def start(host, port, *command, env=None):

@@ -6,7 +6,7 @@ import json
 import time
 
 from django.db import transaction
-from django_tasks import task
+from django.tasks import task
 
 from distcron_app import job
 

@@ -13,9 +13,7 @@ from tests.services.redis import redis_server
 from tests.services.redis_failover import RedisPair
 
 # The Redis transport of kombu imports "packaging" without requiring it.
-ENVIRONMENT = Environment(
-    "storm", ("PyMySQL", "packaging", "django-tasks"), extras=("postgres", "celery"), django="5.2"
-)
+ENVIRONMENT = Environment("storm", ("PyMySQL",), extras=("postgres", "celery"))
 LEASE_SECONDS = 6
 SEED = int(os.environ.get("DISTCRON_STORM_SEED", 1))
 DATABASES = {
@@ -35,8 +33,8 @@ SETTINGS = """
     CACHES = {{"default": {{"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}}}}
     for alias, url in zip(["q1", "q2", "q3"], {quorum!r}):
         CACHES[alias] = {{"BACKEND": "django_redis.cache.RedisCache", "LOCATION": url}}
-    EMAIL_BACKEND = "django.core.mail.backends.filebased.EmailBackend"
-    EMAIL_FILE_PATH = BASE_DIR / "mail"
+    mailer = "django.core.mail.backends.filebased.EmailBackend"
+    MAILERS["default"] = dict(BACKEND=mailer, OPTIONS=dict(file_path=BASE_DIR / "mail"))
     DISTCRON.update(
         REDIS_URL=f"redis://127.0.0.1:{{os.getenv('STORM_REDIS', {redis})}}/0",
         QUORUM_ALIASES=["q1", "q2", "q3"],

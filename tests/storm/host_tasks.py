@@ -15,7 +15,7 @@ from datetime import UTC, datetime, timedelta
 
 from django.contrib.auth.models import Group
 from django.db import Error, connection, transaction
-from django_tasks import task
+from django.tasks import task
 
 CALLS_PER_SECOND = 8
 # Most tasks may start at once, and some only long after the storm.

@@ -14,8 +14,8 @@ import uuid
 
 from django.contrib.auth.models import Group
 from django.db import Error, connection, transaction
-from django_tasks import task
-from django_tasks.signals import task_finished
+from django.tasks import task
+from django.tasks.signals import task_finished
 
 
 def record(kind, **details):

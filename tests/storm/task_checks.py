@@ -16,8 +16,8 @@ _OPEN = """
 """
 _READ_RESULTS = """
     import json
-    from django_tasks import default_task_backend
-    from django_tasks.exceptions import TaskResultDoesNotExist
+    from django.tasks import default_task_backend
+    from django.tasks.exceptions import TaskResultDoesNotExist
 
     results = {}
     for result_id in open("result-ids").read().split():

@@ -1,28 +1,29 @@
 """Stand-ins for the images that the recipes name, so that the tests need no registry.
 
-They share one Debian 13 file system, which has Python 3.13, PostgreSQL 17, Redis and nginx. It is
-cached with the wheels that the builds install, because a build has no network.
+They share one Debian 13 file system, which has PostgreSQL 17, Redis and nginx. Python comes from
+conda-forge. Both are cached with the wheels that builds install, because a build has no network.
 """
 
 import hashlib
 import os
 import subprocess
+import sys
 import tempfile
 from pathlib import Path
 
 from tests.docs import ROOT
+from tests.hosts.environments import CONSTRAINTS
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "distcron/containers"
-PACKAGES = (
-    "python3,python3-pip,python-is-python3,tzdata,netbase,tini,nginx,postgresql-17,redis-server"
-)
-CONSTRAINTS = ROOT / "constraints/django6.1.txt"
+PACKAGES = "tzdata,netbase,tini,nginx,postgresql-17,redis-server"
+PYTHON_VERSION = (ROOT / ".python-version").read_text().strip()
 BASE = "localhost/debian-stand-in"
 
 PYTHON = """
-RUN rm -f /usr/lib/python3*/EXTERNALLY-MANAGED /etc/apt/sources.list /etc/apt/sources.list.d/*
-COPY . /wheels
-ENV PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels
+RUN rm -f /etc/apt/sources.list /etc/apt/sources.list.d/*
+COPY python /opt/python
+COPY wheels /wheels
+ENV PATH=/opt/python/bin:$PATH PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels
 """
 POSTGRES = """
 ENV PATH=/usr/lib/postgresql/17/bin:/usr/bin PGDATA=/var/lib/postgresql/data
@@ -41,7 +42,7 @@ RUN rm /etc/nginx/sites-enabled/default && ln -sf /dev/stderr /var/log/nginx/err
 CMD ["nginx", "-g", "daemon off;"]
 """
 STAND_INS = {
-    "python:3.15-slim-bookworm": PYTHON,
+    f"python:{PYTHON_VERSION}-slim-bookworm": PYTHON,
     "postgres:17-alpine": POSTGRES,
     "redis:7.4-alpine": "WORKDIR /data",
     "nginx:1.28-alpine": NGINX,
@@ -52,11 +53,11 @@ def load_stand_ins(engine, directory):
     root = _cached("debian", PACKAGES, _bootstrap)
     engine.docker("import", "--change=ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin", root, BASE)
     requirements = (ROOT / "requirements.txt").read_text() + CONSTRAINTS.read_text()
-    wheels = _cached("wheels", requirements, _download_wheels)
+    python = _cached("python", PYTHON_VERSION + requirements, _download_python)
     for name, steps in STAND_INS.items():
         (directory / "Dockerfile").write_text(f"FROM {BASE}\n{steps}")
         options = (f"--file={directory}/Dockerfile", f"--tag=docker.io/library/{name}")
-        engine.docker("build", *options, wheels)
+        engine.docker("build", *options, python if steps is PYTHON else directory)
 
 
 def _cached(name, inputs, create):
@@ -75,9 +76,20 @@ def _bootstrap(path):
     subprocess.run(["unshare", "--mount", "mmdebstrap", *options, "trixie", path], check=True)
 
 
-def _download_wheels(path):
-    python = subprocess.check_output(["sh", ROOT / ".ci/install-python", "3.13"], text=True).strip()
-    subprocess.run([python, "-m", "venv", path.with_name("venv")], check=True)
+def _download_python(path):
+    """Fill the build context of the Python image."""
+    create = [
+        "micromamba",
+        "create",
+        "--yes",
+        "--quiet",
+        "--override-channels",
+        "-c",
+        "conda-forge",
+    ]
+    prefixes = ["--prefix", path / "python", "--relocate-prefix", "/opt/python"]
+    subprocess.run([*create, *prefixes, f"python={PYTHON_VERSION}", "pip"], check=True)
+    subprocess.run([sys.executable, "-m", "venv", path.with_name("venv")], check=True)
     pip = [path.with_name("venv") / "bin/pip", "download", "--only-binary=:all:"]
     files = ["-r", ROOT / "requirements.txt", "-c", CONSTRAINTS]
-    subprocess.run([*pip, *files, "--dest", path], check=True)
+    subprocess.run([*pip, *files, "--dest", path / "wheels"], check=True)

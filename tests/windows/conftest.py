@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+import sys
 import tempfile
 import types
 
@@ -10,7 +11,7 @@ from uv import find_uv_bin
 
 from tests.docs import ROOT
 from tests.hosts.conftest import installer, make_host, postgresql, redis  # noqa: F401
-from tests.hosts.environments import GROUPS
+from tests.hosts.environments import CONSTRAINTS, GROUPS
 
 # Another pytest runs them.
 collect_ignore = ["portable"]
@@ -39,13 +40,10 @@ def piped(*command):
     return ["bash", "-c", 'exec "$@" < <(:) > >(cat) 2>&1', "bash", *map(str, command)]
 
 
-@pytest.fixture(scope="session", params=[("3.11", "5.2"), ("3.13", "6.1")], ids="-".join)
+@pytest.fixture(scope="session")
 def windows(request, installer, tmp_path_factory):  # noqa: F811
     """Provide the command of the virtualenv's interpreter, and its environment."""
-    version, django = request.param
-    base = subprocess.check_output(
-        [ROOT / ".ci/install-windows-python", version], text=True
-    ).strip()
+    base = subprocess.check_output([ROOT / ".ci/install-windows-python"], text=True).strip()
     directory = tmp_path_factory.mktemp("wine")
     env = {
         **{name: os.environ[name] for name in ("HOME", "PATH")},
@@ -65,8 +63,8 @@ def windows(request, installer, tmp_path_factory):  # noqa: F811
     run("wine", f"{base}/python.exe", "-c", MAKE_VENV, f"Z:{venv}", env=env)
     run(
         *(find_uv_bin(), "pip", "install", "--python-platform=x86_64-pc-windows-msvc"),
-        *(f"--python-version={version}", f"--target={venv}/Lib/site-packages"),
-        *(f"--constraint=constraints/django{django}.txt", "pip", "celery", *GROUPS["portable"]),
+        *(f"--python={sys.executable}", f"--target={venv}/Lib/site-packages"),
+        *(f"--constraint={CONSTRAINTS}", "pip", "celery", *GROUPS["portable"]),
         f"distcron[postgres] @ {installer.wheel().as_uri()}",
     )
     (venv / "Lib/site-packages/sitecustomize.py").write_text(GAPS)

@@ -4,7 +4,7 @@ import _winapi
 import socket
 import sys
 
-vars(_winapi).pop("CopyFile2", None)  # shutil.copy2() uses it since Python 3.12
-sys.modules["_wmi"] = None  # platform.uname() uses it since Python 3.12
+vars(_winapi).pop("CopyFile2", None)  # shutil.copy2() uses it
+sys.modules["_wmi"] = None  # platform.uname() uses it
 for name in ("TCP_KEEPIDLE", "TCP_KEEPINTVL", "TCP_KEEPCNT"):  # redis-py sets them
     vars(socket).pop(name, None)

@@ -14,7 +14,7 @@ import psutil
 IS_WINDOWS = sys.platform == "win32"
 TIMEOUT = 240
 SETTINGS = """
-    import os, sys, time
+    import os, sys
     INSTALLED_APPS += ["distcron_app", "shop"]
     DATABASES["default"]["OPTIONS"] = {"transaction_mode": "IMMEDIATE", "timeout": 10}
     DISTCRON = {
@@ -27,8 +27,6 @@ SETTINGS = """
     }
     if os.name != "nt":
         DISTCRON["WORKER_START_METHOD"] = "fresh"
-    elif sys.version_info < (3, 13):  # The clock has these steps on Windows, but not under Wine.
-        time.monotonic = lambda real=time.monotonic: int(real() * 64) / 64
 """
 _PRESS_CTRL_C = """
 import sys, win32api, win32console

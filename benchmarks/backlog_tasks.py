@@ -2,11 +2,10 @@
 
 import time
 from collections.abc import Mapping
-from importlib import import_module
 from typing import Any
 
-import django
 from django.db import connection, transaction
+from django.tasks import task
 
 from benchmarks.rows import analyze, copy_rows
 from distcron_app.clock import Clock
@@ -18,8 +17,6 @@ from distcron_app.models import Run, Schedule
 from distcron_app.scheduler.claiming.dispatch import Dispatcher
 from distcron_app.scheduler.due.lanes import Lane
 from distcron_app.scheduler.liveness.leases import LeaseRegistry
-
-_framework = import_module("django.tasks" if django.VERSION >= (6, 0) else "django_tasks")
 
 _HISTORY = 2_000
 _READS = """
@@ -35,7 +32,7 @@ def other() -> None:
     pass
 
 
-_sync, _other = _framework.task(sync), _framework.task(other)
+_sync, _other = task(sync), task(other)
 globals().update(sync=_sync, other=_other)
 
 

@@ -7,6 +7,7 @@ so that it has loaded its schedules and opened its connections before the burst.
 import contextlib
 import dataclasses
 import math
+import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
@@ -16,7 +17,7 @@ from benchmarks.backlog import Backlog, Backlogs, count_errors
 from benchmarks.counting import schedule_counts
 from benchmarks.nodes import Nodes
 from benchmarks.peers.queues import CELERY, WORKERS, Figures
-from benchmarks.peers.running import Peer
+from benchmarks.peers.running import BEAT_PYTHON, ROOT, Peer
 from benchmarks.query import WARM_UP_RUNS
 from benchmarks.sampling import POLL_SECONDS
 
@@ -51,11 +52,20 @@ class Bursts:
         self._nodes = nodes
         self._cap_seconds = cap_seconds
         self._backlogs = Backlogs(nodes)
-        settings = {"DJANGO_SETTINGS_MODULE": "benchmarks.peers.scheduler_settings"}
-        self._peer = Peer(**nodes.environment | settings)
-        nodes.postgres.copy_database("template0", "distcron")
-        self._peer.migrate()
-        nodes.postgres.copy_database("distcron", "peers")
+        self._beat = self._install("beat", BEAT_PYTHON, "django_celery_beat django_celery_results")
+        self._django_q = self._install("django_q", sys.executable, "django_q")
+
+    def _install(self, template: str, python: str, apps: str) -> Peer:
+        """Return a peer, and store its empty tables in the database ``template``."""
+        settings = {
+            "DJANGO_SETTINGS_MODULE": "benchmarks.peers.scheduler_settings",
+            "DISTCRON_BENCH_APPS": apps,
+        }
+        peer = Peer(ROOT, python, **self._nodes.environment | settings)
+        self._nodes.postgres.copy_database("template0", "distcron")
+        peer.migrate()
+        self._nodes.postgres.copy_database("distcron", template)
+        return peer
 
     def distcron(self) -> Scheduler:
         """Return the nodes with their default settings."""
@@ -77,8 +87,8 @@ class Bursts:
         worker += ["--without-mingle", "--without-gossip", "--without-heartbeat"]
         workers = [[*worker, "--hostname", f"worker-{number}"] for number in range(WORKERS)]
         return Scheduler(
-            load=lambda size: self._load_peer("celery_app", size),
-            running=lambda _due_at: self._running_peer([*CELERY, "beat"], *workers),
+            load=lambda size: self._load_peer(self._beat, "beat", "celery_app", size),
+            running=lambda _due_at: self._running_peer(self._beat, [*CELERY, "beat"], *workers),
             schedule_table="django_celery_beat_periodictask",
             postpone="last_run_at = %(due_at)s - interval '24 hours'",
             successes=(
@@ -92,9 +102,9 @@ class Bursts:
         clusters = [["-m", "django", "qcluster"]] * len(self._nodes.names)
         checker = ["-m", "benchmarks.peers.django_q_app"]
         return Scheduler(
-            load=lambda size: self._load_peer("django_q_app", size),
+            load=lambda size: self._load_peer(self._django_q, "django_q", "django_q_app", size),
             running=lambda due_at: self._running_peer(
-                [*checker, str(due_at.timestamp())], *clusters
+                self._django_q, [*checker, str(due_at.timestamp())], *clusters
             ),
             schedule_table="django_q_schedule",
             postpone="next_run = %(due_at)s",
@@ -138,7 +148,8 @@ class Bursts:
         query = f"SELECT count(DISTINCT number) FROM ({scheduler.successes}) successes"
         with self._nodes.postgres.connect() as connection:
             while time.time() < deadline:
-                self._peer.check()
+                self._beat.check()
+                self._django_q.check()
                 # The execution counters cost the database nothing, so they are read first.
                 if (
                     self._backlogs.executed() >= count
@@ -159,11 +170,11 @@ class Bursts:
         executions = schedule_counts(self._nodes.trace).read_bytes()
         return burst_figures(outcomes, executions, size=size, cap_seconds=self._cap_seconds)
 
-    def _load_peer(self, module: str, size: int) -> None:
-        self._nodes.postgres.copy_database("peers", "distcron")
+    def _load_peer(self, peer: Peer, template: str, module: str, size: int) -> None:
+        self._nodes.postgres.copy_database(template, "distcron")
         self._nodes.flush_redis()
         schedule_counts(self._nodes.trace).write_bytes(bytes(WARM_UP_RUNS + size + 1))
-        self._peer.call(module, "add_schedules", size)
+        peer.call(module, "add_schedules", size)
 
     @contextlib.contextmanager
     def _running_nodes(self) -> Iterator[None]:
@@ -172,8 +183,8 @@ class Bursts:
         self._nodes.drain()
 
     @contextlib.contextmanager
-    def _running_peer(self, *programs: list[str]) -> Iterator[None]:
-        with self._peer.running(*programs):
+    def _running_peer(self, peer: Peer, *programs: list[str]) -> Iterator[None]:
+        with peer.running(*programs):
             yield
         if (sessions := self._nodes.postgres.value(_SESSIONS)) >= WARM_UP_RUNS:
             raise SystemExit(f"Connections did not persist: the peer opened {sessions}.")

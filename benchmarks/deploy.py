@@ -12,7 +12,6 @@ import itertools
 import shlex
 import statistics
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Iterator, Mapping
@@ -21,6 +20,7 @@ from pathlib import Path
 from benchmarks.figures import Target, machine, target
 from benchmarks.host.systems import MANAGE, System, host_project
 from benchmarks.nodes import ROOT, process_tree
+from benchmarks.peers.running import BEAT_PYTHON
 from benchmarks.reporting import progress, read_options, report, show
 from benchmarks.servers import PostgresServer, RedisServer, server_versions
 from benchmarks.small_site import anonymous_mb
@@ -72,7 +72,9 @@ RECIPES = {
     PLAIN: Recipe(System("distcron_app", [[*MANAGE, "runscheduler"]]), [*_CONTROL, "run", "long"]),
     # The worker first, so that beat keeps queueing tasks while the long one finishes.
     "django-celery-beat": Recipe(
-        System("django_celery_beat", [[*_CELERY, "worker", "-c", "2"], [*_CELERY, "beat"]]),
+        System(
+            "django_celery_beat", [[*_CELERY, "worker", "-c", "2"], [*_CELERY, "beat"]], BEAT_PYTHON
+        ),
         [*_CELERY, "call", "long"],
     ),
     "django-ox": Recipe(
@@ -141,7 +143,7 @@ class Site:
     def _supervised(self) -> Iterator[None]:
         text = _SUPERVISOR
         for name, arguments in self._programs.items():
-            command = shlex.join([sys.executable, *arguments])
+            command = shlex.join([self._project.python, *arguments])
             text += _PROGRAM.format(name=name, command=command, directory=ROOT)
         self._config.write_text(text)
         execute = "import os, sys; os.execvp(sys.argv[1], sys.argv[1:])"

@@ -8,11 +8,14 @@ import re
 import statistics
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
-from importlib.metadata import PackageNotFoundError, version
+from importlib.metadata import PackageNotFoundError, distributions, version
 from pathlib import Path
 from typing import Any
 
+from benchmarks.peers.running import ROOT
 from distcron_app import __version__
+
+_BEAT = "django-celery-beat"
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -169,7 +172,8 @@ def machine(*peers: str, **servers: str) -> Mapping[str, Any]:
         **servers,
         "django": version("django"),
         "redis-py": version("redis"),
-        **{peer: _installed(peer) for peer in peers},
+        **{peer: _installed(peer) for peer in peers if peer != _BEAT},
+        **(_beat_versions() if _BEAT in peers else {}),
     }
 
 
@@ -180,6 +184,14 @@ def _installed(peer: str) -> str:
         raise SystemExit(
             f"{peer} is not installed. Install the peers: pip install --group bench"
         ) from None
+
+
+def _beat_versions() -> dict[str, str]:
+    packages = list(map(str, ROOT.glob(".venv-beat/lib/*/site-packages")))
+    found = {each.name.lower(): each.version for each in distributions(path=packages)}
+    if _BEAT not in found:
+        raise SystemExit(f"{_BEAT} is not installed. Install it: make .venv-beat/.installed")
+    return {_BEAT: found[_BEAT], f"django of {_BEAT}": found["django"]}
 
 
 def _cpu() -> str:

@@ -28,7 +28,9 @@ BASELINE = "Django alone"
 _TRANSACTIONS = "SELECT xact_commit + xact_rollback FROM pg_stat_database WHERE datname = %s"
 
 _SCHEDULERS = {"distcron": NODE, "django-celery-beat": BEAT, "django-q2": DJANGO_Q}
-SYSTEMS = {BASELINE: System(""), **_SCHEDULERS}
+# django-celery-beat runs on an older Django, so its costs are counted from that Django's.
+_BEAT_BASELINE = "Django alone, for django-celery-beat"
+SYSTEMS = {BASELINE: System(""), _BEAT_BASELINE: System("", python=BEAT.python), **_SCHEDULERS}
 # Whether each project is large, and the most memory of a fresh node, in web processes.
 _PROJECTS = {"Small project": (False, 2.2), "100 MB project that cannot fork": (True, 1.5)}
 
@@ -216,13 +218,17 @@ def _by_system(table: Mapping[str, Mapping[str, float]]) -> dict[str, dict[str, 
     return rows
 
 
+def _baseline(name: str) -> str:
+    return _BEAT_BASELINE if _SCHEDULERS.get(name) is BEAT else BASELINE
+
+
 def _ratio(seconds: Mapping[str, Sequence[float]], name: str) -> float:
-    return ratios(seconds[name], seconds[BASELINE]).median
+    return ratios(seconds[name], seconds[_baseline(name)]).median
 
 
 def _added_mb(rounds: Rounds, name: str) -> list[float]:
     memory = rounds["web_mb"]
-    return [each - alone for each, alone in zip(memory[name], memory[BASELINE], strict=True)]
+    return [each - alone for each, alone in zip(memory[name], memory[_baseline(name)], strict=True)]
 
 
 def _medians(rounds: Rounds) -> dict[str, dict[str, float]]:

@@ -1,11 +1,8 @@
 """The 30 tasks of the ``pages`` and ``call_search`` benchmarks."""
 
-from importlib import import_module
 from typing import Any
 
-import django
-
-_framework = import_module("django.tasks" if django.VERSION >= (6, 0) else "django_tasks")
+from django.tasks import task
 
 
 def _define(name: str) -> Any:
@@ -13,7 +10,7 @@ def _define(name: str) -> Any:
         pass
 
     function.__name__ = function.__qualname__ = name
-    globals()[name] = _framework.task(function)
+    globals()[name] = task(function)
     return globals()[name]
 
 

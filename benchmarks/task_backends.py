@@ -16,9 +16,8 @@
     spread     the CPU time of a task if the backlog is spread over 30 different tasks
 
 Prints one JSON line, and each part's figures to stderr. Each case keeps two worker processes and
-its own PostgreSQL running, and the cases take turns. A margin is two standard errors. The peers
-need Python 3.12 and Django 6.0; --peers 0 leaves them out. Exits with status 1 if distcron loses
-or doubles a task.
+its own PostgreSQL running, and the cases take turns. A margin is two standard errors. --peers 0
+leaves out the peers. Exits with status 1 if distcron loses or doubles a task.
 """
 
 import contextlib

@@ -7,7 +7,7 @@
 
 Prints one JSON line, and each part's figures to stderr. The CPU time is the caller's and
 PostgreSQL's. The workers are frozen, the cases take turns, and a margin is two standard errors.
-django-ox needs Python 3.12 and Django 6.0; --peers 0 leaves it out.
+--peers 0 leaves out django-ox.
 """
 
 import contextlib

@@ -8,8 +8,7 @@
 
 Prints one JSON line, and each part's figures to stderr. A figure is the CPU time of the caller and
 of PostgreSQL, without Python's start-up and while no worker runs. The cases take turns of --calls,
-and a margin is two standard errors. The peers need Python 3.12 and Django 6.0; --peers 0 leaves
-them out.
+and a margin is two standard errors. --peers 0 leaves out the peers.
 """
 
 import contextlib

@@ -2,11 +2,11 @@
 
     python -m benchmarks.waiting_runs [--quick] [--rounds 3] [--runs 1000] [case …]
 
-Prints one JSON line. Needs Python 3.12 and Django 6.0 or later. Each system gets 1,000 calls of the
-query job, and then starts two worker processes, on PostgreSQL without Redis. The time of a call is
-the median of the last 200. The rate runs from the first claim until PostgreSQL commits the 1,000th
-outcome, or the 300th if the schedule has a limit. The cases with ``-long`` have ten times the
-backlog, and measure as many runs. Exits with status 1 if distcron loses or doubles a run.
+Prints one JSON line. Each system gets 1,000 calls of the query job, and then starts two worker
+processes, on PostgreSQL without Redis. The time of a call is the median of the last 200. The rate
+runs from the first claim until PostgreSQL commits the 1,000th outcome, or the 300th if the schedule
+has a limit. The cases with ``-long`` have ten times the backlog, and measure as many runs. Exits
+with status 1 if distcron loses or doubles a run.
 """
 
 import dataclasses

@@ -1,9 +1,10 @@
 """The schedulers that ``footprint`` compares, and the project that installs one of them."""
 
 import dataclasses
+import sys
 from collections.abc import Sequence
 
-from benchmarks.peers.running import Peer
+from benchmarks.peers.running import BEAT_PYTHON, ROOT, Peer
 
 MANAGE = ["-m", "django"]
 _CELERY = ["-m", "celery", "--app", "benchmarks.host.celery_app"]
@@ -15,6 +16,7 @@ class System:
 
     app: str
     programs: Sequence[list[str]] = ()
+    python: str = sys.executable
 
 
 NODE = System("distcron_app", [[*MANAGE, "runscheduler", "--processes", "2"]])
@@ -23,6 +25,7 @@ SLEEP = System("distcron_app", [[*MANAGE, "runscheduler", "--sleep", "--log", "j
 BEAT = System(
     "django_celery_beat",
     [[*_CELERY, "beat", "--pidfile", ""], [*_CELERY, "worker", "--concurrency", "2"]],
+    BEAT_PYTHON,
 )
 DJANGO_Q = System("django_q", [[*MANAGE, "qcluster"]])
 
@@ -44,4 +47,4 @@ def host_project(
         "REDIS_URL": redis_url,
         "PYTHONDONTWRITEBYTECODE": "",
     }
-    return Peer(**defaults | environment)
+    return Peer(ROOT, system.python, **defaults | environment)

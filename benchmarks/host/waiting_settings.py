@@ -6,7 +6,7 @@ from benchmarks.host.settings import *  # noqa: F403
 
 TIME_ZONE = "UTC"
 DEFAULT_FROM_EMAIL = "site@example.com"
-EMAIL_BACKEND = "django.core.mail.backends.console.EmailBackend"
+MAILERS = {"default": {"BACKEND": "django.core.mail.backends.console.EmailBackend"}}
 DISTCRON = {
     "MANAGEMENT_COMMANDS": ["stamp"],
     "NOTIFY": os.environ["DISTCRON_BENCH_NOTIFY"].split(),

@@ -17,13 +17,18 @@ from benchmarks.servers import until
 
 ROOT = Path(__file__).resolve().parents[2]
 END_SECONDS = 600.0
+# django-celery-beat does not install with Django 6.1, so it has a virtualenv without distcron.
+BEAT_PYTHON = str(ROOT / ".venv-beat/bin/python")
 
 
 class Peer:
     """Runs Python subprocesses with the server URLs in their environment."""
 
-    def __init__(self, root: Path = ROOT, /, **environment: str) -> None:
+    def __init__(
+        self, root: Path = ROOT, python: str = sys.executable, /, **environment: str
+    ) -> None:
         self._root = root
+        self.python = python
         settings = {"DJANGO_SETTINGS_MODULE": "benchmarks.peers.settings"}
         self._environment = {**os.environ, **settings, **environment}
         self._processes: list[subprocess.Popen[bytes]] = []
@@ -31,7 +36,7 @@ class Peer:
 
     def run(self, arguments: list[str]) -> str:
         """Run a subprocess and return its output."""
-        command = [sys.executable, *arguments]
+        command = [self.python, *arguments]
         result = subprocess.run(
             command, cwd=self._root, env=self._environment, capture_output=True, text=True
         )
@@ -74,7 +79,7 @@ class Peer:
 
     def _spawn(self, arguments: list[str]) -> subprocess.Popen[bytes]:
         return subprocess.Popen(
-            [sys.executable, *arguments],
+            [self.python, *arguments],
             cwd=self._root,
             env=self._environment,
             stdin=subprocess.DEVNULL,

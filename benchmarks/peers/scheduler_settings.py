@@ -1,5 +1,6 @@
 """Django settings for django-celery-beat and django-q2, tuned for short tasks.
 
+``DISTCRON_BENCH_APPS`` lists the apps of one of them, because they have separate virtualenvs.
 Database connections persist, as in ``settings.py``.
 """
 
@@ -11,9 +12,7 @@ TIME_ZONE = "UTC"
 INSTALLED_APPS = [
     "django.contrib.auth",
     "django.contrib.contenttypes",
-    "django_celery_beat",
-    "django_celery_results",
-    "django_q",
+    *os.environ["DISTCRON_BENCH_APPS"].split(),
 ]
 
 # By default, beat saves its entries only every three minutes and a worker stores no start. Both

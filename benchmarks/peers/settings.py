@@ -11,7 +11,6 @@ DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 INSTALLED_APPS = [
     "django.contrib.auth",
     "django.contrib.contenttypes",
-    "django_celery_beat",
     "huey.contrib.djhuey",
     "benchmarks.peers",
 ]

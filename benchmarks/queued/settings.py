@@ -21,7 +21,7 @@ INSTALLED_APPS = [
 DATABASES = {"default": database_settings(os.environ["DATABASE_URL"], Path())}
 DATABASES["default"].update(CONN_MAX_AGE=None, CONN_HEALTH_CHECKS=False)
 CACHES = cache_settings(os.environ["REDIS_URL"])
-EMAIL_BACKEND = "django.core.mail.backends.locmem.EmailBackend"
+MAILERS = {"default": {"BACKEND": "django.core.mail.backends.locmem.EmailBackend"}}
 DISTCRON = {"LOCK_DIRECTORY": os.environ["DISTCRON_BENCH_LOCKS"]}
 TASKS: dict[str, dict[str, Any]] = {"default": {"BACKEND": BACKENDS[SYSTEM].path}}
 

@@ -2,16 +2,13 @@
 
 import os
 import time
-from importlib import import_module
 from typing import Any
 
-import django
+from django.tasks import task
 
 from benchmarks.query import run_counted_query
 
 QUERY_TASK_COUNT = 30
-
-_task: Any = import_module("django.tasks" if django.VERSION >= (6, 0) else "django_tasks").task
 
 
 def _query_task(name: str) -> Any:
@@ -21,7 +18,7 @@ def _query_task(name: str) -> Any:
         run_counted_query()
 
     query.__name__ = query.__qualname__ = name
-    globals()[name] = _task(query)
+    globals()[name] = task(query)
     return globals()[name]
 
 
@@ -31,28 +28,28 @@ PAUSED = _query_task("paused")
 LIMITED = [_query_task("one_at_a_time"), _query_task("four_at_a_time")]
 
 
-@_task  # type: ignore[untyped-decorator]
+@task
 def one_per_key(number: int) -> None:
     run_counted_query()
 
 
-@_task  # type: ignore[untyped-decorator]
+@task
 def numbered(number: int) -> None:
     run_counted_query()
 
 
-@_task  # type: ignore[untyped-decorator]
+@task
 def unique_numbered(number: int) -> None:
     run_counted_query()
 
 
-@_task  # type: ignore[untyped-decorator]
+@task
 def slow(seconds: float) -> None:
     run_counted_query()
     time.sleep(seconds)
 
 
-@_task  # type: ignore[untyped-decorator]
+@task
 def timed(enqueued_at: float) -> None:
     """Append the seconds from ``enqueued_at`` to the task's first line to a file."""
     delay = time.time() - enqueued_at
@@ -61,7 +58,7 @@ def timed(enqueued_at: float) -> None:
     run_counted_query()
 
 
-@_task  # type: ignore[untyped-decorator]
+@task
 def tick() -> float:
     """Return the time at which the task began."""
     return time.time()

@@ -11,6 +11,7 @@ import shutil
 import subprocess
 import sys
 import time
+import tomllib
 from collections.abc import Callable
 from pathlib import Path
 from typing import NoReturn
@@ -27,8 +28,6 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 REQUIREMENTS = ROOT / "requirements.txt"
 CONSTRAINTS = ROOT / "constraints" / "default.txt"
 PYPROJECT = ROOT / "pyproject.toml"
-# Python 3.11 gets Django 5.2, which has no ``django.tasks``.
-TASKS_BACKPORT = "django-tasks; python_version < '3.12'"
 
 
 def main() -> None:
@@ -90,8 +89,6 @@ class Launch:
         """Create the virtualenv, install the packages and exec the demo."""
         shown = os.path.relpath(self._venv)
         _print(f"[1/6] virtualenv {shown} … ")
-        if sys.version_info < (3, 11):  # noqa: UP036 - any python3 may run this file
-            _fail(f"Python {sys.version.split()[0]} is too old, 3.11 or later is needed.")
         stop_leftovers(self._folder)
         processes = Processes(self._folder)
         try:
@@ -138,7 +135,9 @@ class Launch:
 
     def _prepare(self, processes: Processes) -> None:
         started = time.monotonic()
-        if not self._python.exists() or not _runs(str(self._python), "-c", "pass"):
+        # An earlier demo may have left a virtualenv with another Python.
+        is_same_python = f"import sys; sys.exit(sys.version_info[:2] != {sys.version_info[:2]})"
+        if not _runs(str(self._python), "-c", is_same_python):
             self._make_venv(processes, _working_uv())
         _print(f"ok {_elapsed(started)}\n[2/6] packages … ")
         started = time.monotonic()
@@ -169,7 +168,7 @@ class Launch:
             installers.insert(0, lambda processes: uv_command)
         for installer in installers:
             install = [*installer(processes), "-c", str(CONSTRAINTS)]
-            if processes.finish("packages", [*install, "-r", str(REQUIREMENTS), TASKS_BACKPORT]):
+            if processes.finish("packages", [*install, "-r", str(REQUIREMENTS)]):
                 break
         else:
             lines = processes.log("packages").read_text(errors="replace").strip().splitlines()
@@ -185,8 +184,6 @@ class Launch:
 
 
 def _demo_group() -> list[str]:
-    import tomllib  # Not at the top: older Pythons must reach the version check.
-
     return list(tomllib.loads(PYPROJECT.read_text("utf-8"))["dependency-groups"]["demo"])
 
 
@@ -198,8 +195,7 @@ def _wants_wheel(locks: str) -> bool:
 
 def _requirements_digest(wants_wheel: bool) -> str:
     files = [REQUIREMENTS, CONSTRAINTS, *([PYPROJECT] if wants_wheel else [])]
-    contents = [TASKS_BACKPORT.encode(), *(file.read_bytes() for file in files)]
-    return hashlib.sha256(b"".join(contents)).hexdigest()
+    return hashlib.sha256(b"".join(file.read_bytes() for file in files)).hexdigest()
 
 
 def _installed(python: Path) -> str:

@@ -1,24 +1,20 @@
 """Background tasks to try distcron with. Only the demo's settings load them."""
 
 from datetime import timedelta
-from importlib import import_module
-from typing import Any
 
-import django
+from django.tasks import task
 from django.utils import timezone
-
-task: Any = import_module("django.tasks" if django.VERSION >= (6, 0) else "django_tasks").task
 
 ORDERS = 30
 
 
-@task  # type: ignore[untyped-decorator]
+@task
 def send_receipt(order_id: int, *, language: str = "en") -> str:
     """Pretend to email an order's receipt."""
     return f"Sent the receipt for order {order_id} in {language}"
 
 
-@task  # type: ignore[untyped-decorator]
+@task
 def ask_for_review(order_id: int) -> str:
     """Pretend to ask a customer for a review."""
     return f"Asked for a review of order {order_id}"

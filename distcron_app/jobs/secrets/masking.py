@@ -75,7 +75,7 @@ def secrets_masker(secrets: Iterable[str]) -> Callable[[str], str]:
     forms = {form for value in secrets for form in _written_forms(value)}
     if not forms:
         return str
-    pattern = re.compile("|".join(map(re.escape, sorted(forms, key=len, reverse=True))))
+    pattern = re.compile("|".join(map(_pattern_of, sorted(forms, key=len, reverse=True))))
     return lambda text: _hidden(text, _matches(pattern, text))
 
 
@@ -258,6 +258,11 @@ def _written_forms(value: str) -> Iterator[str]:
     escaped = (repr(value)[1:-1], json.dumps(value)[1:-1], quote(raw, safe=""), quote_plus(raw))
     forms = (value, unquote(value), *escaped)
     return (form for form in forms if len(form) >= SHORTEST_MASKED_VALUE)
+
+
+def _pattern_of(form: str) -> str:
+    # The traceback of an exception group puts a margin before each line of a message.
+    return r"(?: +\| )?".join(map(re.escape, form.splitlines(keepends=True)))
 
 
 def _replaced(value: Any, replace: Callable[[str], str]) -> Any:

@@ -81,10 +81,10 @@ def failure_logger() -> logging.Logger:
 def _sentry_transaction(job: str) -> Iterator[None]:
     """Use the job's name as the transaction name of the block's Sentry events.
 
-    Only sentry-sdk 3 and later need this: they would name the events after the last SQL query.
+    Otherwise, Sentry would name the events after the last SQL query.
     """
-    sdk = sys.modules.get("sentry_sdk")
-    if sdk is None or getattr(sdk, "VERSION", "1.").startswith(("0.", "1.", "2.")):
+    sdk: Any = sys.modules.get("sentry_sdk")
+    if not hasattr(sdk, "new_scope"):
         yield
         return
     with sdk.new_scope() as scope:
@@ -94,8 +94,8 @@ def _sentry_transaction(job: str) -> Iterator[None]:
 
 def name_event(event: Any, job: str) -> Any:
     """Set a Sentry event's transaction name to ``job``, unless the event is a transaction."""
-    # Edit the event instead of calling set_transaction_name(). In sentry-sdk 3, each SQL query
-    # outside a span overwrites that name.
+    # Edit the event instead of calling set_transaction_name(), because each SQL query outside a
+    # span overwrites that name.
     if event.get("type") != "transaction":
         event.update(transaction=job, transaction_info={"source": "task"})
     return event
@@ -104,7 +104,7 @@ def name_event(event: Any, job: str) -> Any:
 def _emit(logger: logging.Logger, record: logging.LogRecord) -> None:
     """Pass the record to the handlers, and to Sentry unless they created an event already.
 
-    Since version 3, sentry-sdk does not turn log records into events by default.
+    By default, Sentry does not turn log records into events.
     """
     last_event_id = getattr(sys.modules.get("sentry_sdk"), "last_event_id", None)
     before = last_event_id() if last_event_id else None

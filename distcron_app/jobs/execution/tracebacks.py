@@ -10,8 +10,6 @@ Only the collector can find such an exception, so it runs if they still exist.
 """
 
 import gc
-import inspect
-import sys
 import traceback
 from collections.abc import Callable, Iterator
 from types import FrameType, TracebackType
@@ -63,7 +61,7 @@ def clear_frames(exception: BaseException) -> None:
             # The collector tracks a frame only once it has ended.
             while caller is not None and caller not in cleared and gc.is_tracked(caller):
                 cleared.add(caller)
-                _clear(caller)
+                caller.clear()
                 caller = caller.f_back
 
 
@@ -79,13 +77,6 @@ def _linked_exceptions(exception: BaseException) -> Iterator[BaseException]:
         pending += (each.__cause__, each.__context__)
         if isinstance(each, BaseExceptionGroup):
             pending += each.exceptions
-
-
-def _clear(frame: FrameType) -> None:
-    frame.clear()
-    if sys.version_info < (3, 13) and frame.f_code.co_flags & inspect.CO_OPTIMIZED:
-        # A log handler that has read the variables has left a copy of them in the frame.
-        frame.f_locals.clear()
 
 
 def note(job: str, is_kept: Callable[[], bool]) -> None:

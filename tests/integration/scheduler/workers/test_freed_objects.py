@@ -7,7 +7,6 @@ import logging
 import logging.handlers
 import traceback
 
-import django
 import pytest
 import sentry_sdk
 from django.core import mail
@@ -65,7 +64,7 @@ def middleware(request, settings):
 
 
 class VariableReader(logging.Handler):
-    """Reads the variables of a traceback, which makes Python 3.11 and 3.12 copy them."""
+    """Reads the variables of a traceback, as error trackers do."""
 
     def __init__(self):
         super().__init__()
@@ -186,7 +185,7 @@ def test_a_generator_that_has_passed_on_an_error_is_not_closed():
 def test_an_email_to_the_admins_has_the_variables_and_keeps_none(
     use_handler, settings, monkeypatch
 ):
-    settings.ADMINS = [("Ops", "ops@example.com")] if django.VERSION < (6,) else ["ops@example.com"]
+    settings.ADMINS = ["ops@example.com"]
     use_handler(logging.NullHandler())
     handlers = [AdminEmailHandler(include_html=True)]
     monkeypatch.setattr(logging.getLogger("distcron.jobs"), "handlers", handlers)

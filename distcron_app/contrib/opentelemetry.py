@@ -8,6 +8,7 @@ from opentelemetry.context import Context
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from distcron_app import __version__
+from distcron_app.jobs.execution.error_text import exception_names
 from distcron_app.jobs.middleware import AttemptResult, GetResult, JobAttempt, awaits_task
 from distcron_app.jobs.output.notes import write_trace_id
 from distcron_app.jobs.sending.sent_tasks import SentTask, current_traceparent
@@ -51,8 +52,8 @@ class OpenTelemetryMiddleware:
             if awaits_task(self, attempt, result):
                 span.set_attribute("distcron.state", "sent")
             else:
-                kind = None if result.exception is None else type(result.exception)
-                _record(span, result, f"{kind.__module__}.{kind.__qualname__}" if kind else "")
+                error = result.exception
+                _record(span, result, "" if error is None else exception_names(error)[0])
             return result
 
     @staticmethod

@@ -173,8 +173,9 @@ class ClaimedRun(NamedTuple):
 class Failure:
     """Describes why an attempt failed, for the retry policy to decide on.
 
-    ``exceptions`` holds the dotted names of the exception's class and bases, and ``retry_seconds``
-    the delay requested by RetryLater. A timeout takes precedence over the exception.
+    ``exceptions`` holds the dotted names of the exception's class and bases, for a group also of
+    its members. ``retry_seconds`` is the delay requested by RetryLater. A timeout takes precedence
+    over the exception.
     """
 
     exceptions: tuple[str, ...]

@@ -18,6 +18,7 @@ from distcron_app.jobs.commands.command_line import keeping_argv
 from distcron_app.jobs.commands.command_names import command_arguments, is_command
 from distcron_app.jobs.context import TIMEOUT, EarlierAttempt, JobContext, ParentRun
 from distcron_app.jobs.execution import runner
+from distcron_app.jobs.execution.error_text import members
 from distcron_app.jobs.execution.results import with_real_result
 from distcron_app.jobs.execution.runner import Assignment, Outcome
 from distcron_app.jobs.output import capture
@@ -140,7 +141,7 @@ def execute(assignment: Assignment, context: JobContext) -> tuple[Outcome, BaseE
             prepare=lambda: set(connections),
         )
     error = raised[0] if raised else None
-    if error is not None and not isinstance(error, Exception | SystemExit):
+    if error is not None and not all(isinstance(e, Exception | SystemExit) for e in members(error)):
         # Ctrl-C and pytest.fail() are meant for the test runner, so do not treat them as the job's
         # failure.
         raise error

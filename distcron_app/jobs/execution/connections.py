@@ -29,6 +29,7 @@ from distcron_app.database.reuse.hooks import ConnectionHooks, hooks_of
 from distcron_app.database.reuse.idle import IdleSessions
 from distcron_app.errors import RunStopped
 from distcron_app.jobs.context import JobContext, current_context
+from distcron_app.jobs.execution.error_text import members
 from distcron_app.runtime.private_apis import has_private
 
 logger = logging.getLogger("distcron.runner")
@@ -135,7 +136,7 @@ def reconnect_if_read_only(error: BaseException) -> None:
     The server may be a former primary. The node detects a failover only on its own connections, so
     it misses the failover of another alias, and a job that connected to an outdated address.
     """
-    causes = (error, error.__cause__, error.__context__)
+    causes = [e for each in members(error) for e in (each, each.__cause__, each.__context__)]
     if any(isinstance(each, Error) and is_read_only(each) for each in causes):
         retire_connections()
 

@@ -1,21 +1,28 @@
 """Describe the failure of a job or a process: its error line, traceback and fingerprint.
 
+An exception group is described by its members, which ``members()`` selects for every caller.
+
 Each frame of a traceback is formatted once per process, because Python parses a frame's source line
 to place its carets. In an outage, when many jobs fail in the same place, that would take most of a
 worker's time.
 """
 
+import itertools
 import logging
 import os
 import re
 import traceback
+import zlib
+from asyncio import CancelledError
 from collections.abc import Callable, Iterator
 from traceback import FrameSummary, StackSummary, TracebackException
 from types import TracebackType
 from typing import Any
 
 from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
 
+from distcron_app.errors import GiveUp, RetryLater, RunStopped
 from distcron_app.jobs.output.capture import OutputBuffer, clean_text
 from distcron_app.jobs.secrets.masking import masked_data
 
@@ -24,6 +31,8 @@ FINGERPRINT_LENGTH = 100
 TRACEBACK_LIMIT_BYTES = 65_536
 # The number of innermost frames to keep. A deep recursion has hundreds of thousands.
 FRAME_LIMIT = 100
+# The number of a group's members that its traceback shows. Python's default is 15.
+_MEMBER_LIMIT = 100
 
 # Frames from these modules are stripped from the top of a traceback.
 _RUNNER_MODULES = re.compile(
@@ -51,7 +60,7 @@ _STALE_LOOP = re.compile(
 )
 # The errors of a second start of Twisted's reactor, which Scrapy uses. It can start only once in a
 # process.
-_USED_REACTOR = re.compile(r"^twisted\S*\.Reactor(NotRestartable|Already)", re.MULTILINE)
+_USED_REACTOR = re.compile(r"^\W*twisted\S*\.Reactor(NotRestartable|Already)", re.MULTILINE)
 
 logger = logging.getLogger("distcron.runner")
 _MAX_FRAMES = 1000
@@ -98,20 +107,92 @@ def reuse_hints(trace: str, *, is_reused: bool) -> Iterator[str]:
         yield _("For a new process in each run, use runscheduler --fresh or isolation='own'.")
 
 
+def members(error: BaseException) -> list[BaseException]:
+    """Return the exceptions that ``error`` counts as: itself, or a group's members at any depth.
+
+    The first one decides the outcome. A stop, a cancellation or a successful exit counts only in a
+    group without errors, so that it never hides one.
+
+    >>> members(ExceptionGroup("", [RetryLater(5), RunStopped("Run 1", "drain"), OSError()]))
+    [OSError(), RetryLater('retry in 5 s')]
+    """
+    ranked = sorted((e for e in _nested(error) if not isinstance(e, BaseExceptionGroup)), key=_rank)
+    return [each for each in ranked if _rank(each) <= 0] or ranked[:1]
+
+
+def _nested(error: BaseException) -> Iterator[BaseException]:
+    """Yield the exception, and all the groups and members within it, in order."""
+    pending = [error]
+    while pending:
+        yield (each := pending.pop())
+        if isinstance(each, BaseExceptionGroup):
+            pending += reversed(each.exceptions)
+
+
+def _rank(error: BaseException) -> int:
+    """Return an exception's place among a group's members. It is positive unless it is an error."""
+    match error:
+        case GiveUp():
+            return -2
+        case RetryLater():
+            return 0
+        case RunStopped():
+            return 1
+        case CancelledError():
+            return 2
+        case SystemExit() if not error.code:
+            return 3
+    return -1
+
+
+def requested_delay(error: BaseException) -> float | None:
+    """Return the seconds that RetryLater asks for: the longest in a group, or None without one."""
+    delays = [each.delay_seconds for each in _nested(error) if isinstance(each, RetryLater)]
+    return max(delays, default=None)
+
+
 def exception_names(error: BaseException) -> tuple[str, ...]:
-    """Return the dotted names of the exception's classes in method resolution order."""
-    bases = [kind for kind in type(error).__mro__ if issubclass(kind, BaseException)]
-    return tuple(f"{kind.__module__}.{kind.__qualname__}" for kind in bases)[:20]
+    """Return the dotted names of the exception's class and bases, which retry policies match.
+
+    For a group, these are the names of its deciding member, followed by those of itself and of
+    everything within it.
+    """
+    kinds = dict.fromkeys(map(type, [members(error)[0], *_nested(error)]))
+    bases = [base for kind in kinds for base in kind.__mro__ if issubclass(base, BaseException)]
+    return tuple(dict.fromkeys(f"{base.__module__}.{base.__qualname__}" for base in bases))
 
 
 def fingerprint(error: BaseException) -> str:
     """Return the exception type and innermost project function: ``OSError in shop.send``.
 
     Falls back to the innermost library function. There is no line number, so that unrelated edits
-    do not change the fingerprint.
+    do not change the fingerprint. A group has the joint fingerprint of its distinct members.
     """
+    distinct = {(_rank(each), _member_fingerprint(each, error)) for each in members(error)}
+    return joint_fingerprint([text for _place, text in sorted(distinct)])
+
+
+def joint_fingerprint(fingerprints: list[str]) -> str:
+    """Return the fingerprint for a set of errors.
+
+    Several errors get a fingerprint of their own, so that silencing one of them does not silence
+    the combination.
+
+    >>> joint_fingerprint(["OSError in shop.send", "LoggedError in cache.get"])
+    'OSError in shop.send +1 (932472d0)'
+    """
+    if len(fingerprints) == 1:
+        return fingerprints[0]
+    suffix = f" +{len(fingerprints) - 1} ({zlib.crc32(' '.join(fingerprints).encode()):08x})"
+    return fingerprints[0][: FINGERPRINT_LENGTH - len(suffix)] + suffix
+
+
+def _member_fingerprint(member: BaseException, raised: BaseException) -> str:
+    # A member's traceback may have no project function, so it continues that of its group.
+    path = [raised] if member is raised else [raised, member]
+    stacks = [traceback.walk_tb(_strip_runner_frames(each.__traceback__)) for each in path]
     location, in_project = "", False
-    for frame, _line in traceback.walk_tb(_strip_runner_frames(error.__traceback__)):
+    for frame, _line in itertools.chain(*stacks):
         module = _GROUP.sub("", str(frame.f_globals.get("__name__", "")))
         if module.startswith("distcron_app.platforms."):
             # Ignore platform code, so that a failure has the same fingerprint on every system.
@@ -119,7 +200,7 @@ def fingerprint(error: BaseException) -> str:
         in_library = is_library(frame.f_code.co_filename) or module.startswith("distcron_app.")
         if not (in_project and in_library):
             location, in_project = f" in {module}.{frame.f_code.co_qualname}", not in_library
-    return clean_text(type(error).__name__ + location)[:FINGERPRINT_LENGTH]
+    return clean_text(type(member).__name__ + location)[:FINGERPRINT_LENGTH]
 
 
 def is_library(path: str) -> bool:
@@ -128,6 +209,8 @@ def is_library(path: str) -> bool:
 
 
 def error_line(error: BaseException, mask: Callable[[str], str]) -> str:
+    """Return the masked type and message. A group has its deciding member's, and counts others."""
+    error, *others = members(error)
     if isinstance(error, SystemExit) and isinstance(error.code, int):
         message = _("exit code %s") % error.code
     else:
@@ -135,7 +218,12 @@ def error_line(error: BaseException, mask: Callable[[str], str]) -> str:
     # Truncate roughly before masking, because masking is slow on megabytes of text.
     line = f"{type(error).__name__}: {message[: 20 * ERROR_LENGTH]}".removesuffix(": ")
     line = " ".join(clean_text(mask(line)).split())
-    return line if len(line) <= ERROR_LENGTH else line[: ERROR_LENGTH - 1] + "…"
+    suffix = ""
+    if more := len(others):
+        text = ngettext("and %(more)s more", "and %(more)s more", more) % {"more": more}
+        suffix = f" ({text})"
+    room = ERROR_LENGTH - len(suffix)
+    return (line if len(line) <= room else line[: room - 1] + "…") + suffix
 
 
 def _safe_str(error: BaseException) -> str:
@@ -158,7 +246,12 @@ def traceback_text(error: BaseException, mask: Callable[[str], str]) -> str:
         if depth > FRAME_LIMIT:
             buffer.write(_("[%s outer frames omitted]") % (depth - FRAME_LIMIT) + "\n")
         formatted = traceback.TracebackException(
-            type(error), error, job_frames, limit=-FRAME_LIMIT, compact=True
+            type(error),
+            error,
+            job_frames,
+            limit=-FRAME_LIMIT,
+            compact=True,
+            max_group_width=_MEMBER_LIMIT,
         )
         _use_cached_frames(formatted)
         for line in formatted.format():
@@ -191,14 +284,15 @@ class _CachedStack(StackSummary):
 
 
 def _use_cached_frames(error: TracebackException) -> None:
-    """Make ``error`` and the exceptions that led to it use the cache.
+    """Make ``error``, its members and the exceptions that led to it use the cache.
 
     They must not have captured local variables, which the cache key ignores.
     """
-    each: TracebackException | None = error
-    while each is not None:
+    pending = [error]
+    while pending:
+        each = pending.pop()
         each.stack = _CachedStack(each.stack)
-        each = each.__cause__ or each.__context__
+        pending += filter(None, [each.__cause__ or each.__context__, *(each.exceptions or ())])
 
 
 def hide_credentials(text: str) -> str:

@@ -12,7 +12,6 @@ import os
 import sys
 import threading
 import traceback
-import zlib
 from types import FrameType
 from typing import Any
 
@@ -26,6 +25,8 @@ from distcron_app.jobs.execution.error_text import (
     exception_names,
     fingerprint,
     is_library,
+    joint_fingerprint,
+    members,
 )
 from distcron_app.jobs.output import capture
 from distcron_app.jobs.output.capture import OutputBuffer, clean_text, format_record
@@ -118,7 +119,7 @@ class LoggedErrors:
             "exception": error,
             "error": error_line(error, self._output.mask),
             "traceback": _limited("".join(texts)),
-            "fingerprint": _joint_fingerprint([group for group, _line in groups]),
+            "fingerprint": joint_fingerprint([group for group, _line in groups]),
             "exceptions": tuple(dict.fromkeys(sum((*classes, exception_names(error)), ()))),
         }
 
@@ -141,7 +142,7 @@ class LoggedErrors:
                 # Negate the line number, so that failure() sorts exceptions before plain messages.
                 key = fingerprint(exception), -_raising_line(exception)
                 names = exception_names(exception)
-                if self.exception is None or isinstance(exception, RunStopped):
+                if self.exception is None or isinstance(members(exception)[0], RunStopped):
                     self.exception = exception
             case _:
                 group = f"{LoggedError.__name__} in {record.module}.{record.funcName}"
@@ -181,21 +182,6 @@ def _raising_line(exception: BaseException) -> int:
     frames = traceback.walk_tb(exception.__traceback__)
     lines = [line for frame, line in frames if not is_library(frame.f_code.co_filename)]
     return lines[-1] if lines else 0
-
-
-def _joint_fingerprint(groups: list[str]) -> str:
-    """Return the fingerprint for a set of errors.
-
-    Several errors get a fingerprint of their own, so that silencing one of them does not silence
-    the combination.
-
-    >>> _joint_fingerprint(["OSError in shop.send", "LoggedError in cache.get"])
-    'OSError in shop.send +1 (932472d0)'
-    """
-    if len(groups) == 1:
-        return groups[0]
-    suffix = f" +{len(groups) - 1} ({zlib.crc32(' '.join(groups).encode()):08x})"
-    return groups[0][: FINGERPRINT_LENGTH - len(suffix)] + suffix
 
 
 def _limited(text: str) -> str:

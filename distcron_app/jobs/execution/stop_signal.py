@@ -8,6 +8,8 @@ import signal
 import subprocess
 import threading
 
+from distcron_app.jobs.execution.error_text import members
+
 # How long a worker waits for the node to report SIGTERM, after the job's program died of it.
 SPREAD_SECONDS = 3.0
 # The exit codes of a program that SIGTERM has ended. A shell, or a program's own handler, exits
@@ -35,11 +37,19 @@ def has_reached_node(within_seconds: float = 0.0) -> bool:
     return _is_worker and _node_signalled.wait(within_seconds)
 
 
-def ended_program(error: BaseException | None) -> bool:
-    """Return whether the error, or one that led to it, says that a program died of SIGTERM."""
+def ended_program(error: BaseException) -> bool:
+    """Return whether the error, or one that led to it, says that a program died of SIGTERM.
+
+    In a group, every error must say so.
+    """
+    return all(map(_is_from_sigterm, members(error)))
+
+
+def _is_from_sigterm(error: BaseException | None) -> bool:
     for _depth in range(_MAX_CAUSES):
         if error is None:
             break
+        error = members(error)[0]
         if isinstance(error, subprocess.CalledProcessError) and error.returncode in _EXIT_CODES:
             return True
         if isinstance(error, SystemExit) and error.code in _EXIT_CODES:

@@ -102,6 +102,9 @@ def _outcome(result: Any) -> TaskOutcome | None:
     # Extract the error message from the traceback, which is the only place where it is stored.
     name = error.exception_class_path.removeprefix("builtins.")
     _frames, found, message = error.traceback.rpartition(f"\n{name}")
+    if not found:  # The class may be that of a group's member, whose lines have a margin.
+        _frames, found, message = error.traceback.rpartition(f"| {name}")
+        message = message.partition("\n")[0]
     return TaskOutcome(
         state="failed",
         reason="error",

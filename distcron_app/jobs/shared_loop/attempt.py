@@ -194,8 +194,8 @@ class JobScope:
         try:
             with self._context.interrupted_by(cancel):
                 return await self._drive(coroutine)
-        except asyncio.CancelledError:
-            self._context.check()
+        except BaseException as error:
+            runner.raise_if_stopped(error, self._context)
             raise
         finally:
             _current.reset(token)
@@ -251,8 +251,7 @@ class JobScope:
             result: T = returned.value
             return result
         finally:
-            # On Python 3.12, the error's traceback leads back to this frame, and so forms a cycle.
-            self._main = error = None
+            self._main = None
 
     def _escalate(self, error: BaseException) -> BaseException:
         if self._is_interrupted and isinstance(error, asyncio.CancelledError):
@@ -268,12 +267,7 @@ class JobScope:
             self._cancel()
             with contextlib.suppress(asyncio.CancelledError):
                 await asyncio.wait(pending)
-        task = asyncio.current_task()
-        if task is not None and task.cancelling():
-            # A job that cancels itself and returns leaves the cancellation pending, so consume it
-            # here.
-            with contextlib.suppress(asyncio.CancelledError):
-                await asyncio.sleep(0)
+        runner.drop_cancellation()
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:

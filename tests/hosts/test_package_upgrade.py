@@ -184,8 +184,11 @@ def test_the_upgrade_from_the_last_release_loses_and_doubles_no_run(
     start_celery(host, "second-celery", first)
     wait_for_runs_on(releases, "second-celery", CURRENT)
     wait_for_runs_on(releases, "first-celery", RELEASED)
-    for version in (RELEASED, CURRENT):
+    # Without the pauses, one node could claim every run of the shared queue.
+    for paused, version in (("first", RELEASED), ("second", CURRENT)):
+        host.manage("schedulerctl", "pause-node", paused, "--reason=upgrade", "--yes")
         wait_for_runs_on(releases, "default", version)
+        host.manage("schedulerctl", "resume-node", paused)
     (listed,) = version_findings(host)
     assert f"{RELEASED} (" in listed
     assert f"{CURRENT} (" in listed

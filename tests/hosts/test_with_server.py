@@ -319,6 +319,9 @@ def test_both_follow_the_configuration_of_django_configurations(make_site, port)
 
         class Dev(Configuration):
             exec("from mysite.settings import *")
+            # The package sets the older email settings, which Django refuses beside MAILERS.
+            del MAILERS
+            EMAIL_BACKEND = "django.core.mail.backends.locmem.EmailBackend"
 
         class Live(Dev):
             pass

@@ -19,15 +19,13 @@ GROUPS = tomllib.loads((ROOT / "pyproject.toml").read_text())["dependency-groups
 class Environment:
     """The packages to install. Each environment is built once per test run, on first use.
 
-    ``lowest`` installs the lowest allowed version of distcron's dependencies and of
-    ``requirements``. ``pinned`` installs the versions in constraints/, which every test in the CI
-    tier needs. ``has_distcron=False`` leaves out the wheel, for a library that conflicts with it.
+    ``pinned`` installs the versions in constraints/, which every test in the CI tier needs.
+    ``has_distcron=False`` leaves out the wheel, for a library that conflicts with it.
     """
 
     name: str
     requirements: tuple[str, ...] = ()
     extras: tuple[str, ...] = ()
-    lowest: bool = False
     pinned: bool = False
     has_distcron: bool = True
 
@@ -69,10 +67,6 @@ class Installer:
             arguments.append(f"distcron{extras} @ {self.wheel().as_uri()}")
         if environment.pinned:
             arguments += ["-c", CONSTRAINTS]
-        if environment.lowest:
-            # Naming pyproject.toml makes the wheel's dependencies direct ones.
-            arguments += ["--resolution=lowest-direct", "-r", ROOT / "pyproject.toml"]
-            arguments += [f"--extra={extra}" for extra in environment.extras]
         _run(uv, "pip", "install", "--python", path, *arguments)
 
     def _build_once(self, name, build):

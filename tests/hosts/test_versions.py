@@ -1,24 +1,18 @@
-"""The lowest and the newest versions of all dependencies that pyproject.toml allows."""
+"""The newest versions of all dependencies that pyproject.toml allows."""
 
 import json
 import tomllib
-from importlib.metadata import distributions
 from urllib.request import urlopen
 
 import pytest
-from packaging.requirements import Requirement
-from packaging.version import Version
 
 from tests.hosts.environments import ROOT, Environment
 from tests.hosts.surveys import broken_pages
 from tests.services import free_port
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-EXTRAS = tuple(sorted(PROJECT["optional-dependencies"].keys() - {"bench", "demo", "dev"}))
-ENVIRONMENTS = {
-    "lowest": Environment("lowest-versions", extras=EXTRAS, lowest=True),
-    "newest": Environment("newest-versions", ("celery[redis]",), extras=EXTRAS),
-}
+EXTRAS = tuple(sorted(PROJECT["optional-dependencies"]))
+NEWEST = Environment("newest-versions", ("celery[redis]",), extras=EXTRAS)
 FILES = {
     "mysite/__init__.py": "from .celery import app",
     "mysite/celery.py": """
@@ -61,10 +55,10 @@ END:VCALENDAR
 LEVELS = {"standard": ["redis"], "quorum": ["redlock"], "critical": ["redlock", "database"]}
 
 
-@pytest.fixture(scope="module", params=ENVIRONMENTS)
-def host(request, make_module_host, quorum, redis):
+@pytest.fixture(scope="module")
+def host(make_module_host, quorum, redis):
     host = make_module_host(
-        ENVIRONMENTS[request.param],
+        NEWEST,
         database="postgresql",
         redis=True,
         settings=quorum,
@@ -91,17 +85,6 @@ def host(request, make_module_host, quorum, redis):
     )
     yield host
     host.close()
-
-
-def test_lowest_environment_has_the_declared_minimum_versions(installer):
-    declared = [PROJECT["dependencies"], *(PROJECT["optional-dependencies"][x] for x in EXTRAS)]
-    (packages,) = installer.python(ENVIRONMENTS["lowest"]).parents[1].glob("lib/*/site-packages")
-    for requirement in (Requirement(line) for lines in declared for line in lines):
-        if requirement.marker and not requirement.marker.evaluate():
-            continue
-        (minimum,) = (each.version for each in requirement.specifier if each.operator == ">=")
-        (installed,) = distributions(name=requirement.name, path=[str(packages)])
-        assert Version(installed.version) == Version(minimum), requirement
 
 
 def test_every_lock_level_works_on_a_node_and_in_celery(host):

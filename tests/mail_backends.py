@@ -2,10 +2,9 @@
 
 from typing import Any
 
-import django
 from django.core.mail.backends import base, console, locmem, smtp
 
-SETTING = "MAILERS['default']" if django.VERSION >= (6, 1) else "EMAIL_BACKEND"
+SETTING = "MAILERS['default']"
 
 
 class Captured(locmem.EmailBackend):
@@ -31,8 +30,5 @@ def use_backend(settings: Any, name: str, module: str = __name__) -> None:
     path = f"django.core.mail.backends.{name}.EmailBackend"
     if not name.islower():
         path = f"{module}.{name}"
-    if django.VERSION >= (6, 1):
-        options = {"host": "127.0.0.1"} if name in ("smtp", "SentAndPrinted") else {}
-        settings.MAILERS = {"default": {"BACKEND": path, "OPTIONS": options}}
-    else:
-        settings.EMAIL_BACKEND = path
+    options = {"host": "127.0.0.1"} if name in ("smtp", "SentAndPrinted") else {}
+    settings.MAILERS = {"default": {"BACKEND": path, "OPTIONS": options}}

@@ -15,8 +15,6 @@ from email.message import EmailMessage
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
-import django
-
 __all__ = ["MailServer", "WebhookServer", "mail_server", "webhook_server"]
 
 
@@ -50,15 +48,9 @@ class MailServer:
     @property
     def settings(self) -> dict[str, Any]:
         """Return the Django settings that send email to this server."""
-        if django.VERSION >= (6, 1):
-            options = {"host": "127.0.0.1", "port": self.port}
-            backend = "django.core.mail.backends.smtp.EmailBackend"
-            return {"MAILERS": {"default": {"BACKEND": backend, "OPTIONS": options}}}
-        return {
-            "EMAIL_BACKEND": "django.core.mail.backends.smtp.EmailBackend",
-            "EMAIL_HOST": "127.0.0.1",
-            "EMAIL_PORT": self.port,
-        }
+        options = {"host": "127.0.0.1", "port": self.port}
+        backend = "django.core.mail.backends.smtp.EmailBackend"
+        return {"MAILERS": {"default": {"BACKEND": backend, "OPTIONS": options}}}
 
     def _talk(self, incoming: Any, outgoing: Any) -> None:
         self.callers += 1

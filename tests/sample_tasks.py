@@ -1,20 +1,13 @@
-"""Sample tasks, from Django's framework or its backport. The fixture ``use_tasks`` loads them."""
+"""Sample tasks. The fixture ``use_tasks`` loads them."""
 
 import asyncio
 import sys
-from importlib import import_module
 
-import django
 from asgiref.sync import sync_to_async
 from django.db import IntegrityError, connection
+from django.tasks import task
 
 from distcron_app import RetryLater
-
-PACKAGE = "django.tasks" if django.VERSION >= (6, 0) else "django_tasks"
-framework = import_module(PACKAGE)
-signals = import_module(f"{PACKAGE}.signals")
-exceptions = import_module(f"{PACKAGE}.exceptions")
-task = framework.task
 
 
 class Declined(Exception):

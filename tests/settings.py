@@ -9,7 +9,6 @@ import shutil
 import tempfile
 from pathlib import Path
 
-import django
 import pymysql
 
 from project.service_urls import cache_settings, database_settings
@@ -42,9 +41,8 @@ if os.environ.get("TEST_SEPARATE_DATABASE") == "1":
     DATABASES["default"]["TEST"] = {"NAME": str(DATA_DIR / "project.sqlite3")}
     DATABASE_ROUTERS = ["tests.separate_database.guide_router"]
 CACHES = cache_settings(os.environ.get("TEST_REDIS_URL", "redis://127.0.0.1:6379/13"))
-if django.VERSION >= (6, 1):
-    # Without this, Django 6.1 warns about every email.
-    MAILERS = {"default": {"BACKEND": "django.core.mail.backends.locmem.EmailBackend"}}
+# Without this, Django warns about every email.
+MAILERS = {"default": {"BACKEND": "django.core.mail.backends.locmem.EmailBackend"}}
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
 INSTALLED_APPS = [*INSTALLED_APPS, "tests"]  # noqa: F405
 SECRET_KEY = "tests-only"

@@ -10,7 +10,6 @@ from collections.abc import Callable
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-import django
 from django import forms
 from django.apps import apps
 from django.conf import settings
@@ -36,8 +35,6 @@ else:
     _FormSet = forms.BaseInlineFormSet
 
 
-# The HTML tag of the admin's breadcrumbs, which Django 6.1 changed to a list.
-_BREADCRUMBS_TAG = "ol" if django.VERSION >= (6, 1) else "div"
 # The fewest inputs that a formset row posts: two values, its id and its parent's id.
 # LabelledFormSet uses this to tell how many rows a POST can contain.
 _INPUTS_PER_ROW = 4
@@ -146,7 +143,7 @@ def page_context(
 ) -> dict[str, Any]:
     """Return the context of a page that is neither a list nor a form, for its layout."""
     request.current_app = model_admin.admin_site.name
-    own = {"title": title, "opts": model_admin.opts, "crumbs_tag": _BREADCRUMBS_TAG}
+    own = {"title": title, "opts": model_admin.opts}
     return model_admin.admin_site.each_context(request) | own
 
 

@@ -90,9 +90,6 @@ class ScheduleAdmin(EditingMixin, ScheduleListAdmin):
         "rule_shown",
     )
     save_as = True
-    # Pass assume_scheme to avoid a deprecation warning in Django 5.2. "https" is the default in
-    # Django 6.
-    formfield_overrides = {models.URLField: {"assume_scheme": "https"}}
 
     # --- display ---
 

@@ -2,14 +2,14 @@
 
 Ids: E00x ``DISTCRON``, W00x other settings, E01x and W01x the lock alias, E02x lock levels, E03x
 schedules defined in code (in ``transfer.from_code``), E040 transactional delivery, E041 relations
-across databases, W050, E051 and I052 task queues, E060 and W060 job middleware, E07x environments.
+across databases, W050, E051 and I052 task queues, E060 and W060 job middleware, E07x environments,
+W080 the types of job arguments (in ``jobs.checks``).
 """
 
 import importlib.util
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
-import django
 from django.apps import AppConfig, apps
 from django.conf import settings
 from django.core.checks import CheckMessage, Error, Info, Tags, Warning, register
@@ -123,10 +123,10 @@ def check_time_zone() -> Iterator[CheckMessage]:
 def check_content_security_policy() -> Iterator[CheckMessage]:
     """Warn if the project's Content Security Policy blocks the admin's static files.
 
-    The dashboard sends its own policy. Supports Django 6's ``SECURE_CSP`` and django-csp's
+    The dashboard sends its own policy. Supports Django's ``SECURE_CSP`` and django-csp's
     ``CONTENT_SECURITY_POLICY``.
     """
-    policy = getattr(settings, "SECURE_CSP", None) or {}
+    policy: object = settings.SECURE_CSP
     policy = policy or (getattr(settings, "CONTENT_SECURITY_POLICY", None) or {}).get("DIRECTIVES")
     if not isinstance(policy, Mapping):
         return
@@ -147,9 +147,9 @@ def check_content_security_policy() -> Iterator[CheckMessage]:
 def _sufficient_sources(directive: str) -> set[str]:
     """Return the CSP sources of which any one allows the admin's files.
 
-    A nonce is enough since Django 6.1, where the admin's script and style tags have nonces.
+    A nonce is enough, because the admin's script and style tags have nonces.
     """
-    has_nonces = django.VERSION >= (6, 1) and directive != "connect-src"
+    has_nonces = directive != "connect-src"
     return {"'self'", "*", "https:", *(["<CSP_NONCE_SENTINEL>"] if has_nonces else [])}
 
 

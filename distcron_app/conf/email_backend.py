@@ -2,9 +2,7 @@
 
 import json
 from collections.abc import Mapping
-from typing import Any
 
-import django
 from django.conf import global_settings, settings
 from django.core import mail
 from django.utils.module_loading import import_string
@@ -20,22 +18,13 @@ _DEVELOPMENT_BACKENDS = {
 
 def email_backend() -> tuple[str, str]:
     """Return the name of the setting that selects the backend, and its dotted path or ""."""
-    if django.VERSION < (6, 1):
-        return "EMAIL_BACKEND", settings.EMAIL_BACKEND
     if (mailers := getattr(settings, "MAILERS", None)) is not None:
         mailer = mailers.get("default")
         path = mailer.get("BACKEND", SMTP_BACKEND) if isinstance(mailer, Mapping) else ""
         return "MAILERS['default']", path
-    # Django 6.1 warns if EMAIL_BACKEND is read, so read it only if the project sets it.
+    # Django warns if EMAIL_BACKEND is read, so read it only if the project sets it.
     is_set = settings.is_overridden("EMAIL_BACKEND")  # type: ignore[misc]
     return "EMAIL_BACKEND", settings.EMAIL_BACKEND if is_set else SMTP_BACKEND
-
-
-def create_mailer() -> Any:
-    """Return a new instance of the project's email backend."""
-    # Django 6.1 adds ``mailers`` and deprecates get_connection().
-    mailers = getattr(mail, "mailers", None)
-    return mail.get_connection() if mailers is None else mailers.default
 
 
 def email_backend_problem() -> str:
@@ -45,7 +34,7 @@ def email_backend_problem() -> str:
         problem = _("%s is not set to a backend that delivers email") % setting
         return f"{problem} ({path})" if path else problem
     try:
-        create_mailer()
+        mail.mailers.default  # noqa: B018
     except Exception as error:  # noqa: BLE001 - each email backend has its own exceptions
         cause = " ".join(f"{type(error).__name__}: {error}".split()).rstrip(".")
         values = {"setting": setting, "cause": cause}

@@ -112,7 +112,7 @@ def _default_recipients() -> tuple[str, ...]:
     """Return the addresses in ADMINS, or none with DEBUG, like Django's own error emails."""
     if settings.DEBUG:
         return ()
-    # An entry is an address from Django 6.0 on, and a (name, address) pair before.
+    # Django still accepts a (name, address) pair in place of an address.
     admins = settings.ADMINS or ()
     entries = [str(each[-1] if isinstance(each, tuple | list) else each) for each in admins]
     addresses = (address for each in entries for _name, address in getaddresses([each]))

@@ -168,7 +168,7 @@ def rarely(comparison: Q, using: str) -> Q:
 class _Unlikely(ExpressionWrapper):  # type: ignore[type-arg]
     """Marks a condition as unlikely for SQLite's planner.
 
-    This is not a ``Func``, because Django 6.1 would compare its result with true, and SQLite could
+    This is not a ``Func``, because Django would compare its result with true, and SQLite could
     then use no index.
     """
 

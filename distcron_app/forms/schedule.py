@@ -232,9 +232,6 @@ class ScheduleForm(BaseScheduleForm, TimingForm):
         self._set_job_choices()
         self._set_lock_level_choices()
         self._offer_default_overlap()
-        if "fail_on_logged_error" in self.fields:
-            # During an upgrade, a web process of 0.9.0 would otherwise ignore an unchecked box.
-            self.fields["fail_on_logged_error"].show_hidden_initial = True
         if key := cast("forms.CharField | None", self.fields.get("key")):
             key.required = False
             if self.instance.pk and self.data.get(self.add_prefix("key")) == self.instance.key:

@@ -17,7 +17,7 @@ from distcron_app.clock import utc_now
 from distcron_app.errors import TimetableError
 from distcron_app.forms.fields import DateTimePicker, PickedDateTimeField
 from distcron_app.forms.repeat import controls
-from distcron_app.forms.repeat.form import EndingRepeatForm, RunLimitInput
+from distcron_app.forms.repeat.form import EndingRepeatForm
 from distcron_app.forms.repeat.layout import Layout
 from distcron_app.forms.values import SET_BUTTON
 from distcron_app.forms.widgets import (
@@ -94,7 +94,6 @@ class TimingForm(EndingRepeatForm):
             "run_at": DateTimePicker(),
             "starts_at": DateTimePicker(implied=DAY_START),
             "ends_at": DateTimePicker(implied=DAY_END),
-            "max_runs": RunLimitInput(),
         }
         field_classes = {
             **dict.fromkeys(_NUMBER_FIELDS, parsed.IntegerField),

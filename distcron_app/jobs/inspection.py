@@ -41,8 +41,6 @@ _OPERATIONS = {"LOAD_GLOBAL", "LOAD_ATTR", "STORE_ATTR", "IMPORT_NAME"}
 # Yielded for a process-wide feature that is recognised by its name rather than by identity, because
 # its module may not be loaded yet.
 _FOUND = sentinel("_FOUND")
-# Since Python 3.15, a global has this type from its lazy import until its first use.
-_LAZY_IMPORT = getattr(types, "LazyImportType", None)
 
 
 @functools.cache
@@ -146,7 +144,7 @@ def _module_attribute(module: object, name: str) -> Any:
 def _global(namespace: dict[str, Any], name: str, hops: int = _MAX_REEXPORTS) -> object:
     """Return a global. For a lazy import, return what is known of it without importing it."""
     value = namespace.get(name)
-    if type(value) is not _LAZY_IMPORT:
+    if type(value) is not types.LazyImportType:
         return value
     # Only the repr has the target, as in <lazy_import 'subprocess.run'>.
     path = repr(value).partition("'")[2].rpartition("'")[0]

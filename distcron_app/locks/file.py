@@ -17,7 +17,6 @@ import os
 import secrets
 import stat
 import threading
-import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 from urllib.parse import quote, unquote
@@ -31,7 +30,6 @@ from distcron_app.locks.base import (
     Lease,
     LockBackend,
     LockInfo,
-    named_lock_name,
     reset_in_children,
     validate_ttl,
 )
@@ -46,8 +44,6 @@ _TEMP_SUFFIX = ".new"
 _HASH_SEPARATOR = "%%"
 # Ends the prefix of a file name. quote() never produces it either.
 _PREFIX_SEPARATOR = "+"
-# How many milliseconds to wait for a process that is deleting a guard.
-_GUARD_ATTEMPTS = 200
 # How often to try opening and locking a file. A retry is needed only if another process releases
 # and deletes the file between those two steps.
 _ATTEMPTS = 5
@@ -61,8 +57,6 @@ class _LockFile(HeldLock):
     fd: int
     # End of the minimum hold, by the monotonic clock and as a Unix time.
     reserved_until: tuple[float, float] | None = None
-    # The path and the descriptor of the lock's guard.
-    guard: tuple[str, int] | None = None
 
     def write_record(self) -> None:
         """Write the lock's details to its file, for other processes to inspect."""
@@ -86,10 +80,6 @@ class FileLockBackend(LockBackend):
     """Lock files in ``directory``, which is created with mode 700 if it is missing.
 
     Backends with different values of ``prefix`` can use one directory without sharing locks.
-
-    The last release locks files without a prefix, in the directory ``guards``. A holder of
-    ``lock()`` takes a shared lock on that file too. This guard excludes the processes of that
-    release, but not those of other projects.
     """
 
     name = "file"
@@ -99,13 +89,11 @@ class FileLockBackend(LockBackend):
         directory: str,
         *,
         prefix: str = "",
-        guards: str = "",
         note: str = "",
         clock: Clock | None = None,
     ) -> None:
         self._directory = directory
         self._prefix = prefix and prefix + _PREFIX_SEPARATOR
-        self._guards = guards
         self._note = note
         self._clock = clock or Clock()
         self._held: dict[str, _LockFile] = {}
@@ -207,8 +195,6 @@ class FileLockBackend(LockBackend):
         self._mutex = threading.Lock()
         for held in self._held.values():
             os.close(held.fd)
-            if held.guard:
-                os.close(held.guard[1])
         self._held.clear()
 
     def _prepare(self) -> int | None:
@@ -248,33 +234,10 @@ class FileLockBackend(LockBackend):
         held = self._held[lease.name] = _LockFile(lease, self._note, now, ttl_ms, path=path, fd=fd)
         try:
             held.write_record()
-            if self._take_guard(held):
-                return True
         except OSError:
             self._drop(lease.name)
             raise
-        self._drop(lease.name)
-        return False
-
-    def _take_guard(self, held: _LockFile) -> bool:
-        """Return False if a process of the last release has the lock."""
-        if not (self._guards and held.lease.name.startswith(named_lock_name(""))):
-            return True
-        try:
-            prepare_directory(self._guards)
-        except OSError, LockUnavailable:
-            return True  # That release cannot take a lock there either.
-        path = os.path.join(self._guards, _file_name(held.lease.name))
-        for _attempt in range(_GUARD_ATTEMPTS):
-            fd = _open_locked(path, lambda: _open_private(path), shared=True)
-            if fd is not None:
-                held.guard = (path, fd)
-                return not _is_reserved(fd, self._clock)
-            # A holder writes its details. Without them, another process is only deleting the file.
-            if _read_record(path):
-                break
-            time.sleep(0.001)
-        return False
+        return True
 
     def _extend(self, lease: Lease, ttl_ms: int) -> None:
         held = self._held[lease.name]
@@ -317,10 +280,6 @@ class FileLockBackend(LockBackend):
                 files.remove(held.path)
         finally:
             os.close(held.fd)
-            if held.guard:
-                os.close(held.guard[1])
-                # Delete the guard's file, unless another process still uses it.
-                _is_locked(held.guard[0], self._clock)
 
     def _inspect_one(self, name: str) -> LockInfo | None:
         path = self._path(name)
@@ -356,7 +315,7 @@ class FileLockBackend(LockBackend):
             raise LockUnavailable(self.name, cause) from error
 
 
-def _file_name(name: str, prefix: str = "") -> str:
+def _file_name(name: str, prefix: str) -> str:
     # A file with a prefix may lie on a volume that does not allow colons.
     stem = quote(name, safe="" if prefix else ":")
     limit = files.MAX_STEM_LENGTH - len(os.fsencode(prefix))
@@ -366,16 +325,14 @@ def _file_name(name: str, prefix: str = "") -> str:
     return prefix + stem + _SUFFIX
 
 
-def _open_locked(
-    path: str, open_file: Callable[[], int | None], *, shared: bool = False
-) -> int | None:
+def _open_locked(path: str, open_file: Callable[[], int | None]) -> int | None:
     """Open and lock a file. Return its descriptor, or None if another process holds the lock."""
     for _attempt in range(_ATTEMPTS):
         fd = open_file()
         if fd is None:
             continue
         try:
-            files.lock(fd, shared=shared)
+            files.lock(fd)
             # The previous holder may have deleted the file between opening and locking. In that
             # case, try again with a new file.
             if _is_in_place(fd, path):

@@ -32,7 +32,7 @@ def project_backend(config: Config, note: str) -> FileLockBackend:
     if database := sqlite_file():
         return _BesideDatabase(database, config, note)
     prefix = hashlib.sha256(ascii(_identity(config)).encode()).hexdigest()[:16]
-    return FileLockBackend(config.lock_path, prefix=prefix, guards=config.lock_path, note=note)
+    return FileLockBackend(config.lock_path, prefix=prefix, note=note)
 
 
 def files_directory(config: Config) -> str:
@@ -71,7 +71,7 @@ class _BesideDatabase(FileLockBackend):
     def __init__(self, database: str, config: Config, note: str) -> None:
         directory, name = os.path.split(database)
         prefix = f"{name}-{quote(config.namespace, safe='')}"
-        super().__init__(directory, prefix=prefix, guards=config.lock_path, note=note)
+        super().__init__(directory, prefix=prefix, note=note)
         self._database = database
 
     def _prepare(self) -> None:

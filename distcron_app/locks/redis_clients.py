@@ -54,12 +54,6 @@ def get_timeouts(source: str) -> tuple[float | None, float | None]:
     return options.get("socket_timeout"), options.get("socket_connect_timeout")
 
 
-def take_connection(pool: Any) -> Any:
-    """Take a connection from ``pool`` on any supported version of redis-py."""
-    # redis-py requires a command name before 5.3 and deprecates it from then on. It is never used.
-    return pool.get_connection() if redis.VERSION >= (5, 3) else pool.get_connection("PING")
-
-
 def is_url(source: str) -> bool:
     """Return True if ``source`` is a URL and not a cache alias."""
     return "://" in source

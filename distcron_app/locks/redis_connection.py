@@ -23,7 +23,7 @@ from redis.sentinel import MasterNotFoundError, SentinelConnectionPool
 
 from distcron_app.clock import Clock
 from distcron_app.errors import LockUnavailable
-from distcron_app.locks.redis_clients import get_client, take_connection
+from distcron_app.locks.redis_clients import get_client
 from distcron_app.locks.scripts import Script, ScriptCall
 
 # Retry only a failure that came this quickly, so that the whole call takes about one second.
@@ -37,8 +37,7 @@ _SENTINEL_BACKOFF_SECONDS = 30.0
 # After these errors, the request may or may not have been executed.
 _CONNECTION_ERRORS = (redis.ConnectionError, redis.TimeoutError, RedisClusterException, OSError)
 # Match these error codes in the message, because the exception class is unreliable. Redis 6 wraps
-# them in a script error, redis-py has no class for NOREPLICAS, and up to version 5.2 it has one for
-# MASTERDOWN only in a Cluster.
+# them in a script error, and redis-py has no class for NOREPLICAS.
 _FORMER_PRIMARY_CODES = re.compile(r"\b(READONLY|NOREPLICAS|MASTERDOWN) ")
 
 type _Command = Sequence[str | bytes | int]
@@ -192,7 +191,7 @@ class _ServerRoute:
 
     def __init__(self, pool: Any) -> None:
         self._pool = pool
-        self._connection = take_connection(pool)
+        self._connection = pool.get_connection()
         # Unlike __del__(), this does not run at exit, when redis-py may already be torn down.
         self._release = weakref.finalize(self, pool.release, self._connection)
         self._release.atexit = False

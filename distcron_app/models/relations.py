@@ -23,30 +23,25 @@ from distcron_app.database.connection import db_alias
 Model = type[models.Model]
 # A model and a primary key.
 type Row = tuple[Model, Any]
-_Effect = Literal["delete", "update", "protect", "restrict"]
+type _Effect = Literal["delete", "update", "protect", "restrict"]
 
-# The handlers are looked up by name, because the DB_* ones do not exist before Django 6.1.
 _EFFECTS: dict[object, _Effect] = {
-    getattr(models, name): effect
-    for name, effect in dict[str, _Effect](
-        CASCADE="delete",
-        PROTECT="protect",
-        RESTRICT="restrict",
-        SET_NULL="update",
-        SET_DEFAULT="update",
-        # A DO_NOTHING key protects a row if its database constraint would refuse the deletion.
-        # _keys_to() leaves out the other DO_NOTHING keys.
-        DO_NOTHING="protect",
-        DB_CASCADE="delete",
-        DB_SET_NULL="update",
-        DB_SET_DEFAULT="update",
-    ).items()
-    if hasattr(models, name)
+    models.CASCADE: "delete",
+    models.PROTECT: "protect",
+    models.RESTRICT: "restrict",
+    models.SET_NULL: "update",
+    models.SET_DEFAULT: "update",
+    # A DO_NOTHING key protects a row if its database constraint would refuse the deletion.
+    # _keys_to() leaves out the other DO_NOTHING keys.
+    models.DO_NOTHING: "protect",
+    models.DB_CASCADE: "delete",
+    models.DB_SET_NULL: "update",
+    models.DB_SET_DEFAULT: "update",
 }
 _is_check_deferred = ContextVar("distcron_is_check_deferred", default=False)
 _ignores_receivers = ContextVar("distcron_ignores_receivers", default=False)
-# Query the catalogs directly, because Django's introspection reports a constraint's ON DELETE
-# action only from version 6.1.
+# Query the catalogs directly, because Django's introspection leaves out a key to a table in
+# another schema, as a tenant's table has.
 _REFUSING_SQL = {
     "postgresql": """
         SELECT 1 FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid AND attnum = conkey[1]

@@ -6,7 +6,6 @@ Webhook URLs are secrets and never appear in errors or logs.
 import hashlib
 import hmac
 import json
-import re
 import smtplib
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any
@@ -17,16 +16,13 @@ from django.utils.translation import gettext as _
 
 from distcron_app.clock import utc_now
 from distcron_app.conf import Channel, Config
-from distcron_app.conf.email_backend import class_paths, create_mailer, sender
+from distcron_app.conf.email_backend import class_paths, sender
 from distcron_app.database.persistent_connection import connection_released
 from distcron_app.notifications import chat, http
 from distcron_app.notifications.messages import Message
 from distcron_app.notifications.tracebacks import tracebacks_for
 
 SIGNATURE_HEADER = "X-Distcron-Signature"
-# Django 5.2 ends a line at these characters when it looks for lines that are too long. SMTP does
-# not, so a line could exceed its limit of 998 bytes.
-_UNICODE_LINE_BREAK = re.compile("[\v\f\x1c-\x1e\x85\u2028\u2029]")
 type _Payloads = Iterator[dict[str, Any]]
 
 _DISCORD_LIMIT = 2000
@@ -115,7 +111,6 @@ def _mail_one(address: str, message: Message) -> None:
         "Auto-Submitted": "auto-generated",
     }
     body = "\n\n".join([message.text, *tracebacks_for(address, message.events)])
-    body = _UNICODE_LINE_BREAK.sub("\n", body)
     try:
         _submit(mail.EmailMessage(message.subject, body, sender(), [address], headers=headers))
     except Exception as error:
@@ -165,7 +160,7 @@ def _is_refusal(error: Exception) -> bool:
 
 def _mailer() -> Any:
     """Return the project's email backend, adding a timeout if it has none."""
-    mailer = create_mailer()
+    mailer: Any = mail.mailers.default
     if getattr(mailer, "timeout", 0) is None:
         mailer.timeout = http.TIMEOUT_SECONDS
     return mailer

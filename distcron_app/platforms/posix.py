@@ -34,14 +34,15 @@ class Program:
 
     def has_exited(self) -> bool:
         """Return whether the child has exited. It is not reaped, so its group id is not reused."""
-        # Before Python 3.13, macOS has no os.waitid(), so the check has to reap the child.
-        if self._status is not None or not hasattr(os, "waitid"):
-            return self._reap(os.WNOHANG) is not None
+        if self._status is not None:
+            return True
         return os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
 
     def wait(self) -> int:
         """Return the exit code, or the negative number of the fatal signal."""
-        return os.waitstatus_to_exitcode(self._reap(0) or 0)
+        if self._status is None:
+            _pid, self._status = os.waitpid(self.pid, 0)
+        return os.waitstatus_to_exitcode(self._status)
 
     def has_members(self) -> bool:
         return self._signal_group(0)
@@ -51,12 +52,6 @@ class Program:
 
     def kill_group(self) -> None:
         self._signal_group(signal.SIGKILL)
-
-    def _reap(self, options: int) -> int | None:
-        if self._status is None:
-            pid, status = os.waitpid(self.pid, options)
-            self._status = status if pid else None
-        return self._status
 
     def _signal_group(self, number: int) -> bool:
         try:

@@ -12,11 +12,11 @@ def open_file(path: str, flags: int, mode: int = 0o600) -> int:
     return os.open(path, flags | os.O_CLOEXEC | os.O_NOFOLLOW, mode)
 
 
-def lock(fd: int, *, shared: bool = False) -> None:
+def lock(fd: int) -> None:
     """Lock the file until it is closed, or raise BlockingIOError. Others can still read it."""
     import fcntl
 
-    fcntl.flock(fd, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+    fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
 def write_at_start(fd: int, content: bytes) -> None:

@@ -236,15 +236,8 @@ class Wakeup:
 
 
 def socket_pair() -> tuple[socket.socket, socket.socket]:
-    """Return the ends of a loopback TCP connection, after checking that they lead to each other.
-
-    Before 3.11.10 and 3.12.5, Python accepts any local process that connects first.
-    """
+    """Return the ends of a loopback TCP connection."""
     first, second = socket.socketpair()
-    if first.getpeername() != second.getsockname() or second.getpeername() != first.getsockname():
-        first.close()
-        second.close()
-        raise ConnectionError("Another process connected to a private socket.")
     for end in (first, second):
         end.setblocking(True)
         end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

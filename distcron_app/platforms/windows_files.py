@@ -27,10 +27,10 @@ def open_file(path: str, flags: int, mode: int = 0o600) -> int:
     return int(msvcrt.open_osfhandle(handle.Detach(), os.O_NOINHERIT))
 
 
-def lock(fd: int, *, shared: bool = False) -> None:
+def lock(fd: int) -> None:
     position = win32file.OVERLAPPED()
     position.Offset = _LOCKED_OFFSET
-    flags = (0 if shared else win32con.LOCKFILE_EXCLUSIVE_LOCK) | win32con.LOCKFILE_FAIL_IMMEDIATELY
+    flags = win32con.LOCKFILE_EXCLUSIVE_LOCK | win32con.LOCKFILE_FAIL_IMMEDIATELY
     try:
         win32file.LockFileEx(msvcrt.get_osfhandle(fd), flags, 1, 0, position)
     except win32api.error as error:

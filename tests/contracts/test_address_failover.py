@@ -9,7 +9,7 @@ from distcron_app.conf import get_config
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks import scripts, wakeup
 from distcron_app.locks.levels import get_level
-from distcron_app.locks.redis_clients import get_client, take_connection
+from distcron_app.locks.redis_clients import get_client
 from distcron_app.locks.redis_connection import suggests_failover
 from distcron_app.locks.redlock.backend import RedlockBackend
 from distcron_app.scheduler.claiming.lock_gate import LockGate
@@ -85,7 +85,7 @@ def test_first_call_after_a_failover_is_answered_by_the_new_primary(pair, call, 
 
 def test_idle_connections_of_other_threads_follow(pair):
     pool = get_client("distcron").connection_pool
-    for connection in [take_connection(pool) for _ in range(3)]:
+    for connection in [pool.get_connection() for _ in range(3)]:
         pool.release(connection)
     demote(pair)
     backends = {name: lock_backend() for name in "abc"}
@@ -98,7 +98,7 @@ def test_rejected_health_check_is_followed(pair):
     backend.ping()
     backend.close()
     pool = get_client("distcron").connection_pool
-    connection = take_connection(pool)
+    connection = pool.get_connection()
     connection.next_health_check = 0
     pool.release(connection)
     demote(pair, "MASTERDOWN")

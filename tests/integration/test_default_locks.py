@@ -15,7 +15,6 @@ from distcron_app.conf import get_config
 from distcron_app.errors import LockNotAcquired, LockUnavailable
 from distcron_app.jobs.execution import caveats
 from distcron_app.locks import database, levels, lock
-from distcron_app.locks.file import FileLockBackend
 from distcron_app.locks.project_files import project_backend
 from tests.integration.schedulerctl import ctl
 
@@ -238,16 +237,3 @@ def test_sqlite_is_identified_by_its_real_file(project, monkeypatch, tmp_path):
     assert {file.stat().st_mode & 0o777 for file in shop.iterdir()} == {0o664}
     holder.close()
     assert os.listdir(shop) == ["db"]
-
-
-def test_the_last_release_and_this_one_exclude_each_other(project):
-    new = project("postgresql", NAME="shop")
-    with contextlib.closing(FileLockBackend(get_config().lock_path)) as old:
-        lease = take(new)
-        assert not take(old)
-        new.release([lease])
-        assert os.listdir(get_config().lock_path) == []
-        lease = take(old)
-        assert not take(new)
-        old.release_after(lease, 60_000)
-        assert not take(new)

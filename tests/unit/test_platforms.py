@@ -2,7 +2,6 @@
 
 import ctypes
 import inspect
-import socket
 import struct
 from types import SimpleNamespace
 
@@ -50,17 +49,6 @@ def test_a_command_line_keeps_its_backslashes():
 def test_output_may_arrive_in_any_pieces():
     decoder, data = windows.output_decoder(), "日本\r\n1%\r2%\r\n🎉".encode()
     assert "".join(decoder.decode(bytes([byte])) for byte in data) == "日本\n1%\r2%\n🎉"
-
-
-def test_sockets_that_lead_elsewhere_are_refused(monkeypatch):
-    with (
-        socket.create_server(("127.0.0.1", 0)) as listener,
-        socket.create_connection(listener.getsockname()),
-    ):
-        pair = listener.accept()[0], socket.create_connection(listener.getsockname())
-        monkeypatch.setattr(socket, "socketpair", lambda: pair)
-        with pytest.raises(ConnectionError):
-            windows.socket_pair()
 
 
 @pytest.mark.parametrize(("listed", "exiting"), [(0, 1), (2, 1), (300, 0)])

@@ -27,7 +27,7 @@ from distcron_app.conf import Config
 from distcron_app.errors import LockUnavailable
 from distcron_app.locks.base import new_owner_token
 from distcron_app.locks.redis import RedisLockBackend
-from distcron_app.locks.redis_clients import get_client, is_url, setting_name, take_connection
+from distcron_app.locks.redis_clients import get_client, is_url, setting_name
 from distcron_app.queries.findings import Finding
 
 # A callback for a long latency sample. It receives the server's label and the completed fraction.
@@ -184,7 +184,7 @@ def _client(source: str) -> Any:
 
 def _read_server(subject: str, client: Any) -> RedisServer:
     pool = client.connection_pool
-    connection = take_connection(pool)
+    connection = pool.get_connection()
     try:
         host = getattr(connection, "host", None)
         port = getattr(connection, "port", None)

@@ -45,8 +45,6 @@ _TRACKED_SETTINGS = (
 
 # By the address of a pooler or proxy, whether it shares sessions between its clients.
 _is_shared: dict[tuple[str, int, str], bool] = {}
-# Use atomic groups here, because Python 3.11.2 matches a group with a possessive quantifier
-# incorrectly.
 _GAP = r"(?>(?:\s|/\*.{0,200}?\*/|--[^\n]*+)+)"
 _PART = r'(?:"[\w$.]++"|[\w$]++)'
 # Finds SET, RESET and set_config() in lowercase SQL. The pattern starts with a literal, which keeps

@@ -279,22 +279,6 @@ def _comparable(value: Any) -> Any:
     return sorted(value) if isinstance(value, list) else getattr(value, "pk", value)
 
 
-class RunLimitInput(forms.NumberInput):
-    """The input for ``max_runs``, which a page posts as ``NAME_count``.
-
-    During an upgrade, a web process of 0.9.0 may receive the page, and it needs that name.
-    """
-
-    def get_context(self, name: str, value: Any, attrs: dict[str, Any] | None) -> dict[str, Any]:
-        return super().get_context(f"{name}_count", value, attrs)
-
-    def value_from_datadict(self, data: Mapping[str, Any], files: Any, name: str) -> Any:
-        return data.get(name, data.get(f"{name}_count"))
-
-    def value_omitted_from_data(self, data: Mapping[str, Any], files: Any, name: str) -> bool:
-        return self.value_from_datadict(data, files, name) is None
-
-
 class EndingRepeatForm(RepeatForm):
     """A form that adds the "Ends" choice. If a page omits it, both end fields always apply."""
 

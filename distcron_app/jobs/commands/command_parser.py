@@ -45,7 +45,7 @@ def describe_command(name: str) -> tuple[str, str]:
     own = [each for each in parser._actions if _COMMON_OPTIONS.isdisjoint(each.option_strings)]
     formatter = argparse.HelpFormatter(parser.prog, width=10_000)
     formatter.add_usage(None, own, [], prefix="")
-    # Strip the colour codes that Python 3.14 adds if the process has a terminal.
+    # Strip the colour codes that argparse adds if the process has a terminal.
     usage = re.sub(r"\x1b\[[\d;]*m", "", formatter.format_help()).strip()
     return Truncator(parser.description or "").chars(_MAX_MESSAGE_LENGTH), usage
 

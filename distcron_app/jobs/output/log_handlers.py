@@ -53,7 +53,7 @@ class _Filter:
             return False
         if not (record.exc_info and hasattr(record, _TRACEBACK)):
             return True
-        # Other handlers share the record, and a filter can return a copy only since Python 3.12.
+        # Other handlers share the record, so emit a copy.
         # The handler's other filters get the real exception, because they may select by its type.
         # They get the shared record, because later handlers may rely on what they add to it.
         others = logging.Filterer()
@@ -91,7 +91,7 @@ def _mark(record: logging.LogRecord, mark: str, value: object = True) -> None:
 
 def _handlers(logger: logging.Logger) -> Iterator[logging.Handler]:
     for handler in logger.handlers:
-        # Since Python 3.12, a QueueHandler refers to its listener, which has the actual handlers.
+        # A QueueHandler refers to its listener, which has the actual handlers.
         listened = getattr(getattr(handler, "listener", None), "handlers", ())
         yield from (handler, *listened)
         if isinstance(target := getattr(handler, "target", None), logging.Handler):

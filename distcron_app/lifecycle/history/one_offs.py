@@ -25,7 +25,6 @@ from distcron_app.models.relations import has_relations, protected_ids
 # The maximum number of distinct retention periods per pass. Each adds a condition, and SQLite
 # limits the depth of an expression. The rest wait for a later pass.
 _MAX_RETENTIONS = 200
-_DB_SET_NULL = getattr(models, "DB_SET_NULL", None)  # new in Django 6.1
 
 
 def finished_one_offs() -> ScheduleQuerySet:
@@ -109,7 +108,7 @@ def _dependents() -> Iterator[models.QuerySet[models.Model]]:
         if model._meta.app_label == Schedule._meta.app_label:
             is_needed = model is ChainLink
         else:
-            is_needed = relation.on_delete not in (models.SET_NULL, _DB_SET_NULL)
+            is_needed = relation.on_delete not in (models.SET_NULL, models.DB_SET_NULL)
         if is_needed:
             target = OuterRef(relation.field.target_field.attname)
             yield model._base_manager.filter(**{relation.field.attname: target})

@@ -124,7 +124,7 @@ def add_subcommands(parser: CommandParser, words: Collection[str] | None = None)
     parser.description = lazy(_description, str)()
     parser.epilog = _exit_codes()
     parser.formatter_class = HelpFormatter
-    # Turn off Python 3.14's suggestions, which offer merely similar names, such as "pause" for
+    # Turn off argparse's suggestions, which offer merely similar names, such as "pause" for
     # "unpause".
     vars(parser)["suggest_on_error"] = False
     subparsers = parser.add_subparsers(

@@ -151,7 +151,7 @@ def _live_and_pruned(schedule_id: int, first: date, include_durations: bool) -> 
     )
     pruned = RunDay.objects.filter(schedule=schedule_id, day__gte=first).order_by()
     both = live.values_list(*_DAY_COLUMNS).union(pruned.values_list(*_DAY_COLUMNS), all=True)
-    # Clear the ordering. Django 6.1 would apply Meta.ordering, whose column is not in the union.
+    # Clear the ordering. Django would apply Meta.ordering, whose column is not in the union.
     return both.order_by()
 
 

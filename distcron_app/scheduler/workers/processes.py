@@ -44,7 +44,7 @@ _ENVIRONMENT_BYTES = 2 * 1024 * 1024
 def fork() -> int:
     """Call ``os.fork()`` without its warning about threads, which ``fork_safety`` has examined.
 
-    If the project makes warnings errors, Python 3.15 raises it after the child has started.
+    If the project makes warnings errors, Python raises it after the child has started.
     """
     with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
         return os.fork()  # noqa: TID251

@@ -50,8 +50,6 @@ _parse_datetime = functools.lru_cache(256)(datetime.fromisoformat)
 # A spawned worker loads the code on disk, which may be of another release than its node's. It
 # serves the node only if it knows the node's protocol.
 _PROTOCOL = " ".join(("3", *COMMON_FIELDS))
-# A node of 0.9.0 sends no "take_by" command, and recalls the runs that it sent ahead with "return".
-_SERVED_PROTOCOLS = (_PROTOCOL, " ".join(("2", *COMMON_FIELDS)))
 UPGRADED = "distcron was upgraded while this node was running. Restart the node."
 
 
@@ -180,8 +178,8 @@ class WorkerOptions(NamedTuple):
     def from_json(cls, values: list[Any]) -> WorkerOptions:
         """Read the result of ``to_json``; exit if the node runs an incompatible version."""
         protocol, *options = values
-        if protocol not in _SERVED_PROTOCOLS:
+        if protocol != _PROTOCOL:
             raise SystemExit(UPGRADED)
-        threads, output_limit_bytes, path, relays_log, is_fresh, *_trailer = options
+        threads, output_limit_bytes, path, relays_log, is_fresh = options
         transact = Deferred(functools.cache(lambda: resolve_name(path))) if path else None
         return cls(threads, output_limit_bytes, transact, relays_log, is_fresh)

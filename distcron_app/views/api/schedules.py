@@ -4,7 +4,6 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from django.core.exceptions import ValidationError
-from django.db import models
 from django.http import Http404, HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 
@@ -87,9 +86,6 @@ def schedule_body(*required: str) -> Schema:
 def _column_schema(column: Any) -> Schema:
     if column.is_relation:
         schema: Schema = STRING | {"description": "The name of a holiday calendar."}
-    elif isinstance(column, models.URLField):
-        # Pass assume_scheme to avoid a deprecation warning in Django 5.2.
-        schema = field_schema(column.formfield(assume_scheme="https"))
     else:
         schema = field_schema(column.formfield())
     if column.choices and column.blank:

@@ -523,11 +523,10 @@ def test_dates_with_and_without_a_time_are_in_the_schedules_zone(settings, use_t
 
 
 @pytest.mark.tier("ci")
-def test_the_page_posts_the_inputs_that_the_last_release_reads(admin_client):
+def test_the_page_clears_a_run_limit_and_a_checkbox(admin_client):
     schedule = make_schedule(max_runs=50, fail_on_logged_error=True)
     posted = inputs(admin_client.get(url(schedule)).text)
-    assert (posted["max_runs_count"], "max_runs" in posted) == (["50"], False)
-    assert posted["initial-fail_on_logged_error"] == ["True"]
+    assert posted["max_runs"] == ["50"]
 
     del posted["fail_on_logged_error"]
     assert admin_client.post(url(schedule), posted | {"ends": "never"}).status_code == 302

@@ -2,16 +2,14 @@
 
 import io
 
-import django
 import pytest
 from django.contrib.messages import get_messages
-from django.core import checks
+from django.core import checks, mail
 from django.urls import reverse
 
 from distcron_app.checks.doctor.notifications import check_alerting
 from distcron_app.checks.doctor.runner import diagnose, evaluate_messages
 from distcron_app.conf import get_config
-from distcron_app.conf.email_backend import create_mailer
 from distcron_app.locks.memory import MemoryLockBackend
 from distcron_app.management.node.assembly import print_banner
 from distcron_app.scheduler.logging.console import TextConsole
@@ -116,13 +114,23 @@ def test_the_backend_matters_only_for_email_recipients(settings, options, values
         ({"default": {"OPTIONS": {"host": "127.0.0.1"}}}, False),
     ],
 )
-def test_mailers_needs_a_valid_default_and_counts_only_from_django_6_1(
-    settings, mailers, is_reported
-):
+def test_mailers_needs_a_valid_default(settings, mailers, is_reported):
     settings.DISTCRON = settings.DISTCRON | NOTIFY
     use_backend(settings, "smtp")
     settings.MAILERS = mailers
-    assert len(banner_lines()) == (is_reported and django.VERSION >= (6, 1))
+    assert len(banner_lines()) == is_reported
+
+
+@pytest.mark.filterwarnings("ignore::django.utils.deprecation.RemovedInDjango70Warning")
+@pytest.mark.parametrize(("backend", "is_reported"), [("console", True), ("smtp", False)])
+def test_email_backend_counts_without_mailers(settings, backend, is_reported):
+    settings.DISTCRON = settings.DISTCRON | NOTIFY
+    settings.EMAIL_BACKEND = f"django.core.mail.backends.{backend}.EmailBackend"
+    settings.EMAIL_HOST = "smtp.example.com"
+    del settings.MAILERS
+    assert ["EMAIL_BACKEND" in each.fix for each in check_alerting(get_config())] == is_reported * [
+        True
+    ]
 
 
 def test_the_advice_gives_settings_that_work(settings):
@@ -135,7 +143,7 @@ def test_the_advice_gives_settings_that_work(settings):
     for name, value in advised.items():
         setattr(settings, name, value)
 
-    assert create_mailer().host == "smtp.example.com"
+    assert mail.mailers.default.host == "smtp.example.com"
     assert check_alerting(get_config()) == []
 
 
@@ -143,7 +151,7 @@ def test_the_advice_gives_settings_that_work(settings):
 def test_doctor_reports_the_backend_only_with_deploy_and_only_as_advice(settings):
     settings.DISTCRON = settings.DISTCRON | NOTIFY
     use_backend(settings, "console")
-    codes = {BACKEND_CODE, "mail.E001"} if django.VERSION >= (6, 1) else {BACKEND_CODE}
+    codes = {BACKEND_CODE, "mail.E001"}
 
     found = {(each.code, each.level, each.is_advice) for each in diagnose(deploy=True)}
 

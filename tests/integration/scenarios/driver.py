@@ -11,6 +11,7 @@ import pytest
 from django.conf import settings
 from django.core import mail
 from django.db.models.functions import Coalesce
+from django.tasks import exceptions
 from django.test import override_settings
 
 from distcron_app import (
@@ -57,7 +58,6 @@ from tests.integration.scenarios.values import (
 )
 from tests.integration.schedulerctl import ctl
 from tests.receivers import WebhookServer
-from tests.sample_tasks import exceptions
 
 _REFUSED = 5
 _ERRORS = {"OSError": OSError, "KeyError": KeyError, "GiveUp": GiveUp}

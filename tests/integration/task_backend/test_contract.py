@@ -10,6 +10,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from asgiref.sync import async_to_sync
 from django.db import connection
+from django.tasks import exceptions, signals
+from django.tasks.exceptions import InvalidTask
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
@@ -20,7 +22,7 @@ from distcron_app.jobs.secrets import masking
 from distcron_app.jobs.task_calls import CALL
 from distcron_app.models import Run, RunOutput
 from distcron_app.task_backend import Backend, calls
-from distcron_app.task_backend.framework import InvalidTask, update
+from distcron_app.task_backend.framework import update
 from distcron_app.testing import frozen_clock, run_due, run_until
 from tests import sample_tasks as tasks
 from tests.integration.manual_retries import queue_retry
@@ -49,10 +51,10 @@ def received_signals():
             events.append((name, sender, task_result.status, stored.status, sys.exc_info()[0]))
 
         receivers[name] = receive
-        getattr(tasks.signals, name).connect(receive)
+        getattr(signals, name).connect(receive)
     yield events
     for name, receiver in receivers.items():
-        getattr(tasks.signals, name).disconnect(receiver)
+        getattr(signals, name).disconnect(receiver)
 
 
 @pytest.mark.every_database
@@ -276,9 +278,9 @@ def test_ids_are_uuids_that_cannot_be_derived():
     assert tasks.add.get_result(uuid.UUID(second.id)).args == [2]
     guess = first.id[:-1] + ("0" if first.id[-1] != "0" else "1")
     for unknown in (guess, "", "1", "\x00", None, str(uuid.UUID(int=2**128 - 1)), uuid.uuid4()):
-        with pytest.raises(tasks.exceptions.TaskResultDoesNotExist):
+        with pytest.raises(exceptions.TaskResultDoesNotExist):
             tasks.add.get_result(unknown)
-    with pytest.raises(tasks.exceptions.TaskResultMismatch):
+    with pytest.raises(exceptions.TaskResultMismatch):
         tasks.echo.get_result(first.id)
 
 

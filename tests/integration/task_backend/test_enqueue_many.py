@@ -4,6 +4,7 @@ from datetime import UTC, datetime
 
 import pytest
 from django.db import DatabaseError, connection
+from django.tasks import signals
 
 from distcron_app.database.bulk import MAX_ROWS
 from distcron_app.database.connection import atomic
@@ -114,12 +115,12 @@ def test_failing_receiver_gets_every_call_and_loses_none():
         seen.append(task_result.args)
         raise ZeroDivisionError
 
-    tasks.signals.task_enqueued.connect(receive)
+    signals.task_enqueued.connect(receive)
     try:
         with pytest.raises(ZeroDivisionError):
             enqueue_many(tasks.add, [(1,), (2,)])
     finally:
-        tasks.signals.task_enqueued.disconnect(receive)
+        signals.task_enqueued.disconnect(receive)
     assert (seen, Run.objects.count()) == ([[1], [2]], 2)
 
 

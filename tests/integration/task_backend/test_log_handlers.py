@@ -9,9 +9,9 @@ import queue
 import sys
 from logging.handlers import MemoryHandler, QueueHandler, QueueListener
 
-import django
 import pytest
 import structlog
+from django.tasks import signals
 from django.test import TestCase
 from django.utils.log import AdminEmailHandler
 from sentry_sdk.integrations.logging import EventHandler
@@ -26,7 +26,7 @@ from tests import sample_tasks as tasks
 from tests.factories import make_node, make_run, make_schedule
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("use_tasks")]
-FRAMEWORK = tasks.signals.logger.name
+FRAMEWORK = signals.logger.name
 SECRET = "hunter" + "22"
 
 
@@ -38,10 +38,10 @@ class ChatHandler(AdminEmailHandler):
 @pytest.fixture
 def handle(settings, monkeypatch):
     """Return a function that adds a handler to a logger."""
-    settings.ADMINS = ["ops@example.com" if django.VERSION >= (6,) else ("Ops", "ops@example.com")]
+    settings.ADMINS = ["ops@example.com"]
     monkeypatch.setattr(logging.getLogger("distcron"), "propagate", True)
-    if django.VERSION >= (6,):  # The backport would log each signal too.
-        monkeypatch.delitem(sys.modules, "django_tasks.signals", raising=False)
+    # The package django-tasks would log each signal too.
+    monkeypatch.delitem(sys.modules, "django_tasks.signals", raising=False)
 
     def handle(name, kind=AdminEmailHandler):
         logger, handler = logging.getLogger(name), kind()
@@ -61,7 +61,7 @@ def test_failed_call_is_logged_but_not_emailed(handle, mailoutbox):
     assert mailoutbox == []
     errors = {each.name: each.exc_info[0] for each in tracker.buffer}
     assert errors == {FRAMEWORK: tasks.Declined, "distcron.jobs": tasks.Declined}
-    tasks.signals.logger.error("A task of another backend has failed.")
+    signals.logger.error("A task of another backend has failed.")
     assert mailoutbox
 
 
@@ -185,11 +185,11 @@ def test_error_of_a_receiver_is_emailed_without_the_secret(handle, mailoutbox):
         raise KeyError
 
     tasks.refuse.enqueue(SECRET)
-    tasks.signals.task_finished.connect(receive)
+    signals.task_finished.connect(receive)
     try:
         run_due()
     finally:
-        tasks.signals.task_finished.disconnect(receive)
+        signals.task_finished.disconnect(receive)
 
     (email,) = mailoutbox
     assert "KeyError" in email.body

@@ -6,6 +6,7 @@ from datetime import timedelta
 
 import pytest
 from django.core import mail
+from django.tasks import signals
 
 from distcron_app import lifecycle
 from distcron_app.conf import get_config
@@ -209,9 +210,9 @@ def finished():
         results.append((task_result.status, task_result.errors[-1].exception_class.__name__))
         sys.exit()
 
-    tasks.signals.task_finished.connect(receive)
+    signals.task_finished.connect(receive)
     yield results
-    tasks.signals.task_finished.disconnect(receive)
+    signals.task_finished.disconnect(receive)
 
 
 @pytest.mark.every_database
@@ -237,12 +238,12 @@ def test_slow_receiver_does_not_hold_up_the_recovery(django_capture_on_commit_ca
     def receive(**_arguments):
         seen.append(recovered.wait(20))
 
-    tasks.signals.task_finished.connect(receive)
+    signals.task_finished.connect(receive)
     with django_capture_on_commit_callbacks(execute=True):
         lose(1)
     recovered.set()
     interruptions.wait()
-    tasks.signals.task_finished.disconnect(receive)
+    signals.task_finished.disconnect(receive)
 
     assert seen == [True]
 

@@ -5,6 +5,7 @@ from datetime import timedelta
 
 import pytest
 from django.db import connections
+from django.tasks import signals
 from django.utils import timezone
 
 from distcron_app import lifecycle
@@ -37,9 +38,9 @@ def finished():
     def receive(task_result, **_):
         results.append(task_result)
 
-    tasks.signals.task_finished.connect(receive)
+    signals.task_finished.connect(receive)
     yield results
-    tasks.signals.task_finished.disconnect(receive)
+    signals.task_finished.disconnect(receive)
 
 
 def claim(node=None, **options):

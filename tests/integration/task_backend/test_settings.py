@@ -6,6 +6,8 @@ from types import MappingProxyType
 import django_tasks
 import pytest
 from django.core.exceptions import ImproperlyConfigured, ValidationError
+from django.tasks import signals, task_backends
+from django.tasks.exceptions import InvalidTask
 
 from distcron_app import job, schedules
 from distcron_app.errors import JobError
@@ -16,7 +18,6 @@ from distcron_app.models import Run, Schedule
 from distcron_app.operations.link_plans import Link, LinkRequest, plan_links
 from distcron_app.operations.runs import run_now
 from distcron_app.task_backend import Backend, registration
-from distcron_app.task_backend.framework import InvalidTask
 from distcron_app.testing import run_due
 from distcron_app.transfer.sync.synchronizer import SyncActor, sync
 from distcron_app.transfer.task_schedules import store_task_schedules
@@ -32,11 +33,11 @@ class Subclass(Backend):
 
 
 def messages():
-    return [(each.id, each.msg) for each in tasks.framework.task_backends["default"].check()]
+    return [(each.id, each.msg) for each in task_backends["default"].check()]
 
 
 def test_without_the_setting_no_task_is_registered(settings):
-    settings.TASKS = {"default": {"BACKEND": f"{tasks.PACKAGE}.backends.dummy.DummyBackend"}}
+    settings.TASKS = {"default": {"BACKEND": "django.tasks.backends.dummy.DummyBackend"}}
     assert TASKS.jobs == []
 
 
@@ -95,12 +96,12 @@ def test_subclass_sends_its_own_signals(use_tasks):
     def receive(sender, **kwargs):
         senders.append(sender)
 
-    tasks.signals.task_started.connect(receive)
+    signals.task_started.connect(receive)
     try:
         tasks.add.enqueue(1)
         run_due()
     finally:
-        tasks.signals.task_started.disconnect(receive)
+        signals.task_started.disconnect(receive)
     assert senders == [Subclass]
 
 
@@ -228,7 +229,7 @@ def test_old_backport_is_refused(monkeypatch, version):
 
 def test_check_reports_a_mistake_once_with_both_packages(use_tasks):
     use_tasks({"shop.task.*": {"max_attempts": 2}})
-    backends = {tasks.framework.task_backends["default"], django_tasks.task_backends["default"]}
+    backends = {task_backends["default"], django_tasks.task_backends["default"]}
     assert [each.id for backend in backends for each in backend.check()] == ["distcron.W054"]
 
 

@@ -8,30 +8,19 @@ import subprocess
 import sys
 from datetime import UTC, datetime
 
-import django
 import pytest
+from django.tasks import task_backends
+from django.tasks.exceptions import InvalidTask
 
 from distcron_app import job
 from distcron_app.jobs.task_calls import CALL, TENANT
 from distcron_app.models import Run, Schedule
 from distcron_app.task_backend import Backend, Task, calls, task_jobs
-from distcron_app.task_backend.framework import InvalidTask
 from distcron_app.testing import run_due
 from tests import sample_tasks as tasks
 from tests.docs import ROOT
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("use_tasks")]
-# Django 6.0's decorator takes no other keywords, but the backport's does.
-PACKAGE = "django.tasks" if django.VERSION >= (6, 1) else "django_tasks"
-
-
-def task(**options):
-    if PACKAGE == tasks.PACKAGE:
-        return tasks.task(**options)
-    # The backport would keep the backend of an earlier test, so do what its decorator does.
-    create = tasks.framework.task_backends["default"].task_class
-    fields = {"priority": 0, "backend": "default", "queue_name": "default", "run_after": None}
-    return lambda function: create(func=function, **fields, **options)
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,7 +52,7 @@ def declare(define, use_tasks):
     def declare(options, policy=None, function="def work(a=0, b=0): return a", **entry):
         policies = {"shop.*": policy} if policy else {}
         use_tasks(policies, **entry)
-        source = f"from {__name__} import task\n@task({options})\n{function}"
+        source = f"from django.tasks import task\n@task({options})\n{function}"
         module = define(source, "shop.tasks")
         use_tasks(policies, **entry)
         return module.work
@@ -72,7 +61,7 @@ def declare(define, use_tasks):
 
 
 def messages():
-    return [each.msg for each in tasks.framework.task_backends["default"].check()]
+    return [each.msg for each in task_backends["default"].check()]
 
 
 def last_run():
@@ -107,9 +96,7 @@ def test_check_says_where_a_mistake_is(declare, options, policy, place, text):
 
 def test_copies_keep_the_options(declare):
     work = declare("max_attempts=3").using(priority=5)
-    copies = [copy.copy(work), copy.deepcopy(work)]
-    if django.VERSION >= (6, 1):  # Earlier tasks cannot be pickled.
-        copies.append(pickle.loads(pickle.dumps(work)))
+    copies = [copy.copy(work), copy.deepcopy(work), pickle.loads(pickle.dumps(work))]
 
     assert {*copies} == {work}
     assert [each.enqueue().task.policy for each in copies] == [{"max_attempts": 3}] * len(copies)
@@ -135,7 +122,7 @@ import django
 from django.conf import settings
 backend = {{"BACKEND": "distcron_app.testing.{name}"}}
 settings.configure(TASKS={{"default": backend}})
-from {PACKAGE} import task
+from django.tasks import task
 @task(max_attempts=3, unique=True)
 def work(): pass
 django.setup()

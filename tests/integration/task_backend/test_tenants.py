@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 from django.contrib.auth.models import Group
 from django.db import OperationalError, connection, connections
+from django.tasks import exceptions, signals
 
 from distcron_app.database import tenants
 from distcron_app.jobs.context import JobContext
@@ -44,10 +45,10 @@ def seen():
     def receive(**_arguments):
         schemas.append(connection.schema_name)
 
-    for signal in (tasks.signals.task_started, tasks.signals.task_finished):
+    for signal in (signals.task_started, signals.task_finished):
         signal.connect(receive)
     yield schemas
-    for signal in (tasks.signals.task_started, tasks.signals.task_finished):
+    for signal in (signals.task_started, signals.task_finished):
         signal.disconnect(receive)
 
 
@@ -127,5 +128,5 @@ def test_tenant_cannot_read_another_tenants_result(acme):
         own.refresh()
     with tenants.using(Group.objects.create(name="rival")):
         shared.refresh()
-        with pytest.raises(tasks.exceptions.TaskResultDoesNotExist):
+        with pytest.raises(exceptions.TaskResultDoesNotExist):
             own.refresh()

@@ -7,6 +7,7 @@ from datetime import timedelta
 import pytest
 from django.db import connections, transaction
 from django.db.utils import ConnectionHandler
+from django.tasks import signals
 from django.utils import timezone
 
 from distcron_app.database.connection import atomic, db_alias
@@ -46,9 +47,9 @@ def rolled_back(alias):
 
 @contextlib.contextmanager
 def receiving(receiver):
-    tasks.signals.task_enqueued.connect(receiver)
+    signals.task_enqueued.connect(receiver)
     yield
-    tasks.signals.task_enqueued.disconnect(receiver)
+    signals.task_enqueued.disconnect(receiver)
 
 
 def due():

@@ -8,7 +8,6 @@ import smtplib
 import urllib.error
 from email import message_from_bytes, policy
 
-import django
 import pytest
 import requests
 from anymail.exceptions import AnymailUnsupportedFeature
@@ -79,11 +78,7 @@ def provider(request, settings, monkeypatch):
     path = f"anymail.backends.{name.lower()}.EmailBackend"
     with webhook_server(request.param) as server:
         options = dict(server.options, api_url=server.url)
-        if django.VERSION >= (6, 1):
-            settings.MAILERS = {"default": {"BACKEND": path, "OPTIONS": options}}
-        else:
-            settings.EMAIL_BACKEND = path
-            settings.ANYMAIL = {f"{name}_{key}".upper(): value for key, value in options.items()}
+        settings.MAILERS = {"default": {"BACKEND": path, "OPTIONS": options}}
         yield server
 
 

@@ -5,7 +5,6 @@ import random
 import shlex
 from datetime import UTC, datetime
 
-import celery
 import pytest
 from celery.schedules import ParseException, crontab
 from croniter import CroniterBadDateError, croniter
@@ -44,8 +43,6 @@ def test_celery_crontabs_select_the_same_times():
         try:
             theirs = crontab(**dict(zip(CRONTAB_FIELDS, parts, strict=True)))
         except ValueError, ParseException:
-            if celery.VERSION < (5, 5) and any(map(str.isalpha, parts[3])):
-                continue  # This version has no month names.
             with pytest.raises(TimetableError):
                 Schedule(cron=from_celery(parts), timezone="UTC").timetable()
             continue

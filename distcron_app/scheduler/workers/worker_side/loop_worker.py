@@ -70,6 +70,8 @@ class LoopWorker(Worker):
             self._loop.call_soon_threadsafe(self._threads.calls.submit, self._events.put, ["pong"])
         elif command == "probe":
             self._loop.call_soon_threadsafe(self._events.put, ["turning"])
+        elif command == "return":
+            self._events.put(["returned", [each.run_id for each in self._take_unstarted()]])
         elif command == "blame":
             for run_id, scope in self._scopes.copy().items():
                 if scope.is_executing and (context := self._contexts.get(run_id)):

@@ -134,8 +134,6 @@ class Worker(abc.ABC):
             self._take_by = payload[0]
         elif command == "probe":
             self._events.put(["turning"])
-        elif command == "return":
-            self._events.put(["returned", [each.run_id for each in self._take_unstarted()]])
         elif command == "cancel":
             for run_id, cause, reason in payload:
                 context = self._contexts.get(run_id)
@@ -194,8 +192,7 @@ class Worker(abc.ABC):
 
     def _report_taken(self, run_id: int) -> None:
         """Tell the node that a job is about to begin. After a crash, it repeats all other runs."""
-        if self._take_by < math.inf:
-            self._events.send_first(["taken", run_id])
+        self._events.send_first(["taken", run_id])
 
     def _execute(self, assignment: Assignment) -> Outcome:
         context = self._contexts[assignment.run_id]

@@ -105,16 +105,6 @@ def test_a_later_run_does_not_renew_the_deadline_of_an_earlier_one(make_pool, tm
     assert (sorted(ended(events)), returned(events)) == ([1, 3], [2])
 
 
-def test_a_shared_worker_returns_the_runs_that_a_node_of_0_9_0_has_sent_ahead(make_pool, tmp_path):
-    pool = make_pool(processes=1, threads=1)
-    (worker,) = pool._workers
-    pool.submit([assignment(1, "tests.stubborn", gate=str(tmp_path / "gate"))])
-    collect(pool, lambda seen: seen and pool.placement(1).pid)
-    pool.submit([assignment(2, text="two")])
-    worker.connection.send("return")
-    assert returned(collect(pool, returned)) == [2]
-
-
 @pytest.mark.tier("ci")
 def test_a_worker_that_holds_the_gil_gets_no_runs_and_is_reported(make_pool, tmp_path, monkeypatch):
     monkeypatch.setattr(handle, "BLOCKED_SECONDS", 0.5)

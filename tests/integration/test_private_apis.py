@@ -177,11 +177,6 @@ def threading_shutdown(monkeypatch):
     assert python_output(code) == "ran\n1\n"
 
 
-@listed(CONTRACTS, "policy._local")
-def event_loop_policy(monkeypatch):
-    pass
-
-
 @listed(CONTRACTS, "PyThreadState_SetAsyncExc")
 def async_exception(monkeypatch):
     started, stop, caught = threading.Event(), threading.Event(), []
@@ -192,7 +187,7 @@ def async_exception(monkeypatch):
             pass
 
     def call():
-        # In Python 3.13, the backward jump of a loop written here would escape the try block.
+        # The backward jump of a loop written here can escape the try block.
         try:
             spin()
         except KeyError as error:

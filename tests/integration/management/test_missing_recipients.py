@@ -128,9 +128,8 @@ def test_email_backend_counts_without_mailers(settings, backend, is_reported):
     settings.EMAIL_BACKEND = f"django.core.mail.backends.{backend}.EmailBackend"
     settings.EMAIL_HOST = "smtp.example.com"
     del settings.MAILERS
-    assert ["EMAIL_BACKEND" in each.fix for each in check_alerting(get_config())] == is_reported * [
-        True
-    ]
+    fixes = [each.fix for each in check_alerting(get_config())]
+    assert ["EMAIL_BACKEND" in fix for fix in fixes] == ([True] if is_reported else [])
 
 
 def test_the_advice_gives_settings_that_work(settings):

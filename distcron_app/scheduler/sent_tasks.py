@@ -142,9 +142,6 @@ def _report(run: Run, outcome: TaskOutcome) -> Finished:
     secrets = list(find_secrets(run.arguments, registry.declared_secrets(run.job, run.arguments)))
     mask = secrets_masker(secrets)
     classes = outcome.exception_class.__mro__[:-1] if outcome.exception_class else ()
-    if classes and outcome.traceback.rstrip().endswith("+" + 36 * "-"):
-        # The traceback is a group's. A backend stores only one class, which may be a member's.
-        classes += (ExceptionGroup, BaseExceptionGroup)
     failure = Failure(
         exceptions=tuple(f"{kind.__module__}.{kind.__qualname__}" for kind in classes),
         timed_out=outcome.reason == Run.Reason.TIMEOUT,

@@ -70,11 +70,10 @@ def test_a_task_is_retried_by_its_member_and_reports_it(use_tasks, monkeypatch, 
 
 
 @pytest.mark.django_db
-@pytest.mark.parametrize("retry_on", ["builtins.OSError", "builtins.ExceptionGroup"])
-def test_the_schedule_of_a_task_matches_the_member_and_the_group(use_tasks, monkeypatch, retry_on):
+def test_the_schedule_of_a_task_matches_the_member(use_tasks, monkeypatch):
     monkeypatch.setattr(sample_tasks, "Declined", lambda text: ExceptionGroup("", [OSError(text)]))
     job(name="tests.sender")(sample_tasks.fail)
-    policy = {"max_attempts": 2, "backoff_delays": "0", "retry_on": retry_on}
+    policy = {"max_attempts": 2, "backoff_delays": "0", "retry_on": "builtins.OSError"}
     make_schedule("nightly", job="tests.sender", **policy)
     schedules.run_now("nightly")
     run_due()

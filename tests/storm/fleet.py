@@ -13,7 +13,7 @@ from tests.services.redis import redis_server
 from tests.services.redis_failover import RedisPair
 
 # The Redis transport of kombu imports "packaging" without requiring it.
-ENVIRONMENT = Environment("storm", ("PyMySQL",), extras=("postgres", "celery"))
+ENVIRONMENT = Environment("storm", ("PyMySQL", "celery[redis]"), extras=("postgres", "celery"))
 LEASE_SECONDS = 6
 SEED = int(os.environ.get("DISTCRON_STORM_SEED", 1))
 DATABASES = {

@@ -15,11 +15,13 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
+from distcron_app.jobs.execution.error_text import is_library
+
 _FILENAME = "<TYPE_CHECKING>"
 
 
 class OnlyInStubs(Exception):
-    """The name is imported from a module that is not installed, or that does not have it."""
+    """The name is imported from a library that is not installed, or that does not have it."""
 
 
 def load(namespace: dict[str, Any], name: str) -> object:
@@ -49,6 +51,8 @@ def imported(run_import: Callable[[], object]) -> object:
         if any(_running_modules(traceback.walk_tb(error.__traceback__))):
             raise
         if isinstance(error, ModuleNotFoundError):
+            if is_projects(error.name or ""):
+                raise
             raise OnlyInStubs from error
         if error.name not in sys.modules or error.name_from is None:
             raise
@@ -56,9 +60,15 @@ def imported(run_import: Callable[[], object]) -> object:
         if error.name_from in _bindings(namespace):
             return load(namespace, error.name_from)
         # In a circular import, the module has yet to define the name.
-        if error.name in _running_modules(traceback.walk_stack(None)):
+        if is_projects(error.name) or error.name in _running_modules(traceback.walk_stack(None)):
             raise
         raise OnlyInStubs from error
+
+
+def is_projects(module: str) -> bool:
+    """Return whether a module is in a package of the project, where a missing name is a bug."""
+    path = getattr(sys.modules.get(module.partition(".")[0]), "__file__", None)
+    return path is not None and not is_library(path)
 
 
 def _execute(statement: ast.stmt, namespace: dict[str, Any], name: str) -> object:

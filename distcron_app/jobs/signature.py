@@ -1,8 +1,8 @@
 """Read a job's parameters from its signature, annotations and docstring.
 
 This is the only place that resolves annotations. Each one is resolved separately, and only as far
-as the conversion needs. A type that exists only in stubs is plain JSON. Any other type that cannot
-be loaded refuses its values, so that none arrives as text by accident.
+as the conversion needs. A type that exists only in a library's stubs is plain JSON. Any other type
+that cannot be loaded refuses its values, so that none arrives as text by accident.
 """
 
 import dataclasses
@@ -18,6 +18,7 @@ import types
 import typing
 import uuid
 from annotationlib import Format, ForwardRef, call_evaluate_function, get_annotations
+from collections import abc
 from collections.abc import Callable, Iterator
 from typing import Any, Self
 
@@ -31,6 +32,7 @@ lazy from distcron_app.jobs import checking_blocks
 
 _ARGS_HEADING = re.compile("^(?:Args|Arguments|Parameters):$")
 _ARGS_ENTRY = re.compile(r"^\*{0,2}(\w+)(?:\s*\([^)]*\))?:\s*(.*)$")
+_NAMES = re.compile(r"(?<![.\w])\w+")
 
 _PLAIN_KINDS: dict[Any, str] = {
     str: "str",
@@ -49,6 +51,9 @@ _OPTIONAL_KINDS: dict[Any, str] = {
     datetime.time: "time",
     datetime.timedelta: "timedelta",
 }
+# A JSON array arrives as a list for each of these.
+_ARRAYS = (tuple, set, frozenset, abc.Collection, abc.Iterable, abc.Sequence, abc.Set)
+_JSON_KINDS = ("json", "str", "int", "float", "bool")
 # The forms that say nothing about the type in their first argument.
 _QUALIFIERS = (typing.Annotated, typing.Final, typing.ReadOnly, typing.Required, typing.NotRequired)
 _CONTEXT = ValueType(factory=JobContext)
@@ -200,7 +205,7 @@ class _Scope:
 
     def _evaluate(self, reference: ForwardRef) -> object:
         names = dict(self.locals)
-        for name in re.findall(r"(?<![.\w])\w+", reference.__forward_arg__):
+        for name in _NAMES.findall(reference.__forward_arg__):
             value = self.globals.get(name)
             # The "else" of a TYPE_CHECKING block may have a placeholder, as in Mode = "Mode".
             if type(value) is types.LazyImportType or (type(value) is str and value == name):
@@ -219,7 +224,9 @@ class _Scope:
                     raise
                 import_if_present(f"{package.__name__}.{error.name}")
                 if not hasattr(package, error.name):
-                    raise
+                    if checking_blocks.is_projects(package.__name__):
+                        raise
+                    return Any  # The name exists only in stubs, as "logging._Level" does.
 
     def _load(self, name: str) -> object:
         """Return a global that is undefined or imported lazily, or else a stand-in."""
@@ -288,12 +295,19 @@ def _read_type(hint: Any, scope: _Scope) -> ValueType:
         return hint.value_type
     if hint is JobContext:
         return _CONTEXT
+    if hint is typing.Self and (records := list(filter(_is_record, scope.parents))):
+        return _named_type(records[-1], scope.inside(records[-1]))
     if isinstance(hint, typing.TypeVar):
         return scope.variables.get(hint) or _unbound_variable(hint, scope)
     if isinstance(origin, typing.TypeAliasType | typing.NewType) or _is_record(origin):
         return _named_type(origin, scope.inside(origin, inner))
     if origin is typing.Union:
-        return _union([_value_type(each, scope) for each in inner])
+        # A sentinel can only be a default, because JSON cannot hold one.
+        return _union([_value_type(each, scope) for each in inner if type(each) is not sentinel])
+    if origin in _ARRAYS and inner:
+        item = _union([_value_type(each, scope) for each in inner if each is not ...])
+        if item.kind not in _JSON_KINDS or item.problem is not None:
+            return ValueType(kind="list", item=item)
     if origin is typing.Literal:
         return _literal(inner, scope)
     if origin is list and inner:
@@ -323,6 +337,11 @@ def _union(members: list[ValueType]) -> ValueType:
             return member
         if member is not _NONE:
             others.append(dataclasses.replace(member, is_nullable=False))
+    if others and all(each.kind == "choice" for each in others):
+        choices = list(others[0].choices)
+        for each in others[1:]:
+            choices += [choice for choice in each.choices if choice not in choices]
+        others = [ValueType(kind="choice", choices=tuple(choices))]
     if not others or any(each != others[0] for each in others[1:]):
         return ValueType()
     return dataclasses.replace(others[0], is_nullable=any(each.is_nullable for each in members))
@@ -408,12 +427,14 @@ def _fields(record: Any, scope: _Scope) -> Iterator[Parameter]:
             continue
         if field.default_factory is not dataclasses.MISSING:
             default = field.default_factory()
-        written_in = next(
-            inner for owner, inner in ancestry if owner.__dataclass_fields__.get(name) is field
+        owner, written_in = next(
+            each for each in ancestry if each[0].__dataclass_fields__.get(name) is field
         )
-        # In "date: date = None", Python takes the annotation for the field's default.
-        is_shadowed = field.type is field or field.type is field.default
-        value_type = _value_type(name if is_shadowed else field.type, written_in)
+        # After "date: date = None", Python reads "date" in any annotation as the field's default.
+        text = get_annotations(owner, format=Format.STRING).get(name, "")
+        members = {*vars(owner), *owner.__dataclass_fields__} - written_in.locals.keys()
+        is_shadowed = not members.isdisjoint(_NAMES.findall(text))
+        value_type = _value_type(text if is_shadowed else field.type, written_in)
         yield _parameter(name, value_type, default, help_texts.get(name, ""))
 
 

@@ -114,6 +114,8 @@ def job_arguments(job: str, arguments: Any) -> Any:
 
 
 def _resolve(value: Any, expected: ValueType) -> Any:
+    if expected.recursive is not None:
+        expected = expected.recursive()
     if isinstance(value, Mapping):
         types = {parameter.name: _type_of(parameter) for parameter in expected.fields}
         return {

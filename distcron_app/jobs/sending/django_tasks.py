@@ -103,7 +103,7 @@ def _outcome(result: Any) -> TaskOutcome | None:
     name = error.exception_class_path.removeprefix("builtins.")
     _frames, found, message = error.traceback.rpartition(f"\n{name}")
     if not found:  # The class may be that of a group's member, whose lines have a margin.
-        _frames, found, message = error.traceback.rpartition(f"| {name}")
+        _frames, found, message = error.traceback.partition(f"| {name}")
         message = message.partition("\n")[0]
     return TaskOutcome(
         state="failed",

@@ -14,6 +14,7 @@ from distcron_app.errors import InvalidArguments
 from distcron_app.jobs import registry
 from distcron_app.jobs.checks import check_argument_types
 from distcron_app.testing import run_job
+from distcron_app.transfer.values import Fraction, job_arguments
 from tests.messages import assert_mentions
 
 DAY, TEXT = date(2027, 1, 31), "2027-01-31"
@@ -42,7 +43,7 @@ MODULES = {
     """,
 }
 HEADER = """
-import functools, enum
+import functools, enum, logging
 from dataclasses import InitVar, dataclass, field
 from typing import *
 from distcron_app import job
@@ -64,7 +65,8 @@ if TYPE_CHECKING:
     from .bases import Hidden
     from .broken import Broken
     from .circular import Price
-    from .modes import Mode
+    from .modes import Mode, Renamed
+    from .moved import Moved
     from .modes import Mode as Placeholder
     Assigned = list[date]
     class Options(TypedDict):
@@ -102,6 +104,14 @@ class Node:
 @dataclass
 class Child(Base[Money]):
     date: date = None
+
+@dataclass
+class Stay:
+    until: date
+    date: Optional[date] = None
+    next: Self | None = None
+
+UNSET = sentinel("UNSET")
 
 @dataclass
 class Outer:
@@ -175,6 +185,16 @@ def test_value_arrives_with_its_type(load):
         *((each, [TEXT], f"[{day}]") for each in ("Many[date]", "Defaulted", "Days", "Assigned")),
         *((each, "dry", dry) for each in ("Mode", "depot.modes.Mode", "Literal[Mode.DRY]")),
         ("Placeholder", "dry", dry),
+        ("Money | UNSET", "1.5", "Decimal('1.5')"),
+        ("Mode | Literal['all']", "dry", dry),
+        ("Mode | Literal['all']", "all", "'all'"),
+        *((each, ["dry"], f"[{dry}]") for each in ("Seq[Mode]", "set[Mode]", "tuple[Mode, ...]")),
+        ("tuple[date, date]", [TEXT, TEXT], f"[{day}, {day}]"),
+        (
+            "Stay",
+            {"until": TEXT, "date": TEXT, "next": {"until": TEXT}},
+            f"Stay(until={day}, date={day}, next=Stay(until={day}, date=None, next=None))",
+        ),
         ("list['Mode']", ["dry"], f"[{dry}]"),
         ("Many[Many[Maybe[date]]]", [[TEXT, None]], f"[[{day}, None]]"),
         ("Path", "a", repr(Path("a"))),
@@ -215,9 +235,10 @@ def test_value_arrives_with_its_type(load):
         ),
         ("Options", {"day": TEXT, "more": {"day": TEXT}}, repr({"day": DAY, "more": {"day": DAY}})),
         # These are plain JSON.
-        *((each, [TEXT], repr([TEXT])) for each in ("Seq[str]", "Seq[Broken]", "Json", "List")),
+        *((each, [TEXT], repr([TEXT])) for each in ("Seq[str]", "Seq[Stub]", "Json", "List")),
         *((each, TEXT, repr(TEXT)) for each in ("Stub", "Stub.Inner[date] | None", "LazyStub")),
         *((each, TEXT, repr(TEXT)) for each in ("_StubName", "date | int", "'the last day'")),
+        ("'logging._Level'", 10, "10"),
         ("UUID", PK, repr(PK)),
     ]
     names = define(load, [annotation for annotation, _value, _expected in cases])
@@ -236,6 +257,10 @@ def test_value_is_refused_without_affecting_other_parameters(load):
         ("Undefined", "1.5", "'Undefined' is not defined"),
         ("Dangling", ["1.5"], "'Undefined' is not defined"),
         ("Broken | None", "dry", "not_installed"),
+        ("Broken | str", "dry", "not_installed"),
+        ("Seq[Broken]", ["dry"], "not_installed"),
+        ("Renamed", "dry", "cannot import name 'Renamed'"),
+        ("Moved", "dry", "depot.moved"),
         ("Literal[Broken.DRY]", "dry", "not_installed"),
         ("LazyBroken", "dry", "not_installed"),
         ("Plan", {"mode": "dry", "broken": 1}, "broken: has a type that cannot be loaded"),
@@ -281,6 +306,12 @@ def test_attempt_gets_the_types_and_the_context(load):
     arguments = {"plan": {"mode": "dry"}, "fee": "1.5", "pk": UUID(PK)}
     assert run_job(module.purge, arguments) == [True, 3.0, 4, 1]
     assert registry.get("depot.purge").without_own_checks().parameters[1].is_secret
+
+
+def test_imported_decimal_is_exact_on_every_level(load):
+    load("@dataclass\nclass Line:\n    fee: Money\n    next: Line | None\n" + WORK.format("Line"))
+    arguments = job_arguments("work", {"value": {"next": {"fee": Fraction("10.10")}}})
+    assert arguments == {"value": {"next": {"fee": "10.10"}}}
 
 
 def test_type_is_imported_on_first_use_and_only_if_needed(load):

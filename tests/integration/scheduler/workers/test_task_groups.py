@@ -71,7 +71,8 @@ def test_a_task_is_retried_by_its_member_and_reports_it(use_tasks, monkeypatch, 
 
 @pytest.mark.django_db
 def test_the_schedule_of_a_task_matches_the_member(use_tasks, monkeypatch):
-    monkeypatch.setattr(sample_tasks, "Declined", lambda text: ExceptionGroup("", [OSError(text)]))
+    group = ExceptionGroup("", [OSError("declined"), OSError("second")])
+    monkeypatch.setattr(sample_tasks, "Declined", lambda text: group)
     job(name="tests.sender")(sample_tasks.fail)
     policy = {"max_attempts": 2, "backoff_delays": "0", "retry_on": "builtins.OSError"}
     make_schedule("nightly", job="tests.sender", **policy)

@@ -20,11 +20,8 @@ QUICK = "quick"
 VENDORS = {"sqlite", "postgresql", "mysql"}
 # The packages of tests/integration whose results depend most on the database.
 SQL_PACKAGES = {"database", "lifecycle", "models", "scheduler"}
-# For each tier, the parts of tests/integration that CI repeats on MySQL. The matrix repeats all.
-ON_MYSQL = {
-    QUICK: {"database", "lifecycle", "test_upgrade.py"},
-    "ci": {"database", "test_upgrade.py"},
-}
+# The parts of tests/integration that CI repeats on MySQL. The matrix repeats all.
+ON_MYSQL = {"database", "test_upgrade.py"}
 
 
 @dataclass(frozen=True)
@@ -178,7 +175,7 @@ def _is_further_database(item, tier):
     if connection.vendor != "mysql" or item.get_closest_marker("databases"):
         return False
     directory, part, *_ = item.path.relative_to(TESTS).parts
-    return directory == "integration" and tier in ON_MYSQL and part not in ON_MYSQL[tier]
+    return directory == "integration" and tier in (QUICK, "ci") and part not in ON_MYSQL
 
 
 def _depends_on_database(item):

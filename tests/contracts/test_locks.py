@@ -119,7 +119,7 @@ class TestValkeyLocks(RedisContract):
         return shared_valkey
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 class TestSentinelLocks(RedisContract):
     @pytest.fixture
     def server(self, shared_trio):
@@ -197,7 +197,7 @@ class TestQuorumOfThree(QuorumContract):
     pass
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.tier("matrix")
 class TestQuorumOfFive(QuorumContract):
     instance_count = 5
 

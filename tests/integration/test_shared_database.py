@@ -20,6 +20,7 @@ from tests.code import Code
 from tests.factories import make_node, make_past_run, make_schedule
 from tests.integration.notifications.scans import make_finished_run
 from tests.receivers import webhook_server
+from tests.sizes import size
 
 pytestmark = [pytest.mark.django_db, pytest.mark.tier("ci")]
 
@@ -154,7 +155,7 @@ class TestChains:
 
 
 class TestAlerts:
-    @pytest.mark.parametrize("environments", ["*", "", "production staging"])
+    @pytest.mark.parametrize("environments", size(["*", ""], full=["*", "", "production staging"]))
     def test_failure_reminder_and_recovery(
         self, use_environment, clock, sent_alerts, broken, environments
     ):

@@ -21,7 +21,7 @@ from distcron_app.models import IdempotencyKey, Maintenance, Run, Schedule
 from tests.compatibility import IDEMPOTENT_REQUEST, RELEASES, ROOT, TASK_POLICIES, jobs, tasks  # noqa: F401
 from tests.integration.schemas import insert_released_rows, migrate, rebuild_tables, released_apps
 from tests.services import wait_for
-from tests.sizes import size
+from tests.sizes import ends, size
 
 pytestmark = pytest.mark.django_db
 
@@ -115,8 +115,8 @@ def upgrade_cases():
     if connection.vendor != "postgresql":
         return [(each, "plain") for each in size(RELEASES[:1], full=RELEASES)]
     layouts = ["plain", "partitioned"]
-    ends = [(RELEASES[0], "partitioned"), (RELEASES[-1], "plain")]
-    return size(ends, full=list(product(RELEASES, layouts)))
+    two = [(RELEASES[0], "partitioned"), (RELEASES[-1], "plain")]
+    return size(two, full=list(product(RELEASES, layouts)))
 
 
 @pytest.mark.tier("ci")
@@ -225,7 +225,7 @@ def test_last_release_can_write_to_the_current_schema():
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.parametrize("release", size([RELEASES[0], RELEASES[-1]], full=RELEASES), ids=str)
+@pytest.mark.parametrize("release", ends(RELEASES), ids=str)
 def test_released_rows_are_served_by_the_dashboard_and_the_api(release, client):
     insert_released_rows(release)
     response = client.get(reverse("distcron:api_runs"), headers=authorization(release))
@@ -237,7 +237,9 @@ def test_released_rows_are_served_by_the_dashboard_and_the_api(release, client):
 
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize(
-    "release", [each for each in RELEASES if "distcron.IdempotencyKey" in each.labels], ids=str
+    "release",
+    ends([each for each in RELEASES if "distcron.IdempotencyKey" in each.labels]),
+    ids=str,
 )
 @pytest.mark.parametrize("other_body", [{}, {"data": {"reason": "another"}}, {"data": {}}])
 def test_released_idempotency_key_still_replays(release, client, other_body):
@@ -253,6 +255,7 @@ def test_released_idempotency_key_still_replays(release, client, other_body):
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.parametrize("release", ends(RELEASES), ids=str)
 @pytest.mark.parametrize("name", ["export.json", "export.yaml"])
 def test_released_export_document_imports_whole(release, name):
     Schedule.objects.create(key="code-parent", kind="manual", defined_in="shop.jobs:1")

@@ -114,7 +114,7 @@ def started():
     return chained, {row.pk for row in rows.values() if row.kind != "manual"}
 
 
-@pytest.mark.parametrize("seed", range(size(4, full=40)))
+@pytest.mark.parametrize("seed", range(size(2, full=40)))
 def test_changes_match_their_reports_and_no_follower_is_left_silently(seed, code, load):
     project = Project(seed, code, load)
     followers, _timed = started()

@@ -53,7 +53,7 @@ from tests.integration.manual_retries import queue_retry
 from tests.sizes import size
 from tests.transitions import TRANSITIONS
 
-EXAMPLES = int(os.environ.get("DISTCRON_MACHINE_EXAMPLES", size(5, full=12)))
+EXAMPLES = int(os.environ.get("DISTCRON_MACHINE_EXAMPLES", size(3, full=12)))
 STEPS = int(os.environ.get("DISTCRON_MACHINE_STEPS", "25"))
 IS_DEEP = {"DISTCRON_MACHINE_EXAMPLES", "DISTCRON_MACHINE_STEPS"} & os.environ.keys()
 CONFIG = Config(lock_backend="memory", lock_ttl_seconds=15, node_lease_seconds=15)

@@ -30,7 +30,7 @@ from tests import sample_tasks
 from tests.compatibility import RELEASES
 from tests.factories import make_run, make_schedule
 from tests.integration.schemas import insert_released_rows, released_apps, reset_sequences
-from tests.sizes import size
+from tests.sizes import ends, size
 
 pytestmark = pytest.mark.django_db
 
@@ -119,7 +119,7 @@ def test_full_dump_restores_every_row(format, flags, dump, code):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.parametrize("release", RELEASES, ids=str)
+@pytest.mark.parametrize("release", ends(RELEASES), ids=str)
 def test_dump_of_an_earlier_release_loads(release, tmp_path, code):
     insert_released_rows(release)
     old = released_apps(release).get_app_config("distcron").get_models()

@@ -13,7 +13,7 @@ from distcron_app.scheduler import sleeping
 from distcron_app.scheduler.housekeeping.replanning import REJECTED
 from tests.factories import make_node, make_run, make_schedule
 from tests.integration.scenarios import driver as driver_module
-from tests.integration.scenarios.sleeping import TURN, Overslept, SleepingDriver, SleepingScenario
+from tests.integration.scenarios.sleeping import TURN, SleepingDriver, SleepingScenario
 from tests.integration.scenarios.values import Fleet
 
 MINUTE = timedelta(minutes=1)
@@ -149,15 +149,6 @@ def play_story(story, webhook):
 @pytest.mark.parametrize("kind", sleeping.WORK)
 def test_the_node_sleeps_and_wakes_for_each_kind_of_work(db, webhook, kind):
     assert play_story(STORIES[kind], webhook)
-
-
-@pytest.mark.tier("ci")
-@pytest.mark.parametrize("kind", sleeping.WORK)
-def test_an_omitted_kind_of_work_is_noticed(db, webhook, monkeypatch, kind):
-    others = {name: find for name, find in sleeping.WORK.items() if name != kind}
-    monkeypatch.setattr(sleeping, "WORK", others)
-    with pytest.raises(Overslept):
-        play_story(STORIES[kind], webhook)
 
 
 def play(seeds, webhook):

@@ -15,6 +15,7 @@ from distcron_app.scheduler.workers.events import Died
 from tests.integration.scheduler.pools import collect, limited_assignment, outcome_of
 from tests.processes import is_running, state_of
 from tests.services import wait_for
+from tests.sizes import combinations
 
 CI = pytest.mark.tier("ci")
 NOTE = "distcron killed the processes that the job left running"
@@ -104,10 +105,7 @@ def run_script(pool, tmp_path):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.parametrize("lane", LANES)
-@pytest.mark.parametrize(
-    "way", [name if name == "popen" else pytest.param(name, marks=CI) for name in DETACHED]
-)
+@pytest.mark.parametrize(("lane", "way"), combinations(LANES, DETACHED))
 def test_detached_process_outlives_a_success_later_failures_and_the_pool(
     pool, run_script, lane, way
 ):

@@ -122,7 +122,7 @@ def pytest_collection_modifyitems(config, items):
     selected, deselected = [], []
     for item in items:
         tier, vendors = _placement(item)
-        if "ci" in tiers and _is_further_database(item, tier):
+        if "ci" in tiers and _is_further_database(item, tier, vendors):
             tier = tier_of(item.path, "matrix", vendors)
         is_added = config.option.with_sql and tier == QUICK and _depends_on_database(item)
         is_wanted = tier in tiers or is_added
@@ -170,9 +170,9 @@ def _placement(item):
         raise pytest.UsageError(f"{item.nodeid} is in no tier: {error}.") from None
 
 
-def _is_further_database(item, tier):
+def _is_further_database(item, tier, vendors):
     """Return whether CI leaves this database to the matrix, having run the test on PostgreSQL."""
-    if connection.vendor != "mysql" or item.get_closest_marker("databases"):
+    if connection.vendor != "mysql" or "postgresql" not in vendors:
         return False
     directory, part, *_ = item.path.relative_to(TESTS).parts
     return directory == "integration" and tier in (QUICK, "ci") and part not in ON_MYSQL

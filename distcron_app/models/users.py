@@ -2,7 +2,7 @@
 
 import functools
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from django.apps import apps
 from django.conf import settings
@@ -12,11 +12,6 @@ from django.db.models.signals import class_prepared, post_delete
 
 from distcron_app.database.connection import atomic, on_commit, other_alias
 from distcron_app.database.tenants import has_tenant_users, uses_tenants
-
-if TYPE_CHECKING:
-    _ForeignKey = models.ForeignKey[Any, Any]
-else:
-    _ForeignKey = models.ForeignKey
 
 
 class _UserDescriptor(ForwardManyToOneDescriptor):  # type: ignore[type-arg]
@@ -37,7 +32,7 @@ class _UserDescriptor(ForwardManyToOneDescriptor):  # type: ignore[type-arg]
             super().__set__(instance, user)
 
 
-class UserKey(_ForeignKey):
+class UserKey(models.ForeignKey[Any, Any]):
     """A foreign key to the user model that also works with tenants or several databases.
 
     Deleting a tenant's user does not affect rows that refer to a shared user with the same id. To

@@ -13,7 +13,7 @@ WAGTAIL = Environment("wagtail", ("wagtail>=8.1",), ("postgres",))
 SETTINGS = """
 POLICIES = {
     "shop.tasks.flaky": {"max_attempts": 2, "backoff_delays": [0]},
-    "shop.tasks.hang": {"run_timeout_seconds": 1, "kill_grace_seconds": 1},
+    "shop.tasks.hang": {"run_timeout_seconds": 1, "kill_grace_seconds": 120},
     "shop.tasks.hold_apart": {"isolation": "own"},
 }
 TASKS = {
@@ -188,7 +188,7 @@ def test_tasks_of_a_celery_queue_run_on_its_workers(make_shop, redis):
     host.wait_for(lambda: recorded(host, "finished") == expected, "the signals")
 
 
-@pytest.mark.parametrize("flags", [pytest.param([], marks=pytest.mark.tier("ci")), ["--fresh"]])
+@pytest.mark.parametrize("flags", [[], ["--fresh"]])
 def test_task_finished_is_sent_once_for_a_killed_task(make_shop, flags):
     settings = """
 POLICIES["shop.tasks.hold_apart"]["kill_grace_seconds"] = 1
@@ -239,9 +239,7 @@ def test_slow_tasks_leave_every_slot_to_schedules_and_survive_a_stop(make_shop, 
     assert recorded(host, "started") == ["0", "1"]
 
 
-@pytest.mark.parametrize(
-    "separate", [None, pytest.param("postgresql", marks=pytest.mark.tier("ci"))]
-)
+@pytest.mark.parametrize("separate", [None, "postgresql"])
 def test_task_commits_and_rolls_back_with_its_caller(make_shop, separate):
     host = make_shop(database="postgresql", separate=separate)
     host.shell("""

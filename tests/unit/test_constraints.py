@@ -85,7 +85,7 @@ def test_make_installs_with_the_pins(arguments, expected, monkeypatch):
 @pytest.mark.parametrize("target", ["demo", "test"])
 def test_make_says_which_python_it_needs(target, monkeypatch):
     monkeypatch.delenv("MAKEFLAGS", raising=False)
-    command = ["make", "--dry-run", "--always-make", "PYTHON=false", target]
+    command = ["make", "--no-print-directory", "--dry-run", "--always-make", "PYTHON=false", target]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout) == (2, "")
     assert "needs Python 3.15 or later" in done.stderr

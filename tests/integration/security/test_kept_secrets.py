@@ -240,7 +240,7 @@ def test_no_sequence_of_edits_publishes_a_secret(seed, owner, caplog):
     schedules.create_or_update("planted", first_job, cron("30 2 * * *"), arguments=planted)
     schedules.run_now("planted")
     people = [Person(make_user(*role)) for role in (VIEWER, OPERATOR, EDITOR)] + [owner] * 3
-    for step in range(size(10, full=20)):
+    for step in range(size(6, full=20)):
         assert not leaks(random_step(rng.choice(people), rng)), f"step {step}"
         run_due()
     Schedule.objects.update(state="active", next_run_at=database_now())

@@ -26,6 +26,7 @@ from tests.factories import make_node, make_run, make_schedule
 from tests.integration.notifications.incidents import check, update
 from tests.integration.notifications.scans import make_finished_run
 from tests.integration.schedulerctl import ctl
+from tests.sizes import size
 
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("use_tasks")]
 ADD = "tests.sample_tasks.add"
@@ -111,16 +112,18 @@ def test_alert_links_to_its_calls_in_every_format(wait, admin_client):
 
 
 @pytest.mark.tier("ci")
-@pytest.mark.parametrize(("fingerprint", "count"), [("OSError", 4), ("worker_died", 27)])
+@pytest.mark.parametrize(
+    ("fingerprint", "count"), [("OSError", size(3, full=4)), ("worker_died", size(11, full=27))]
+)
 def test_task_that_fails_all_day_floods_nobody(wait, fingerprint, count):
-    subjects = []
-    for _ in range(72):
+    subjects, failures = [], size(24, full=72)
+    for _ in range(failures):
         end(1, fingerprint=fingerprint)
         subjects += wait(1200)
 
     assert count - 2 <= len(subjects) <= count + 2
     wait(12 * 3600)
-    assert told() == 72
+    assert told() == failures
 
 
 @pytest.mark.every_database

@@ -35,9 +35,12 @@ def _restore_initial_rows():
         transaction.atomic(),
         connection.cursor() as cursor,
     ):
-        for table in _tables():
+        tables = _tables()
+        cursor.execute("SELECT " + ", ".join(f"EXISTS (SELECT 1 FROM {each})" for each in tables))
+        for table, has_rows in zip(tables, cursor.fetchone(), strict=True):
             rows = _initial_rows.get(table, [])
-            if _read(cursor, table, f"LIMIT {len(rows) + 1}") == rows:
+            is_unchanged = (_read(cursor, table) == rows) if rows else not has_rows
+            if is_unchanged:
                 continue
             cursor.execute(f"DELETE FROM {table}")
             if rows:
@@ -48,9 +51,9 @@ def _restore_initial_rows():
 
 def _tables():
     names = connection.introspection.django_table_names(only_existing=True, include_views=False)
-    return map(connection.ops.quote_name, sorted(names))
+    return [connection.ops.quote_name(name) for name in sorted(names)]
 
 
-def _read(cursor, table, limit=""):
-    cursor.execute(f"SELECT * FROM {table} ORDER BY 1 {limit}")
+def _read(cursor, table):
+    cursor.execute(f"SELECT * FROM {table} ORDER BY 1")
     return list(cursor.fetchall())

@@ -58,7 +58,7 @@ test: ruff ## ruff and the quick tier; needs only Python; SEED=2 changes the ord
 	$(PYTEST) $(QUICK)
 
 # Two stages run at a time, the longest first, so that no core is idle while tests wait.
-CI_STAGES := ci-postgresql ci-smoke ci-mysql lint lint-workflows docs dist
+CI_STAGES := ci-postgresql ci-sqlite ci-smoke ci-mysql lint lint-workflows docs dist
 # A recipe that names $(MAKE) directly would also run under --dry-run.
 STAGE := bash .ci/stage $(MAKE) --no-print-directory
 test-ci: $(VENV)/.browser ## what CI runs after `make test`
@@ -93,8 +93,11 @@ test-all: ## every tier; required before a release
 
 ##@ Stages of test-ci and test-matrix
 .PHONY: $(CI_STAGES) $(MATRIX_STAGES) integration
-ci-postgresql: $(VENV)/.installed ## the slower tests, and the quick ones that depend on the database, on PostgreSQL
-	TEST_DATABASE=postgresql $(PYTEST) -n auto --tier ci --with-sql $(IN_PROCESS)
+ci-postgresql: $(VENV)/.installed ## the tests that depend on the database, on PostgreSQL
+	TEST_DATABASE=postgresql $(PYTEST) -n 2 --tier quick --tier ci -m sql $(IN_PROCESS)
+
+ci-sqlite: $(VENV)/.installed ## the other slower tests, on SQLite
+	$(PYTEST) -n 2 --tier ci -m 'not sql' $(IN_PROCESS)
 
 ci-mysql: $(VENV)/.installed ## the SQL tests on MySQL 9
 	@.ci/install-mysql $(or $(TEST_MYSQL_VERSION),9)

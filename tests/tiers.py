@@ -18,8 +18,10 @@ from distcron_app.database.connection import connection
 TESTS = Path(__file__).parent
 QUICK = "quick"
 VENDORS = {"sqlite", "postgresql", "mysql"}
-# The packages of tests/integration whose results depend most on the database.
-SQL_PACKAGES = {"database", "lifecycle", "models", "scheduler"}
+# The parts of tests/integration whose results depend most on the database.
+SQL_PARTS = {"database", "lifecycle", "models", "scheduler"}
+# In these, that is true of the slower tests, which check query plans and schemas.
+SLOW_SQL_PARTS = {"queries", "test_migrations.py", "test_upgrade.py"}
 # The parts of tests/integration that CI repeats on MySQL. The matrix repeats all.
 ON_MYSQL = {"database", "test_upgrade.py"}
 
@@ -99,11 +101,10 @@ def pytest_addoption(parser):
         choices=TIERS,
         help="Run the tests of this tier; may be repeated. Default: quick, unless paths are given.",
     )
-    parser.addoption(
-        "--with-sql",
-        action="store_true",
-        help="Also run the quick tests whose result depends on the database.",
-    )
+
+
+def pytest_configure(config):
+    config.addinivalue_line("markers", "sql: added by tests/tiers.py; CI runs it on PostgreSQL")
 
 
 def pytest_ignore_collect(collection_path, config):
@@ -116,6 +117,11 @@ def pytest_ignore_collect(collection_path, config):
     return True if _directory_of(collection_path) in known - wanted else None
 
 
+def pytest_itemcollected(item):
+    if _is_sql(item):
+        item.add_marker("sql")
+
+
 def pytest_collection_modifyitems(config, items):
     """Deselect the tests of other tiers and other databases."""
     tiers = selected_tiers(config.option)
@@ -124,9 +130,7 @@ def pytest_collection_modifyitems(config, items):
         tier, vendors = _placement(item)
         if "ci" in tiers and _is_further_database(item, tier, vendors):
             tier = tier_of(item.path, "matrix", vendors)
-        is_added = config.option.with_sql and tier == QUICK and _depends_on_database(item)
-        is_wanted = tier in tiers or is_added
-        (selected if is_wanted and connection.vendor in vendors else deselected).append(item)
+        (selected if tier in tiers and connection.vendor in vendors else deselected).append(item)
     config.hook.pytest_deselected(items=deselected)
     items[:] = selected
 
@@ -151,10 +155,10 @@ def pytest_terminal_summary(terminalreporter, config):
 def _require_stage(tier, directory, vendors):
     """Return the tier, if the Makefile runs this directory there on one of the vendors."""
     available = {"sqlite"}
-    if directory == "integration":
-        available = {"ci": {"postgresql", "mysql"}, "matrix": VENDORS}.get(tier, available)
-    elif directory in _IN_PROCESS and tier in ("ci", "matrix"):
-        available = {"postgresql"}
+    if directory == "integration" and tier in ("ci", "matrix"):
+        available = VENDORS
+    elif directory in _IN_PROCESS:
+        available = {"ci": {"sqlite", "postgresql"}, "matrix": {"postgresql"}}.get(tier, available)
     if available.isdisjoint(vendors):
         raise LookupError(f"in the {tier} tier, databases() needs one of {sorted(available)} here")
     return tier
@@ -178,11 +182,14 @@ def _is_further_database(item, tier, vendors):
     return directory == "integration" and tier in (QUICK, "ci") and part not in ON_MYSQL
 
 
-def _depends_on_database(item):
-    is_marked = any(map(item.get_closest_marker, ("every_database", "databases")))
-    directory, package, *_ = item.path.relative_to(TESTS).parts
-    is_sql = is_marked or (package in SQL_PACKAGES and uses_database(item))
-    return directory == "integration" and is_sql
+def _is_sql(item):
+    """Return whether a test's result depends on the database, and PostgreSQL can run it."""
+    tier, vendors = _placement(item)
+    if any(map(item.get_closest_marker, ("every_database", "databases"))):
+        return "postgresql" in vendors
+    directory, part, *_ = item.path.relative_to(TESTS).parts
+    parts = SQL_PARTS if tier == QUICK else SQL_PARTS | SLOW_SQL_PARTS
+    return directory == "integration" and part in parts and uses_database(item)
 
 
 @functools.cache

@@ -37,7 +37,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [ci-postgresql, ci-smoke, ci-mysql]
+        target: [ci-postgresql, ci-sqlite, ci-smoke, ci-mysql]
     uses: ./.github/workflows/make.yml
     with:
       arguments: ${{ matrix.target }}

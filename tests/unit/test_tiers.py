@@ -7,6 +7,7 @@ session does not collect.
 import ast
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -45,6 +46,7 @@ def test_no_test_file_is_outside_the_tests_directory():
         ("unit/jobs/test_new.py", {"marked": "ci"}, "ci"),
         ("integration/test_new.py", {"vendors": ("sqlite", "mysql")}, "quick"),
         ("integration/test_new.py", {"vendors": ("postgresql",)}, "ci"),
+        ("integration/test_new.py", {"vendors": ("sqlite",), "marked": "ci"}, "ci"),
         ("integration/test_new.py", {"marked": "matrix"}, "matrix"),
         ("deployment/test_new.py", {}, "hosts"),
         ("system/test_new.py", {"marked": "scale"}, "scale"),
@@ -67,7 +69,7 @@ def test_directory_and_markers_give_the_tier(path, markers, tier):
         ("unit/test_new.py", {"vendors": ("mysql",)}),
         ("contracts/test_new.py", {"vendors": ("sqlite",), "marked": "matrix"}),
         ("integration/test_new.py", {"vendors": ("postgresql",), "marked": "scale"}),
-        ("integration/test_new.py", {"vendors": ("sqlite",), "marked": "ci"}),
+        ("unit/test_new.py", {"vendors": ("mysql",), "marked": "ci"}),
     ],
 )
 def test_a_test_that_no_tier_would_run_is_refused(path, markers):
@@ -124,6 +126,15 @@ def test_query(): ...
 @pytest.mark.every_database
 def test_claim(): ...
 
+@pytest.mark.tier("ci")
+@pytest.mark.django_db
+def test_slow_query(): ...
+
+@pytest.mark.tier("ci")
+@pytest.mark.databases("sqlite")
+@pytest.mark.django_db
+def test_journal(): ...
+
 @pytest.mark.tier("matrix")
 @pytest.mark.every_database
 def test_nightly(): ...
@@ -132,15 +143,15 @@ def test_nightly(): ...
 
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize(
-    ("tier", "expected"),
+    ("options", "expected"),
     [
-        (QUICK, {"plain", "query", "claim"}),
-        ("ci", {"slow", "case[b]"}),
-        ("matrix", {"nightly", "case[a]"}),
-        ("ci --with-sql", {"slow", "case[b]", "query", "claim"}),
+        ("--tier quick", {"plain", "query", "claim"}),
+        ("--tier matrix", {"nightly", "case[a]"}),
+        ("--tier quick --tier ci -m sql", {"query", "claim", "slow_query"}),
+        ("--tier ci -m 'not sql'", {"slow", "case[b]", "journal"}),
     ],
 )
-def test_a_session_runs_the_tests_of_its_tier_and_leaves_no_files(tier, expected, tmp_path):
+def test_a_session_runs_the_tests_of_its_tier_and_leaves_no_files(options, expected, tmp_path):
     project, temporary = tmp_path / "project", tmp_path / "tmp"
     (project / "tests/integration/lifecycle").mkdir(parents=True)
     temporary.mkdir()
@@ -157,7 +168,7 @@ def test_a_session_runs_the_tests_of_its_tier_and_leaves_no_files(tier, expected
         "DJANGO_SETTINGS_MODULE": "settings",
         "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
     }
-    command = [sys.executable, "-m", "pytest", "-rp", "--tier", *tier.split()]
+    command = [sys.executable, "-m", "pytest", "-rp", *shlex.split(options)]
     command += ["-p", "tests.tiers", "-p", "tests.temporary_files"]
 
     output = subprocess.check_output(command, cwd=project, env=environment, text=True)

@@ -322,6 +322,7 @@ def test_after_a_reload_the_save_works(editor: Client) -> None:
 
 @pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
+@pytest.mark.every_database
 def test_of_two_saves_at_the_same_moment_one_is_refused() -> None:
     user = make_user(is_superuser=True)
     schedule = make_schedule()

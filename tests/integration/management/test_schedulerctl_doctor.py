@@ -547,7 +547,7 @@ def only_connection(healthy: None, tmp_path: Path) -> Iterator[None]:
     connection.settings_dict["NAME"] = name
 
 
-@pytest.mark.tier("ci")
+@pytest.mark.every_database
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.usefixtures("only_connection")
 @pytest.mark.parametrize(("statement", "code", "expected"), SPOILED[connection.vendor])
@@ -786,6 +786,7 @@ def test_node_warnings(healthy: None) -> None:
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.every_database
 def test_nodes_that_may_need_more_connections_than_there_are(healthy: None) -> None:
     has_limit = connection.vendor != "sqlite"
 

@@ -427,6 +427,7 @@ def test_without_recipients_there_is_one_query_per_minute(notify: Any) -> None:
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.every_database
 def test_recent_failures_are_found_by_index() -> None:
     old = make_finished_run(make_schedule(), ago=1000 * HOUR, scheduled_at=None)
     copies = [copy.copy(old) for _ in range(2000)]

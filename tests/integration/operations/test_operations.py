@@ -216,6 +216,7 @@ def test_no_log_entry_without_a_user() -> None:
 
 @pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
+@pytest.mark.every_database
 def test_ten_simultaneous_clicks_of_one_form_make_one_run() -> None:
     schedule = make_schedule()
     start = threading.Barrier(10)

@@ -89,6 +89,7 @@ def test_a_few_more_scenarios(db, webhook, rank):
 
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize("hazards", [] if REPLAY else [HAZARDS])
+@pytest.mark.every_database
 def test_no_hazard_stops_a_schedule_silently(db, webhook, hazards):
     seeds = [seed for seed in REHEARSED if rehearse(seed).generator.waits_for_alerts]
     assert play_until_covered(set(hazards), seeds, webhook) == set()
@@ -103,6 +104,7 @@ def test_a_burst_of_manual_runs(db, webhook, overlap):
 
 @pytest.mark.tier("ci")
 @pytest.mark.parametrize("events", [] if REPLAY else [TASK_EVENTS])
+@pytest.mark.every_database
 def test_tasks_beside_schedules(db, webhook, events):
     seeds = [seed for seed in REHEARSED if rehearse(seed).generator.tasks.are_used]
     assert play_until_covered({("task", event) for event in events}, seeds, webhook) == set()

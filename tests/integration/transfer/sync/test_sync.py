@@ -455,6 +455,7 @@ def test_the_requesting_user_is_audited(code: Code) -> None:
 
 @pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
+@pytest.mark.every_database
 def test_ten_syncs_at_once_do_everything_once(code: Code) -> None:
     code.define(DAILY, every(5, "minutes", key="leaves"))
     synced()

@@ -6,6 +6,7 @@ distcron's own backend is another one; see ``jobs.task_calls``.
 
 import functools
 import inspect
+import re
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from importlib import import_module
@@ -102,13 +103,15 @@ def _outcome(result: Any) -> TaskOutcome | None:
     # Extract the error message from the traceback, which is the only place where it is stored.
     name = error.exception_class_path.removeprefix("builtins.")
     _frames, found, message = error.traceback.rpartition(f"\n{name}")
-    if not found:  # The class may be that of a group's member, whose lines have a margin.
-        _frames, found, message = error.traceback.partition(f"| {name}")
-        message = message.partition("\n")[0]
+    if not found:
+        # The class may be that of a group's member. Its line has a margin, and follows its causes.
+        line = re.compile(rf"\| {re.escape(name)}(:.*|)$", re.MULTILINE)
+        members = re.split(r"\+-{16}", error.traceback)
+        message = next(filter(None, map(line.findall, members)), [""])[-1]
     return TaskOutcome(
         state="failed",
         reason="error",
-        error=name.rpartition(".")[2] + (message.rstrip() if found else ""),
+        error=name.rpartition(".")[2] + message.rstrip(),
         traceback=error.traceback,
         exception_class=exception_class,
     )

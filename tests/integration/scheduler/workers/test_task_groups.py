@@ -80,3 +80,17 @@ def test_the_schedule_of_a_task_matches_the_member(use_tasks, monkeypatch):
     run_due()
     run = Run.objects.get(job="tests.sender")
     assert (run.state, run.attempt, run.error) == ("failed", 2, "OSError: declined")
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize("kind", [Exception, ValueError])
+def test_the_schedule_of_a_task_shows_the_member_and_not_its_cause(use_tasks, monkeypatch, kind):
+    member = kind("row 7 is bad")
+    member.__cause__ = kind("invalid literal")
+    group = ExceptionGroup("", [member, kind("second")])
+    monkeypatch.setattr(sample_tasks, "Declined", lambda text: group)
+    job(name="tests.sender")(sample_tasks.fail)
+    make_schedule("nightly", job="tests.sender")
+    schedules.run_now("nightly")
+    run_due()
+    assert Run.objects.get(job="tests.sender").error == f"{kind.__name__}: row 7 is bad"

@@ -67,8 +67,9 @@ def imported(run_import: Callable[[], object]) -> object:
 
 def is_projects(module: str) -> bool:
     """Return whether a module is in a package of the project, where a missing name is a bug."""
-    path = getattr(sys.modules.get(module.partition(".")[0]), "__file__", None)
-    return path is not None and not is_library(path)
+    package = sys.modules.get(module.partition(".")[0])
+    paths = getattr(package, "__path__", None) or [getattr(package, "__file__", None)]
+    return any(path and not is_library(path) for path in paths)
 
 
 def _execute(statement: ast.stmt, namespace: dict[str, Any], name: str) -> object:

@@ -33,6 +33,7 @@ import dataclasses
 import datetime
 import decimal
 import enum
+import itertools
 import json
 import pathlib
 import reprlib
@@ -60,13 +61,15 @@ class ValueType:
 
     A record (dataclass or TypedDict) is built by passing its ``fields`` to ``factory``. A type with
     a ``problem`` refuses its values with that message. Where a type contains itself, it is entered
-    as JSON, and ``recursive`` returns the type that converts it.
+    as JSON, and ``recursive`` returns the type that converts it. A tuple of a fixed length is also
+    entered as JSON, and has the type of each item in ``positions``.
     """
 
     kind: str = "json"
     is_nullable: bool = False
     choices: tuple[tuple[object, object], ...] = ()
     item: ValueType | None = None
+    positions: tuple[ValueType, ...] = ()
     fields: tuple[Parameter, ...] = ()
     factory: Callable[..., object] = dict
     problem: Promise | str | None = None
@@ -80,14 +83,18 @@ class ValueType:
             raise ValueError(str(self.problem))
         if self.recursive is not None:
             return self.recursive().convert(value)
-        return _CONVERTERS[self.kind](value, self)
+        return _CONVERTERS["list" if self.positions else self.kind](value, self)
+
+    def item_types(self) -> Iterator[ValueType]:
+        """Yield the type of each item of a list, without end."""
+        return itertools.chain(self.positions, itertools.repeat(self.item or ValueType()))
 
     def problems(self, path: str) -> Iterator[tuple[str, object]]:
         """Yield the path and the message of each part of this type that refuses its values."""
         if self.problem is not None:
             yield path, self.problem
-        if self.item is not None:
-            yield from self.item.problems(path)
+        for item in filter(None, (self.item, *self.positions)):
+            yield from item.problems(path)
         for field in self.fields:
             yield from field.type.problems(f"{path}.{field.name}")
 
@@ -95,7 +102,10 @@ class ValueType:
         """Return this type with dictionaries for its records, whose classes are the project's."""
         item = self.item and self.item.without_factories()
         fields = tuple(each.without_factories() for each in self.fields)
-        return dataclasses.replace(self, item=item, fields=fields, factory=dict, recursive=None)
+        positions = tuple(each.without_factories() for each in self.positions)
+        return dataclasses.replace(
+            self, item=item, positions=positions, fields=fields, factory=dict, recursive=None
+        )
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -256,9 +266,11 @@ def _to_choice(value: object, type_: ValueType) -> object:
 def _to_list(value: object, type_: ValueType) -> list[Any]:
     if not isinstance(value, list):
         raise ValueError(_("must be a list such as [1, 2], got %s.") % short_repr(value))
-    item = type_.item or ValueType()
+    if type_.positions and len(value) != len(type_.positions):
+        message = _("must be a list of length %(length)s, got %(value)s.")
+        raise ValueError(message % {"length": len(type_.positions), "value": short_repr(value)})
     converted = []
-    for position, each in enumerate(value, start=1):
+    for position, (each, item) in enumerate(zip(value, type_.item_types(), strict=False), start=1):
         try:
             converted.append(item.convert(each))
         except ValueError as error:

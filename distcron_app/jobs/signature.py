@@ -5,6 +5,7 @@ as the conversion needs. A type that exists only in a library's stubs is plain J
 that cannot be loaded refuses its values, so that none arrives as text by accident.
 """
 
+import ast
 import dataclasses
 import datetime
 import decimal
@@ -18,7 +19,7 @@ import types
 import typing
 import uuid
 from annotationlib import Format, ForwardRef, call_evaluate_function, get_annotations
-from collections import abc
+from collections import abc, deque
 from collections.abc import Callable, Iterator
 from typing import Any, Self
 
@@ -52,8 +53,11 @@ _OPTIONAL_KINDS: dict[Any, str] = {
     datetime.timedelta: "timedelta",
 }
 # A JSON array arrives as a list for each of these.
-_ARRAYS = (tuple, set, frozenset, abc.Collection, abc.Iterable, abc.Sequence, abc.Set)
-_JSON_KINDS = ("json", "str", "int", "float", "bool")
+_ARRAYS = (
+    *(tuple, set, frozenset, deque, abc.Collection, abc.Iterable),
+    *(abc.Sequence, abc.MutableSequence, abc.Set, abc.MutableSet),
+)
+_JSON_TYPES = [ValueType(kind=kind) for kind in ("json", "str", "int", "float", "bool")]
 # The forms that say nothing about the type in their first argument.
 _QUALIFIERS = (typing.Annotated, typing.Final, typing.ReadOnly, typing.Required, typing.NotRequired)
 _CONTEXT = ValueType(factory=JobContext)
@@ -62,6 +66,7 @@ _CANNOT_LOAD = gettext_lazy(
     "has a type that cannot be loaded ({cause}). Import or define the type at the top level of its "
     "module, or use Any."
 )
+_AMBIGUOUS = gettext_lazy("has two choices with the same value. Use one type, or distinct values.")
 _INIT_VAR = gettext_lazy("is an InitVar, which cannot be stored. Make it a field.")
 
 
@@ -179,6 +184,8 @@ class _Scope:
     variables: dict[object, ValueType] = dataclasses.field(default_factory=dict)
     # The aliases and records that are being read, outermost first.
     parents: tuple[object, ...] = ()
+    # The innermost of those records, which ``Self`` stands for, with its scope.
+    record: tuple[object, _Scope] | None = None
     # The names from TYPE_CHECKING blocks, by module. All scopes of a signature share this, because
     # a class that is defined in such a block must be created only once.
     loaded: dict[tuple[object, str], object] = dataclasses.field(default_factory=dict)
@@ -295,8 +302,8 @@ def _read_type(hint: Any, scope: _Scope) -> ValueType:
         return hint.value_type
     if hint is JobContext:
         return _CONTEXT
-    if hint is typing.Self and (records := list(filter(_is_record, scope.parents))):
-        return _named_type(records[-1], scope.inside(records[-1]))
+    if hint is typing.Self and scope.record:
+        return _named_type(*scope.record)
     if isinstance(hint, typing.TypeVar):
         return scope.variables.get(hint) or _unbound_variable(hint, scope)
     if isinstance(origin, typing.TypeAliasType | typing.NewType) or _is_record(origin):
@@ -304,10 +311,9 @@ def _read_type(hint: Any, scope: _Scope) -> ValueType:
     if origin is typing.Union:
         # A sentinel can only be a default, because JSON cannot hold one.
         return _union([_value_type(each, scope) for each in inner if type(each) is not sentinel])
-    if origin in _ARRAYS and inner:
-        item = _union([_value_type(each, scope) for each in inner if each is not ...])
-        if item.kind not in _JSON_KINDS or item.problem is not None:
-            return ValueType(kind="list", item=item)
+    if origin in _ARRAYS and inner and not any(map(_is_unpacked, inner)):
+        items = [_value_type(each, scope) for each in inner if each is not ...]
+        return _array(items, is_fixed=origin is tuple and ... not in inner)
     if origin is typing.Literal:
         return _literal(inner, scope)
     if origin is list and inner:
@@ -324,6 +330,19 @@ def _read_type(hint: Any, scope: _Scope) -> ValueType:
     return ValueType(kind=kinds.get(origin, "json"))
 
 
+def _is_unpacked(hint: object) -> bool:
+    return typing.get_origin(hint) is typing.Unpack or getattr(hint, "__unpacked__", False)
+
+
+def _array(items: list[ValueType], *, is_fixed: bool) -> ValueType:
+    """Return the type of a collection other than a list. A fixed one has a type for each item."""
+    if all(dataclasses.replace(each, is_nullable=False) in _JSON_TYPES for each in items):
+        return ValueType()
+    if is_fixed:
+        return ValueType(positions=tuple(items))
+    return ValueType(kind="list", item=items[0])
+
+
 def _unbound_variable(variable: Any, scope: _Scope) -> ValueType:
     evaluate = variable.evaluate_default if variable.has_default() else variable.evaluate_bound
     return _value_type(evaluate and call_evaluate_function(evaluate, Format.FORWARDREF), scope)
@@ -338,13 +357,21 @@ def _union(members: list[ValueType]) -> ValueType:
         if member is not _NONE:
             others.append(dataclasses.replace(member, is_nullable=False))
     if others and all(each.kind == "choice" for each in others):
-        choices = list(others[0].choices)
-        for each in others[1:]:
-            choices += [choice for choice in each.choices if choice not in choices]
-        others = [ValueType(kind="choice", choices=tuple(choices))]
+        others = [_merged([choice for each in others for choice in each.choices])]
     if not others or any(each != others[0] for each in others[1:]):
         return ValueType()
     return dataclasses.replace(others[0], is_nullable=any(each.is_nullable for each in members))
+
+
+def _merged(choices: list[tuple[object, object]]) -> ValueType:
+    """Return one choice for each JSON value. Refuse a value that could be either of two members."""
+    values: dict[tuple[type, object], object] = {}
+    for form, value in choices:
+        other = values.setdefault((type(form), form), value)  # In JSON, 1 is not True.
+        if other is not value and isinstance(other, enum.Enum) and isinstance(value, enum.Enum):
+            return ValueType(problem=_AMBIGUOUS)
+    merged = tuple((form, value) for (_type, form), value in values.items())
+    return ValueType(kind="choice", choices=merged)
 
 
 def _literal(values: tuple[Any, ...], scope: _Scope) -> ValueType:
@@ -378,6 +405,7 @@ def _named_type(named: Any, scope: _Scope) -> ValueType:
         return _value_type(named.__supertype__, scope)
     if isinstance(named, typing.TypeAliasType):
         return _value_type(call_evaluate_function(named.evaluate_value, Format.FORWARDREF), scope)
+    scope = dataclasses.replace(scope, record=(named, scope))
     if typing.is_typeddict(named):
         return ValueType(kind="record", fields=tuple(_keys(named, scope)))
     return ValueType(kind="record", fields=tuple(_fields(named, scope)), factory=named)
@@ -430,12 +458,25 @@ def _fields(record: Any, scope: _Scope) -> Iterator[Parameter]:
         owner, written_in = next(
             each for each in ancestry if each[0].__dataclass_fields__.get(name) is field
         )
-        # After "date: date = None", Python reads "date" in any annotation as the field's default.
-        text = get_annotations(owner, format=Format.STRING).get(name, "")
-        members = {*vars(owner), *owner.__dataclass_fields__} - written_in.locals.keys()
-        is_shadowed = not members.isdisjoint(_NAMES.findall(text))
-        value_type = _value_type(text if is_shadowed else field.type, written_in)
+        value_type = _value_type(_shadowed_text(owner, name) or field.type, written_in)
         yield _parameter(name, value_type, default, help_texts.get(name, ""))
+
+
+def _shadowed_text(record: Any, field: str) -> str:
+    """Return a field's annotation as text if it names a field or method, and otherwise "".
+
+    After ``date: date = None``, Python reads ``date`` in any annotation as the field's default.
+    """
+    try:
+        text = get_annotations(record, format=Format.STRING)[field]
+        names = {node.id for node in ast.walk(ast.parse(text)) if isinstance(node, ast.Name)}
+    except Exception:  # noqa: BLE001 - not every expression can be written as text
+        return ""
+    is_shadowed = any(
+        name in record.__dataclass_fields__ or hasattr(type(vars(record).get(name)), "__get__")
+        for name in names
+    )
+    return text if is_shadowed else ""
 
 
 def _parameter_help(function: Callable[..., object]) -> dict[str, str]:

@@ -123,7 +123,7 @@ def _resolve(value: Any, expected: ValueType) -> Any:
             for key, item in value.items()
         }
     if isinstance(value, list):
-        return [_resolve(item, expected.item or ValueType()) for item in value]
+        return list(map(_resolve, value, expected.item_types(), strict=False))
     if isinstance(value, Fraction):
         return value.text if expected.kind in ("str", "Path", "Decimal") else float(value)
     if isinstance(value, date | time):

@@ -43,7 +43,7 @@ MODULES = {
     """,
 }
 HEADER = """
-import functools, enum, logging
+import collections, functools, enum, logging
 from dataclasses import InitVar, dataclass, field
 from typing import *
 from distcron_app import job
@@ -68,6 +68,7 @@ if TYPE_CHECKING:
     from .modes import Mode, Renamed
     from .moved import Moved
     from .modes import Mode as Placeholder
+    from annex.gone import Gone
     Assigned = list[date]
     class Options(TypedDict):
         day: date
@@ -121,6 +122,35 @@ class Outer:
     limit: ClassVar[Undefined]
     fee: Final[Money] = 0
 
+class Rank(enum.IntEnum):
+    LOW = 1
+
+class Status(enum.IntEnum):
+    OPEN = 1
+
+@dataclass
+class Box[T]:
+    item: T
+    next: Self | None = None
+    more: tuple[Box[T], ...] = ()
+
+@dataclass
+class Shelf:
+    box: Box[Money]
+
+@dataclass
+class Checked:
+    fee: Annotated[Money, "the fee", lambda fee: fee > 0]
+
+@dataclass
+class Limited:
+    fee: Annotated[Money, f"up to {10**6:,}", dict(**{"max": 10**6}), f"{len(__name__):,}"]
+
+@dataclass
+class Listed:
+    days: list[date]
+    def list(self): ...
+
 @dataclass
 class Seeded:
     seed: InitVar[int]
@@ -149,11 +179,12 @@ def load(request, tmp_path, monkeypatch, own_registry):
         jobs = request.param + HEADER + textwrap.dedent(source)
         for name, text in (MODULES | {"jobs": jobs}).items():
             (tmp_path / "depot" / f"{name}.py").write_text(textwrap.dedent(text))
+        (tmp_path / "annex").mkdir()  # a namespace package
         monkeypatch.syspath_prepend(tmp_path)
         return importlib.import_module("depot.jobs")
 
     yield write_and_import
-    for name in [name for name in sys.modules if name.partition(".")[0] == "depot"]:
+    for name in [name for name in sys.modules if name.partition(".")[0] in ("depot", "annex")]:
         del sys.modules[name]
 
 
@@ -189,7 +220,20 @@ def test_value_arrives_with_its_type(load):
         ("Mode | Literal['all']", "dry", dry),
         ("Mode | Literal['all']", "all", "'all'"),
         *((each, ["dry"], f"[{dry}]") for each in ("Seq[Mode]", "set[Mode]", "tuple[Mode, ...]")),
-        ("tuple[date, date]", [TEXT, TEXT], f"[{day}, {day}]"),
+        *((f"{each}[date]", [TEXT], f"[{day}]") for each in ("MutableSet", "collections.deque")),
+        ("tuple[date, int, Mode] | None", [TEXT, 1, "dry"], f"[{day}, 1, {dry}]"),
+        ("tuple[Rank, Status]", [1, 1], "[<Rank.LOW: 1>, <Status.OPEN: 1>]"),
+        ("Literal[0, 1] | Literal[False]", False, "False"),
+        *((f"Mode | Literal[{each}]", "dry", dry) for each in ("Mode.DRY", "'dry'")),
+        ("tuple[int, *tuple[int, ...]]", [1, 2, 3], "[1, 2, 3]"),
+        *((each, {"fee": 2}, f"{each}(fee=Decimal('2'))") for each in ("Checked", "Limited")),
+        ("Listed", {"days": [TEXT]}, f"Listed(days=[{day}])"),
+        (
+            "Shelf",
+            {"box": {"item": 1, "next": {"item": 2}, "more": [{"item": 3}]}},
+            "Shelf(box=Box(item=Decimal('1'), next=Box(item=Decimal('2'), next=None, more=()), "
+            "more=[Box(item=Decimal('3'), next=None, more=())]))",
+        ),
         (
             "Stay",
             {"until": TEXT, "date": TEXT, "next": {"until": TEXT}},
@@ -261,6 +305,11 @@ def test_value_is_refused_without_affecting_other_parameters(load):
         ("Seq[Broken]", ["dry"], "not_installed"),
         ("Renamed", "dry", "cannot import name 'Renamed'"),
         ("Moved", "dry", "depot.moved"),
+        ("Gone", "dry", "annex.gone"),
+        ("'depot.bases.Lost'", "dry", "Lost"),
+        ("tuple[date, date]", [TEXT], "length 2"),
+        ("tuple[int, Broken]", [1, "dry"], "not_installed"),
+        ("Rank | Status", 1, "two choices with the same value"),
         ("Literal[Broken.DRY]", "dry", "not_installed"),
         ("LazyBroken", "dry", "not_installed"),
         ("Plan", {"mode": "dry", "broken": 1}, "broken: has a type that cannot be loaded"),
@@ -270,6 +319,27 @@ def test_value_is_refused_without_affecting_other_parameters(load):
     for name, (annotation, value, term) in zip(names, cases, strict=True):
         assert_mentions(refusal(name, value), name, "value", term)
         assert registry.get(name).parameters[1].type.kind == "int", annotation
+
+
+@pytest.mark.parametrize("load", [""], indirect=True)
+def test_a_field_may_use_the_names_of_its_class_and_function(load):
+    load("""
+        def make():
+            class Speed(enum.Enum):
+                FAST = "fast"
+            @dataclass
+            class Order:
+                DRY = "dry"
+                Dates = list[Money]
+                mode: Literal[DRY]
+                fees: Dates
+                speed: Annotated[Speed, "the speed"]
+            return Order
+        @job(name="work")
+        def work(value: make()): ...
+    """)
+    order = convert("work", {"mode": "dry", "fees": ["1.5"], "speed": "fast"})
+    assert (order.mode, order.fees, order.speed.name) == ("dry", [Decimal("1.5")], "FAST")
 
 
 def test_every_kind_of_callable_is_read(load):
@@ -312,6 +382,11 @@ def test_imported_decimal_is_exact_on_every_level(load):
     load("@dataclass\nclass Line:\n    fee: Money\n    next: Line | None\n" + WORK.format("Line"))
     arguments = job_arguments("work", {"value": {"next": {"fee": Fraction("10.10")}}})
     assert arguments == {"value": {"next": {"fee": "10.10"}}}
+
+
+def test_imported_decimal_is_exact_in_a_tuple(load):
+    load(WORK.format("tuple[float, Money]"))
+    assert job_arguments("work", {"value": [Fraction("1.10")] * 2}) == {"value": [1.1, "1.10"]}
 
 
 def test_type_is_imported_on_first_use_and_only_if_needed(load):

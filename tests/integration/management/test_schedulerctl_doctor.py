@@ -565,17 +565,17 @@ def test_a_spoiled_session(healthy: None, statement: str, code: str, expected: s
 
 @pytest.mark.tier("ci")
 @pytest.mark.django_db(transaction=True)
+@pytest.mark.databases("mysql")
 def test_a_table_without_transactions(healthy: None) -> None:
-    engine = "ENGINE=MyISAM" if connection.vendor == "mysql" else ""
     with connection.cursor() as cursor:
-        cursor.execute(f"CREATE TABLE distcron_planted (id int) {engine}")
+        cursor.execute("CREATE TABLE distcron_planted (id int) ENGINE=MyISAM")
     try:
         answer = doctor()
     finally:
         with connection.cursor() as cursor:
             cursor.execute("DROP TABLE distcron_planted")
 
-    assert level(answer, "database.engine") == ("problem" if engine else None)
+    assert level(answer, "database.engine") == "problem"
     assert level(doctor(), "database.engine") is None
 
 

@@ -481,6 +481,7 @@ class TestNodes:
         assert "worker process 7" in smtp.messages[0].get_content()
 
     @pytest.mark.tier("ci")
+    @pytest.mark.every_database
     def test_many_that_sweep_at_once_send_one_message(self, smtp: MailServer) -> None:
         for _ in range(3):
             make_finished_run(make_schedule())

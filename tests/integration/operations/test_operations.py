@@ -481,6 +481,7 @@ class TestRunAgain:
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.parametrize("verb", ["cancel", "again"])
+@pytest.mark.every_database
 def test_two_clicks_at_once_on_a_run_act_once(verb: str) -> None:
     run = make_run(state="queued" if verb == "cancel" else "failed", attempt=0)
     barrier, errors = threading.Barrier(2), []

@@ -67,6 +67,7 @@ def test_queued_runs_are_found_by_index() -> None:
     assert indexes_used(plan_of(Run.objects.queued_due()), names)
 
 
+@pytest.mark.every_database
 def test_due_schedules_are_found_by_index() -> None:
     make_schedule()
     assert indexes_used(plan_of(Schedule.objects.due()), ["distcron_schedule_due"])

@@ -330,6 +330,7 @@ ODD_VALUES = [
 
 
 @pytest.mark.tier("ci")
+@pytest.mark.every_database
 @settings(derandomize=True, max_examples=size(15, full=50), suppress_health_check=list(HealthCheck))
 @given(st.sampled_from([*COLUMNS, "key", "paused", "starts"]), st.sampled_from(ODD_VALUES))
 def test_any_value_is_imported_or_refused_as_predicted(load, name, value):

@@ -124,6 +124,7 @@ def test_every_operation_refuses_an_unknown_query_and_succeeds_with_its_example(
         ),
     ],
 )
+@pytest.mark.every_database
 def test_schemathesis(live_server, token, tmp_path, options):
     make_node("web-1", environment="")
     failed = make_past_run(make_schedule("invoice-close"), "failed")

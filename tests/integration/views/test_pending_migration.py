@@ -42,6 +42,7 @@ def pending(missing_column):
 
 
 @pytest.mark.parametrize("is_atomic", [False, True])
+@pytest.mark.every_database
 def test_pages_answer_503(admin_client, pending, monkeypatch, settings, is_atomic):
     monkeypatch.setitem(connection.settings_dict, "ATOMIC_REQUESTS", is_atomic)
     settings.DISTCRON = settings.DISTCRON | {"METRICS_CLIENTS": ["127.0.0.1"]}

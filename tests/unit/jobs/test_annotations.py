@@ -225,7 +225,6 @@ def test_value_arrives_with_its_type(load):
         ("tuple[Rank, Status]", [1, 1], "[<Rank.LOW: 1>, <Status.OPEN: 1>]"),
         ("Literal[0, 1] | Literal[False]", False, "False"),
         *((f"Mode | Literal[{each}]", "dry", dry) for each in ("Mode.DRY", "'dry'")),
-        ("tuple[int, *tuple[int, ...]]", [1, 2, 3], "[1, 2, 3]"),
         *((each, {"fee": 2}, f"{each}(fee=Decimal('2'))") for each in ("Checked", "Limited")),
         ("Listed", {"days": [TEXT]}, f"Listed(days=[{day}])"),
         (
@@ -282,6 +281,7 @@ def test_value_arrives_with_its_type(load):
         *((each, [TEXT], repr([TEXT])) for each in ("Seq[str]", "Seq[Stub]", "Json", "List")),
         *((each, TEXT, repr(TEXT)) for each in ("Stub", "Stub.Inner[date] | None", "LazyStub")),
         *((each, TEXT, repr(TEXT)) for each in ("_StubName", "date | int", "'the last day'")),
+        ("tuple[date, *tuple[date, ...]]", [TEXT] * 3, repr([TEXT] * 3)),
         ("'logging._Level'", 10, "10"),
         ("UUID", PK, repr(PK)),
     ]
